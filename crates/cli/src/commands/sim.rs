@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use holm_sim::world::workload::{LongForkWorkload, PredicateWorkload};
 use holm_sim::world::{
-    self, ClusterNode, FaultSet, LEGEND, Outcome, RaftNode, Setup, Totals, WorkloadKind,
+    self, ClusterNode, FaultSet, LEGEND, Outcome, RaftNode, Setup, Totals, Workload, WorkloadKind,
 };
 use serde_json::json;
 
@@ -35,9 +36,10 @@ pub(crate) struct Args {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=7))]
     nodes: Option<u64>,
 
-    /// What clients do: register, list-append or bank; drawn from the seed otherwise.
-    #[arg(long)]
-    workload: Option<WorkloadKind>,
+    /// What clients do: register, list-append, bank, predicate or long-fork; one of the first three
+    /// is drawn from the seed otherwise.
+    #[arg(long, value_parser = clients)]
+    workload: Option<Clients>,
 
     /// Which faults there may be: all, none, or names with commas between, which are all there.
     #[arg(long)]
@@ -63,26 +65,54 @@ enum NodeKind {
     Raft,
 }
 
-impl NodeKind {
+/// What clients do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Clients {
+    /// A workload that is part of the set-up.
+    Kind(WorkloadKind),
+    Predicate,
+    LongFork,
+}
+
+/// What the worlds of a run have in common beside their set-ups.
+#[derive(Debug, Clone, Copy)]
+struct Worlds {
+    node: NodeKind,
+    clients: Option<Clients>,
+}
+
+impl Worlds {
+    /// Returns the workload and its name, if the set-up cannot name it.
+    fn workload(self) -> Option<(&'static dyn Workload, &'static str)> {
+        match self.clients? {
+            Clients::Kind(_) => None,
+            Clients::Predicate => Some((&PredicateWorkload, "predicate")),
+            Clients::LongFork => Some((&LongForkWorkload, "long-fork")),
+        }
+    }
+
     fn run(self, setup: &Setup) -> Outcome {
-        match self {
-            NodeKind::Replica => world::run::<ClusterNode>(setup),
-            NodeKind::Raft => world::run::<RaftNode>(setup),
+        match (self.workload(), self.node) {
+            (Some((workload, _)), _) => world::run_with::<ClusterNode>(setup, workload),
+            (None, NodeKind::Replica) => world::run::<ClusterNode>(setup),
+            (None, NodeKind::Raft) => world::run::<RaftNode>(setup),
         }
     }
 
     fn shrink(self, outcome: &Outcome) -> Outcome {
-        match self {
-            NodeKind::Replica => world::shrink::<ClusterNode>(outcome),
-            NodeKind::Raft => world::shrink::<RaftNode>(outcome),
+        match (self.workload(), self.node) {
+            (Some((workload, _)), _) => world::shrink_with::<ClusterNode>(outcome, workload),
+            (None, NodeKind::Replica) => world::shrink::<ClusterNode>(outcome),
+            (None, NodeKind::Raft) => world::shrink::<RaftNode>(outcome),
         }
     }
 
-    /// Returns the flag that selects this kind.
-    fn flag(self) -> &'static str {
-        match self {
-            NodeKind::Replica => "",
-            NodeKind::Raft => "--node raft ",
+    /// Returns the flag that selects these worlds.
+    fn flag(self) -> String {
+        match (self.workload(), self.node) {
+            (Some((_, name)), _) => format!("--workload {name} "),
+            (None, NodeKind::Replica) => String::new(),
+            (None, NodeKind::Raft) => "--node raft ".to_string(),
         }
     }
 }
@@ -91,11 +121,15 @@ impl NodeKind {
 const SHOWN_LINES_MAX: usize = 200;
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
+    let worlds = Worlds { node: args.node, clients: args.workload };
+    if let (Some((_, name)), NodeKind::Raft) = (worlds.workload(), args.node) {
+        return Err(Failure::usage(format!("{name} needs shards: leave out --node raft")));
+    }
     if let Some(setup) = args.replay {
-        let outcome = args.node.run(&Setup { keeps_trace: true, ..setup });
+        let outcome = worlds.run(&Setup { keeps_trace: true, ..setup });
         context.output.line(LEGEND)?;
         context.output.bytes(outcome.trace.as_bytes())?;
-        return finish(context, args.node, &outcome);
+        return finish(context, worlds, &outcome);
     }
     let (first, end) = match (args.seeds, args.minutes) {
         (Some((first, end)), _) => (first, end),
@@ -111,19 +145,21 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         }
         let mut setup = Setup::new(seed);
         setup.nodes = args.nodes.map(|nodes| nodes as usize);
-        setup.workload = args.workload;
+        if let Some(Clients::Kind(kind)) = args.workload {
+            setup.workload = Some(kind);
+        }
         setup.length_ms = args.length_ms.unwrap_or(setup.length_ms);
         if let Some(faults) = args.faults {
             (setup.faults, setup.faults_always) = (faults, faults != FaultSet::ALL);
         }
-        let outcome = args.node.run(&setup);
+        let outcome = worlds.run(&setup);
         runs += 1;
         totals.add(&outcome.totals);
         if outcome.violation.is_some() {
             bar.set_message(format!("seed {seed} fails; looking for a smaller run"));
-            let small = args.node.shrink(&outcome);
+            let small = worlds.shrink(&outcome);
             bar.finish_and_clear();
-            return failed(context, args.node, seed, &small);
+            return failed(context, worlds, seed, &small);
         }
         bar.set_message(format!("seed {seed}"));
     }
@@ -131,7 +167,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     show(context, runs, &totals, begun.elapsed())
 }
 
-fn failed(context: &mut Context, node: NodeKind, seed: u64, small: &Outcome) -> Result {
+fn failed(context: &mut Context, worlds: Worlds, seed: u64, small: &Outcome) -> Result {
     let lines: Vec<&str> = small.trace.lines().collect();
     let shown = lines.len().saturating_sub(SHOWN_LINES_MAX);
     if !context.output.is_json() {
@@ -143,10 +179,10 @@ fn failed(context: &mut Context, node: NodeKind, seed: u64, small: &Outcome) -> 
             context.output.line(line)?;
         }
     }
-    finish(context, node, small).map_err(|failure| failure.at(format!("seed {seed}")))
+    finish(context, worlds, small).map_err(|failure| failure.at(format!("seed {seed}")))
 }
 
-fn finish(context: &mut Context, node: NodeKind, outcome: &Outcome) -> Result {
+fn finish(context: &mut Context, worlds: Worlds, outcome: &Outcome) -> Result {
     let Some(violation) = &outcome.violation else { return Ok(()) };
     if context.output.is_json() {
         context.output.json(&json!({
@@ -158,7 +194,7 @@ fn finish(context: &mut Context, node: NodeKind, outcome: &Outcome) -> Result {
         }))?;
     }
     context.output.flush()?;
-    let (flag, replay) = (node.flag(), &outcome.setup);
+    let (flag, replay) = (worlds.flag(), &outcome.setup);
     Err(Failure::new(format!("{violation}; holm sim {flag}--replay {replay} shows how")))
 }
 
@@ -197,6 +233,14 @@ fn show(context: &mut Context, runs: u64, totals: &Totals, took: Duration) -> Re
         ("answered", format!("{} of clients", count(totals.answered, "operation"))),
         ("violations", "0".to_string()),
     ]))
+}
+
+fn clients(text: &str) -> std::result::Result<Clients, String> {
+    match text {
+        "predicate" => Ok(Clients::Predicate),
+        "long-fork" => Ok(Clients::LongFork),
+        _ => text.parse().map(Clients::Kind).map_err(|known| known + ", predicate, long-fork"),
+    }
 }
 
 fn seeds(text: &str) -> std::result::Result<(u64, u64), String> {

@@ -12,6 +12,17 @@ fn sound_worlds_end_with_a_summary() {
 }
 
 #[test]
+fn workloads_for_shards_need_replicas() {
+    let bed = Bed::new();
+    for workload in ["predicate", "long-fork"] {
+        let said = bed.ok(&["sim", "--workload", workload, "--length-ms", "3000"]);
+        assert!(said.contains("violations  0\n"), "{said}");
+        let said = bed.holm(&["sim", "--workload", workload, "--node", "raft"], b"");
+        assert!(said.code == 2 && said.err.contains("leave out --node raft"), "{said:?}");
+    }
+}
+
+#[test]
 fn a_failure_is_made_small_and_can_be_seen_again() {
     let bed = Bed::new();
     let careless = ["sim", "--node", "raft", "--seed", "11", "--workload", "careless"];

@@ -14,6 +14,8 @@
 //! it is sent once more after that, or a read is repeated at another node, and both responses have
 //! to be the same.
 
+mod ranges;
+
 use std::cell::{Ref, RefCell};
 use std::future::Future;
 use std::pin::Pin;
@@ -231,11 +233,7 @@ impl Client {
         writes: &[(&str, Option<&[u8]>)],
     ) -> Result<u64, Failure> {
         let reads = reads.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
-        let writes = writes.iter().map(|(key, value)| -> Write {
-            let value = value.map(Bytes::copy_from_slice);
-            (Bytes::copy_from_slice(key.as_bytes()), value)
-        });
-        let writes = writes.collect();
+        let writes = owned(writes);
         if let Some((name, read_ts)) = self.next_name(read_ts) {
             let request =
                 ReplicaRequest::Commit { name, is_repeated: false, read_ts, reads, writes };
@@ -294,27 +292,21 @@ impl Client {
     /// outcome.
     fn after_doubt(&self, request: ReplicaRequest) -> ReplicaRequest {
         match request {
-            ReplicaRequest::Commit { name, read_ts, ref writes, .. } if self.random(2) == 0 => {
+            ReplicaRequest::Commit { name, read_ts, ref writes, .. }
+            | ReplicaRequest::CommitScanned { name, read_ts, ref writes, .. }
+                if self.random(2) == 0 =>
+            {
                 let key = writes.iter().map(|(key, _)| key).min().cloned();
                 ReplicaRequest::SettleAt { name, read_ts, key: key.unwrap_or_default() }
             }
-            ReplicaRequest::Commit { name, read_ts, reads, writes, .. } => {
-                ReplicaRequest::Commit { name, is_repeated: true, read_ts, reads, writes }
-            }
-            other => other,
+            other => other.repeated(),
         }
     }
 
     /// Repeats a commit that has taken effect: the timestamp has to be the same.
     async fn ask_again(&self, request: ReplicaRequest, commit_ts: u64) {
-        let request = match request {
-            ReplicaRequest::Commit { name, read_ts, reads, writes, .. } => {
-                ReplicaRequest::Commit { name, is_repeated: true, read_ts, reads, writes }
-            }
-            other => other,
-        };
         let to = self.state.borrow().target;
-        match self.ask_replica(to, &request).await {
+        match self.ask_replica(to, &request.repeated()).await {
             Reply::Committed { commit_ts: again } => {
                 assert_eq!(again, commit_ts, "a commit took place twice");
             }
@@ -373,6 +365,11 @@ impl Client {
         self.state.borrow_mut().ask = Some(ask);
         Asked(&self.state)
     }
+}
+
+fn owned(writes: &[(&str, Option<&[u8]>)]) -> Vec<Write> {
+    let copy = Bytes::copy_from_slice;
+    writes.iter().map(|(key, value)| (copy(key.as_bytes()), value.map(copy))).collect()
 }
 
 /// Waits for the response of the world.

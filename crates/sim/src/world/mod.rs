@@ -88,7 +88,7 @@ pub use raft_node::RaftNode;
 #[allow(deprecated)]
 pub use replica_node::ReplicaNode;
 pub use setup::Setup;
-pub use shrink::shrink;
+pub use shrink::{shrink, shrink_with};
 pub use stage::Stage;
 pub use trace::LEGEND;
 pub use workload::{Workload, WorkloadKind};

@@ -9,8 +9,10 @@
 //! A read includes every write that was acknowledged before the read was sent. A commit without
 //! reads always succeeds.
 //!
-//! Some nodes also support [`ReplicaRequest`]: commits with a name, which may be retried, and reads
-//! at a timestamp.
+//! Some nodes also support [`ReplicaRequest`]: commits with a name, which may be retried, reads and
+//! scans at a timestamp, and splits.
+
+use std::ops::Range;
 
 use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use bytes::Bytes;
@@ -81,6 +83,34 @@ pub enum ReplicaRequest {
         /// The keys.
         keys: Vec<Bytes>,
     },
+    /// Read the first rows of a range at an earlier timestamp, as far as one group has them. The
+    /// reply is [`Reply::Values`]: the key at which the scan goes on, then each key and its value.
+    ScanAt {
+        /// The timestamp.
+        read_ts: u64,
+        /// The range.
+        range: Range<Bytes>,
+        /// Maximum number of rows.
+        limit: u32,
+    },
+    /// Like [`ReplicaRequest::Commit`], for a transaction that has scanned a range.
+    CommitScanned {
+        /// Unique in the world.
+        name: u64,
+        /// Whether the commit was sent before, and may have taken effect.
+        is_repeated: bool,
+        /// The timestamp of the scan.
+        read_ts: u64,
+        /// The range.
+        range: Range<Bytes>,
+        /// The writes.
+        writes: Vec<Write>,
+    },
+    /// Split the group of a key there, if this node leads it.
+    Split {
+        /// The first key of the new group.
+        at: Bytes,
+    },
 }
 
 /// The reply of a node.
@@ -144,9 +174,19 @@ impl Request {
 }
 
 impl ReplicaRequest {
-    /// Returns true for the bytes of [`ReplicaRequest::ReadAt`].
+    /// Returns true for the bytes of [`ReplicaRequest::ReadAt`] and [`ReplicaRequest::ScanAt`].
     pub(crate) fn is_of_the_past(bytes: &Bytes) -> bool {
-        bytes.first() == Some(&5)
+        matches!(bytes.first(), Some(5 | 7))
+    }
+
+    /// Returns the request as it is sent a second time.
+    pub(crate) fn repeated(mut self) -> ReplicaRequest {
+        if let ReplicaRequest::Commit { is_repeated, .. }
+        | ReplicaRequest::CommitScanned { is_repeated, .. } = &mut self
+        {
+            *is_repeated = true;
+        }
+        self
     }
 
     /// Appends the encoded request.
@@ -174,6 +214,22 @@ impl ReplicaRequest {
                 put_varint(out, *read_ts);
                 put_list(out, keys);
             }
+            ReplicaRequest::ScanAt { read_ts, range, limit } => {
+                out.push(7);
+                put_varint(out, *read_ts);
+                put_varint(out, u64::from(*limit));
+                put_list(out, &[range.start.clone(), range.end.clone()]);
+            }
+            ReplicaRequest::CommitScanned { name, is_repeated, read_ts, range, writes } => {
+                out.push(8);
+                put_varint(out, *name);
+                out.push(u8::from(*is_repeated));
+                put_commit(out, *read_ts, &[range.start.clone(), range.end.clone()], writes);
+            }
+            ReplicaRequest::Split { at } => {
+                out.push(9);
+                put_bytes(out, at);
+            }
         }
     }
 
@@ -199,6 +255,18 @@ impl ReplicaRequest {
                 let key = bytes.slice_ref(reader.bytes()?);
                 ReplicaRequest::SettleAt { name, read_ts, key }
             }
+            7 => {
+                let read_ts = reader.varint()?;
+                let limit = u32::try_from(reader.varint()?).map_err(|_| Truncated)?;
+                ReplicaRequest::ScanAt { read_ts, range: range(list(bytes, &mut reader)?)?, limit }
+            }
+            8 => {
+                let (name, is_repeated) = (reader.varint()?, reader.u8()? > 0);
+                let (read_ts, ends, writes) = commit(bytes, &mut reader)?;
+                let range = range(ends)?;
+                ReplicaRequest::CommitScanned { name, is_repeated, read_ts, range, writes }
+            }
+            9 => ReplicaRequest::Split { at: bytes.slice_ref(reader.bytes()?) },
             _ => return Err(Truncated),
         })
     }
@@ -287,6 +355,11 @@ fn commit(bytes: &Bytes, reader: &mut Reader<'_>) -> Result<CommitParts, Truncat
     Ok((read_ts, reads, writes))
 }
 
+fn range(ends: Vec<Bytes>) -> Result<Range<Bytes>, Truncated> {
+    let [start, end] = <[Bytes; 2]>::try_from(ends).map_err(|_| Truncated)?;
+    Ok(start..end)
+}
+
 fn put_list(out: &mut Vec<u8>, keys: &[Bytes]) {
     put_varint(out, keys.len() as u64);
     keys.iter().for_each(|key| put_bytes(out, key));
@@ -348,6 +421,15 @@ mod tests {
                 reads: vec![a.clone()],
                 writes: vec![(b.clone(), None)],
             },
+            ReplicaRequest::CommitScanned {
+                name,
+                is_repeated: false,
+                read_ts,
+                range: a.clone()..b.clone(),
+                writes: vec![(b.clone(), None)],
+            },
+            ReplicaRequest::ScanAt { read_ts, range: a.clone()..b.clone(), limit: 3 },
+            ReplicaRequest::Split { at: a.clone() },
             ReplicaRequest::Settle { name, read_ts },
             ReplicaRequest::SettleAt { name, read_ts, key: a.clone() },
             ReplicaRequest::ReadAt { read_ts, keys: vec![a.clone(), b.clone()] },

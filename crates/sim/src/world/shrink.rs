@@ -23,7 +23,8 @@ pub fn shrink<N: Node>(failed: &Outcome) -> Outcome {
     shrink_with::<N>(&shrunk, &*workload.make())
 }
 
-pub(crate) fn shrink_with<N: Node>(failed: &Outcome, workload: &dyn Workload) -> Outcome {
+/// As [`shrink`], for a run with your own workload.
+pub fn shrink_with<N: Node>(failed: &Outcome, workload: &dyn Workload) -> Outcome {
     let Some(name) = failed.violation.as_ref().map(|violation| violation.name) else {
         return failed.clone();
     };

@@ -1,5 +1,7 @@
 //! Short descriptions of requests and replies, for traces.
 
+use std::ops::Range;
+
 use base::text;
 use bytes::Bytes;
 
@@ -20,6 +22,13 @@ pub(crate) fn request(bytes: &Bytes) -> String {
             ReplicaRequest::ReadAt { read_ts, keys } => {
                 format!("read {} as of {read_ts}", names(&keys))
             }
+            ReplicaRequest::ScanAt { read_ts, range, limit } => {
+                format!("scan {limit} of {} as of {read_ts}", ends(&range))
+            }
+            ReplicaRequest::CommitScanned { name, read_ts, range, writes, .. } => {
+                format!("{} (name {name})", commit(read_ts, &[ends(&range).into()], &writes))
+            }
+            ReplicaRequest::Split { at } => format!("split at {}", text::escape(&at)),
         };
     }
     match Request::decode(bytes) {
@@ -27,6 +36,10 @@ pub(crate) fn request(bytes: &Bytes) -> String {
         Ok(Request::Commit { read_ts, reads, writes }) => commit(read_ts, &reads, &writes),
         Err(_) => "no request".to_owned(),
     }
+}
+
+fn ends(range: &Range<Bytes>) -> String {
+    format!("{}..{}", text::escape(&range.start), text::escape(&range.end))
 }
 
 fn commit(read_ts: u64, reads: &[Bytes], writes: &[Write]) -> String {

@@ -2,8 +2,9 @@
 //!
 //! `HOLM_SIM_SEEDS=100000` runs more seeds, `HOLM_SIM_SEED=7` one of them with its trace.
 
+use holm_sim::world::workload::{LongForkWorkload, PredicateWorkload};
 use holm_sim::world::{
-    self, ClusterNode, FaultSet, LEGEND, Node, RaftNode, Setup, Totals, WorkloadKind,
+    self, ClusterNode, FaultSet, LEGEND, Node, Outcome, RaftNode, Setup, Totals, WorkloadKind,
 };
 
 /// Number of seeds in a normal test run.
@@ -14,15 +15,25 @@ const REPLICA_SEEDS: u64 = 30;
 
 #[test]
 fn worlds_keep_the_invariants_and_live() {
-    play::<RaftNode>(SEEDS);
+    play(SEEDS, world::run::<RaftNode>);
 }
 
 #[test]
 fn worlds_of_replicas_keep_the_invariants_and_live() {
-    play::<ClusterNode>(REPLICA_SEEDS);
+    play(REPLICA_SEEDS, world::run::<ClusterNode>);
 }
 
-fn play<N: Node>(usual: u64) {
+#[test]
+fn worlds_of_many_shards_have_no_phantoms() {
+    play(REPLICA_SEEDS, |setup| world::run_with::<ClusterNode>(setup, &PredicateWorkload));
+}
+
+#[test]
+fn worlds_of_many_shards_have_no_long_forks() {
+    play(REPLICA_SEEDS, |setup| world::run_with::<ClusterNode>(setup, &LongForkWorkload));
+}
+
+fn play(usual: u64, run: fn(&Setup) -> Outcome) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let one = number("HOLM_SIM_SEED");
     let seeds = match one {
@@ -32,7 +43,7 @@ fn play<N: Node>(usual: u64) {
     let mut totals = Totals::default();
     for seed in seeds {
         let setup = Setup { keeps_trace: one.is_some(), ..Setup::new(seed) };
-        let outcome = world::run::<N>(&setup);
+        let outcome = run(&setup);
         if one.is_some() {
             eprintln!("{LEGEND}\n{}", outcome.trace);
         }

@@ -7,6 +7,7 @@
 //!   ReplicaRequest::Commit ─► Commit, with the name that the client has given it
 //!   ReplicaRequest::SettleAt ─► Status: committed, or aborted for good
 //!   ReplicaRequest::ReadAt ─► Get, Get … at a timestamp, at any replica
+//!   ReplicaRequest::ScanAt ─► Scan, of the part in one group
 //!   a request of the replica itself, after a zero byte ─► that request ─► its response
 //!   now and then           ─► SetGc: old versions are removed
 //! ```
@@ -25,9 +26,6 @@
 //! # Upgrades
 //! In some of the worlds with one group, all nodes begin with the program of cluster version 1. A
 //! node may switch to the newer program when it restarts, and never goes back.
-//!
-//! # Not here
-//! Scans: clients of the world do not use them.
 
 mod requests;
 
@@ -97,6 +95,13 @@ enum Call {
         read_ts: Timestamp,
         values: Vec<Option<Bytes>>,
     },
+    /// Waits for rows before `end`, which the group had in this epoch.
+    Scan {
+        group: usize,
+        epoch: u64,
+        read_ts: Timestamp,
+        end: Bytes,
+    },
     Commit {
         is_repeated: bool,
     },
@@ -108,6 +113,9 @@ enum Call {
 
 /// Maximum number of groups of which a node has a replica before it splits none any more.
 const GROUPS_MAX: usize = 5;
+
+/// The same for splits that clients ask for.
+const ASKED_GROUPS_MAX: usize = 16;
 
 /// Keys at which groups are split, in any keyspace: some between the keys of each workload.
 const SPLIT_KEYS: [&str; 6] = ["", "a2", "l2", "r1", "r2", "r4"];
@@ -568,12 +576,20 @@ impl ClusterNode {
         let keyspace = keyspace_of(self.random.below(self.keyspaces as u64) as usize);
         let key = SPLIT_KEYS[self.random.below(SPLIT_KEYS.len() as u64) as usize];
         let at = Bytes::from(keyspace.encode(key.as_bytes()));
-        let replica = self.replica(group);
-        if replica.is_ready() && replica.keys().contains(&at) && replica.keys().start != at {
-            let new = FIRST_GROUP + 1 + self.random.below(1 << 40);
-            let input = self.order(group, cluster::Request::Split { group: new, at });
+        if let Some(input) = self.split_at(group, at) {
             self.drive(now, input);
         }
+    }
+
+    /// Returns the input that splits a group, if this node can do that at this key.
+    fn split_at(&mut self, group: usize, at: Bytes) -> Option<Input> {
+        let replica = self.replica(group);
+        (replica.is_ready() && replica.keys().contains(&at) && replica.keys().start != at).then(
+            || {
+                let new = FIRST_GROUP + 1 + self.random.below(1 << 40);
+                self.order(group, cluster::Request::Split { group: new, at })
+            },
+        )
     }
 
     /// Has a group that this node leads absorbed by the one before it, now and then.

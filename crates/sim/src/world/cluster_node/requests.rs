@@ -1,11 +1,14 @@
 //! Requests of clients, as requests to the replicas of a node.
 
-use base::Timestamp;
+use std::ops::Range;
+
+use base::range::successor;
+use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use cluster::{Commit, Input, Isolation, Outcome, Response, TxnId};
 use raft::Ticks;
 
-use super::{Call, ClusterNode, keyspace_of};
+use super::{ASKED_GROUPS_MAX, Call, ClusterNode, group_id, keyspace_of};
 use crate::world::node::NodeOutput;
 use crate::world::request::{ReplicaRequest, Reply, Request, Write};
 
@@ -47,6 +50,23 @@ impl ClusterNode {
                     let read_ts = Timestamp::from_raw(read_ts);
                     self.get(of, keys, read_ts, Vec::new(), out).unwrap_or(Input::Timer)
                 }
+                ReplicaRequest::ScanAt { read_ts, range, limit } => {
+                    self.scan(of, Timestamp::from_raw(read_ts), range, limit, out)
+                }
+                ReplicaRequest::CommitScanned { name, is_repeated, read_ts, range, writes } => {
+                    let txn = TxnId { start: Timestamp::from_raw(read_ts), home: 1, nonce: name };
+                    let ranges = vec![engine_range(set, &range)];
+                    let commit =
+                        Commit { ranges, is_blind: false, ..commit_of(set, txn, &[], writes) };
+                    self.commit(of, commit, is_repeated, out)
+                }
+                ReplicaRequest::Split { at } => {
+                    let at = engine_key(set, &at);
+                    let group = self.group_of([&at].into_iter()).ok().flatten();
+                    let group = group.filter(|_| self.node.groups().count() < ASKED_GROUPS_MAX);
+                    let nothing = self.refuse(of, Reply::Unknown, out);
+                    group.and_then(|group| self.split_at(group, at)).unwrap_or(nothing)
+                }
                 // Clients settle their commits with a key.
                 _ => Input::Timer,
             };
@@ -87,13 +107,16 @@ impl ClusterNode {
     ) -> Input {
         // The anchor is first: if the other keys are elsewhere, no group has ever committed this.
         let keys = commit.anchor.iter().chain(commit.writes.iter().map(|(key, _)| key));
+        let has_ranges = |group| {
+            commit.ranges.iter().all(|range| range.common(self.replica(group).keys()) == *range)
+        };
         match self.group_of(keys.chain(&commit.points)) {
-            Ok(Some(group)) => {
+            Ok(Some(group)) if has_ranges(group) => {
                 let call = Call::Commit { is_repeated };
                 self.call(of, group, call, cluster::Request::Commit(commit))
             }
             Ok(None) => self.refuse(of, Reply::NotLeader { leader: None }, out),
-            Err(()) => match self.parts_of(&commit) {
+            Ok(Some(_)) | Err(()) => match self.parts_of(&commit) {
                 Some(parts) => {
                     let request = match is_repeated {
                         true => cluster::Request::CommitAll(parts),
@@ -115,7 +138,33 @@ impl ClusterNode {
         let found = parts.iter().map(|part| part.points.len() + part.writes.len()).sum::<usize>();
         let anchor = commit.anchor.as_ref()?;
         parts.sort_by_key(|part| part.writes.iter().all(|(key, _)| key != anchor));
-        (found == commit.points.len() + commit.writes.len()).then_some(parts)
+        let pieces = || parts.iter().flat_map(|part| &part.ranges);
+        let is_begun = |key: &Bytes| pieces().any(|piece| piece.start == key);
+        let is_covered = |range: &KeyRange| {
+            let goes_on = |piece: &KeyRange| piece.end.as_ref().is_some_and(is_begun);
+            is_begun(&range.start) && pieces().all(|piece| piece.end == range.end || goes_on(piece))
+        };
+        let is_whole = found == commit.points.len() + commit.writes.len();
+        (is_whole && commit.ranges.iter().all(is_covered)).then_some(parts)
+    }
+
+    /// Returns the input that scans the first part of a range, up to the end of its group.
+    fn scan(
+        &mut self,
+        of: (usize, u64),
+        read_ts: Timestamp,
+        range: Range<Bytes>,
+        limit: u32,
+        out: &mut Vec<(usize, NodeOutput)>,
+    ) -> Input {
+        let range = engine_range(of.0, &range);
+        let Ok(Some(group)) = self.group_of([&range.start].into_iter()) else {
+            return self.refuse(of, Reply::NotLeader { leader: None }, out);
+        };
+        let range = range.common(self.replica(group).keys());
+        let end = range.end.clone().expect("the range of a client has an end");
+        let call = Call::Scan { group, epoch: self.replica(group).epoch(), read_ts, end };
+        self.call(of, group, call, cluster::Request::Scan { read_ts, range, limit })
     }
 
     fn refuse(
@@ -151,6 +200,16 @@ impl ClusterNode {
                 let input = self.get(of, keys, read_ts, values, out);
                 return input.into_iter().for_each(|input| self.drive(now, input));
             }
+            // After a split, the rows may end before `end`.
+            (Call::Scan { group, epoch, read_ts, end }, Response::Rows { rows, is_complete })
+                if self.node.replica(group_id(group)).is_some_and(|it| it.epoch() == epoch) =>
+            {
+                let last = rows.last().filter(|_| !is_complete);
+                let next = key::user_key(&last.map_or(end, |(key, ..)| successor(key)));
+                let rows = rows.into_iter().flat_map(|(at, _, value)| [key::user_key(&at), value]);
+                let values = [next].into_iter().chain(rows).map(Some).collect();
+                Reply::Values { read_ts: read_ts.raw(), values }
+            }
             (
                 Call::Commit { .. },
                 Response::Committed { ts } | Response::Ended(Some(Outcome::Committed(ts))),
@@ -166,7 +225,7 @@ impl ClusterNode {
             ) => Reply::Conflict,
             (_, Response::NotLeader { hint }) => Reply::NotLeader { leader: hint },
             (_, Response::Busy { .. }) => Reply::Busy,
-            (Call::Begin { .. } | Call::Get { .. }, _) => Reply::Busy,
+            (Call::Begin { .. } | Call::Get { .. } | Call::Scan { .. }, _) => Reply::Busy,
             (Call::Commit { .. }, _) => Reply::Unknown,
         };
         out.push((of.0, NodeOutput::Reply { id: of.1, bytes: reply.encode() }));
@@ -216,4 +275,8 @@ fn commit_of(group: usize, txn: TxnId, reads: &[Bytes], writes: Vec<Write>) -> C
 
 fn engine_key(group: usize, key: &[u8]) -> Bytes {
     Bytes::from(keyspace_of(group).encode(key))
+}
+
+fn engine_range(group: usize, range: &Range<Bytes>) -> KeyRange {
+    KeyRange { start: engine_key(group, &range.start), end: Some(engine_key(group, &range.end)) }
 }

@@ -2,6 +2,8 @@
 
 mod bank;
 mod list_append;
+mod long_fork;
+mod predicate;
 mod register;
 
 use std::fmt;
@@ -17,6 +19,8 @@ use crate::history::{History, Outcome, TransactionId};
 
 pub use bank::BankWorkload;
 pub use list_append::ListAppendWorkload;
+pub use long_fork::LongForkWorkload;
+pub use predicate::PredicateWorkload;
 pub use register::RegisterWorkload;
 
 /// A program for each client, and a check of the recorded history.
@@ -31,7 +35,7 @@ pub trait Workload {
     fn check(&self, history: &History) -> Result<(), Violation>;
 }
 
-/// The workloads that a set-up can name.
+/// The workloads that a set-up can name. [`run_with`](super::run_with) takes the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkloadKind {
     /// See [`RegisterWorkload`].
@@ -102,6 +106,13 @@ fn only_looks(client: &Client) -> bool {
 async fn think(client: &Client) {
     let millis = client.random(200);
     client.sleep(Duration::from_millis(millis)).await;
+}
+
+/// Now and then asks for a split between the keys that begin with a letter and a hexadecimal digit.
+async fn split_sometimes(client: &Client, letter: char) {
+    if client.random(4) == 0 {
+        client.split(&format!("{letter}{:x}", client.random(16))).await;
+    }
 }
 
 /// Records the outcome of a transaction. After an unknown outcome the client continues as a new

@@ -50,7 +50,7 @@ async fn run(client: Client, is_careless: bool) {
     }
 }
 
-async fn read(client: &Client, session: u64, keys: &[&str]) {
+pub(super) async fn read(client: &Client, session: u64, keys: &[&str]) {
     let txn = client.recorder().begin(session);
     let snapshot = client.read(keys).await;
     let recorder = client.recorder();
@@ -66,7 +66,7 @@ async fn read(client: &Client, session: u64, keys: &[&str]) {
     }
 }
 
-async fn write(client: &Client, session: &mut u64, key: &str, value: u64) {
+pub(super) async fn write(client: &Client, session: &mut u64, key: &str, value: u64) {
     let txn = client.recorder().begin(*session);
     client.recorder().op(txn, Op::write(key, value));
     let result = client.commit(0, &[], &[(key, Some(&value.to_le_bytes()))]).await;
