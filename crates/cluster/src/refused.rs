@@ -7,9 +7,9 @@
 //!   state   | all that began up to: timestamp | count | start home nonce …      numbers: varints
 //! ```
 //!
-//! This happens only if the node that drives a transaction has stopped or is cut off, so there are
-//! few. Beyond a limit the oldest ones become one timestamp, which stands for everything that
-//! began before.
+//! This happens if the node that drives a transaction has stopped or is cut off, and if an older
+//! transaction wants its keys. Beyond a limit the oldest ones become one timestamp, which stands
+//! for everything that began before.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,12 @@ pub(crate) struct Refused {
 
 impl Refused {
     pub(crate) fn has(&self, txn: &TxnId) -> bool {
-        txn.start <= self.upto || self.names.contains(txn)
+        self.has_by_age(txn) || self.names.contains(txn)
+    }
+
+    /// Returns true if a transaction is refused like all that are as old.
+    pub(crate) fn has_by_age(&self, txn: &TxnId) -> bool {
+        txn.start <= self.upto
     }
 
     pub(crate) fn add(&mut self, txn: TxnId) {

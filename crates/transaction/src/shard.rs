@@ -193,6 +193,17 @@ impl Shard {
         self.has_promises().then(|| self.sequencer.promise_of(txn))?
     }
 
+    /// Asks that a transaction with a promise here be decided at once, without the node that drives
+    /// it.
+    pub fn hurry(&self, txn: &TxnId) {
+        self.sequencer.hurry(txn);
+    }
+
+    /// Returns the transactions that are to be decided at once, each of them once.
+    pub fn take_hurried(&self) -> Vec<TxnId> {
+        self.sequencer.take_hurried()
+    }
+
     /// Returns true if a transaction has promised its part here, with the record of its outcome.
     pub fn has_promised_record(&self, txn: &TxnId, anchor: Option<&[u8]>) -> bool {
         let record = || self.log.records().key(txn, anchor);

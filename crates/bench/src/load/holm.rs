@@ -193,16 +193,21 @@ impl Connection {
             .first_mut()
             .into_iter()
             .for_each(|first| first.keyspace.clone_from(&self.shared.keyspace));
-        let id = Some(self.next_id());
-        let request = v1::ExecuteRequest {
-            id,
-            operations,
-            anchored: true,
-            is_first: true,
-            ..Default::default()
-        };
         let first = rows.first().map_or(&[][..], |(key, _)| *key);
-        let reply = self.ask(first, request).await??;
+        let reply = loop {
+            let request = v1::ExecuteRequest {
+                id: Some(self.next_id()),
+                operations: operations.clone(),
+                anchored: true,
+                is_first: true,
+                ..Default::default()
+            };
+            match self.ask(first, request).await? {
+                // It was given up for an older one; the client library sends it again, too.
+                Err(status) if status.code() == tonic::Code::Aborted => {}
+                reply => break reply?,
+            }
+        };
         self.shared.now.fetch_max(reply.commit_ts, Ordering::Relaxed);
         Ok(())
     }

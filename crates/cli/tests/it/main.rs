@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+mod anomalies;
 mod backups;
 mod bed;
 mod brought;
@@ -14,7 +15,6 @@ mod crash;
 mod exit_codes;
 mod files;
 mod hashed;
-
 mod merges;
 mod monitoring;
 mod moves;
@@ -22,8 +22,12 @@ mod open_files;
 mod readme;
 mod recover;
 mod released;
+#[path = "../../../client/tests/it/runner.rs"]
+mod runner;
 mod served;
 mod shards;
 mod sim;
 mod transcript;
 mod users;
+#[path = "../../../transaction/src/tests/words.rs"]
+mod words;

@@ -31,10 +31,15 @@ pub(crate) fn leaders(bed: &Bed, of: &Served, shards: usize) -> Vec<u64> {
 
 /// Waits until each of three nodes leads one of three shards.
 fn spread(bed: &Bed, of: &Served) {
+    spread_evenly(bed, of, 3);
+}
+
+/// Waits until each of three nodes leads a third of the shards.
+pub(crate) fn spread_evenly(bed: &Bed, of: &Served, shards: usize) {
     wait_for(|| {
-        let mut leaders = leaders(bed, of, 3);
-        leaders.sort_unstable();
-        if leaders == [1, 2, 3] { Ok(()) } else { Err(leaders.into()) }
+        let leaders = leaders(bed, of, shards);
+        let led = |node| leaders.iter().filter(|leader| **leader == node).count();
+        if [1, 2, 3].map(led) == [shards / 3; 3] { Ok(()) } else { Err(leaders.into()) }
     });
 }
 
@@ -119,14 +124,19 @@ fn a_new_keyspace_is_split_before_it_has_rows() {
 /// Runs a test on a database whose keys `a` to `z` are in the shards 2, 3 (from `h`) and 4 (from
 /// `q`), through each node.
 fn in_three_shards(test: impl AsyncFn(Database, Keyspace)) {
+    in_shards(&["h", "q"], test);
+}
+
+/// The same with shards that begin at these keys.
+fn in_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace)) {
     let bed = Bed::new();
     // The third one commits in two phases: no client can tell, and both can meet.
     let nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    for key in ["h", "q"] {
+    for key in splits {
         bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
     }
-    spread(&bed, &nodes[0]);
+    spread_evenly(&bed, &nodes[0], splits.len() + 1);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for node in &nodes {
         runtime.block_on(async {
@@ -454,9 +464,33 @@ fn operations_that_are_sent_twice_take_place_once() {
     assert_eq!(bed.ok(&["--db", &nodes[0].url(), "get", "r"]), "10\n");
 }
 
+/// As on a directory, where they cannot conflict.
+#[test]
+fn transactions_that_only_write_the_same_keys_all_commit() {
+    in_three_shards(async |db, keys| {
+        let mut running = JoinSet::new();
+        for writer in 0..8 {
+            let (db, keys) = (db.clone(), keys.clone());
+            running.spawn(async move {
+                for round in 0..10 {
+                    let mut txn = db.begin();
+                    for key in ["a", "i", "r"] {
+                        txn.put(&keys, key, format!("{writer} {round}")).unwrap();
+                    }
+                    txn.commit().await.unwrap();
+                }
+            });
+        }
+        running.join_all().await;
+        let last = db.get(&keys, "a").await.unwrap();
+        assert_eq!(db.get(&keys, "i").await.unwrap(), last);
+        assert_eq!(db.get(&keys, "r").await.unwrap(), last);
+    });
+}
+
 #[test]
 fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
-    in_three_shards(async |db, keys| {
+    in_shards(&["b", "h", "i", "q", "r"], async |db, keys| {
         for parties in 2..=6 {
             let wanted = ["a", "h", "q", "b", "i", "r"];
             let mut begun = Vec::new();

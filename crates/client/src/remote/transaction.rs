@@ -29,6 +29,10 @@ use crate::keyspace::Keyspace;
 use crate::scan::Scan;
 use crate::transaction::Settings;
 
+/// How often a commit in several shards is sent under a new name, after it was given up for an
+/// older transaction. Each time there is one fewer of those.
+const GIVEN_UP_MAX: u32 = 64;
+
 /// The read timestamp of a transaction or snapshot, chosen by its first read.
 pub(crate) struct Moment {
     remote: Arc<Remote>,
@@ -464,7 +468,7 @@ impl Transaction {
             None => remote.new_name().await?,
         };
         let answer_at = |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
-        let mut was_renamed = false;
+        let (mut was_renamed, mut given_up) = (false, 0);
         let answer = loop {
             // The program may have used its own name before.
             let mut is_first = self.settings.id.is_none();
@@ -475,6 +479,8 @@ impl Transaction {
                 async move { asked.await.map_err(|status| complete(status, || txn.own_keys())) }
             };
             let answer = remote.commit("commit", (id, self.anchor()), send, answer_at).await;
+            let has_no_winner =
+                matches!(&answer, Err(Error::Conflict(it)) if it.winner_ts == it.read_ts);
             match remote.renamed(id, &answer) {
                 Some(new) if self.settings.id.is_none() && !was_renamed => {
                     if held.is_some() {
@@ -482,6 +488,10 @@ impl Transaction {
                         let _ = remote.roll_back(id).await;
                     }
                     (id, was_renamed) = (new, true);
+                }
+                // Nothing that it has read has changed. With the same start it keeps its age.
+                _ if has_no_winner && self.settings.id.is_none() && given_up < GIVEN_UP_MAX => {
+                    (id, given_up) = (remote.name_from(id.start), given_up + 1);
                 }
                 _ => break answer,
             }

@@ -13,6 +13,7 @@ mod histories;
 mod lifetimes;
 mod limits;
 mod proxy;
+mod runner;
 mod scenarios;
 mod scripts;
 mod typed;

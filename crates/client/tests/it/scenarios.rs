@@ -10,7 +10,8 @@ use holm_client::{
 };
 use tokio::sync::oneshot;
 
-use crate::world::{ALL, Target, World, everywhere, without_timestamps};
+use crate::runner::without_timestamps;
+use crate::world::{ALL, Target, World, everywhere};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keyspaces_are_created_found_and_listed() {

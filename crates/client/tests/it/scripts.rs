@@ -4,42 +4,14 @@
 //! Scripts with commands that inspect internals (garbage, locks, commits in flight) are left out,
 //! and so are those in which a transaction waits: `scenarios` covers waiting.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use goldenscript::{Argument, Command, Context};
-use holm_client::{
-    Bytes, Database, Error, Keyspace, KeyspaceOptions, Result, Row, Savepoint, Snapshot, Timestamp,
-    Transaction,
-};
+use holm_client::KeyspaceOptions;
 use tokio::runtime::Runtime;
 
-use crate::words::{
-    Answer, long_key, names, pairs, range_of, scan_of, scripts_below, shown, shown_value, sized,
-};
-use crate::world::{ALL, Target, World, without_timestamps};
-
-/// Number of commits before the first one of a script: the creation of the keyspace.
-const BEFORE: u64 = 1;
-
-/// Commands that exclude a script.
-const UNKNOWN: [&str; 12] = [
-    "collect",
-    "sync\n",
-    "finish ",
-    "\nlocks\n",
-    "pending",
-    "watch ",
-    "next",
-    "older_than",
-    "unsynced",
-    "waits for",
-    "position",
-    "drop",
-];
-
-/// Scripts in which transactions conflict over x and y at once.
-const TWO_CONFLICTS: [&str; 2] = ["anomaly/g0_dirty_write", "anomaly/g_single_read_skew"];
+use crate::runner::{Runner, TWO_CONFLICTS, is_known, without_timestamps};
+use crate::words::scripts_below;
+use crate::world::{ALL, Target, World};
 
 #[test]
 fn scripts_give_the_answers_written_in_them() {
@@ -57,7 +29,6 @@ fn compare(targets: &[Target], options: KeyspaceOptions) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../transaction/src/testscripts");
     let scripts = scripts_below(&root).into_iter();
     let scripts = scripts.map(|path| (std::fs::read_to_string(&path).unwrap(), path));
-    let is_known = |script: &str| !UNKNOWN.iter().any(|word| script.contains(word));
     let scripts: Vec<_> = scripts.filter(|(script, _)| is_known(script)).collect();
     assert!(scripts.len() >= 25, "{}: {scripts:?}", scripts.len());
     let mut failed = Vec::new();
@@ -73,9 +44,12 @@ fn compare(targets: &[Target], options: KeyspaceOptions) {
                 continue;
             }
             let runtime = Runtime::new().unwrap();
-            let mut runner = Runner::new(runtime, target, options);
+            let world = runtime.block_on(World::new(target));
+            let keys = runtime.block_on(world.client.keyspace_with("k", options)).unwrap();
+            let mut runner = Runner::new(&runtime, &world.client, keys, Some(&world.db));
             let answers = goldenscript::generate(&mut runner, script).unwrap();
-            runner.end();
+            drop(runner);
+            runtime.block_on(world.end());
             let (script, answers) = match target {
                 Target::Faulty(_) => (without_timestamps(script), without_timestamps(&answers)),
                 _ => (script.clone(), answers),
@@ -96,262 +70,4 @@ fn compare(targets: &[Target], options: KeyspaceOptions) {
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-}
-
-struct Runner {
-    runtime: Runtime,
-    world: World,
-    keys: Keyspace,
-    transactions: BTreeMap<String, Transaction>,
-    savepoints: BTreeMap<String, Savepoint>,
-    views: BTreeMap<String, Snapshot>,
-}
-
-impl Runner {
-    fn new(runtime: Runtime, target: Target, options: KeyspaceOptions) -> Runner {
-        let world = runtime.block_on(World::new(target));
-        let keys = runtime.block_on(world.client.keyspace_with("k", options)).unwrap();
-        let (transactions, savepoints, views) = Default::default();
-        Runner { runtime, world, keys, transactions, savepoints, views }
-    }
-
-    fn end(self) {
-        let Runner { runtime, world, transactions, views, .. } = self;
-        drop((transactions, views));
-        runtime.block_on(world.end());
-    }
-
-    fn client(&self) -> Database {
-        self.world.client.clone()
-    }
-}
-
-impl goldenscript::Runner for Runner {
-    type Command = Command;
-
-    fn run(&mut self, command: &Command, context: &Context) -> Answer {
-        match context.prefix.as_deref() {
-            None => self.set(command),
-            Some(name) if command.name == "begin" => self.begin(name, command),
-            Some(name) if command.name == "view" => self.view(name, command),
-            Some(name) if self.views.contains_key(name) => self.run_view(name, command),
-            Some(name) => self.run_transaction(name, command),
-        }
-    }
-}
-
-impl Runner {
-    fn set(&mut self, command: &Command) -> Answer {
-        match command.name.as_str() {
-            "set" => {}
-            "many" => return self.many(command),
-            "stats" => {
-                let stats = self.world.db.stats().transactions;
-                let (commits, conflicts) = (stats.commits - BEFORE, stats.conflicts);
-                let deadlocks = stats.deadlocks;
-                return Ok(format!(
-                    "{commits} commits, {conflicts} conflicts, {deadlocks} deadlocks"
-                ));
-            }
-            other => return Err(format!("unknown command {other}").into()),
-        }
-        let mut txn = self.client().begin();
-        for (name, value) in pairs(&command.args) {
-            txn.put(&self.keys, name, sized(value))?;
-        }
-        let committed = self.runtime.block_on(txn.commit());
-        Ok(show(committed.map(|ts| format!("@{}", shifted(ts)))))
-    }
-
-    /// Commits many rows, one after the other. They are written directly to the database, since no
-    /// test depends on their path.
-    fn many(&mut self, command: &Command) -> Answer {
-        let mut args = command.consume_args();
-        let prefix = args.next_pos().ok_or("a prefix")?;
-        let count: u64 = args.take_key("count").ok_or("count=")?.parse()?;
-        let keys = self.world.db.keyspace("k")?;
-        for n in 0..count {
-            self.world.db.put(&keys, format!("{prefix}{n:05}"), n.to_string())?;
-        }
-        Ok(format!("@{}", shifted(self.world.db.now())))
-    }
-
-    fn begin(&mut self, name: &str, command: &Command) -> Answer {
-        let mut builder = self.client().transaction();
-        for arg in &command.args {
-            builder = match arg {
-                Argument::Positional(word) if word == "readonly" => builder.read_only(),
-                Argument::Positional(word) if word == "snapshot" => builder.snapshot_isolation(),
-                Argument::KeyValue(key, value) if key == "label" => builder.label(value.as_str()),
-                Argument::KeyValue(key, value) if key == "label_bytes" => {
-                    builder.label("l".repeat(value.parse()?))
-                }
-                other => return Err(format!("unknown argument {other}").into()),
-            };
-        }
-        let txn = builder.begin();
-        let reads = self.runtime.block_on(txn.read_timestamp())?;
-        self.transactions.insert(name.into(), txn);
-        Ok(format!("reads @{}", shifted(reads)))
-    }
-
-    fn run_transaction(&mut self, name: &str, command: &Command) -> Answer {
-        let Some(mut txn) = self.transactions.remove(name) else {
-            return Err(format!("there is no {name}").into());
-        };
-        let args = names(command);
-        let keys = self.keys.clone();
-        let answer = match command.name.as_str() {
-            "get" => read_all(&args, |name| self.runtime.block_on(txn.get(&keys, name))),
-            "get_long" => {
-                read_all(&args, |bytes| self.runtime.block_on(txn.get(&keys, long_key(bytes))))
-            }
-            "get_for_update" => {
-                read_all(&args, |name| self.runtime.block_on(txn.get_for_update(&keys, name)))
-            }
-            "lock_long" => {
-                let mut lock = |key| self.runtime.block_on(txn.get_for_update(&keys, key));
-                read_all(&args, |bytes| lock(long_key(bytes)))
-            }
-            "put" => show(
-                pairs(&command.args)
-                    .try_for_each(|(name, value)| txn.put(&keys, name, sized(value)))
-                    .map(|()| String::new()),
-            ),
-            "put_long" => show(txn.put(&keys, long_key(&args[0]), "").map(|()| String::new())),
-            "delete" => {
-                let deleted = args.iter().try_for_each(|name| txn.delete(&keys, name));
-                show(deleted.map(|()| String::new()))
-            }
-            "scan" => {
-                let (range, is_reverse, limit) = scan_of(command)?;
-                let scan = txn.scan(&keys, range);
-                let scan = if is_reverse { scan.reverse() } else { scan };
-                show(self.runtime.block_on(take(scan, limit)).map(rows))
-            }
-            "scan_long" => {
-                let scan = txn.scan(&keys, long_key(&args[0])..);
-                show(self.runtime.block_on(take(scan, 1)).map(rows))
-            }
-            "delete_range" => {
-                let deleted = txn.delete_range(&keys, range_of(&args[0]));
-                show(self.runtime.block_on(deleted).map(|count| format!("{count} deleted")))
-            }
-            "savepoint" => {
-                self.savepoints.insert(args[0].clone(), txn.savepoint());
-                String::new()
-            }
-            "rollback_to" => {
-                show(txn.rollback_to(self.savepoints[&args[0]]).map(|()| String::new()))
-            }
-            "rollback" => {
-                self.runtime.block_on(txn.rollback());
-                return Ok("rolled back".into());
-            }
-            "commit" => {
-                let committed = self.runtime.block_on(txn.commit());
-                return Ok(show(committed.map(|ts| format!("committed @{}", shifted(ts)))));
-            }
-            other => return Err(format!("unknown command {other}").into()),
-        };
-        self.transactions.insert(name.into(), txn);
-        Ok(answer)
-    }
-
-    fn view(&mut self, name: &str, command: &Command) -> Answer {
-        let mut args = command.consume_args();
-        let at: Option<u64> = args.take_key("at").map(str::parse).transpose()?;
-        let client = self.client();
-        let view = self.runtime.block_on(async {
-            match at {
-                Some(ts) => client.at(Timestamp::from_raw(ts + BEFORE)).await,
-                None => client.snapshot().await,
-            }
-        });
-        Ok(show(view.map(|view| {
-            let answer = format!("reads @{}", shifted(view.timestamp()));
-            self.views.insert(name.into(), view);
-            answer
-        })))
-    }
-
-    fn run_view(&mut self, name: &str, command: &Command) -> Answer {
-        let view = &self.views[name];
-        match command.name.as_str() {
-            "get" => {
-                let mut answers = Vec::new();
-                // A client does not get the commit timestamp of each value, so it is read from the
-                // database.
-                let inner = self.world.db.at(view.timestamp())?;
-                let keys = self.world.db.keyspace("k")?;
-                for name in names(command) {
-                    let value = self.runtime.block_on(view.get(&self.keys, &name))?;
-                    let versioned = inner.get_versioned(&keys, &name)?;
-                    answers.push(match (value, versioned) {
-                        (Some(value), Some((ts, _))) => {
-                            format!("{name}={} @{}", shown(&value), shifted(ts))
-                        }
-                        (None, None) => format!("{name} is absent"),
-                        other => format!("{name}: {other:?}"),
-                    });
-                }
-                Ok(answers.join(" "))
-            }
-            "scan" => {
-                let (range, is_reverse, limit) = scan_of(command)?;
-                let scan = view.scan(&self.keys, range);
-                let scan = if is_reverse { scan.reverse() } else { scan };
-                Ok(show(self.runtime.block_on(take(scan, limit)).map(rows)))
-            }
-            other => Err(format!("unknown command {other}").into()),
-        }
-    }
-}
-
-fn read_all(names: &[String], mut read: impl FnMut(&str) -> Result<Option<Bytes>>) -> String {
-    let answers = names.iter().map(|name| match read(name) {
-        Ok(value) => shown_value(name, value.as_deref()),
-        Err(error) => show(Err(error)),
-    });
-    answers.collect::<Vec<_>>().join(" ")
-}
-
-async fn take(mut scan: holm_client::Scan<'_>, limit: usize) -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
-    while rows.len() < limit
-        && let Some(row) = scan.try_next().await?
-    {
-        rows.push(row);
-    }
-    Ok(rows)
-}
-
-fn rows(rows: Vec<Row>) -> String {
-    let rows = rows.iter().map(|row| format!("{}={}", shown(row.key()), shown(row.value())));
-    let rows: Vec<_> = rows.collect();
-    if rows.is_empty() { "no rows".into() } else { rows.join(" ") }
-}
-
-fn shifted(ts: Timestamp) -> Timestamp {
-    Timestamp::from_raw(ts.raw() - BEFORE)
-}
-
-/// Formats an answer as in the scripts, which do not name keyspaces.
-fn show(answer: Result<String>) -> String {
-    answer.unwrap_or_else(|error| {
-        let again = if error.is_retryable() { " [retryable]" } else { "" };
-        let error = match error {
-            Error::Conflict(mut conflict) => {
-                conflict.keyspace.name = None;
-                conflict.winner_ts = shifted(conflict.winner_ts);
-                conflict.read_ts = shifted(conflict.read_ts);
-                Error::Conflict(conflict)
-            }
-            Error::InTheFuture { asked, newest } => {
-                Error::InTheFuture { asked: shifted(asked), newest: shifted(newest) }
-            }
-            other => other,
-        };
-        format!("error{again}: {error}")
-    })
 }

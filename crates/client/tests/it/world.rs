@@ -129,23 +129,6 @@ pub(crate) async fn reach(url: &str, options: Options) -> Database {
     }
 }
 
-/// Replaces all timestamps in a text. Over a faulty network, a transaction that is refused while in
-/// doubt is aborted for good, which is a commit of its own and changes later timestamps.
-pub(crate) fn without_timestamps(text: &str) -> String {
-    let mut out = String::new();
-    for word in text.split_inclusive([' ', '\n']) {
-        let end = word.trim_end_matches([' ', '\n', ',', ';']);
-        let digits = end.strip_prefix('@').unwrap_or(end);
-        let is_one = end.starts_with('@')
-            || [" at ", "timestamp ", "commit is "].iter().any(|before| out.ends_with(before));
-        match is_one && digits.parse::<u64>().is_ok() {
-            true => out.push_str(&word.replace(digits, "#")),
-            false => out.push_str(word),
-        }
-    }
-    out
-}
-
 pub(crate) fn local(port: u16) -> ServerOptions {
     ServerOptions::new().address(SocketAddr::from(([127, 0, 0, 1], port)))
 }

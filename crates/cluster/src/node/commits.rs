@@ -259,6 +259,10 @@ impl Node {
                 let answer = if may_have { not_now(false) } else { refused };
                 self.answer_commit(number, answer, out);
             }
+            (Step::Promises(_) | Step::Decision, refused) if cfg!(mutant = "aborts_in_doubt") => {
+                self.end_first(number, Outcome::Aborted, out);
+                self.end_all(number, Outcome::Aborted, refused, out);
+            }
             (Step::Promises(_) | Step::Decision, refused) => self.abort(number, refused, out),
         }
     }
@@ -305,7 +309,7 @@ impl Node {
         let mut overdue = Vec::new();
         for group in &self.touched {
             if let Some(replica) = self.replicas.get_mut(group) {
-                overdue.extend(replica.overdue().into_iter().map(|promise| (*group, promise)));
+                overdue.extend(replica.overdue(out).into_iter().map(|promise| (*group, promise)));
             }
         }
         let mut endings = Vec::new();

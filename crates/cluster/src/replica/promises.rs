@@ -32,6 +32,8 @@ use super::Replica;
 use super::commits::{Answer, Taken};
 use crate::codec::committed_at;
 use crate::command::{Body, Command, Write};
+use crate::node::Output;
+use crate::refusal::Refusal;
 use crate::request::{Commit, Response};
 use crate::state::{Outcome, TxnId, Unfinished};
 use crate::version::{ONE_ROUND, PROMISES};
@@ -105,6 +107,10 @@ impl Replica {
         let Some(log) = self.leader_log() else { return Ok(self.not_leader().into()) };
         let is_refused =
             || self.state.refused.has(&part.txn) || self.known.refusing.contains(&part.txn);
+        if part.is_at_once && self.state.refused.has_by_age(&part.txn) {
+            // Most likely it was never refused. This answer has it sent again, for two rounds.
+            return Ok(Response::Refused(Refusal::OtherGroup).into());
+        }
         if part.is_at_once && is_refused() {
             return Ok(Response::Ended(Some(Outcome::Aborted)).into());
         }
@@ -211,13 +217,15 @@ impl Replica {
         })
     }
 
-    /// Returns the promises whose transactions should have ended, each once in a while.
-    pub(crate) fn overdue(&mut self) -> Vec<Overdue> {
+    /// Returns the promises whose transactions should have ended, each once in a while, and those
+    /// that others cannot wait for.
+    pub(crate) fn overdue(&mut self, out: &mut Vec<Output>) -> Vec<Overdue> {
         if self.leading.is_none() || self.state.promises.is_empty() {
             self.known.promises.clear();
             return Vec::new();
         }
         let (now, patience) = (self.now, self.patience());
+        let hurried = self.shard().map(|shard| shard.take_hurried()).unwrap_or_default();
         let (promises, lasted) = (&self.state.promises, &mut self.known.lasted_ticks);
         self.known.promises.retain(|txn, since| {
             let is_open = promises.contains_key(txn);
@@ -226,16 +234,21 @@ impl Replica {
             }
             is_open
         });
-        let mut overdue = Vec::new();
+        let (mut overdue, mut is_any_late) = (Vec::new(), false);
         for (txn, (since, part)) in promises {
             let asked_at = self.known.promises.entry(*txn).or_insert(now);
-            if asked_at.after(patience) <= now {
-                *asked_at = now;
-                *lasted = patience.max(*lasted);
+            let is_late = asked_at.after(patience) <= now;
+            if is_late {
+                (*asked_at, *lasted, is_any_late) = (now, patience.max(*lasted), true);
+            }
+            if is_late || hurried.contains(txn) {
                 let others = elsewhere(&part.writes).map(|(_, _, keys)| keys);
                 let (txn, since, anchor) = (*txn, *since, part.anchor.clone());
                 overdue.push(Overdue { txn, since, others, anchor });
             }
+        }
+        if is_any_late {
+            self.refuse_blocked(out);
         }
         overdue
     }

@@ -198,7 +198,8 @@ impl Replica {
 
     /// Returns true if reads at a timestamp give what they will always give.
     pub(super) fn is_sure(&self, ts: Timestamp) -> bool {
-        ts <= self.state.last_ts || ts <= self.time.sure && self.leading.is_some()
+        let has_passed = ts <= self.time.sure || cfg!(mutant = "reads_without_fence");
+        ts <= self.state.last_ts || has_passed && self.leading.is_some()
     }
 
     /// Begins a transaction of the first group, if other groups may be ahead of what is applied

@@ -15,3 +15,4 @@ mod several;
 mod shard;
 mod snapshots;
 mod stage;
+mod waits;

@@ -108,19 +108,10 @@ impl World {
         ExecuteRequest { id, operations, ..Default::default() }
     }
 
-    /// Commits operations as clients do: after a conflict under another name. There is one while
-    /// some shard has not heard how the transaction before has ended.
+    /// Commits operations.
     async fn commit(&self, operations: Vec<Operation>) -> ExecuteResponse {
-        loop {
-            let asked = self.transaction(operations.clone()).await;
-            let executed = led(async || match self.execute(&asked).await {
-                Err(status) if status.code() == Code::Aborted => Ok(None),
-                executed => executed.map(Some),
-            });
-            if let Some(done) = executed.await {
-                return done;
-            }
-        }
+        let asked = self.transaction(operations).await;
+        led(async || self.execute(&asked).await).await
     }
 
     async fn execute(&self, asked: &ExecuteRequest) -> Result<ExecuteResponse, Status> {

@@ -110,6 +110,7 @@ pub fn read_log(
     visit: impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<Recovered> {
     let (recovered, damage) = read_log_through_damage(disk, folder, database_id, start, visit)?;
+    let damage = damage.filter(|_| !cfg!(mutant = "takes_damage_for_the_end"));
     damage.map_or(Ok(recovered), |damage| Err(damage.into_error()))
 }
 

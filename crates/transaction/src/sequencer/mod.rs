@@ -50,7 +50,6 @@ use crate::log::Appended;
 use crate::watch::WatchQueue;
 use crate::{Conflict, Error, KeyspaceName, Result, Touched, TxnId};
 
-pub(crate) use self::promises::Blocker;
 use self::promises::Promises;
 pub use self::promises::{Part, Promise};
 
@@ -150,7 +149,7 @@ pub(crate) enum Placed {
     /// The part was promised before, at this timestamp, and that is known to last.
     Promised(Timestamp),
     /// It depends on whether another transaction commits, whose part is promised.
-    Blocked(Blocker),
+    Blocked(crate::TxnId),
 }
 
 /// A commit in the list, with what most validations need. With hundreds of clients each validation

@@ -37,7 +37,7 @@ use storage::sync::{AtomicBool, Mutex, Ordering, lock, wait};
 use super::{Commit, Listed, Order, Placed, Sequencer, log_failed};
 use crate::eval::{Footprint, Verdict, evaluate};
 use crate::log::Appended;
-use crate::{ReadSet, Result, Touched, TxnId, WriteSet};
+use crate::{ReadSet, Result, TxnId, WriteSet};
 
 /// Bytes of commits that are kept for watches while a promise is open. Beyond that they read them
 /// from the history.
@@ -93,30 +93,19 @@ impl Promise {
         self.since <= ts && ranges.iter().any(|range| self.part.writes.key_in(range).is_some())
     }
 
-    /// Returns the key for which another transaction has to wait, and how that one uses it.
-    fn blocks(&self, other: Footprint<'_>) -> Option<(Bytes, Touched)> {
+    /// Returns true if another transaction has to wait.
+    fn blocks(&self, other: Footprint<'_>) -> bool {
         let Part { reads, writes, .. } = &*self.part;
         let own = Footprint { reads, writes, blind: false, record: None };
-        if let Verdict::Conflict { key, .. } = evaluate(own, other.writes) {
-            return Some((key, Touched::Wrote));
+        if let Verdict::Conflict { key, .. } = evaluate(own, other.writes)
+            && !(cfg!(mutant = "promises_allow_phantoms") && reads.range_of(&key).is_some())
+        {
+            return true;
         }
         let none = WriteSet::default();
         let read = Footprint { writes: &none, blind: false, record: None, ..other };
-        match evaluate(read, writes) {
-            Verdict::Conflict { key, touched } => Some((key, touched)),
-            Verdict::Free => None,
-        }
+        matches!(evaluate(read, writes), Verdict::Conflict { .. })
     }
-}
-
-/// A transaction that another one has to wait for, and why.
-pub(crate) struct Blocker {
-    pub(crate) txn: TxnId,
-    /// The timestamp of its promise.
-    pub(crate) since: Timestamp,
-    pub(crate) key: Bytes,
-    /// How the waiting transaction uses the key.
-    pub(crate) touched: Touched,
 }
 
 /// The promises of a shard, and what waits for them.
@@ -137,6 +126,16 @@ struct Open {
     promise: Promise,
     /// Its end has a place in the order.
     is_ending: bool,
+    urgency: Urgency,
+}
+
+/// Whether the transaction of a promise is to be decided without the node that drives it.
+#[derive(PartialEq, Eq)]
+enum Urgency {
+    Usual,
+    Hurried,
+    /// The caller of [`Sequencer::take_hurried`] has it decided.
+    Taken,
 }
 
 impl Promises {
@@ -150,20 +149,18 @@ impl Promises {
     }
 
     pub(super) fn add(&mut self, promise: Promise) {
-        self.open.push(Open { promise, is_ending: false });
+        self.open.push(Open { promise, is_ending: false, urgency: Urgency::Usual });
     }
 
     /// Returns a transaction whose promise another one has to wait for. That may be its own, from
     /// an attempt before the shard was merged with another one: the parts of one attempt have no
     /// key in common.
-    pub(super) fn blocker(&self, footprint: Footprint<'_>) -> Option<Blocker> {
+    pub(super) fn blocker(&self, footprint: Footprint<'_>) -> Option<TxnId> {
         if cfg!(mutant = "promises_block_nothing") {
             return None;
         }
-        self.open.iter().map(|open| &open.promise).find_map(|promise| {
-            let (key, touched) = promise.blocks(footprint)?;
-            Some(Blocker { txn: promise.part.txn, since: promise.since, key, touched })
-        })
+        let blocking = self.open.iter().find(|open| open.promise.blocks(footprint));
+        blocking.map(|open| open.promise.part.txn)
     }
 
     pub(super) fn take_waiting(&mut self) -> Vec<Waker> {
@@ -189,11 +186,7 @@ impl Order {
             || cfg!(mutant = "takes_one_promise_for_another");
         let hidden = self.commits.range(self.shown..).find(|listed| listed.ts == since);
         Some(match hidden {
-            _ if known.is_ending || !is_same => {
-                let key = known.promise.part.anchor.clone().unwrap_or_default();
-                let touched = Touched::Wrote;
-                Placed::Blocked(Blocker { txn: part.txn, since, key, touched })
-            }
+            _ if known.is_ending || !is_same => Placed::Blocked(part.txn),
             Some(hidden) => Placed::Ordered(hidden.commit.clone(), None),
             None => Placed::Promised(since),
         })
@@ -302,6 +295,28 @@ impl Sequencer {
         let promise = open.find(|promise| promise.part.txn == *txn)?.clone();
         let is_visible = promise.since <= self.visible();
         Some((promise, is_visible))
+    }
+
+    /// Marks the promise of a transaction that is to be decided at once.
+    pub(crate) fn hurry(&self, txn: &TxnId) {
+        for open in &mut lock(&self.order).promises.open {
+            if open.promise.part.txn == *txn && open.urgency == Urgency::Usual {
+                open.urgency = Urgency::Hurried;
+            }
+        }
+    }
+
+    /// Returns those transactions, each once, when its promise is visible.
+    pub(crate) fn take_hurried(&self) -> Vec<TxnId> {
+        let (mut hurried, visible) = (Vec::new(), self.visible());
+        for open in &mut lock(&self.order).promises.open {
+            if open.urgency == Urgency::Hurried && !open.is_ending && open.promise.since <= visible
+            {
+                open.urgency = Urgency::Taken;
+                hurried.push(open.promise.part.txn);
+            }
+        }
+        hurried
     }
 
     /// Returns true if there is a promise.

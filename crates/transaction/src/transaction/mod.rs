@@ -525,7 +525,7 @@ impl Transaction {
             Ok(Placed::Blocked(blocker)) => {
                 drop(reads);
                 self.writes = Arc::into_inner(writes).expect("nothing has taken the writes");
-                return self.blocked_by(blocker).map(|txn| Ordered::Blocked(Box::new(txn)));
+                return Ok(Ordered::Blocked(Box::new(self.blocked_by(blocker))));
             }
             Ok(Placed::Promised(_)) => unreachable!("a commit is no promise"),
             Err(error) => {

@@ -6,14 +6,13 @@ use std::task::{Context, Poll};
 
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
-use storage::sync::Ordering;
 
 use super::{PendingCommit, Transaction};
 use crate::check::check_label;
 use crate::eval::Footprint;
 use crate::log::Appended;
 use crate::record::{TxnId, committed_widely};
-use crate::sequencer::{Blocker, Part, Placed, Request};
+use crate::sequencer::{Part, Placed, Request};
 use crate::{Error, Result};
 
 impl Transaction {
@@ -51,19 +50,24 @@ impl Transaction {
     }
 
     /// Has the transaction wait for one whose promise blocks it.
-    ///
-    /// # Errors
-    /// `Conflict` if it holds promises itself, and is younger than the other one. So only older
-    /// transactions wait for younger ones, and none in a circle.
-    pub(super) fn blocked_by(mut self, blocker: Blocker) -> Result<Transaction> {
-        if self.is_promised() && self.options.id > Some(blocker.txn) {
-            self.finish();
-            self.shard.conflicts.fetch_add(1, Ordering::Relaxed);
-            let Blocker { since, key, touched, .. } = blocker;
-            return Err(self.shard.sequencer().conflict(self.read_ts(), &key, touched, since));
+    pub(super) fn blocked_by(mut self, blocker: TxnId) -> Transaction {
+        if let Some(own) = self.options.id.filter(|_| self.is_promised()) {
+            self.avoid_cycle(own, blocker);
         }
-        self.waits_for = Some(blocker.txn);
-        Ok(self)
+        self.waits_for = Some(blocker);
+        self
+    }
+
+    /// Called before a transaction waits that may hold promises in other shards. In a cycle of such
+    /// waits, an older transaction waits for a younger one somewhere. So that one is decided at
+    /// once: it commits if all its parts are promised, and is given up if not ("wound-wait").
+    ///
+    /// The waiting one cannot be given up instead ("wait-die"): promises last a moment beyond the
+    /// acknowledgement, so a program would conflict with its own last commit.
+    fn avoid_cycle(&self, own: TxnId, blocker: TxnId) {
+        if own < blocker {
+            self.shard.hurry(&blocker);
+        }
     }
 
     /// Promises to commit this part of a transaction over several shards, if the transaction does.
@@ -80,8 +84,7 @@ impl Transaction {
     /// With `is_at_once`, the transaction commits as soon as all its parts are promised like this.
     ///
     /// # Errors
-    /// As [`Transaction::commit_pending`]. `Conflict` also if an older transaction is about to
-    /// commit in several shards.
+    /// As [`Transaction::commit_pending`].
     pub fn promise(
         mut self,
         txn: TxnId,
@@ -129,14 +132,15 @@ impl Transaction {
         let shard = self.shard.clone();
         let look = || self.look(footprint);
         let promised = shard.sequencer().commit(request, wall_ms, look, |_, ts| append(ts, &part));
-        self.promised = vec![part.anchor.clone().unwrap_or_default()];
-        self.options.id = Some(txn);
         match promised {
             Ok(Placed::Ordered(commit, _)) => Ok(Some(PendingCommit::new(shard, commit))),
             Ok(Placed::Promised(ts)) => {
                 Ok(Some(PendingCommit { shard, ts, commit: None, is_repetition: true }))
             }
-            Ok(Placed::Blocked(blocker)) => self.blocked_by(blocker).map(|_| None),
+            Ok(Placed::Blocked(blocker)) => {
+                self.avoid_cycle(txn, blocker);
+                Ok(None)
+            }
             Err(Error::Conflict(conflict)) if conflict.winner_ts > shard.visible() => Ok(None),
             Err(Error::Conflict(_))
                 if record.is_some() && shard.record(&txn, part.anchor.as_deref())?.is_some() =>

@@ -421,11 +421,24 @@ impl Replica {
         while let Some((_, id, request)) = leading.blocked.pop_front_if(is_free) {
             free.push((id, request));
         }
+        // The oldest first, as in all other groups: a younger one would be given up for it.
+        free.sort_by_key(|(_, request)| match request {
+            Request::Commit(commit) | Request::Promise(commit) => Some(commit.txn),
+            _ => None,
+        });
         for (id, request) in free {
             self.order_for(id, request, out);
         }
         self.serve_openings(out);
         self.answer_questions();
+    }
+
+    /// Refuses the requests that wait for other transactions, because one of those does not end.
+    /// Their repetitions would take all places of requests in the end.
+    pub(super) fn refuse_blocked(&mut self, out: &mut Vec<Output>) {
+        let response = self.busy();
+        let blocked = self.leading.iter_mut().flat_map(|leading| leading.blocked.drain(..));
+        out.extend(blocked.map(|(_, id, _)| Output::Reply { id, response: response.clone() }));
     }
 
     /// Ends the leadership. Proposed commits may take place or not: the next leader will know.

@@ -248,7 +248,11 @@ impl Replica {
         // The record comes with the end of the promise. The client may know already that the
         // transaction has committed, however long ago that was.
         if shard.has_promised_record(txn, anchor) {
-            return Ok(self.busy().into());
+            if !abort_if_absent {
+                return Ok(self.busy().into());
+            }
+            shard.hurry(txn);
+            return Ok(Taken::Blocked);
         }
         match self.ended(shard, txn, anchor)? {
             Some(known) => Ok(known),
@@ -272,7 +276,9 @@ impl Replica {
         if shard.is_committing(txn, anchor) {
             return Ok(Some(Taken::Blocked));
         }
-        if let Some(unfinished) = self.state.unfinished.get(txn) {
+        if let Some(unfinished) = self.state.unfinished.get(txn)
+            && !cfg!(mutant = "collects_unfinished_records")
+        {
             return answered(Response::Ended(Some(Outcome::Committed(unfinished.ts))));
         }
         if let Some(refusal) = self.refuses_name(txn, anchor) {
