@@ -18,6 +18,7 @@ pub mod checksum;
 pub mod codec;
 pub mod key;
 pub mod limits;
+pub mod order;
 pub mod quantity;
 pub mod range;
 pub mod text;

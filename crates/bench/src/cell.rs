@@ -12,7 +12,7 @@
 //! | `transaction` | a copy of the hot records | YCSB, and read-modify-write |
 //! | `mixed` | a copy of the hot records | the effect of a writer on concurrent readers |
 //! | `queue` | nothing | deletes that accumulate before the next key to read |
-//! | `large` | nothing | values of 16 and 256 KiB |
+//! | `large` | nothing | values of 1, 16 and 256 KiB |
 //! | `open` | the records, closed or killed | time to the first read |
 
 use crate::peer::Role;
@@ -329,6 +329,7 @@ impl Cell {
             (Workload::ReadModifyWrite, &[1, 2, 8][..]),
             (Workload::Mixed, &[1, 2]),
             (Workload::Queue, &[1]),
+            (Workload::LargeFill(1), &[1]),
             (Workload::LargeFill(16), &[1]),
             (Workload::LargeOverwrite(16), &[1]),
             (Workload::LargeFill(256), &[1]),

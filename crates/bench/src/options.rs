@@ -43,6 +43,10 @@ pub struct Options {
     #[arg(long, default_value_t = 15.0)]
     pub patience: f64,
 
+    /// Time for which a store is left alone after `overwrite`, before its space at rest is measured.
+    #[arg(long, default_value_t = 0.0)]
+    pub rest: f64,
+
     /// Ends a cell after this many operations, for equal work instead of equal time.
     #[arg(long)]
     pub ops: Option<u64>,
@@ -190,6 +194,7 @@ impl Options {
             ("--seconds", self.seconds.to_string()),
             ("--warm-up", self.warm_up.to_string()),
             ("--patience", self.patience.to_string()),
+            ("--rest", self.rest.to_string()),
             ("--run", run.to_string()),
             ("--records", self.records.to_string()),
             ("--cold-records", self.cold_records().to_string()),

@@ -100,7 +100,7 @@ impl<'a> Runner<'a> {
     fn setup(&self) -> Setup<'a> {
         let begin = self.cell.workload.begin();
         let large =
-            matches!(self.cell.workload, Workload::LargeFill(_) | Workload::LargeOverwrite(_));
+            matches!(self.cell.workload, Workload::LargeFill(4..) | Workload::LargeOverwrite(_));
         let is_scan = matches!(self.cell.workload, Workload::Scan(_) | Workload::ScanAll(_));
         Setup {
             dir: self.dir,
@@ -336,6 +336,10 @@ impl<'a> Runner<'a> {
     fn settle(&self, store: &dyn Store, measured: &mut Measured) -> Result<()> {
         let before = self.meter.read(Some(store));
         store.settle()?;
+        if self.cell.workload == Workload::Overwrite {
+            thread::sleep(Duration::from_secs_f64(self.options.rest));
+            store.settle()?;
+        }
         prepare::sync_files(self.dir)?;
         let used = self.meter.read(Some(store)).since(before);
         let written = measured.used.written_bytes.zip(used.written_bytes);

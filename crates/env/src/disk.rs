@@ -172,6 +172,12 @@ pub trait File: Send + Sync {
     /// Any error of the system. Any part may have been written then.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
+    /// Announces a sync of these bytes, so that the disk can write them while the next ones are
+    /// made. It is a hint, which promises nothing: a failure is reported by the sync.
+    fn will_sync(&self, offset: u64, len: u64) {
+        let _ = (offset, len);
+    }
+
     /// Makes all bytes written so far durable, and the length that is needed to read them.
     ///
     /// # Errors

@@ -5,6 +5,7 @@
 //! | promise | call |
 //! |---|---|
 //! | [`OpenMode::ReadRandom`], [`File::will_read`] | `posix_fadvise`, `RANDOM` and `WILLNEED` |
+//! | [`File::will_sync`] | `sync_file_range`, `WRITE` alone: it neither waits nor takes an error |
 //! | [`File::sync`] | `fdatasync`: the bytes and the length, not the times |
 //! | [`File::write_durable`] | one `pwrite` on a second descriptor with `O_DIRECT` and `O_DSYNC` |
 //! | [`Disk::sync_dir`] | `fsync` of the folder |
@@ -444,6 +445,17 @@ impl File for RealFile {
         file_size::check(offset + bytes.len() as u64)?;
         // Continues after short and interrupted writes by itself.
         self.buffered.write_all_at(bytes, offset)
+    }
+
+    #[cfg(target_os = "linux")]
+    #[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
+    fn will_sync(&self, offset: u64, len: u64) {
+        // The last page is written to again, which would have to wait for the disk.
+        let end = (offset + len) / WRITE_ALIGN as u64 * WRITE_ALIGN as u64;
+        let Some(len @ 1..) = end.checked_sub(offset) else { return };
+        let file = std::os::fd::AsRawFd::as_raw_fd(&self.buffered);
+        // SAFETY: the descriptor is open, and the call touches no memory of the process.
+        unsafe { libc::sync_file_range(file, offset as _, len as _, libc::SYNC_FILE_RANGE_WRITE) };
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -5,6 +5,7 @@
 //!                 since a disk writes several batches about as soon as one
 //!   holm-flush    memtables that are full, versions past the retention
 //!   holm-lifetimes  keys whose lifetime has passed
+//!   holm-readers  what scans need of caches and compactions
 //!   holm-compact  tables into fewer tables; a few threads of them
 //! ```
 //!
@@ -26,6 +27,10 @@ const COLLECT_EVERY: Duration = Duration::from_secs(1);
 
 /// Longest time between searches for compactions that are due by age alone, without a signal.
 const COMPACT_EVERY: Duration = Duration::from_secs(5);
+
+/// Time between two looks at what scans need, while there are any. Until then they may take three
+/// times as long.
+const READERS_EVERY: Duration = Duration::from_millis(100);
 
 /// Maximum number of compactions at once. Each keeps a processor busy, and the program needs some.
 const COMPACTION_THREADS_MAX: usize = 4;
@@ -130,6 +135,13 @@ impl Background {
             })?;
             threads.push((db.log_signal.clone(), log));
         }
+        let readers = spawn("holm-readers", &db.reader_signal, db, None, |db, signal| {
+            if signal.pause(READERS_EVERY) {
+                db.reader_work();
+            }
+        })?;
+        threads.push((db.reader_signal.clone(), readers));
+        db.reader_signal.work();
         for number in 0..compaction_threads() {
             let signal = &db.compact_signals[number % db.compact_signals.len()];
             let thread = spawn("holm-compact", signal, db, Some(COMPACT_EVERY), move |db, _| {

@@ -59,6 +59,9 @@ pub(crate) struct Inner {
     seeds: AtomicU64,
     pub(crate) log_signal: Arc<Signal>,
     pub(crate) flush_signal: Arc<Signal>,
+    pub(crate) reader_signal: Arc<Signal>,
+    /// The number of scans at the last look at what they need.
+    scans_seen: AtomicU64,
     pub(crate) compact_signals: Vec<Arc<Signal>>,
     /// How many bytes the check of tables may read now. Grows with time.
     scrub_bytes: AtomicU64,
@@ -648,6 +651,8 @@ impl Inner {
             seeds: AtomicU64::new(environment.seed),
             log_signal: Arc::default(),
             flush_signal: Arc::default(),
+            reader_signal: Arc::default(),
+            scans_seen: AtomicU64::new(0),
             compact_signals: (0..compaction_threads()).map(|_| Arc::default()).collect(),
             scrub_bytes: AtomicU64::new(0),
             scrub_from_ms: AtomicU64::new(environment.clock.passed_ms() + SCRUB_AFTER_MS),

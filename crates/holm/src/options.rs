@@ -253,8 +253,9 @@ impl Options {
         let longest = self.memory.memtable_bytes as u64 / 4;
         let longest = longest.clamp(wal.segment_bytes_min, wal.segment_bytes_max);
         let (first, longest) = self.segment_bytes.unwrap_or((wal.segment_bytes_min, longest));
-        // A flush releases four segments, and one of them is prepared for the writer.
-        WalOptions { segment_bytes_min: first, segment_bytes_max: longest, spares_max: 3 }
+        // What the log has needed once, it keeps until the database is idle.
+        let spares_max = (self.log_bytes / longest.max(1)).clamp(3, 64) as usize;
+        WalOptions { segment_bytes_min: first, segment_bytes_max: longest, spares_max }
     }
 
     pub(crate) fn engine(&self, environment: &Environment) -> EngineOptions {

@@ -122,7 +122,17 @@ impl DiskThreads {
         threads.threads.push(spawn("holm-log", Box::new(write))?);
         let (flushing, flushed) = (shared.clone(), engine.clone());
         let flush = move || {
+            let mut looked = flushing.now();
             loop {
+                // Also between flushes that follow each other closely: or the engine would take
+                // itself for idle, and leave the memory of its memtables to the caches.
+                if looked.after(LOOK_EVERY.as_millis() as u64) <= flushing.now() {
+                    looked = flushing.now();
+                    flushed.look_after_disk(&|| ());
+                    if flushed.balance_caches() {
+                        env::heap::trim();
+                    }
+                }
                 match work_due.recv_timeout(LOOK_EVERY) {
                     Ok(Work::Flush(flush)) => {
                         flushing.mailbox.put(Event::Flushed(flush.run()));
@@ -134,12 +144,7 @@ impl DiskThreads {
                         let _ = flushed.prepare_segment();
                         prepares_segment.store(false, Ordering::Release);
                     }
-                    Err(RecvTimeoutError::Timeout) => {
-                        flushed.look_after_disk(&|| ());
-                        if flushed.balance_caches() {
-                            env::heap::trim();
-                        }
-                    }
+                    Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
             }

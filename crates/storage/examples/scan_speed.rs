@@ -75,11 +75,14 @@ fn main() {
         print("visible rows", count, since);
 
         let since = Instant::now();
-        let mut rows = MergedRows::new(cursors(), Timestamp::MAX);
-        let mut count = u64::from(rows.seek(b"").expect("sound"));
-        while rows.next().expect("sound") {
-            count += 1;
-        }
+        let (mut above, mut count) = (cursors(), 0);
+        let mut oldest = above.pop();
+        let visited =
+            MergedRows::new(above, Timestamp::MAX).visit(oldest.as_mut(), (b"", None), |_| {
+                count += 1;
+                std::ops::ControlFlow::Continue(())
+            });
+        visited.expect("sound");
         print("merged rows", count, since);
 
         let since = Instant::now();

@@ -105,31 +105,6 @@ impl<V: Clone> Cache<V> {
         self.shard(hash).get(hash, matches)
     }
 
-    /// Prefetches the index entry of a hash: the first step of a lookup that will come soon.
-    pub(crate) fn prefetch_index(&self, hash: u64) {
-        let shard = self.shard(hash);
-        if let Some(mask) = shard.index.len().checked_sub(1) {
-            prefetch(&raw const shard.index[tag_of(hash) as usize & mask]);
-        }
-    }
-
-    /// Prefetches the value: the second step, after the first should be done.
-    pub(crate) fn prefetch_value(&self, hash: u64) {
-        let shard = self.shard(hash);
-        let Some(mask) = shard.index.len().checked_sub(1) else { return };
-        // Only the preferred place of the entry is checked: few entries are elsewhere, and a miss
-        // does no harm.
-        let entry = shard.index[tag_of(hash) as usize & mask];
-        if let Some(slot) =
-            (entry as u32).checked_sub(1).and_then(|at| shard.slots.get(at as usize))
-        {
-            let start = (&raw const *slot).cast::<u8>();
-            (0..mem::size_of::<Slot<V>>())
-                .step_by(64)
-                .for_each(|at| prefetch(start.wrapping_add(at)));
-        }
-    }
-
     /// Inserts a value that takes `bytes` of memory besides its own size, and replaces any value
     /// that `matches`.
     pub(crate) fn insert(
@@ -163,7 +138,7 @@ impl<V: Clone> Cache<V> {
             total.misses += misses;
             total.inserts += inserts;
             total.evictions += evictions;
-            total.entries += shard.entries() as u64;
+            total.entries += shard.entries as u64;
             total.bytes += shard.bytes() as u64;
             total.capacity_bytes += shard.capacity_bytes as u64;
         });
@@ -194,10 +169,9 @@ pub(crate) struct Shard<V> {
     main: Queue,
     /// Upper halves of hashes that left the small queue unread, each at its place in the index.
     ghosts: Vec<u32>,
+    entries: usize,
     capacity_bytes: usize,
     stats: CacheStats,
-    /// Unused: the row cache has its own shards.
-    pub(crate) generation: u64,
 }
 
 /// Aligned to cache lines, because a hit waits for its slot.
@@ -237,9 +211,9 @@ impl<V: Clone> Shard<V> {
             small: Queue::EMPTY,
             main: Queue::EMPTY,
             ghosts: Vec::new(),
+            entries: 0,
             capacity_bytes,
             stats: CacheStats::default(),
-            generation: 0,
         }
     }
 
@@ -247,8 +221,27 @@ impl<V: Clone> Shard<V> {
         self.small.bytes + self.main.bytes
     }
 
-    fn entries(&self) -> usize {
-        self.index.iter().filter(|&&entry| entry != 0).count()
+    /// Prefetches the index entry of a hash: the first step of a lookup that will come soon.
+    pub(crate) fn prefetch_index(&self, hash: u64) {
+        if let Some(mask) = self.index.len().checked_sub(1) {
+            prefetch(&raw const self.index[tag_of(hash) as usize & mask]);
+        }
+    }
+
+    /// Returns a value, without counting that as its use.
+    pub(crate) fn peek(&self, hash: u64, matches: impl Fn(&V) -> bool) -> Option<&V> {
+        self.slots[self.find(hash, matches)?.1 as usize].value.as_ref()
+    }
+
+    /// Returns true if a value that is missing is worth inserting: there is room for it, or it was
+    /// missing not long ago, too. Otherwise it becomes a ghost at once.
+    pub(crate) fn admits(&mut self, hash: u64, bytes: usize) -> bool {
+        let has_room = self.bytes() + bytes + Self::ENTRY_BYTES <= self.capacity_bytes;
+        if has_room || self.ghosts.is_empty() {
+            return has_room;
+        }
+        let place = self.ghost_place(hash);
+        mem::replace(&mut self.ghosts[place], tag_of(hash)) == tag_of(hash)
     }
 
     pub(crate) fn get(&mut self, hash: u64, matches: impl Fn(&V) -> bool) -> Option<V> {
@@ -317,11 +310,7 @@ impl<V: Clone> Shard<V> {
 
     /// Moves the remaining values into slots and an index of the right size.
     fn shrink(&mut self) {
-        let empty = Shard {
-            stats: self.stats,
-            generation: self.generation,
-            ..Shard::new(self.capacity_bytes)
-        };
+        let empty = Shard { stats: self.stats, ..Shard::new(self.capacity_bytes) };
         let mut old = mem::replace(self, empty);
         for queue in [old.small, old.main] {
             let mut next = queue.oldest;
@@ -412,6 +401,7 @@ impl<V: Clone> Shard<V> {
     }
 
     fn put_slot(&mut self, slot: Slot<V>) -> u32 {
+        self.entries += 1;
         let at = self.free;
         match self.slots.get_mut(at as usize) {
             Some(free) => {
@@ -431,6 +421,7 @@ impl<V: Clone> Shard<V> {
     fn remove_at(&mut self, mut gap: usize, at: u32) {
         self.unlink(at);
         let slot = &mut self.slots[at as usize];
+        self.entries -= 1;
         slot.value = None;
         slot.older = mem::replace(&mut self.free, at);
         let mask = self.index.len() - 1;
@@ -514,7 +505,8 @@ impl<V: Clone> Shard<V> {
             }
             assert_eq!((queue.newest, queue.bytes), (older, bytes));
         }
-        assert_eq!(linked, self.entries());
+        assert_eq!(linked, self.entries);
+        assert_eq!(linked, self.index.iter().filter(|&&entry| entry != 0).count());
         assert_eq!(linked, self.slots.iter().filter(|slot| slot.value.is_some()).count());
         assert!(self.bytes() <= self.capacity_bytes);
     }

@@ -27,6 +27,7 @@
 //! | a copy while it runs | [`checkpoint`] |
 //! | opening, also after a crash | [`recovery`] |
 //! | division of the memory budget | [`memory`] |
+//! | caches and files follow the load | [`adapt`] |
 //! | write throttling | [`pressure`] |
 //! | flushes that free deleted space | [`replaced`] |
 //! | checking all files | [`verify`] |
@@ -52,6 +53,7 @@
 //! The order of commits and their visibility: see the `transaction` crate. Threads: the caller runs
 //! [`Engine::flush_next`] and [`Engine::compact_next`] on its own threads.
 
+mod adapt;
 mod balance;
 mod bulk;
 mod changes;
@@ -93,6 +95,7 @@ use crate::reserve::Reserve;
 use crate::row_cache::RowCache;
 use crate::sync::{AtomicBool, AtomicU64, Condvar, Mutex, Ordering, lock};
 use crate::table::TableOptions;
+use crate::version::Version;
 use crate::wal::{self, Lsn, Wal, WalOptions};
 use crate::{Error, Result};
 
@@ -109,7 +112,7 @@ pub use stats::{EngineStats, LevelStats, ValueStats};
 
 pub use versions::Place;
 
-use balance::{Balance, Counted};
+use balance::Balance;
 use compact::Compactions;
 use gaps::Gaps;
 use recovery::Full;
@@ -337,6 +340,12 @@ impl Engine {
         memory::LOOK_BYTES.min(self.memory.memtable_bytes as u64 / 8).min(self.log_bytes_max / 8)
     }
 
+    /// Returns the live tables, for work that takes long. With the whole view it would keep
+    /// memtables in memory after their flush.
+    fn version(&self) -> Arc<Version> {
+        self.view.load().version.clone()
+    }
+
     fn new_memtable(&self) -> Memtable {
         let memtable = Memtable::new(self.hash_seed, Tombstones::Kept);
         memtable.raise_floor(self.pins.watermark());
@@ -379,6 +388,12 @@ impl Engine {
     pub fn prepare_segment(&self) -> Result<()> {
         let _files = lock(&self.files);
         self.wal.prepare_segment()
+    }
+
+    /// Removes spare segments of the log until so many are left; returns true if there were more.
+    fn remove_spares(&self, kept: usize) -> bool {
+        let _files = lock(&self.files);
+        self.wal.remove_spares(kept)
     }
 
     /// Returns the log position at which replay would begin.
@@ -429,32 +444,6 @@ impl Engine {
         collected
     }
 
-    /// Adapts the caches to the load: divides their memory between hot rows and blocks by the hits
-    /// and misses since the last call, and lends them the memory of unused memtables while there
-    /// are no writes. Returns true if much memory was freed in small pieces, so that the allocator
-    /// should return it.
-    pub fn balance_caches(&self) -> bool {
-        let mut balance = lock(&self.balance);
-        if self.memory.has_row_cache {
-            let scans = self.counters.scans.load(Ordering::Relaxed);
-            let blocks = self.tables.blocks.stats();
-            let counted = Counted::new(&self.rows.stats(), scans, &blocks);
-            balance.measure(counted, self.memory.cache_bytes as u64 / self.tables.block_bytes());
-            self.size_rows(&mut balance);
-        }
-        let log_next = self.log_next.load(Ordering::Relaxed);
-        let is_idle = balance.is_idle(log_next) && !self.wants_flush();
-        self.tables.account_writes(!is_idle);
-        self.tables.has_returned_memory()
-    }
-
-    fn size_rows(&self, balance: &mut Balance) {
-        if let Some(bytes) = balance.row_bytes(self.tables.cache_bytes()) {
-            self.rows.set_capacity(bytes);
-            self.tables.account_rows(self.rows.bytes());
-        }
-    }
-
     /// Returns the floor: the oldest timestamp at which a reader can be registered.
     pub fn oldest_readable(&self) -> Timestamp {
         self.pins.floor()
@@ -468,7 +457,9 @@ impl Engine {
         if self.is_read_only || self.is_closed.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
-        self.wal.close(self.log_start())
+        self.wal.close(self.log_start())?;
+        self.remove_spares(0);
+        Ok(())
     }
 
     /// Returns the directory.

@@ -199,8 +199,12 @@ impl RowCache {
         let invalidation = Invalidation { state: &self.state };
         let number = state >> RUNNING_BITS;
         // Concurrent invalidations may visit a shard in either order.
-        self.for_each_shard(|shard| shard.generation = shard.generation.max(number));
-        if self.is_on.load(Ordering::Relaxed) {
+        let mut has_rows = false;
+        self.for_each_shard(|shard| {
+            shard.generation = shard.generation.max(number);
+            has_rows |= shard.rows() > 0;
+        });
+        if has_rows {
             for key in keys {
                 let hash = key_hash(key);
                 self.shard(hash).remove(hash, key);

@@ -11,6 +11,7 @@
 
 use std::ops::Bound;
 
+use base::order::compare;
 use bytes::Bytes;
 
 /// Maximum number of writes in a run. An insertion moves half of them on average, some thousand
@@ -45,11 +46,13 @@ impl Sorted {
     /// Finds the write of a key, or the place to insert it.
     pub(crate) fn find(&self, key: &[u8]) -> Result<Place, Place> {
         let last = self.more.last().unwrap_or(&self.first);
-        if last.last().is_none_or(|(greatest, _)| &greatest[..] < key) {
+        if last.last().is_none_or(|(greatest, _)| compare(greatest, key).is_lt()) {
             return Err(Place { run: self.more.len(), at: last.len() });
         }
-        let run = self.more.partition_point(|run| run.first().is_some_and(|w| &w.0[..] <= key));
-        match self.run(run).binary_search_by(|write| write.0[..].cmp(key)) {
+        let run = self
+            .more
+            .partition_point(|run| run.first().is_some_and(|w| compare(&w.0, key).is_le()));
+        match self.run(run).binary_search_by(|write| compare(&write.0, key)) {
             Ok(at) => Ok(Place { run, at }),
             Err(at) => Err(Place { run, at }),
         }

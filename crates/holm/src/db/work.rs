@@ -60,9 +60,7 @@ impl Inner {
             let _ = self.note(self.shard.flush_sealed());
             self.wake_compaction(0);
         }
-        if engine.costs_readers() {
-            self.wake_compaction(0);
-        }
+        self.reader_work();
         // Without a background, this is only done while no commit waits for the disk.
         let may_flush = self.environment.has_background || self.shard.is_settled();
         if may_flush && self.shard.log().failure().is_none() {
@@ -75,6 +73,22 @@ impl Inner {
         }
         if engine.balance_caches() {
             env::heap::trim();
+        }
+        if engine.rest() {
+            self.wake_compaction(0);
+        }
+    }
+
+    /// Adapts tables and caches to what is read. Has that done again soon while there are scans.
+    pub(crate) fn reader_work(&self) {
+        let engine = self.shard.engine();
+        if engine.costs_readers() {
+            self.wake_compaction(0);
+        }
+        let scans = engine.scans();
+        if self.scans_seen.swap(scans, Ordering::Relaxed) != scans {
+            engine.follow_reads();
+            self.reader_signal.work();
         }
     }
 

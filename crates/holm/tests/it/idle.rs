@@ -1,5 +1,6 @@
 //! What a database does while nothing is written.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,6 +81,33 @@ fn what_was_written_and_deleted_within_one_memtable_leaves_the_log() {
     assert!(world.db.stats().engine.log_bytes > 8 << 20);
     world.wait(90);
     assert_eq!(world.db.stats().engine.log_bytes, 0);
+}
+
+#[test]
+fn what_only_writers_need_is_given_back_after_some_seconds() {
+    let world = World::new(0);
+    for count in [20_000, 20_000, 2_000] {
+        world.put(500, count);
+        // A row at the other end, so that these lie above all others.
+        world.db.put(&world.rows, 19_999_u32.to_be_bytes(), "last").unwrap();
+        world.db.flush().unwrap();
+        world.wait(1);
+    }
+    world.put(500, 1_000);
+    world.db.flush().unwrap();
+    let state = || {
+        let is_segment =
+            |(path, _): &(PathBuf, u64)| path.extension().is_some_and(|it| it == "wal");
+        (
+            world.db.stats().engine.levels.len(),
+            world.disk.files().into_iter().filter(is_segment).count(),
+        )
+    };
+    world.wait(2);
+    let (levels, segments) = state();
+    assert_eq!(levels, 2);
+    world.wait(10);
+    assert!(state().0 == 1 && state().1 < segments, "{:?} of {segments} segments", state());
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl Rule {
         value: impl Into<Stored<'v>>,
         has_older_beneath: impl FnOnce(&[u8]) -> bool,
     ) -> Fate {
-        if self.is_first || key != &self.key[..] {
+        if self.is_first || base::order::compare(key, &self.key).is_ne() {
             self.is_first = false;
             self.is_shadowed = false;
             self.key.clear();

@@ -30,7 +30,7 @@
 //! A column is compacted when its size is a certain *share* of the base level's part
 //! ([`CompactionOptions::l0_share_percent`]). With a share of one half, each byte written costs two
 //! in compaction, and on average a quarter of the data is stored twice: this one number sets the
-//! balance between write and space amplification.
+//! balance between write and space amplification. While nothing is written, the share is a tenth.
 //!
 //! As long as the last level is not larger than [`CompactionOptions::base_bytes`] it is the base
 //! level. When it grows beyond, a level is added above it whose limit is a fraction of its size,
@@ -168,6 +168,13 @@ impl CompactionOptions {
             tiered_space_percent: 200,
             expires_records: false,
         }
+    }
+
+    /// Returns the options for a time without writes, which has the disk to spare: level 0 may be
+    /// no larger beside the next level than any other level is.
+    pub(crate) fn while_idle(&self) -> CompactionOptions {
+        let l0_share_percent = self.l0_share_percent.min(100_u64.div_ceil(self.multiplier.max(1)));
+        CompactionOptions { l0_share_percent, ..self.clone() }
     }
 }
 

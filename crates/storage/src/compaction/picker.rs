@@ -283,6 +283,10 @@ impl View<'_> {
         if is_expired {
             return self.plan(vec![Arc::clone(table)], target, reason).map(Choice::Drop);
         }
+        // This is asked of each table, and a plan looks at all of them.
+        if !is_share(table.garbage_entries(), table.entries, percent.min(100)) {
+            return None;
+        }
         let plan = self.plan(vec![Arc::clone(table)], target, reason)?;
         let is_bottom = plan.beneath.is_empty();
         if is_bottom && table.entries == table.tombstones {

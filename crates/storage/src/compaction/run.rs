@@ -12,6 +12,7 @@ use crate::table::{TableBuilder, TableOptions, TableSummary};
 use crate::values::{ValueHandle, ValueWriter, ValuesMeta};
 use crate::version::{LiveTable, Run, ValueFiles, Version, arrange};
 use crate::{Error, Stored};
+use base::order::compare;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
@@ -130,7 +131,7 @@ pub fn write(
     write_keys(plan, cursor, usize::MAX, options, create, progress)
 }
 
-/// Like [`write`], for a cursor with at most so many keys. The last table is not tiny then: one
+/// Like [`write()`], for a cursor with at most so many keys. The last table is not tiny then: one
 /// would wait in level 0 for others, and be merged with them instead of moved.
 pub(crate) fn write_keys(
     plan: &Plan,
@@ -292,7 +293,7 @@ where
             });
             if fate == Fate::Keep {
                 self.entries_written += 1;
-                if self.builder.is_none() || entry.key != &self.last_key[..] {
+                if self.builder.is_none() || compare(entry.key, &self.last_key).is_ne() {
                     self.begin_key(entry.key)?;
                 }
                 let value = self.placed(entry.key, entry.value)?;
@@ -352,13 +353,13 @@ where
     fn begin_key(&mut self, key: &[u8]) -> Result<(), Stop> {
         let mut is_cut = false;
         while let [cut, rest @ ..] = self.cut_keys
-            && &cut[..] <= key
+            && compare(cut, key).is_le()
         {
             self.cut_keys = rest;
             is_cut = true;
         }
         while let [(last, bytes), rest @ ..] = self.grandparents
-            && &last[..] < key
+            && compare(last, key).is_lt()
         {
             self.grandparents = rest;
             self.grandparent_bytes += bytes;

@@ -20,6 +20,10 @@
 //! still filling, because costs fall by themselves then, and if the proportion of scans changed,
 //! because scans have another cost than point reads. If that keeps happening, measurements become
 //! longer, until each covers the whole mix.
+//!
+//! That takes seconds, so one case is decided without it. While there are next to no point reads,
+//! and scans lack room for blocks that they read again, blocks get all that they can. The first
+//! point reads end that.
 
 use crate::cache::CacheStats;
 
@@ -71,6 +75,13 @@ const OTHERS_MAX: u32 = 2;
 /// Maximum length of measurements, relative to the first ones.
 const LENGTH_MAX: u64 = 64;
 
+/// Point reads count as none while there are this many scans for each, and count again from four
+/// times as many on.
+const SCANS_PER_POINT_READ: u64 = 32;
+
+/// The part of a measurement after which that is decided, as a divisor.
+const GLANCE: u64 = 8;
+
 /// Counters at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counted {
@@ -113,6 +124,9 @@ pub(super) struct Balance {
     /// Length of measurements, relative to the first ones.
     length: u64,
     counted: Counted,
+    /// Whether rows have the smallest share for now, and the counters when that was last decided.
+    is_only_scanned: bool,
+    glanced: Counted,
     /// The capacity last returned for rows, in bytes.
     row_bytes: usize,
     /// The end of the log at the last check, and the number of checks in a row that found it
@@ -132,6 +146,8 @@ impl Default for Balance {
             others: 0,
             length: 1,
             counted: Counted::default(),
+            is_only_scanned: false,
+            glanced: Counted::default(),
             row_bytes: 0,
             log_next: 0,
             quiet_looks: 0,
@@ -143,7 +159,8 @@ impl Balance {
     /// Returns the capacity for rows if it has changed by more than one unit: each change moves all
     /// rows, which a small one is not worth.
     pub(super) fn row_bytes(&mut self, cache_bytes: usize) -> Option<usize> {
-        let bytes = cache_bytes / WHOLE * self.share as usize;
+        let share = if self.is_only_scanned { SHARE_MIN } else { self.share };
+        let bytes = cache_bytes / WHOLE * share as usize;
         let is_other = bytes.abs_diff(self.row_bytes) > cache_bytes / WHOLE;
         is_other.then(|| {
             self.row_bytes = bytes;
@@ -167,6 +184,11 @@ impl Balance {
     /// Evaluates the counters, and changes the share when a measurement is complete. `enough`
     /// misses would refill the caches.
     pub(super) fn measure(&mut self, counted: Counted, enough: u64) {
+        self.glance(counted, enough / GLANCE);
+        if self.is_only_scanned {
+            (self.counted, self.cost) = (counted, None);
+            return;
+        }
         let operations = counted.operations - self.counted.operations;
         let misses = counted.misses - self.counted.misses;
         if misses < (self.length * enough).max(1) || operations == 0 {
@@ -195,6 +217,24 @@ impl Balance {
             return;
         }
         self.weigh((hits as f64 + misses as f64 * MISS_COST) / operations as f64);
+    }
+
+    /// Decides whether there are only scans, once `enough` blocks were looked up.
+    fn glance(&mut self, counted: Counted, enough: u64) {
+        let before = self.glanced;
+        let (hits, misses) = (counted.hits - before.hits, counted.misses - before.misses);
+        if hits + misses <= enough {
+            return;
+        }
+        self.glanced = counted;
+        let scans = counted.scans - before.scans;
+        let points = (counted.operations - before.operations - scans) * SCANS_PER_POINT_READ;
+        // A scan of everything, as for a backup, has hardly any hits, and leaves the rows alone.
+        let lacks_room = misses >= hits / 16 && hits >= misses / 4;
+        self.is_only_scanned = match self.is_only_scanned {
+            true => points <= 4 * scans,
+            false => points <= scans && lacks_room,
+        };
     }
 
     /// Returns true if the number of scans differs from that expected from the last measurement by
@@ -298,6 +338,25 @@ mod tests {
     fn scans_get_their_blocks() {
         let share = settles(184.0, 1e5, 400.0, 160.0, 1e6);
         assert!(share <= 12, "{share}");
+    }
+
+    #[test]
+    fn rows_give_way_to_repeated_scans_at_once_and_come_back() {
+        let (mut balance, mut counted) = (Balance::default(), Counted::default());
+        let mut share = |points: u64, scans, hits, misses| {
+            counted.operations += points + scans;
+            counted.scans += scans;
+            counted.hits += hits;
+            counted.misses += misses;
+            balance.measure(counted, 10_000);
+            balance.row_bytes(WHOLE << 10);
+            (balance.row_bytes >> 10) as i32
+        };
+        assert_eq!(share(0, 100, 100, 1_600), SHARE_MAX, "one long scan");
+        assert_eq!(share(0, 1_000, 3_000, 0), SHARE_MAX, "the blocks fit");
+        assert_eq!(share(10, 1_000, 2_000, 1_000), SHARE_MIN);
+        assert_eq!(share(100, 1_000, 3_000, 0), SHARE_MIN);
+        assert_eq!(share(2_000, 0, 2_000, 0), SHARE_MAX);
     }
 
     #[test]

@@ -49,7 +49,8 @@ impl ReadPin {
                 tables.filter(|table| table.meta.ts_max() > after).cloned().collect();
             (!tables.is_empty()).then(|| Run::new(tables))
         });
-        let tables = runs.map(|run| Source::Tables(RunCursor::sequential(run, READ_BYTES)));
+        let tables =
+            runs.map(|run| Source::Tables(Box::new(RunCursor::sequential(run, READ_BYTES))));
         let mut cursor = Merge::new(memtables.chain(tables).collect());
         let mut is_valid = cursor.seek(&range.start, self.ts())?;
         while is_valid && let Some(Entry { key, ts, value }) = cursor.entry() {

@@ -42,10 +42,10 @@ impl Engine {
     /// The checkpoint survives a crash once this returns.
     pub fn checkpoint(&self, target: &Path, new_id: [u8; 16]) -> Result<Checkpoint> {
         self.check_writable()?;
-        let (state, view) = {
+        let (state, version) = {
             let manifest = lock(&self.manifest);
-            // Holding the view keeps its tables from being removed.
-            (manifest.state().clone(), self.view.load_full())
+            // Holding the version keeps its tables from being removed.
+            (manifest.state().clone(), self.version())
         };
         let disk = self.directory.disk();
         let (disk, _lock) = directory::begin(disk, target, "a checkpoint in the making")?;
@@ -58,7 +58,7 @@ impl Engine {
             DatabaseId(new_id),
             &mut made,
         );
-        drop(view);
+        drop(version);
         if let Err(error) = written {
             for path in made.iter().rev() {
                 let _ = disk.remove(path);

@@ -76,21 +76,22 @@ impl Engine {
             return Ok(Compacted::Nothing);
         }
         let watermark = self.pins.watermark();
+        let options = if self.is_idle() { &self.compaction.while_idle() } else { &self.compaction };
         let is_held = || self.holds_compactions.load(Ordering::Acquire);
         let mut pace = |progress| if is_held() { ControlFlow::Break(()) } else { pace(progress) };
-        let (view, choice) = {
+        let (version, choice) = {
             let mut compactions = lock(&self.compacting);
             if is_held() {
                 return Ok(Compacted::Stopped);
             }
-            let view = self.view.load_full();
-            let shape = Shape::from(&*view.version);
+            let version = self.version();
+            let shape = Shape::from(&*version);
             let in_progress = &compactions.in_progress;
-            let choice = compaction::pick(&shape, &self.compaction, in_progress, watermark, now_ms);
+            let choice = compaction::pick(&shape, options, in_progress, watermark, now_ms);
             if let Some(plan) = choice.plan() {
                 compactions.in_progress.begin(plan);
             }
-            (view, choice)
+            (version, choice)
         };
         let Some(plan) = choice.plan() else {
             // A long read may have ended since the last change, so that old files are no longer in
@@ -101,9 +102,9 @@ impl Engine {
         let done = match &choice {
             Choice::Move(plan) => self.name_compacted(plan, plan.edit(true)),
             Choice::Drop(plan) => self.name_compacted(plan, plan.edit(false)),
-            _ => self.with_reserve(|| self.merge(plan, &view.version, watermark, &mut pace)),
+            _ => self.with_reserve(|| self.merge(plan, &version, watermark, &mut pace)),
         };
-        drop(view);
+        drop(version);
         self.end_compaction(plan);
         done
     }
@@ -241,7 +242,7 @@ impl Engine {
             self.counters.moves.fetch_add(1, Ordering::Relaxed);
         }
         self.counters.wrote(edit.added.iter().filter(|meta| is_new(meta.number)));
-        let old = self.view.load().version.clone();
+        let old = self.version();
         let version = Arc::new(old.apply(&edit, opened));
         let after = version.clone();
         self.tables.account(&version);

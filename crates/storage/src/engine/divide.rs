@@ -35,8 +35,8 @@ impl Engine {
     pub fn divide(&self, ranges: &[KeyRange]) -> Result<()> {
         let cuts = ranges.iter().flat_map(|range| [Some(&range.start), range.end.as_ref()]);
         let cuts: Vec<_> = cuts.flatten().cloned().collect();
-        let view = self.view.load_full();
-        for table in view.version.tables() {
+        let version = self.version();
+        for table in version.tables() {
             let meta = &table.meta;
             let divides = |key: &&Bytes| *meta.first_key() < **key && **key <= *meta.last_key();
             if !cuts.iter().any(|key| divides(&key)) || !has_any(table, ranges)? {
@@ -53,7 +53,7 @@ impl Engine {
             };
             let watermark = self.pins.watermark();
             // Not with the reserve of a full disk: this only saves time.
-            let done = self.merge(&plan, &view.version, watermark, go_on);
+            let done = self.merge(&plan, &version, watermark, go_on);
             self.end_compaction(&plan);
             done?;
         }

@@ -45,7 +45,7 @@ const DEBT_HARD_MEMTABLES: f64 = 32.0;
 const COMPACTION_BYTES_PER_S: u64 = 64 << 20;
 
 /// The same while readers lose time to what is not compacted yet.
-const COMPACTION_BYTES_PER_S_FOR_READERS: u64 = 4 * COMPACTION_BYTES_PER_S;
+const COMPACTION_BYTES_PER_S_FOR_READERS: u64 = 16 * COMPACTION_BYTES_PER_S;
 
 /// Returns the position of a value between two bounds, from 0 to 1.
 fn pressure(value: f64, soft: f64, hard: f64) -> f64 {

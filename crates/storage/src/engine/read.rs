@@ -33,7 +33,7 @@ use crate::memtable::{self, Direction, Memtable, Pin, Registration, TooOld};
 use crate::sync::Ordering;
 use crate::table::{Entry, key_hash};
 use crate::value::Stored;
-use crate::version::{LiveTable, ValueFiles};
+use crate::version::{LiveTable, Run, ValueFiles};
 
 /// A registered reader. While it lives, every version visible at its timestamp is kept, and every
 /// newer one.
@@ -298,8 +298,8 @@ impl Rows<'_> {
         let view = engine.view.load();
         let (direction, range) = (self.direction, &mut self.range);
         let mut stop = Stop { range, direction, is_stopped: false, gap: None };
-        let mut tables = view.version.cursors(stop.range, self.pin.ts);
-        if view.sealed.is_empty() && tables.is_empty() {
+        let runs: Vec<&Run> = view.version.runs(stop.range, self.pin.ts).collect();
+        if view.sealed.is_empty() && runs.is_empty() {
             // Everything is in one memtable: nothing to merge.
             let pin = view.active.pin_reader(self.pin.ts);
             let range = stop.range.clone();
@@ -312,37 +312,8 @@ impl Rows<'_> {
                 }
                 next = rows.next();
             }
-        } else if let ([run], Direction::Forward) = (&mut tables[..], self.direction)
-            && view.memtables().all(Memtable::is_empty)
-            && !run.is_mostly_deleted(&stop.range.start)
-        {
-            let range = stop.range.clone();
-            let values = view.version.values();
-            let mut failed = None;
-            run.visit(&range.start, range.end.as_deref(), self.pin.ts, |key, ts, value| {
-                let taken =
-                    values.with_value(key, value, |value| take(key, ts, value.unwrap_or_default()));
-                match taken {
-                    Ok(visit) if !stop.is_after(key, visit) => ControlFlow::Continue(()),
-                    Ok(_) => ControlFlow::Break(()),
-                    Err(error) => {
-                        failed = Some(error);
-                        ControlFlow::Break(())
-                    }
-                }
-            })?;
-            if let Some(error) = failed {
-                return Err(error);
-            }
         } else {
-            if let [above @ .., last] = &mut tables[..] {
-                above.iter_mut().for_each(RunCursor::lie_above);
-                if self.direction == Direction::Forward {
-                    // The last run gives most of the rows.
-                    last.look_ahead();
-                }
-            }
-            visit_merged(&view, tables, self.pin.ts, &mut stop, &mut take)?;
+            visit_merged(&view, &runs, self.pin.ts, &mut stop, &mut take)?;
         }
         self.is_done = !stop.is_stopped;
         if let Some(gap) = stop.gap {
@@ -403,11 +374,11 @@ impl Stop<'_> {
     }
 }
 
-/// A source of a merged scan.
-#[expect(clippy::large_enum_variant, reason = "a memtable's walk is larger still, and boxed")]
+/// A source of a merged scan. Boxed, because the C library takes a lock for an allocation of more
+/// than a kilobyte: with a list of whole cursors, two threads spent a quarter of their time there.
 pub(super) enum Source<'p> {
     Memtable(Box<memtable::Cursor<'p, &'p Memtable>>),
-    Tables(RunCursor),
+    Tables(Box<RunCursor>),
 }
 
 impl RowSource for Source<'_> {
@@ -500,7 +471,7 @@ impl Cursor for Source<'_> {
 /// Visits the rows of memtables and runs, newest first.
 fn visit_merged(
     view: &View,
-    tables: Vec<RunCursor>,
+    runs: &[&Run],
     ts: Timestamp,
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
@@ -508,45 +479,67 @@ fn visit_merged(
     let values = view.version.values();
     let memtables = view.memtables().filter(|memtable| !memtable.is_empty());
     let pins: Vec<Pin<&Memtable>> = memtables.map(|memtable| memtable.pin_reader(ts)).collect();
-    let mut sources: Vec<Source<'_>> =
-        pins.iter().map(|pin| Source::Memtable(Box::new(pin.cursor()))).collect();
-    sources.extend(tables.into_iter().map(Source::Tables));
+    let mut sources = Vec::with_capacity(pins.len() + runs.len());
+    sources.extend(pins.iter().map(|pin| Source::Memtable(Box::new(pin.cursor()))));
+    let mut runs = runs.iter().copied().cloned();
+    let mut oldest = runs.next_back().map(RunCursor::new);
+    sources.extend(runs.map(|run| Source::Tables(Box::new(RunCursor::above(run)))));
     match stop.direction {
         Direction::Forward => {
-            let rows = MergedRows::new(sources, ts).before(stop.range.end.clone());
-            visit_forward(rows, values, stop, take)
+            visit_forward(MergedRows::new(sources, ts), oldest.as_mut(), values, stop, take)
         }
         Direction::Reverse => {
+            sources.extend(oldest.map(|oldest| Source::Tables(Box::new(oldest))));
             visit_reverse(VisibleRows::new(Merge::new(sources), ts), values, stop, take)
         }
     }
 }
 
 /// Visits a row with its value, stored inline or in a value file.
+#[inline(always)]
 fn take_row(
     row: Row<'_>,
     values: &ValueFiles,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<Visit> {
+    if let Stored::Put(value) = row.value {
+        return Ok(take(row.key, row.ts, value));
+    }
     values.with_value(row.key, row.value, |value| take(row.key, row.ts, value.unwrap_or_default()))
 }
 
 fn visit_forward(
     mut rows: MergedRows<Source<'_>>,
+    oldest: Option<&mut RunCursor>,
     values: &ValueFiles,
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
-    let start = stop.range.start.clone();
-    let mut is_valid = rows.seek(&start)?;
-    stop.begin(rows.deleted(), rows.row().map(|row| row.key));
-    while is_valid && let Some(Entry { key, ts, value }) = rows.row() {
-        if stop.is_after(key, take_row(Row { key, ts, value }, values, take)?) {
-            break;
-        }
-        is_valid = rows.next()?;
-    }
-    Ok(())
+    let KeyRange { start, end } = stop.range.clone();
+    // The number of deleted keys, until the first row comes.
+    let (mut deleted, mut failed) = (Some(0), None);
+    rows.visit(
+        oldest,
+        (&start, end.as_deref()),
+        #[inline(always)]
+        |Entry { key, ts, value }| {
+            if value.is_tombstone() {
+                deleted = deleted.map(|keys| keys + 1);
+                return ControlFlow::Continue(());
+            }
+            if let Some(deleted) = deleted.take() {
+                stop.begin(deleted, Some(key));
+            }
+            match take_row(Row { key, ts, value }, values, take) {
+                Ok(Visit::Next) => return ControlFlow::Continue(()),
+                Ok(visit) => _ = stop.is_after(key, visit),
+                Err(error) => failed = Some(error),
+            }
+            ControlFlow::Break(())
+        },
+    )?;
+    stop.begin(deleted.unwrap_or(0), None);
+    failed.map_or(Ok(()), Err)
 }
 
 fn visit_reverse(

@@ -29,8 +29,9 @@ const SMALL_RECORDS_BYTES: u64 = 4 << 10;
 impl Engine {
     /// Runs `f`, and if the disk is full once more with the space of the reserve.
     pub(super) fn with_reserve<T>(&self, mut f: impl FnMut() -> Result<T>) -> Result<T> {
+        // One spare segment stays, for the deletes that make room.
         match f() {
-            Err(Error::DiskFull { .. }) if self.reserve.give_up() => f(),
+            Err(Error::DiskFull { .. }) if self.remove_spares(1) | self.reserve.give_up() => f(),
             done => done,
         }
     }

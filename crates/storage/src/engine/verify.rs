@@ -27,21 +27,21 @@ impl Engine {
     pub fn verify(&self) -> Result<Verified> {
         let (disk, path) = (&**self.directory.disk(), self.directory.path());
         Directory::read_id(disk, path)?;
-        let view = {
+        let version = {
             let manifest = lock(&self.manifest);
             let (found, _) = Manifest::read(disk, path)?;
             if found != *manifest.state() && manifest.is_certain() {
                 let what = "it is sound, and not the manifest that is in use";
                 return Err(Error::damaged(&path.join(MANIFEST_NAME), 0, what));
             }
-            // Holding the view keeps its tables from being removed.
-            self.view.load_full()
+            // Holding the version keeps its tables from being removed.
+            self.version()
         };
         let mut verified = Verified::default();
-        for table in view.version.tables() {
+        for table in version.tables() {
             verify_table(self.directory.disk(), path, &table.meta, &mut verified)?;
         }
-        for values in view.version.values().iter() {
+        for values in version.values().iter() {
             verify_values(disk, path, values.meta(), &mut verified)?;
         }
         let _files = lock(&self.files);
@@ -56,9 +56,8 @@ impl Engine {
     /// # Errors
     /// `Damaged` for the first thing that is wrong.
     pub fn scrub_next(&self, bytes_max: u64) -> Result<(u64, bool)> {
-        let view = self.view.load_full();
         let last = self.scrubbed.load(Ordering::Relaxed);
-        let version = &view.version;
+        let version = &self.version();
         let Some(number) = file_numbers(version)
             .filter(|number| *number > last)
             .min()

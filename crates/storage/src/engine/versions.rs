@@ -62,7 +62,8 @@ impl ReadPin {
         let memtables = pins.iter().map(|pin| Source::Memtable(Box::new(pin.cursor())));
         let range = KeyRange { start: from.key.clone(), end: None };
         let runs = view.version.runs(&range, through);
-        let tables = runs.map(|run| Source::Tables(RunCursor::sequential(run.clone(), READ_BYTES)));
+        let tables = runs
+            .map(|run| Source::Tables(Box::new(RunCursor::sequential(run.clone(), READ_BYTES))));
         let mut cursor = Merge::new(memtables.chain(tables).collect());
         let mut is_valid = cursor.seek(&from.key, from.ts.min(through))?;
         while is_valid && let Some(Entry { key, ts, value }) = cursor.entry() {

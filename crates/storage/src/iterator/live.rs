@@ -15,8 +15,8 @@ use std::ops::ControlFlow;
 use base::Timestamp;
 
 use super::{Cursor, RowSource};
+use crate::Result;
 use crate::table::{Entry, TableCursor};
-use crate::{Result, Stored};
 
 /// A cursor over a table of the manifest.
 pub struct LiveCursor {
@@ -29,8 +29,8 @@ impl LiveCursor {
         LiveCursor { cursor, ts_override }
     }
 
-    pub(super) fn look_ahead(&mut self) {
-        self.cursor.look_ahead();
+    pub(super) fn look_ahead(&mut self, blocks: usize) {
+        self.cursor.look_ahead(blocks);
     }
 
     /// Calls `take` for the rows visible at `ts` from the current entry on, as
@@ -39,7 +39,7 @@ impl LiveCursor {
         &mut self,
         ts: Timestamp,
         end: Option<&[u8]>,
-        take: &mut impl FnMut(&[u8], Timestamp, Stored<'_>) -> ControlFlow<()>,
+        take: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>> {
         if self.ts_override.is_some_and(|own| own > ts) {
             return Ok(ControlFlow::Continue(()));

@@ -18,6 +18,7 @@
 use std::cmp::Ordering;
 
 use base::Timestamp;
+use base::order::head;
 
 use super::{Cursor, order};
 use crate::Result;
@@ -34,6 +35,8 @@ pub struct Merge<C> {
     sources: Vec<C>,
     /// The sources that have a current entry, sorted by it.
     order: Vec<usize>,
+    /// The head of each source's key, which decides most comparisons.
+    heads: Vec<u128>,
     direction: Direction,
     /// The current key while the direction is reversed.
     key: Vec<u8>,
@@ -43,7 +46,8 @@ impl<C: Cursor> Merge<C> {
     /// Returns a cursor that must be positioned first.
     pub fn new(sources: Vec<C>) -> Merge<C> {
         let order = Vec::with_capacity(sources.len());
-        Merge { sources, order, direction: Direction::Forward, key: Vec::new() }
+        let heads = vec![0; sources.len()];
+        Merge { sources, order, heads, direction: Direction::Forward, key: Vec::new() }
     }
 
     /// Returns the index of the source of the current entry.
@@ -70,6 +74,7 @@ impl<C: Cursor> Merge<C> {
 
     fn add(&mut self, source: usize, seek: &mut impl FnMut(&mut C) -> Result<bool>) -> Result<()> {
         if seek(&mut self.sources[source])? {
+            self.note_head(source);
             self.order.insert(0, source);
             self.settle()?;
         }
@@ -101,21 +106,31 @@ impl<C: Cursor> Merge<C> {
     /// Compares two sources in the direction of the walk.
     #[inline]
     fn compare(&self, a: usize, b: usize) -> Ordering {
-        let (Some(a), Some(b)) = (self.sources[a].entry(), self.sources[b].entry()) else {
-            unreachable!("only sources that are on an entry are in the order");
+        let (a, b) = match self.direction {
+            Direction::Forward => (a, b),
+            Direction::Reverse => (b, a),
         };
-        match self.direction {
-            Direction::Forward => order(&a, &b),
-            Direction::Reverse => order(&b, &a),
-        }
+        self.heads[a].cmp(&self.heads[b]).then_with(|| {
+            let (Some(a), Some(b)) = (self.sources[a].entry(), self.sources[b].entry()) else {
+                unreachable!("only sources that are on an entry are in the order");
+            };
+            order(&a, &b)
+        })
     }
 
     #[inline]
     fn step(&mut self, source: usize) -> Result<bool> {
-        match self.direction {
-            Direction::Forward => self.sources[source].next(),
-            Direction::Reverse => self.sources[source].prev(),
-        }
+        let is_valid = match self.direction {
+            Direction::Forward => self.sources[source].next()?,
+            Direction::Reverse => self.sources[source].prev()?,
+        };
+        self.note_head(source);
+        Ok(is_valid)
+    }
+
+    #[inline]
+    fn note_head(&mut self, source: usize) {
+        self.heads[source] = self.sources[source].entry().map_or(0, |entry| head(entry.key));
     }
 
     /// Moves one entry on in the direction of the walk.

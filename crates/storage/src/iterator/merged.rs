@@ -9,6 +9,10 @@
 //!   key, ts    k @9     m @4     n @7        in again
 //! ```
 //!
+//! The oldest run has most of the rows, and is not among these sources. It is read by the loop that
+//! reads a single run, and each of its keys is compared with the first key of the others, which is
+//! one comparison of two numbers.
+//!
 //! # Invariants
 //! * Sources come newest first: a version that the reader sees in one of them hides those of the
 //!   same key in all later ones.
@@ -20,12 +24,14 @@
 //! The way back, which [`VisibleRows`](super::VisibleRows) goes over [`Merge`](super::Merge).
 
 use std::cmp::Ordering;
+use std::ops::ControlFlow;
 
 use base::Timestamp;
-use bytes::Bytes;
+use base::order::{compare, head};
 
+use super::RunCursor;
+use crate::Result;
 use crate::table::Entry;
-use crate::{Result, Stored};
 
 /// A source that moves forward from key to key: to the newest version that is visible at a
 /// timestamp, which may be a tombstone. It may first stop at a version that is too new.
@@ -53,25 +59,15 @@ pub trait RowSource {
 pub struct MergedRows<S> {
     /// Newest first.
     sources: Vec<S>,
-    /// The sources that are on a row, sorted by its key.
-    order: Vec<usize>,
+    /// The sources that are on a row, each after the head of its key, sorted by the keys.
+    order: Vec<(u128, usize)>,
     ts: Timestamp,
-    /// The first key behind the rows, if they do not go on for ever.
-    end: Option<Bytes>,
-    /// Number of deleted keys that were skipped.
-    deleted: usize,
 }
 
 impl<S: RowSource> MergedRows<S> {
-    /// Returns the rows of sources, which come newest first; the result must be positioned first.
+    /// Returns the rows of sources, which come newest first.
     pub fn new(sources: Vec<S>, ts: Timestamp) -> MergedRows<S> {
-        let order = Vec::with_capacity(sources.len());
-        MergedRows { sources, order, ts, end: None, deleted: 0 }
-    }
-
-    /// Ends the rows before a key.
-    pub fn before(self, end: Option<Bytes>) -> MergedRows<S> {
-        MergedRows { end, ..self }
+        MergedRows { order: Vec::with_capacity(sources.len()), sources, ts }
     }
 
     #[cfg(test)]
@@ -79,114 +75,129 @@ impl<S: RowSource> MergedRows<S> {
         &self.sources
     }
 
-    /// Returns the number of deleted keys that were skipped so far.
-    pub fn deleted(&self) -> usize {
-        self.deleted
-    }
-
-    /// Returns the current row, which is no tombstone; `None` if there is none.
-    #[inline]
-    pub fn row(&self) -> Option<Entry<'_>> {
-        self.sources[*self.order.first()?].row()
-    }
-
-    /// Goes to the first row at or after a key; returns false if there is none.
+    /// Calls `take` with the visible version of each key from `start` on and before `end`, which
+    /// may be a tombstone, until it returns `Break`. `oldest` is one more source, beneath the others.
     ///
     /// # Errors
-    /// If a source fails; there is then no current row. The same holds for [`MergedRows::next`].
-    pub fn seek(&mut self, key: &[u8]) -> Result<bool> {
+    /// If a source fails. The rows before that were taken.
+    pub fn visit(
+        &mut self,
+        oldest: Option<&mut RunCursor>,
+        (start, end): (&[u8], Option<&[u8]>),
+        mut take: impl FnMut(Entry<'_>) -> ControlFlow<()>,
+    ) -> Result<()> {
+        self.seek(start)?;
+        let (ts, mut ended) = (self.ts, None);
+        if let Some(oldest) = oldest {
+            oldest.visit(
+                start,
+                end,
+                ts,
+                #[inline(always)]
+                |entry| {
+                    if self.order.first().is_some_and(|(first, _)| *first <= head(entry.key)) {
+                        match self.visit_before(Some(entry.key), &mut take) {
+                            Ok(Reached::HiddenKey) => return ControlFlow::Continue(()),
+                            Ok(Reached::Key) => {}
+                            stopped => {
+                                ended = Some(stopped.map(|_| ()));
+                                return ControlFlow::Break(());
+                            }
+                        }
+                    }
+                    if entry.ts <= ts && take(entry).is_break() {
+                        ended = Some(Ok(()));
+                        return ControlFlow::Break(());
+                    }
+                    ControlFlow::Continue(())
+                },
+            )?;
+        }
+        ended.unwrap_or_else(|| self.visit_before(end, &mut take).map(|_| ()))
+    }
+
+    /// Visits the rows before a key.
+    fn visit_before(
+        &mut self,
+        key: Option<&[u8]>,
+        take: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
+    ) -> Result<Reached> {
+        let key_head = key.map_or(u128::MAX, head);
+        while let Some(&(first, source)) = self.order.first()
+            && first <= key_head
+            && let Some(row) = self.sources[source].row()
+        {
+            let tie = key.filter(|_| first == key_head);
+            match tie.map_or(Ordering::Less, |key| compare(row.key, key)) {
+                Ordering::Greater => break,
+                _ if row.ts > self.ts => {}
+                Ordering::Equal => return Ok(Reached::HiddenKey),
+                Ordering::Less if take(row).is_break() => return Ok(Reached::Stop),
+                Ordering::Less => {}
+            }
+            self.step(0)?;
+        }
+        Ok(Reached::Key)
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<()> {
         self.order.clear();
-        let found = self.seek_all(key).and_then(|()| self.skip_deleted());
-        self.checked(found)
-    }
-
-    /// Goes to the next row; returns false, and is on none, if there is none.
-    ///
-    /// # Errors
-    /// As [`MergedRows::seek`].
-    #[expect(clippy::should_implement_trait, reason = "a row is borrowed from its source")]
-    #[inline]
-    pub fn next(&mut self) -> Result<bool> {
-        let found = self.step().and_then(|()| self.skip_deleted());
-        self.checked(found)
-    }
-
-    fn seek_all(&mut self, key: &[u8]) -> Result<()> {
         for source in 0..self.sources.len() {
             if self.sources[source].seek_row(key, self.ts)? {
-                self.order.insert(0, source);
+                self.order.insert(0, (head(self.sources[source].key()), source));
                 self.settle(0)?;
             }
         }
         Ok(())
     }
 
-    /// Moves the first source to its next row.
-    #[inline]
-    fn step(&mut self) -> Result<()> {
-        let Some(&first) = self.order.first() else { return Ok(()) };
-        if self.sources[first].next_row(self.ts)? {
-            return self.settle(0);
-        }
-        self.order.remove(0);
-        Ok(())
-    }
-
-    /// Sorts in the source at this place of the order, whose key may be too large for it.
-    #[inline]
-    fn settle(&mut self, mut at: usize) -> Result<()> {
-        while let Some(&next) = self.order.get(at + 1) {
-            let source = self.order[at];
-            match self.sources[source].key().cmp(self.sources[next].key()) {
-                Ordering::Less => return Ok(()),
-                Ordering::Greater => {
-                    self.order.swap(at, at + 1);
-                    at += 1;
-                }
-                Ordering::Equal => {
-                    let (newer, older) = if source < next { (at, at + 1) } else { (at + 1, at) };
-                    // Only a version that the reader sees hides others.
-                    let newest = self.sources[self.order[newer]].row();
-                    let hides = newest.is_some_and(|row| row.ts <= self.ts);
-                    self.hide(if hides { older } else { newer })?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Moves on the source at this place of the order, whose row is hidden or too new.
-    fn hide(&mut self, at: usize) -> Result<()> {
-        if self.sources[self.order[at]].next_row(self.ts)? {
+    /// Moves the source at this place of the order to its next row.
+    #[inline(always)]
+    fn step(&mut self, at: usize) -> Result<()> {
+        let source = &mut self.sources[self.order[at].1];
+        if source.next_row(self.ts)? {
+            self.order[at].0 = head(source.key());
             return self.settle(at);
         }
         self.order.remove(at);
         Ok(())
     }
 
-    /// Moves on to the first row that the reader sees, and that is no tombstone.
-    #[inline]
-    fn skip_deleted(&mut self) -> Result<bool> {
-        while let Some(row) = self.row() {
-            if self.end.as_ref().is_some_and(|end| row.key >= &end[..]) {
-                self.order.clear();
-                return Ok(false);
-            }
-            if row.ts <= self.ts {
-                if !matches!(row.value, Stored::Tombstone) {
-                    return Ok(true);
+    /// Sorts in the source at this place of the order, whose key may be too large for it.
+    #[inline(always)]
+    fn settle(&mut self, mut at: usize) -> Result<()> {
+        while let Some(&(next_head, next)) = self.order.get(at + 1) {
+            let (own_head, own) = self.order[at];
+            let whole = || compare(self.sources[own].key(), self.sources[next].key());
+            match own_head.cmp(&next_head).then_with(whole) {
+                Ordering::Less => return Ok(()),
+                Ordering::Greater => {
+                    self.order.swap(at, at + 1);
+                    at += 1;
                 }
-                self.deleted += 1;
+                Ordering::Equal if own < next => self.hide(at, at + 1)?,
+                Ordering::Equal => self.hide(at + 1, at)?,
             }
-            self.step()?;
         }
-        Ok(false)
+        Ok(())
     }
 
-    fn checked(&mut self, found: Result<bool>) -> Result<bool> {
-        if found.is_err() {
-            self.order.clear();
-        }
-        found
+    /// Moves on one of the sources at two places of the order, which are on the same key.
+    #[inline(never)]
+    fn hide(&mut self, newer: usize, older: usize) -> Result<()> {
+        // Only a version that the reader sees hides others.
+        let newest = self.sources[self.order[newer].1].row();
+        let hides = newest.is_some_and(|row| row.ts <= self.ts);
+        self.step(if hides { older } else { newer })
     }
+}
+
+/// Where a visit of the rows before a key has ended.
+enum Reached {
+    /// At the key, of which no source has a visible version.
+    Key,
+    /// At a visible version of the key, which is not taken yet.
+    HiddenKey,
+    /// Before the key, because the caller wants no more rows.
+    Stop,
 }

@@ -143,5 +143,5 @@ impl<C: Cursor + ?Sized> Cursor for Box<C> {
 /// Compares two entries by their positions.
 #[inline]
 pub(crate) fn order(a: &Entry<'_>, b: &Entry<'_>) -> std::cmp::Ordering {
-    a.key.cmp(b.key).then_with(|| b.ts.cmp(&a.ts))
+    base::order::compare(a.key, b.key).then_with(|| b.ts.cmp(&a.ts))
 }

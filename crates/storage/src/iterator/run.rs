@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use base::Timestamp;
 
 use super::{Cursor, LiveCursor, RowSource};
-use crate::table::Entry;
+use crate::Result;
+use crate::table::{BLOCKS_AT_ONCE, Entry};
 #[cfg(doc)]
 use crate::version::LiveTable;
 use crate::version::Run;
-use crate::{Result, Stored};
 
 /// What a seek in a run costs a scan that would not need it if the runs were compacted, as
 /// [`LiveTable::cost_readers`] counts: five microseconds.
@@ -24,8 +24,8 @@ pub struct RunCursor {
     /// The index of the table that `cursor` belongs to.
     at: usize,
     cursor: Option<LiveCursor>,
-    /// Whether cursors read ahead, for a forward scan.
-    is_ahead: bool,
+    /// Number of blocks that a forward scan looks up at its start; zero for other reads.
+    blocks_at_once: usize,
     /// Bytes per read, if the whole run is read once.
     read_bytes: Option<usize>,
     /// Whether the tables lie above others that are read, too.
@@ -41,7 +41,7 @@ impl RunCursor {
             run,
             at: 0,
             cursor: None,
-            is_ahead: false,
+            blocks_at_once: 0,
             read_bytes: None,
             is_above: false,
             rows: 0,
@@ -56,20 +56,17 @@ impl RunCursor {
         cursor
     }
 
-    /// Makes the tables count what they cost, because they lie above others that are read, too.
-    pub(crate) fn lie_above(&mut self) {
-        self.is_above = true;
+    /// Returns a cursor whose tables count what they cost, because they lie above others that are
+    /// read, too.
+    pub(crate) fn above(run: Run) -> RunCursor {
+        let mut cursor = RunCursor::new(run);
+        cursor.is_above = true;
+        cursor
     }
 
-    /// Returns true if more than half the entries of the table around a key are tombstones.
-    pub fn is_mostly_deleted(&self, key: &[u8]) -> bool {
-        let table = self.run.tables().get(self.run.position_of(key));
-        table.is_some_and(|table| table.meta.tombstones > table.meta.entries / 2)
-    }
-
-    /// Calls `take` for the rows visible at `ts`, from `start` on and before `end`, until it
-    /// returns `Break`. Gives the same rows as [`VisibleRows`](super::VisibleRows), but faster, for
-    /// a run that need not be merged with other sources.
+    /// Calls `take` for each key from `start` on and before `end`, until it returns `Break`: with
+    /// the version that is visible at `ts`, which may be a tombstone. Like a [`RowSource`], it may
+    /// first pass a version that is too new.
     ///
     /// # Errors
     /// As [`Cursor::seek_first`].
@@ -78,9 +75,9 @@ impl RunCursor {
         start: &[u8],
         end: Option<&[u8]>,
         ts: Timestamp,
-        mut take: impl FnMut(&[u8], Timestamp, Stored<'_>) -> ControlFlow<()>,
+        mut take: impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
-        self.is_ahead = true;
+        self.blocks_at_once = BLOCKS_AT_ONCE;
         let mut is_valid = self.seek(start, ts)?;
         while is_valid && let Some(cursor) = &mut self.cursor {
             if cursor.visit(ts, end, &mut take)?.is_break() {
@@ -89,11 +86,6 @@ impl RunCursor {
             is_valid = self.enter_forward(self.at + 1)?;
         }
         Ok(())
-    }
-
-    /// Makes the cursor look up blocks in the cache ahead of their use. For forward scans.
-    pub(crate) fn look_ahead(&mut self) {
-        self.is_ahead = true;
     }
 
     /// Counts what a seek in a table costs, if the table lies above others.
@@ -135,8 +127,8 @@ impl RunCursor {
                 Some(bytes) => table.sequential_cursor(bytes),
                 None => table.cursor(),
             });
-            if let Some(cursor) = self.cursor.as_mut().filter(|_| self.is_ahead) {
-                cursor.look_ahead();
+            if let Some(cursor) = &mut self.cursor {
+                cursor.look_ahead(self.blocks_at_once);
             }
         }
         self.cursor.as_mut()
@@ -186,6 +178,8 @@ impl RowSource for RunCursor {
     }
 
     fn seek_row(&mut self, key: &[u8], ts: Timestamp) -> Result<bool> {
+        // A run above others has few of the rows.
+        self.blocks_at_once = 1;
         let at = self.run.position_of(key);
         self.count_seek(at);
         match self.open(at) {

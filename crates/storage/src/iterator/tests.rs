@@ -3,7 +3,6 @@
 use std::ops::{Bound, ControlFlow};
 
 use base::KeyRange;
-use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
@@ -23,7 +22,10 @@ enum Step {
 }
 
 fn keys() -> impl Strategy<Value = Vec<u8>> {
-    prop::collection::vec(prop_oneof![Just(b'a'), Just(b'b'), Just(0xff)], 0..4)
+    // Long prefixes are shared in blocks, and give keys the same head.
+    let prefix = prop_oneof![3 => Just(0), 1 => Just(14), 1 => Just(40)];
+    let rest = prop::collection::vec(prop_oneof![Just(b'a'), Just(0), Just(0xff)], 0..4);
+    (prefix, rest).prop_map(|(len, rest)| [vec![b'a'; len], rest].concat())
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -168,17 +170,27 @@ fn check_rows(mut rows: VisibleRows<impl Cursor>, visible: &Versions, steps: &[S
     }
 }
 
-fn check_merged(sources: Vec<RunCursor>, visible: &Versions, start: &[u8], ts: u64) {
+fn check_merged(mut sources: Vec<RunCursor>, visible: &Versions, range: Ends<'_>, ts: u64) {
+    let mut oldest = sources.pop();
     let mut rows = MergedRows::new(sources, Timestamp::from_raw(ts));
-    let mut is_valid = rows.seek(start).unwrap();
-    for ((key, inverted), value) in visible.range((start.to_vec(), 0)..) {
-        assert!(is_valid);
-        let value = Stored::Put(value.as_deref().unwrap());
-        assert_eq!(rows.row(), Some(Entry { key, ts: Timestamp::from_raw(!inverted), value }));
-        is_valid = rows.next().unwrap();
-    }
-    assert!(!is_valid && rows.row().is_none());
+    let mut expected = visible
+        .range((range.0.to_vec(), 0)..)
+        .map(|((key, inverted), value)| {
+            let value = Stored::Put(value.as_deref().unwrap());
+            Entry { key, ts: Timestamp::from_raw(!inverted), value }
+        })
+        .take_while(|row| range.1.is_none_or(|end| row.key < end));
+    let take = |row: Entry<'_>| {
+        if !row.value.is_tombstone() {
+            assert_eq!(Some(row), expected.next());
+        }
+        ControlFlow::Continue(())
+    };
+    rows.visit(oldest.as_mut(), range, take).unwrap();
+    assert_eq!(expected.next(), None);
 }
+
+type Ends<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// Visits a run, stops after some rows and continues behind them, like a scan in batches.
 fn check_visit(
@@ -195,13 +207,15 @@ fn check_visit(
         .filter(|((key, _), _)| start <= &key[..] && end.is_none_or(|end| &key[..] < end));
     let mut start = start.to_vec();
     // The cursor may now have looked up the next block in the cache; the next seek must not use it.
-    cursor.visit(b"", None, Timestamp::MAX, |_, _, _| ControlFlow::Break(())).unwrap();
+    cursor.visit(b"", None, Timestamp::MAX, |_| ControlFlow::Break(())).unwrap();
     loop {
         let mut left = batch;
         let from = start.clone();
-        let take = |key: &[u8], ts: Timestamp, value: Stored<'_>| {
-            let value = value.as_inline().unwrap();
-            let row = ((key.to_vec(), !ts.raw()), Some(value.to_vec()));
+        let take = |Entry { key, ts: at, value }: Entry<'_>| {
+            let Some(value) = value.as_inline().filter(|_| at.raw() <= ts) else {
+                return ControlFlow::Continue(());
+            };
+            let row = ((key.to_vec(), !at.raw()), Some(value.to_vec()));
             assert_eq!(Some((&row.0, &row.1)), expected.next());
             start = base::range::successor(key).to_vec();
             left -= 1;
@@ -260,7 +274,8 @@ proptest! {
 
     #[test]
     fn merged_rows_are_those_of_a_map_at_the_timestamp(
-        runs in runs(), start in keys(), ts in 0..150u64, doubled in any::<bool>(),
+        runs in runs(), start in keys(), end in prop::option::of(keys()), ts in 0..150u64,
+        doubled in any::<bool>(),
     ) {
         let (fixture, all) = fixture(&runs);
         let mut sources = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX);
@@ -269,7 +284,7 @@ proptest! {
             let again = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX);
             sources.splice(0..0, again.into_iter().take(1));
         }
-        check_merged(sources, &visible(&all, ts), &start, ts);
+        check_merged(sources, &visible(&all, ts), (&start, end.as_deref()), ts);
     }
 
     #[test]
@@ -284,7 +299,7 @@ proptest! {
         check_walk(&mut merge(&fixture), &all, &steps);
         for ts in [29, 30, 31] {
             let sources = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX);
-            check_merged(sources, &visible(&all, ts), b"", ts);
+            check_merged(sources, &visible(&all, ts), (b"", None), ts);
             check_visit(&fixture, &visible(&all, ts), (b"", None), ts, 3);
         }
     }
@@ -295,27 +310,27 @@ proptest! {
 fn what_is_too_new_is_not_read_ahead() {
     let old = |number: u32| (position(format!("k{number:05}").as_bytes(), 1), Some(vec![1]));
     let new = |number: u32| (position(format!("k{number:05}x").as_bytes(), 9), Some(vec![2]));
-    let runs = [((0..2000).map(new).collect(), 1), ((0..2000).map(old).collect(), 1)];
-    let (fixture, _) = fixture(&runs);
-    let sources = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX);
-    let sources = sources.into_iter().map(|rows| Counted { rows, steps: 0 }).collect();
-    let mut rows = MergedRows::new(sources, Timestamp::from_raw(5));
-    rows.seek(b"k00100").unwrap();
-    for number in 100..110 {
-        assert_eq!(rows.row().unwrap().key, format!("k{number:05}").as_bytes());
-        rows.next().unwrap();
+    let (old, new): (Versions, Versions) =
+        ((0..2000).map(old).collect(), (0..2000).map(new).collect());
+    for runs in [[(new.clone(), 1), (old.clone(), 1)], [(old, 1), (new, 1)]] {
+        let (fixture, _) = fixture(&runs);
+        // Ten rows; then nothing is old enough, and only two keys are in the range.
+        for (ts, end, expected) in [(5, None, 10), (0, Some(&b"k00101"[..]), 0)] {
+            let mut sources = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX);
+            let mut oldest = sources.pop().unwrap();
+            let sources = sources.into_iter().map(|rows| Counted { rows, steps: 0 }).collect();
+            let (mut rows, mut taken) = (MergedRows::new(sources, Timestamp::from_raw(ts)), 0);
+            let take = |row: Entry<'_>| {
+                assert_eq!(row.key, format!("k{:05}", 100 + taken).as_bytes());
+                taken += 1;
+                if taken < 10 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            };
+            rows.visit(Some(&mut oldest), (b"k00100", end), take).unwrap();
+            assert_eq!(taken, expected);
+            assert!(rows.sources()[0].steps <= expected + 2);
+            assert!(oldest.key() < format!("k{:05}", 102 + expected).as_bytes());
+        }
     }
-    let steps = |rows: &MergedRows<Counted>| rows.sources().iter().map(|it| it.steps).sum();
-    let so_far: usize = steps(&rows);
-    assert!(so_far < 30, "{so_far} steps for ten rows");
-    // Nothing is old enough, and only two keys are in the range.
-    let sources = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX);
-    let sources = sources.into_iter().map(|rows| Counted { rows, steps: 0 }).collect();
-    let rows = MergedRows::new(sources, Timestamp::ZERO);
-    let mut rows = rows.before(Some(Bytes::from_static(b"k00101")));
-    assert!(!rows.seek(b"k00100").unwrap());
-    let all: usize = steps(&rows);
-    assert!(all < 5, "{all} steps for two keys");
 }
 
 /// Counts the steps of a source.
@@ -366,7 +381,7 @@ fn thousands_of_versions_are_stepped_over() {
         let steps: Vec<Step> = walk.iter().chain(&back).cloned().collect();
         check_rows(rows, &visible(&all, ts), &steps);
         let sources = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX);
-        check_merged(sources, &visible(&all, ts), b"", ts);
+        check_merged(sources, &visible(&all, ts), (b"", None), ts);
     }
     let newest = runs.pop().expect("there are three runs");
     let (fixture, all) = self::fixture(&[newest]);

@@ -32,7 +32,7 @@ const BLOCK_BYTES_MAX: usize = if cfg!(any(shuttle, miri, separate_allocations))
 } else if cfg!(test) {
     128
 } else {
-    1024
+    2048
 };
 
 /// Sizes of blocks are multiples of this, in bytes: the alignment of entries and versions.

@@ -95,6 +95,7 @@ pub(crate) use self::link::prefetch;
 pub use self::pin::{Found, History, Holder, Pin, Row, Scan, Version, Versions};
 pub(crate) use self::pins::{Pins, Registration};
 pub use self::replay::Replay;
+pub(crate) use self::sync::thread_number;
 
 use self::collect::Queue;
 use self::entry::{EntryRef, VersionRef};

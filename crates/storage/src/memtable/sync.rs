@@ -21,7 +21,7 @@ mod chosen {
     }
 
     /// Returns a small number that mostly differs between threads alive at the same time.
-    pub(in crate::memtable) fn thread_number() -> usize {
+    pub(crate) fn thread_number() -> usize {
         THREAD.with(|thread| {
             if thread.get() == usize::MAX {
                 thread.set(THREADS.fetch_add(1, Ordering::Relaxed));
@@ -65,7 +65,7 @@ mod chosen {
     }
 
     /// Always zero: a schedule must not depend on what ran before it.
-    pub(in crate::memtable) fn thread_number() -> usize {
+    pub(crate) fn thread_number() -> usize {
         0
     }
 
@@ -76,6 +76,7 @@ mod chosen {
     pub(in crate::memtable) fn set_slot_hint(_slot: usize) {}
 }
 
+pub(crate) use chosen::thread_number;
 pub(super) use chosen::*;
 
 /// A value alone on its cache lines. Two lines, because processors fetch lines in pairs.

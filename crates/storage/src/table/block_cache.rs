@@ -1,19 +1,26 @@
 //! The cache of blocks read from tables, after checking and decompression.
 //!
 //! The key of a block is the number of its table and its offset there. Tables never change and
-//! numbers are never reused, so no block here is ever stale; the blocks of a deleted table are no
-//! longer read, and are evicted in time.
+//! numbers are never reused, so no block here is ever stale.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::block::Handle;
 use super::data::DataBlock;
 use super::separators::Metadata;
 use crate::cache::{Cache, CacheStats};
 
 /// Memory per block beside its contents: the header with the reference count, and rounding.
 const BLOCK_OVERHEAD_BYTES: usize = 64;
+
+/// The usual limit for the length of a block.
+const PAGE_BYTES: usize = 4 << 10;
+
+/// The blocks in this many bytes of a file are in one shard: several short scans' worth, and little
+/// beside the capacity of a shard.
+const NEAR_BYTES: u64 = 64 << 10;
 
 /// A cache for the blocks of all tables, shared by all readers.
 pub struct BlockCache {
@@ -35,13 +42,24 @@ enum CachedBlock {
     Value(Bytes),
 }
 
-/// The part of the cache that is prefetched before a look-up.
+impl Cached {
+    fn is(&self, table: u64, offset: u64) -> bool {
+        self.table == table && self.offset == offset
+    }
+
+    fn into_data(self) -> Option<DataBlock> {
+        match self.block {
+            CachedBlock::Data(block) => Some(block),
+            CachedBlock::Metadata(_) | CachedBlock::Value(_) => None,
+        }
+    }
+}
+
+/// Whether a block that is read is added to the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Prefetch {
-    /// The index entry of the block.
-    Index,
-    /// The cached block itself.
-    Block,
+pub(crate) enum Fill {
+    Yes,
+    No,
 }
 
 impl BlockCache {
@@ -61,21 +79,51 @@ impl BlockCache {
         self.cache.stats()
     }
 
-    pub(crate) fn data(&self, table: u64, offset: u64) -> Option<DataBlock> {
-        match self.get(table, offset)? {
-            CachedBlock::Data(block) => Some(block),
-            CachedBlock::Metadata(_) | CachedBlock::Value(_) => None,
-        }
+    /// Returns a data block, or whether to insert it once it is read. A full cache takes a block at
+    /// its second miss: to insert one and evict another takes a third as long as a read from the
+    /// system's cache, and most such blocks are not read again.
+    pub(crate) fn data(&self, table: u64, handle: Handle) -> Result<DataBlock, Fill> {
+        self.data_and_next(table, handle, &[], &mut [])
     }
 
-    /// Prefetches the memory of a later look-up, in two steps; each needs the data fetched by the
-    /// one before.
-    pub(crate) fn prefetch(&self, table: u64, offset: u64, step: Prefetch) {
-        let hash = hash(table, offset);
-        match step {
-            Prefetch::Index => self.cache.prefetch_index(hash),
-            Prefetch::Block => self.cache.prefetch_value(hash),
+    /// As [`BlockCache::data`]. After a hit, also puts the first of the blocks at `next` into
+    /// `found`. They are looked up under one lock, and wait for memory together.
+    #[inline]
+    pub(crate) fn data_and_next(
+        &self,
+        table: u64,
+        handle: Handle,
+        next: &[Handle],
+        found: &mut [Option<DataBlock>],
+    ) -> Result<DataBlock, Fill> {
+        let first = hash(table, handle.offset);
+        let is_near = |offset: &u64| offset / NEAR_BYTES == handle.offset / NEAR_BYTES;
+        let next = next.iter().take(found.len()).map(|next| next.offset).take_while(is_near);
+        let mut shard = self.cache.shard(first);
+        next.clone().for_each(|offset| shard.prefetch_index(hash(table, offset)));
+        let is_cached = |offset: &u64| {
+            let cached = shard.peek(hash(table, *offset), |cached| cached.is(table, *offset));
+            let Some(Cached { block: CachedBlock::Data(block), .. }) = cached else { return false };
+            block.prefetch();
+            true
+        };
+        let cached = [handle.offset].into_iter().chain(next.clone()).take_while(is_cached).count();
+        let mut get =
+            |offset| shard.get(hash(table, offset), |cached| cached.is(table, offset))?.into_data();
+        let Some(block) = get(handle.offset) else {
+            let bytes = owned_bytes(handle.stored_len()) + BLOCK_OVERHEAD_BYTES;
+            return Err(if shard.admits(first, bytes) { Fill::Yes } else { Fill::No });
+        };
+        for (found, offset) in found.iter_mut().zip(next).take(cached - 1) {
+            *found = get(offset);
         }
+        Ok(block)
+    }
+
+    /// Removes a block that will not be read again.
+    pub(crate) fn remove(&self, table: u64, offset: u64) {
+        let hash = hash(table, offset);
+        self.cache.shard(hash).remove(hash, |cached| cached.is(table, offset));
     }
 
     pub(crate) fn metadata(&self, table: u64, offset: u64) -> Option<Arc<Metadata>> {
@@ -108,31 +156,44 @@ impl BlockCache {
 
     #[inline]
     fn get(&self, table: u64, offset: u64) -> Option<CachedBlock> {
-        let matches = |cached: &Cached| {
-            let is_it = cached.table == table && cached.offset == offset;
-            if let (true, CachedBlock::Data(block)) = (is_it, &cached.block) {
-                // Prefetch the data read next while the reference count is loaded.
-                block.prefetch();
-            }
-            is_it
-        };
+        let matches = |cached: &Cached| cached.is(table, offset);
         self.cache.get(hash(table, offset), matches).map(|cached| cached.block)
     }
 
     fn insert(&self, table: u64, offset: u64, block: CachedBlock, bytes: usize) {
-        let matches = |cached: &Cached| cached.table == table && cached.offset == offset;
+        let matches = |cached: &Cached| cached.is(table, offset);
         let cached = Cached { table, offset, block };
         self.cache.insert(hash(table, offset), cached, bytes + BLOCK_OVERHEAD_BYTES, matches);
     }
 }
 
-/// Copies contents out of a larger buffer, so that they do not keep all of it in memory.
+/// Copies contents out of a larger buffer, so that they do not keep all of it in memory. Those of
+/// the usual length share one allocation with their reference count, and the memory of an evicted
+/// block fits the next one.
 pub(crate) fn owned(contents: &[u8]) -> Bytes {
-    Bytes::from_owner(contents.to_vec())
+    if owned_bytes(contents.len()) != PAGE_BYTES {
+        return Bytes::from_owner(contents.to_vec());
+    }
+    let mut page = [0; PAGE_BYTES];
+    page[..contents.len()].copy_from_slice(contents);
+    let mut page = Bytes::from_owner(page);
+    page.truncate(contents.len());
+    page
+}
+
+/// Returns the memory that [`owned`] takes for contents of a length.
+pub(crate) fn owned_bytes(len: usize) -> usize {
+    if len >= PAGE_BYTES - PAGE_BYTES / 16 { len.max(PAGE_BYTES) } else { len }
+}
+
+/// Returns the hash of a block. The lower half, which chooses the shard, is that of its neighbours.
+/// The parts of a file take the shards in turn, which fills them more evenly than chance would.
+fn hash(table: u64, offset: u64) -> u64 {
+    mix(table, offset) << 32 | u64::from(mix(table, 0).wrapping_add(offset / NEAR_BYTES) as u32)
 }
 
 /// Mixes both numbers over all bits: the finisher of MurmurHash3.
-fn hash(table: u64, offset: u64) -> u64 {
+fn mix(table: u64, offset: u64) -> u64 {
     let mut state = offset ^ table.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     state = (state ^ (state >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     state = (state ^ (state >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

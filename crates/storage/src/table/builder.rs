@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use base::limits::TRANSACTION_BYTES_MAX;
+use base::order::compare;
 use base::{Timestamp, text};
 use bytes::Bytes;
 use env::File;
@@ -181,7 +182,7 @@ impl TableBuilder {
             "entries of a table come in order, and {} at {ts} comes after {last:?}",
             text::escape_short(key, 64)
         );
-        let is_new_key = last.is_none_or(|last| last.key != key);
+        let is_new_key = last.is_none_or(|last| compare(last.key, key).is_ne());
 
         // Each entry has two small numbers, an offset and a tag beside key and value.
         let len_max = self.data.len() + key.len() + SUFFIX_BYTES + value_len + 16;
@@ -301,6 +302,7 @@ impl TableBuilder {
         let written = self.file.write_at(&self.buffer, self.written);
         written.map_err(Error::io(&self.path, "write"))?;
         self.has_failed = false;
+        self.file.will_sync(self.written, self.buffer.len() as u64);
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())

@@ -30,6 +30,11 @@ const LZ4_RATIO_MAX: usize = 255;
 /// The level of Zstandard: its default, beyond which little is gained on blocks of some KiB.
 const ZSTD_LEVEL: i32 = 3;
 
+/// After contents that did not shrink, this share of their bytes, as a divisor, is stored without
+/// an attempt: data that is encrypted or compressed already would cost one in each compaction.
+const SKIPPED_SHARE: usize = 16;
+const SKIPPED_BYTES_MAX: usize = 128 << 10;
+
 const LEN_BYTES: usize = 4;
 
 /// The compression of data blocks. Every table can be read, whatever it was written with.
@@ -64,24 +69,39 @@ pub(crate) struct Compressor {
     compression: Compression,
     zstd: Option<zstd::bulk::Compressor<'static>>,
     scratch: Vec<u8>,
+    /// Bytes since the last contents that shrank, and how many more are stored without an attempt.
+    plain_bytes: usize,
+    skipped_bytes: usize,
 }
 
 impl Compressor {
     pub(crate) fn new(compression: Compression) -> Compressor {
-        Compressor { compression, zstd: None, scratch: Vec::new() }
+        Compressor {
+            compression,
+            zstd: None,
+            scratch: Vec::new(),
+            plain_bytes: 0,
+            skipped_bytes: 0,
+        }
     }
 
     /// Appends contents to `out`, compressed if that saves enough, and returns the method used.
     pub(crate) fn put(&mut self, out: &mut Vec<u8>, contents: &[u8]) -> Compression {
         let worth = contents.len() - contents.len().div_ceil(8);
-        if let Some(len) = self.compress(contents)
+        let left = self.skipped_bytes.checked_sub(contents.len());
+        if left.is_none()
+            && let Some(len) = self.compress(contents)
             && len + LEN_BYTES <= worth
             && let Some(compressed) = self.scratch.get(..len)
         {
             codec::put_u32(out, contents.len() as u32);
             out.extend_from_slice(compressed);
+            (self.plain_bytes, self.skipped_bytes) = (0, 0);
             return self.compression;
         }
+        self.plain_bytes = self.plain_bytes.saturating_add(contents.len());
+        self.skipped_bytes =
+            left.unwrap_or((self.plain_bytes / SKIPPED_SHARE).min(SKIPPED_BYTES_MAX));
         out.extend_from_slice(contents);
         Compression::None
     }
@@ -172,6 +192,11 @@ mod tests {
                 assert_eq!(compressor.put(&mut out, &noise), Compression::None);
                 assert_eq!(out, noise);
             }
+            // After much noise, text is soon compressed again.
+            let mut put = |contents| compressor.put(&mut Vec::new(), contents);
+            (0..1000).for_each(|_| _ = put(&noise));
+            let plain = (0..100).filter(|_| put(&text) == Compression::None).count();
+            assert!((1..=SKIPPED_BYTES_MAX / text.len()).contains(&plain), "{plain}");
         }
         let mut out = Vec::new();
         assert_eq!(Compressor::new(Compression::None).put(&mut out, &text), Compression::None);

@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use base::{KeyRange, Timestamp};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::block::{Decoded, Handle, unseal};
-use super::block_cache::Prefetch;
+use super::block_cache::Fill;
 use super::data::{DataBlock, DataCursor, STEPS_MAX, Seen, Sight};
 use super::position::Position;
-use super::reader::{Fill, Inner, Table, at};
+use super::reader::{Inner, Table, at};
 use super::separators::Metadata;
 use crate::{Error, Result, Stored};
 
@@ -74,16 +74,23 @@ pub struct TableCursor {
     ahead: Ahead,
 }
 
-/// The state of looking ahead in the cache, for a cursor that moves forward.
+/// Largest number of blocks that a scan looks up in the cache at once: some hundred small rows.
+pub(crate) const BLOCKS_AT_ONCE: usize = 5;
+
+/// The blocks behind the current one, for a cursor that moves forward.
 #[derive(Default)]
-enum Ahead {
-    /// Looking ahead is disabled.
-    #[default]
-    Nothing,
-    /// Enabled, but the next block was not looked up yet, or is not cached.
-    Unknown,
-    /// The data block with this number of the partition, from the cache.
-    Block(usize, DataBlock),
+struct Ahead {
+    /// Number of blocks for the next look-up; zero if the cursor does not look ahead.
+    at_once: usize,
+    /// The number of the first one in the partition.
+    first: usize,
+    blocks: [Option<DataBlock>; BLOCKS_AT_ONCE - 1],
+}
+
+impl Ahead {
+    fn slot(&mut self, number: usize) -> Option<&mut Option<DataBlock>> {
+        self.blocks.get_mut(number.checked_sub(self.first)?)
+    }
 }
 
 impl TableCursor {
@@ -97,13 +104,14 @@ impl TableCursor {
             data_at: 0,
             window: Window::new(read_ahead),
             fill_left: 0,
-            ahead: Ahead::Nothing,
+            ahead: Ahead::default(),
         }
     }
 
-    /// Makes the cursor look up blocks in the cache ahead of their use. For forward scans.
-    pub(crate) fn look_ahead(&mut self) {
-        self.ahead = Ahead::Unknown;
+    /// Makes the cursor look up blocks in the cache ahead of their use, at first so many at once.
+    /// For forward scans.
+    pub(crate) fn look_ahead(&mut self, blocks: usize) {
+        self.ahead.at_once = blocks.min(BLOCKS_AT_ONCE);
     }
 
     /// Returns the current entry; `None` if the cursor is off the table.
@@ -180,11 +188,10 @@ impl TableCursor {
         if !self.data.is_valid() {
             return Ok(false);
         }
-        let moved = self.data.next();
-        if self.checked(moved)? {
-            return Ok(true);
+        match self.data.next() {
+            Ok(true) => Ok(true),
+            moved => self.checked(moved).and_then(|_| self.next_block()),
         }
-        self.next_block()
     }
 
     /// Returns the current key. Meaningless if the cursor is off the table.
@@ -223,8 +230,10 @@ impl TableCursor {
         &mut self,
         (ts, ts_override): (Timestamp, Option<Timestamp>),
         end: Option<&[u8]>,
-        take: &mut impl FnMut(&[u8], Timestamp, Stored<'_>) -> ControlFlow<()>,
+        take: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>> {
+        let bounds = self.table.properties().bounds.as_ref();
+        let end = end.filter(|end| bounds.is_none_or(|bounds| &bounds.last_key[..] >= *end));
         let mut sight = Sight { ts, ts_override, is_decided: false, steps: 0 };
         let mut is_valid = self.data.is_valid();
         while is_valid {
@@ -253,15 +262,16 @@ impl TableCursor {
         &mut self,
         sight: &mut Sight,
         end: Option<&[u8]>,
-        take: &mut impl FnMut(&[u8], Timestamp, Stored<'_>) -> ControlFlow<()>,
+        take: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Result<Seen> {
         loop {
             // Most blocks lie entirely within the range: for them, do not compare each key with
             // `end`.
             let separator =
-                self.index.as_ref().map(|index| index.separators.get(self.index_number));
-            let end_here = end.filter(|end| separator.is_none_or(|last| last.key >= *end));
-            let seen = self.data.visit(sight, end_here, take);
+                || self.index.as_ref().map(|index| index.separators.get(self.index_number));
+            let end_here = end.filter(|end| separator().is_none_or(|last| last.key >= *end));
+            let next = self.ahead.slot(self.index_number + 1).and_then(|next| next.as_ref());
+            let seen = self.data.visit(sight, (end_here, next.map(DataBlock::address)), take);
             let seen = seen.map_err(at(self.table.inner.path(), self.data_at))?;
             if seen != Seen::All || !self.load_next()? {
                 return Ok(seen);
@@ -347,9 +357,7 @@ impl TableCursor {
         }
         self.index = None;
         self.partition = partition;
-        if let Ahead::Block(..) = self.ahead {
-            self.ahead = Ahead::Unknown;
-        }
+        self.ahead.blocks = Default::default();
         let Some(partition) = inner.partitions.get(partition) else {
             return Ok(false);
         };
@@ -364,54 +372,44 @@ impl TableCursor {
         self.leave();
         let inner = &*self.table.inner;
         self.index_number = number;
-        let Some(handle) = self.index.as_ref().and_then(|index| index.handle(number)) else {
+        let handles = self.index.as_ref().and_then(|index| index.handles().get(number..));
+        let Some((&handle, next)) = handles.and_then(<[Handle]>::split_first) else {
             return Ok(false);
         };
         self.data_at = handle.offset;
         // Drop the old block, because it refers to the window's buffer, which could not be reused
         // otherwise.
         self.data.reset(DataBlock::empty());
-        let is_cached = inner.has_cache() && self.window.read_ahead == ReadAhead::Adaptive;
-        let is_ahead = is_cached && !matches!(self.ahead, Ahead::Nothing);
-        let handle_at = |number| self.index.as_ref().and_then(|index| index.handle(number));
-        let known = match std::mem::take(&mut self.ahead) {
-            Ahead::Block(of, block) if of == number => Some(block),
-            _ => None,
+        let known = self.ahead.slot(number).and_then(Option::take);
+        let cache = inner.cache().filter(|_| self.window.read_ahead == ReadAhead::Adaptive);
+        let cached = match (known, cache) {
+            (Some(block), _) => Ok(block),
+            (None, Some((cache, table))) if self.fill_left > 0 || !self.window.has(handle) => {
+                let Ahead { at_once, first, blocks } = &mut self.ahead;
+                (*first, *blocks) = (number + 1, Default::default());
+                let found = &mut blocks[..at_once.saturating_sub(1)];
+                cache.data_and_next(table, handle, next, found)
+            }
+            (None, _) => Err(Fill::No),
         };
-        let is_jump = known.is_none();
-        if is_ahead && is_jump {
-            (0..=2).for_each(|n| inner.prefetch(handle_at(number + n), Prefetch::Index));
-        }
-        let cached = known.or_else(|| is_cached.then(|| inner.cached_data_block(handle))?);
-        let is_hit = cached.is_some();
-        let block = if let Some(block) = cached {
-            block
-        } else if is_cached && self.fill_left > 0 {
-            inner.read_data_block(handle, Fill::Yes)?
-        } else {
-            let contents = self.window.block(inner, handle)?;
-            DataBlock::decode(inner.footer.version, contents)
-                .map_err(at(inner.path(), handle.offset))?
+        let block = match cached {
+            Ok(block) => {
+                block.prefetch_keys();
+                block
+            }
+            Err(fill) => {
+                // One read for all blocks that would have been looked up.
+                let wanted = next.iter().take(self.ahead.at_once.saturating_sub(1));
+                let end = wanted.last().unwrap_or(&handle).end();
+                self.window.expect((end.saturating_sub(handle.offset)) as usize);
+                let contents = self.window.block(inner, handle)?;
+                let fill = if self.fill_left > 0 { fill } else { Fill::No };
+                inner.decode_data_block(handle, contents, fill)?
+            }
         };
         self.fill_left = self.fill_left.saturating_sub(1);
-        if is_ahead {
-            if is_jump {
-                block.prefetch_keys();
-            }
-            self.ahead = Ahead::Unknown;
-        }
-        // If this block is not cached, the next one is unlikely to be.
-        if is_ahead && is_hit {
-            // A look-up in the cache waits for memory three times in a row. So each step is
-            // prefetched one block earlier than the following one.
-            inner.prefetch(handle_at(number + 1), Prefetch::Block);
-            inner.prefetch(handle_at(number + 2), Prefetch::Block);
-            inner.prefetch(handle_at(number + 3), Prefetch::Index);
-            let next = handle_at(number + 1).and_then(|handle| inner.cached_data_block(handle));
-            if let Some(next) = next {
-                next.prefetch_entries();
-                self.ahead = Ahead::Block(number + 1, next);
-            }
+        if self.fill_left < FILL_BLOCKS - 1 {
+            self.ahead.at_once = (2 * self.ahead.at_once).min(BLOCKS_AT_ONCE);
         }
         self.data.reset(block);
         Ok(true)
@@ -531,13 +529,22 @@ impl Window {
 
     /// Returns the checked contents of a block; reads it, and following bytes as configured.
     pub(crate) fn block(&mut self, inner: &Inner, handle: Handle) -> Result<Bytes> {
-        if self.slice(handle).is_none() {
+        if !self.has(handle) {
             self.fill(inner, handle)?;
         }
         let missing =
             || Error::damaged(inner.path(), handle.offset, "a block lies outside the file");
         let stored = self.slice(handle).ok_or_else(missing)?;
         unseal(stored, handle.offset).map_err(at(inner.path(), handle.offset))
+    }
+
+    /// Announces that so many bytes from the next block on are likely to be read.
+    fn expect(&mut self, bytes: usize) {
+        self.ahead = self.ahead.max(bytes.min(READ_AHEAD_BYTES));
+    }
+
+    fn has(&self, handle: Handle) -> bool {
+        self.start <= handle.offset && handle.end() <= self.start + self.bytes.len() as u64
     }
 
     fn slice(&self, handle: Handle) -> Option<Bytes> {
@@ -562,17 +569,13 @@ impl Window {
             (handle.offset, handle.offset.saturating_add(len).min(data_end))
         };
         let len = end.saturating_sub(start) as usize;
-        let mut buffer =
-            std::mem::take(&mut self.bytes).try_into_mut().unwrap_or_else(|_| BytesMut::new());
-        buffer.resize(len, 0);
-        inner.read_into(&mut buffer, start)?;
+        self.bytes = inner.read_over(std::mem::take(&mut self.bytes), start, len)?;
         // Let the system load the next part while this one is processed.
         let goes_on = self.read_ahead != ReadAhead::Adaptive || len >= READ_AHEAD_BYTES / 4;
         if !is_backwards && goes_on && end < data_end {
             inner.will_read(end, (len as u64).min(data_end - end));
         }
         self.start = start;
-        self.bytes = buffer.freeze();
         Ok(())
     }
 }

@@ -38,18 +38,23 @@
 
 #![deny(clippy::indexing_slicing)]
 
-use std::cmp::Ordering;
-use std::ops::{ControlFlow, Range};
+mod cursor;
 
-use base::Timestamp;
+use std::cmp::Ordering;
+use std::ops::Range;
+
 use base::codec::{self, Reader};
+use base::{Timestamp, order};
 use bytes::{Buf, Bytes};
 
 use super::block::{Block, BlockCursor, Decoded, Flaw};
+use super::block_cache::owned_bytes;
 use super::position::{Position, common_prefix};
 use crate::Stored;
 use crate::memtable::prefetch;
 use crate::values::ValueHandle;
+
+pub(crate) use cursor::{DataCursor, STEPS_MAX, Seen, Sight};
 
 /// Bytes behind the offsets and tags: count, interval and flags.
 const TAIL_BYTES: usize = 6;
@@ -63,10 +68,6 @@ const TAGS_MAX: usize = 1024;
 /// Entries share at least this many bytes, or none. Sharing fewer saves less than it costs a point
 /// read to load the base, too, from another place in memory.
 const SHARED_MIN: usize = 8;
-
-/// Number of versions of a key that are skipped one by one before a seek, which costs as much as
-/// some dozens of steps.
-pub(crate) const STEPS_MAX: usize = 16;
 
 /// Largest number of cache lines prefetched at once: those of a block of the usual length.
 const PREFETCH_MAX: usize = 64;
@@ -277,21 +278,21 @@ impl DataBlock {
 
     /// Returns the bytes of memory that the block uses.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.contents.len()
+        owned_bytes(self.contents.len())
     }
 
-    /// Prefetches the offsets and tags, which a look-up reads first.
+    /// Prefetches what a look-up reads first: the reference count, which lies in front of most
+    /// cached blocks, the offsets and the tags.
     pub(crate) fn prefetch(&self) {
+        prefetch(self.contents.as_ptr().wrapping_sub(size_of::<usize>()));
         let offsets = self.contents.as_ptr().wrapping_add(self.entries_end as usize);
         prefetch(offsets);
         prefetch(offsets.wrapping_add(64));
     }
 
-    /// Prefetches the entries, for a scan that reads all of them.
-    pub(crate) fn prefetch_entries(&self) {
-        for at in (0..self.entries_end as usize).step_by(64).take(PREFETCH_MAX) {
-            prefetch(self.contents.as_ptr().wrapping_add(at));
-        }
+    /// Returns the address of the entries, to prefetch them.
+    pub(crate) fn address(&self) -> usize {
+        self.contents.as_ptr().addr()
     }
 
     /// Prefetches the keys in parallel; a search would load one after the other.
@@ -361,27 +362,22 @@ impl DataBlock {
         number - number % usize::from(self.interval)
     }
 
-    #[inline]
+    #[inline(always)]
     fn entry(&self, number: usize) -> Decoded<RawEntry<'_>> {
         self.entry_between(self.offset(number), self.offset(number + 1))
     }
 
     /// Splits the entry at this position into its parts.
-    #[inline]
+    #[inline(always)]
     fn entry_between(&self, start: usize, end: usize) -> Decoded<RawEntry<'_>> {
-        let flaw = || Flaw::new(start, "an entry does not fit its block");
+        let flaw = || does_not_fit(start);
         let entry = self.contents.get(start..end).ok_or_else(flaw)?;
         // Nearly all entries have two one-byte numbers, and a scan spends its time here.
         let (shared, rest_and_kind, tail) = match entry {
             [shared, rest, tail @ ..] if (shared | rest) < 0x80 => {
                 (u64::from(*shared), u64::from(*rest), tail)
             }
-            _ => {
-                let mut reader = Reader::new(entry);
-                let shared = reader.varint().map_err(|_| flaw())?;
-                let rest = reader.varint().map_err(|_| flaw())?;
-                (shared, rest, reader.rest())
-            }
+            _ => long_numbers(entry).ok_or_else(flaw)?,
         };
         let (ts, tail) = tail.split_first_chunk::<TS_BYTES>().ok_or_else(flaw)?;
         let rest_len = usize::try_from(rest_and_kind >> 2).map_err(|_| flaw())?;
@@ -390,9 +386,7 @@ impl DataBlock {
             KIND_PUT => Kind::Put,
             KIND_TOMBSTONE if value.is_empty() => Kind::Tombstone,
             KIND_APART => Kind::Apart,
-            kind => {
-                return Err(Flaw::new(start, format!("an entry is of the unknown kind {kind}")));
-            }
+            kind => return Err(unknown_kind(start, kind)),
         };
         let shared = usize::try_from(shared).map_err(|_| flaw())?;
         let ts = Timestamp::from_raw(u64::from_le_bytes(*ts));
@@ -415,10 +409,10 @@ impl DataBlock {
     #[inline]
     fn with_prefix(&self, number: usize) -> Decoded<(&[u8], RawEntry<'_>)> {
         let entry = self.entry(number)?;
-        let base = self.base_of(number);
         if entry.shared == 0 {
             return Ok((&[], entry));
         }
+        let base = self.base_of(number);
         let prefix = if base == number { None } else { self.base_key(base)?.get(..entry.shared) };
         let flaw = || Flaw::new(self.offset(number), "an entry shares more than its base has");
         Ok((prefix.ok_or_else(flaw)?, entry))
@@ -492,11 +486,27 @@ impl RawEntry<'_> {
     }
 }
 
+/// Returns the two numbers at the start of an entry, and what follows them.
+fn long_numbers(entry: &[u8]) -> Option<(u64, u64, &[u8])> {
+    let mut reader = Reader::new(entry);
+    Some((reader.varint().ok()?, reader.varint().ok()?, reader.rest()))
+}
+
+#[cold]
+fn does_not_fit(at: usize) -> Flaw {
+    Flaw::new(at, "an entry does not fit its block")
+}
+
+#[cold]
+fn unknown_kind(at: usize, kind: u64) -> Flaw {
+    Flaw::new(at, format!("an entry is of the unknown kind {kind}"))
+}
+
 /// Compares a key given as two parts with another key.
 #[inline]
 fn compare(prefix: &[u8], rest: &[u8], key: &[u8]) -> Ordering {
     match key.split_at_checked(prefix.len()) {
-        Some((head, tail)) => prefix.cmp(head).then_with(|| rest.cmp(tail)),
+        Some((head, tail)) => order::compare(prefix, head).then_with(|| order::compare(rest, tail)),
         // The key is shorter than the prefix alone, so the two cannot be equal.
         None => prefix.cmp(key),
     }
@@ -506,15 +516,9 @@ fn compare(prefix: &[u8], rest: &[u8], key: &[u8]) -> Ordering {
 /// entry.
 #[inline]
 fn is_equal(prefix: &[u8], rest: &[u8], key: &[u8]) -> bool {
-    key.split_at_checked(prefix.len()).is_some_and(|(head, tail)| rest == tail && prefix == head)
-}
-
-/// As [`is_equal`], but compares the last byte first, in which adjacent keys mostly differ.
-#[inline]
-fn is_made_of(key: &[u8], prefix: &[u8], rest: &[u8]) -> bool {
-    key.len() == prefix.len() + rest.len()
-        && (rest.is_empty() || key.last() == rest.last())
-        && is_equal(prefix, rest, key)
+    key.split_at_checked(prefix.len()).is_some_and(|(head, tail)| {
+        order::compare(rest, tail).is_eq() && order::compare(prefix, head).is_eq()
+    })
 }
 
 fn rise(offsets: impl Iterator<Item = u32>, end: u32) -> bool {
@@ -560,293 +564,6 @@ fn from_format_1(contents: Bytes) -> Decoded<DataBlock> {
     let mut out = Vec::with_capacity(builder.len());
     builder.finish(&mut out);
     DataBlock::new(Bytes::from_owner(out))
-}
-
-/// The read timestamp of a visit, and its state within the current key.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Sight {
-    /// The newest visible timestamp.
-    pub(crate) ts: Timestamp,
-    /// The timestamp of all entries, if it is not in the entries themselves.
-    pub(crate) ts_override: Option<Timestamp>,
-    /// Whether the newest visible version of the key was found.
-    pub(crate) is_decided: bool,
-    /// Number of further versions of it that were read since the last seek.
-    pub(crate) steps: usize,
-}
-
-/// The reason why a visit ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seen {
-    /// It reached the end of the block.
-    All,
-    /// The key has so many versions that a seek past them is faster.
-    Crowd,
-    /// It reached the end of the range, or `take` returned `Break`.
-    Stop,
-}
-
-/// A cursor over the entries of a data block: on an entry, or off the block.
-#[derive(Debug)]
-pub(crate) struct DataCursor {
-    block: DataBlock,
-    /// The number of the entry; off the block, the number of entries.
-    number: usize,
-    /// The user key, and how many of its first bytes equal those of the base with this number.
-    key: Vec<u8>,
-    /// Whether the entry before, where the cursor was, has the same key.
-    is_same_key: bool,
-    base: usize,
-    intact: usize,
-    /// The position of that base's key, if `is_based`.
-    base_key: Range<usize>,
-    is_based: bool,
-    ts: Timestamp,
-    kind: Kind,
-    value: Range<usize>,
-    /// The handle of the value, if it lies in a value file.
-    handle: Option<ValueHandle>,
-}
-
-impl DataCursor {
-    /// Returns a cursor that is off the block.
-    pub(crate) fn new(block: DataBlock) -> DataCursor {
-        DataCursor {
-            number: block.count(),
-            block,
-            key: Vec::with_capacity(64),
-            is_same_key: false,
-            base: 0,
-            intact: 0,
-            base_key: 0..0,
-            is_based: false,
-            ts: Timestamp::ZERO,
-            kind: Kind::Tombstone,
-            value: 0..0,
-            handle: None,
-        }
-    }
-
-    /// Changes to another block, off its entries, and keeps the allocations.
-    pub(crate) fn reset(&mut self, block: DataBlock) {
-        self.block = block;
-        self.leave();
-    }
-
-    pub(crate) fn block(&self) -> &DataBlock {
-        &self.block
-    }
-
-    #[inline]
-    pub(crate) fn is_valid(&self) -> bool {
-        self.number < self.block.count()
-    }
-
-    /// Returns the number of the current entry.
-    pub(crate) fn number(&self) -> usize {
-        self.number
-    }
-
-    /// Returns the offset of the current entry in the block.
-    pub(crate) fn offset(&self) -> usize {
-        self.block.offset(self.number)
-    }
-
-    /// Returns the current position. Meaningless if the cursor is off the block.
-    #[inline]
-    pub(crate) fn position(&self) -> Position<'_> {
-        Position::new(&self.key, self.ts)
-    }
-
-    /// Returns true if the cursor came from an entry with the same key. Meaningless if it is off
-    /// the block.
-    #[inline]
-    pub(crate) fn is_same_key(&self) -> bool {
-        self.is_same_key
-    }
-
-    /// Returns the current value. Meaningless if the cursor is off the block.
-    #[inline]
-    pub(crate) fn value(&self) -> Stored<'_> {
-        match (self.kind, self.block.contents.get(self.value.clone()), self.handle) {
-            (Kind::Put, Some(bytes), _) => Stored::Put(bytes),
-            (Kind::Apart, _, Some(handle)) => Stored::Apart(handle),
-            _ => Stored::Tombstone,
-        }
-    }
-
-    /// Goes to the first entry; returns false if there is none.
-    pub(crate) fn seek_first(&mut self) -> Decoded<bool> {
-        self.go_to(0)
-    }
-
-    /// Goes to the last entry; returns false if there is none.
-    pub(crate) fn seek_last(&mut self) -> Decoded<bool> {
-        match self.block.count().checked_sub(1) {
-            Some(last) => self.go_to(last),
-            None => Ok(false),
-        }
-    }
-
-    /// Goes to the first entry at or after a position; returns false if there is none.
-    pub(crate) fn seek(&mut self, target: Position<'_>) -> Decoded<bool> {
-        match self.block.lower_bound(target, 0) {
-            Ok(number) => self.go_to(number),
-            Err(flaw) => {
-                self.leave();
-                Err(flaw)
-            }
-        }
-    }
-
-    /// Goes to the next entry; returns false, and leaves the block, if there is none.
-    #[inline]
-    pub(crate) fn next(&mut self) -> Decoded<bool> {
-        self.go_to(self.number + 1)
-    }
-
-    /// Goes to the previous entry; returns false, and leaves the block, if there is none.
-    #[inline]
-    pub(crate) fn prev(&mut self) -> Decoded<bool> {
-        match self.number.checked_sub(1) {
-            Some(number) => self.go_to(number),
-            None => {
-                self.leave();
-                Ok(false)
-            }
-        }
-    }
-
-    /// Goes to the first entry without decoding it, for a following [`DataCursor::visit`]. The key
-    /// stays that of the entry before.
-    pub(crate) fn rewind(&mut self) {
-        self.leave();
-        self.number = 0;
-    }
-
-    /// Calls `take` for the visible rows from the current entry on, and moves to the entry where
-    /// that ended. A loop of its own, because it keeps state that single steps would compute again.
-    #[inline]
-    pub(crate) fn visit(
-        &mut self,
-        sight: &mut Sight,
-        end: Option<&[u8]>,
-        take: &mut impl FnMut(&[u8], Timestamp, Stored<'_>) -> ControlFlow<()>,
-    ) -> Decoded<Seen> {
-        let DataCursor { block, key, number, .. } = self;
-        let interval = usize::from(block.interval);
-        let mut start = block.offset(*number);
-        // How many of the first bytes of `key` equal those of the base.
-        let mut intact = 0;
-        while *number < block.count() {
-            let next = block.offset(*number + 1);
-            let entry = block.entry_between(start, next)?;
-            let is_base = number.is_multiple_of(interval);
-            if is_base {
-                intact = 0;
-            }
-            let prefix = if entry.shared <= intact {
-                &[]
-            } else {
-                // After the first decoded entry, the shared prefix only shrinks.
-                block.with_prefix(*number)?.0
-            };
-            let kept = entry.shared - prefix.len();
-            let is_same = is_made_of(key.get(kept..).unwrap_or_default(), prefix, entry.rest);
-            if is_same {
-                sight.steps += 1;
-            } else {
-                key.truncate(kept);
-                key.extend_from_slice(prefix);
-                key.extend_from_slice(entry.rest);
-                *sight = Sight { is_decided: false, steps: 0, ..*sight };
-                if end.is_some_and(|end| &key[..] >= end) {
-                    return Ok(Seen::Stop);
-                }
-            }
-            intact = if is_base { key.len() } else { entry.shared };
-            let ts = sight.ts_override.unwrap_or(entry.ts);
-            if !sight.is_decided && ts <= sight.ts {
-                sight.is_decided = true;
-                let (start, end) = (entry.value_start, entry.value_end);
-                let value = match entry.kind {
-                    Kind::Put => {
-                        Some(Stored::Put(block.contents.get(start..end).unwrap_or_default()))
-                    }
-                    Kind::Apart => Some(Stored::Apart(block.handle_at(start, end)?)),
-                    Kind::Tombstone => None,
-                };
-                if value.is_some_and(|value| take(key, ts, value).is_break()) {
-                    return Ok(Seen::Stop);
-                }
-            } else if sight.steps >= STEPS_MAX {
-                return Ok(Seen::Crowd);
-            }
-            (*number, start) = (*number + 1, next);
-        }
-        Ok(Seen::All)
-    }
-
-    /// Leaves the block.
-    pub(crate) fn leave(&mut self) {
-        self.number = self.block.count();
-        self.intact = 0;
-        self.is_based = false;
-    }
-
-    #[inline]
-    fn go_to(&mut self, number: usize) -> Decoded<bool> {
-        if number >= self.block.count() {
-            self.leave();
-            return Ok(false);
-        }
-        let moved = self.decode(number);
-        if moved.is_err() {
-            self.leave();
-        }
-        moved.map(|()| true)
-    }
-
-    #[inline]
-    fn decode(&mut self, number: usize) -> Decoded<()> {
-        let base = self.block.base_of(number);
-        let entry = self.block.entry(number)?;
-        if !self.is_based || base != self.base {
-            let key = self.block.base_key(base)?;
-            // In the base's entry, the value follows the key.
-            let end = self.block.entry(base)?.value_start;
-            self.base_key = end - key.len()..end;
-            (self.is_based, self.base, self.intact) = (true, base, 0);
-        }
-        let prefix = if entry.shared <= self.intact {
-            // Going forward within an interval, the shared prefix only shrinks, and the current key
-            // already begins with it.
-            &[]
-        } else {
-            let base_key = self.block.contents.get(self.base_key.clone()).unwrap_or_default();
-            base_key.get(..entry.shared).ok_or_else(|| {
-                Flaw::new(self.block.offset(number), "an entry shares more than its base has")
-            })?
-        };
-        let kept = entry.shared - prefix.len();
-        let tail = self.key.get(kept..).unwrap_or_default();
-        self.is_same_key = is_made_of(tail, prefix, entry.rest);
-        if !self.is_same_key {
-            self.key.truncate(kept);
-            self.key.extend_from_slice(prefix);
-            self.key.extend_from_slice(entry.rest);
-        }
-        self.intact = if base == number { self.key.len() } else { entry.shared };
-        self.number = number;
-        self.ts = entry.ts;
-        self.kind = entry.kind;
-        self.value = entry.value_start..entry.value_end;
-        self.handle = match entry.kind {
-            Kind::Apart => Some(self.block.handle_at(entry.value_start, entry.value_end)?),
-            Kind::Put | Kind::Tombstone => None,
-        };
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -2,8 +2,9 @@
 
 use base::{KeyRange, Timestamp};
 
+use super::block_cache::Fill;
 use super::position::Position;
-use super::reader::{Fill, Table};
+use super::reader::Table;
 use crate::Result;
 
 /// How finely a table is divided.

@@ -2,17 +2,34 @@
 
 #![cfg_attr(not(test), deny(clippy::indexing_slicing))]
 
+use std::cmp::Ordering;
+
 use base::Timestamp;
+use base::order::compare;
 
 /// Bytes of the inverted timestamp at the end of a key.
 pub(crate) const SUFFIX_BYTES: usize = 8;
 
 /// A position in the order of entries: by user key, then newest first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Position<'a> {
     pub(crate) key: &'a [u8],
-    // Inverted, so that the derived order puts the newest first.
+    // Inverted, so that the newest comes first.
     inverted_ts: u64,
+}
+
+impl Ord for Position<'_> {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare(self.key, other.key).then(self.inverted_ts.cmp(&other.inverted_ts))
+    }
+}
+
+impl PartialOrd for Position<'_> {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl<'a> Position<'a> {
@@ -39,8 +56,14 @@ impl<'a> Position<'a> {
 /// Returns the length of the longest common prefix.
 pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     // Eight bytes at a time: keys share long prefixes, and this runs for every entry written.
-    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b);
-    let start = 8 * words.count();
+    let mut start = 0;
+    for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
+        let difference = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
+        if difference != 0 {
+            return start + difference.trailing_zeros() as usize / 8;
+        }
+        start += 8;
+    }
     let tail = a.iter().zip(b).skip(start).take_while(|(a, b)| a == b);
     start + tail.count()
 }

@@ -15,6 +15,7 @@
 //! padding would waste half of what compression saves, and a block that straddles two pages is
 //! still one request to the disk.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,9 +24,8 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use env::{Disk, OpenMode};
 
-use super::block::{Block, Decoded, Flaw, Handle, check, unseal};
-use super::block_cache::{BlockCache, Prefetch, owned};
-use super::compression::{Compression, decompress};
+use super::block::{Block, Decoded, Flaw, Handle, unseal};
+use super::block_cache::{BlockCache, Fill, owned};
 use super::cursor::{Direction, ReadAhead, Scan, TableCursor};
 use super::data::{DataBlock, Place};
 use super::filter::Filter;
@@ -109,12 +109,14 @@ pub(crate) struct Partition {
     pinned: OnceLock<Arc<Metadata>>,
 }
 
-/// Whether a block that was read is added to the cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fill {
-    Yes,
-    No,
+thread_local! {
+    /// The block that this thread has read last. Its memory serves the next read, unless it is
+    /// still in use.
+    static LAST_READ: Cell<Bytes> = const { Cell::new(Bytes::new()) };
 }
+
+/// Longest block whose memory a thread keeps, in bytes.
+const LAST_READ_BYTES_MAX: usize = 16 << 10;
 
 impl Table {
     /// Opens a table without a cache or shared counters: see [`Table::open_shared`].
@@ -197,7 +199,7 @@ impl Table {
         };
         if let Some(filter) = &metadata.filter {
             let may_be_there = filter.may_contain(hash);
-            inner.context.stats.add_probe(hash, may_be_there);
+            inner.context.stats.add_probe(may_be_there);
             if !may_be_there {
                 return Ok(None);
             }
@@ -208,10 +210,10 @@ impl Table {
             Error::damaged(inner.path(), index_at, "the index ends before its separator")
         })?;
         // If the key has such an entry, it is in this block: see the invariants of a table.
-        let block = inner.data_block(handle, Fill::Yes)?;
+        let block = inner.data_block(handle)?;
         let found = block.find(key, hash, ts).map_err(at(inner.path(), handle.offset))?;
         if found.is_none() && metadata.filter.is_some() {
-            inner.context.stats.add_false_positive(hash);
+            inner.context.stats.add_false_positive();
         }
         let Some(hit) = found else { return Ok(None) };
         let ts = hit.ts;
@@ -284,6 +286,13 @@ impl Table {
     /// Moves the file to a graveyard once no reader has the table any more.
     pub(crate) fn mark_obsolete(&self, file: FileId, graveyard: &Arc<Graveyard>) {
         self.inner.file.mark_obsolete(file, graveyard);
+        // Blocks that were hot would keep those of the new tables out for several rounds. Without
+        // an index in memory they are left to that.
+        let Some((cache, table)) = self.inner.cache() else { return };
+        let indexes = self.inner.partitions.iter().filter_map(|partition| partition.pinned.get());
+        for handle in indexes.flat_map(|index| index.handles()) {
+            cache.remove(table, handle.offset);
+        }
     }
 }
 
@@ -346,45 +355,42 @@ impl Inner {
             .map_err(at(self.path(), index.offset))
     }
 
-    /// Returns a data block from the cache; `None` if it is not there.
-    pub(crate) fn cached_data_block(&self, handle: Handle) -> Option<DataBlock> {
-        self.context.cache.as_ref()?.data(self.context.number, handle.offset)
-    }
-
-    /// Prefetches the memory of a look-up in the cache.
-    pub(crate) fn prefetch(&self, handle: Option<Handle>, step: Prefetch) {
-        if let (Some(cache), Some(handle)) = (&self.context.cache, handle) {
-            cache.prefetch(self.context.number, handle.offset, step);
-        }
-    }
-
-    /// Returns whether the table has a block cache.
-    pub(crate) fn has_cache(&self) -> bool {
-        self.context.cache.is_some()
+    /// Returns the block cache, and the number of the table in it.
+    pub(crate) fn cache(&self) -> Option<(&BlockCache, u64)> {
+        Some((self.context.cache.as_deref()?, self.context.number))
     }
 
     /// Returns a data block, from the cache if possible.
-    pub(crate) fn data_block(&self, handle: Handle, fill: Fill) -> Result<DataBlock> {
-        match self.cached_data_block(handle) {
-            Some(block) => Ok(block),
-            None => self.read_data_block(handle, fill),
-        }
+    fn data_block(&self, handle: Handle) -> Result<DataBlock> {
+        let cached = self.cache().map_or(Err(Fill::No), |(cache, table)| cache.data(table, handle));
+        cached.or_else(|fill| self.read_data_block(handle, fill))
     }
 
     /// Reads a data block that is not in the cache.
     pub(crate) fn read_data_block(&self, handle: Handle, fill: Fill) -> Result<DataBlock> {
-        let mut stored = vec![0; handle.stored_len()];
-        self.read_into(&mut stored, handle.offset)?;
-        let flaw = at(self.path(), handle.offset);
-        let (compression, len) = check(&stored, handle.offset).map_err(&flaw)?;
-        stored.truncate(len);
-        let contents = match compression {
-            Compression::None => Bytes::from_owner(stored),
-            compression => decompress(compression, &stored).map_err(&flaw)?,
-        };
-        let block = DataBlock::decode(self.footer.version, contents).map_err(&flaw)?;
-        if let Some(cache) = self.context.cache.as_deref().filter(|_| fill == Fill::Yes) {
-            cache.insert_data(self.context.number, handle.offset, &block);
+        let last = LAST_READ.try_with(Cell::take).unwrap_or_default();
+        let stored = self.read_over(last, handle.offset, handle.stored_len())?;
+        if stored.len() <= LAST_READ_BYTES_MAX {
+            // Fails only while the thread ends.
+            let _ = LAST_READ.try_with(|last| last.set(stored.clone()));
+        }
+        let contents = unseal(stored, handle.offset).map_err(at(self.path(), handle.offset))?;
+        self.decode_data_block(handle, contents, fill)
+    }
+
+    /// Decodes the checked contents of a data block.
+    pub(crate) fn decode_data_block(
+        &self,
+        handle: Handle,
+        contents: Bytes,
+        fill: Fill,
+    ) -> Result<DataBlock> {
+        let cache = self.cache().filter(|_| fill == Fill::Yes);
+        let contents = if cache.is_some() { owned(&contents) } else { contents };
+        let block = DataBlock::decode(self.footer.version, contents);
+        let block = block.map_err(at(self.path(), handle.offset))?;
+        if let Some((cache, table)) = cache {
+            cache.insert_data(table, handle.offset, &block);
         }
         Ok(block)
     }
@@ -408,9 +414,12 @@ impl Inner {
         self.file.will_read(offset, len);
     }
 
-    /// Reads into a buffer of the caller, which can be reused.
-    pub(crate) fn read_into(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        read_exact(&self.file, buffer, offset, &self.context.stats)
+    /// Reads bytes into the memory of `old`, unless that is still in use.
+    pub(crate) fn read_over(&self, old: Bytes, offset: u64, len: usize) -> Result<Bytes> {
+        let mut buffer = old.try_into_mut().unwrap_or_default();
+        buffer.resize(len, 0);
+        read_exact(&self.file, &mut buffer, offset, &self.context.stats)?;
+        Ok(buffer.freeze())
     }
 }
 
@@ -453,7 +462,7 @@ fn read(file: &DataFile, offset: u64, len: usize, stats: &TableStats) -> Result<
 fn read_exact(file: &DataFile, buffer: &mut [u8], offset: u64, stats: &TableStats) -> Result<()> {
     let path = file.path();
     let read = file.read_at(buffer, offset).map_err(Error::io(path, "read"))?;
-    stats.add_read(offset, read);
+    stats.add_read(read);
     if read < buffer.len() {
         let what = format!("the file ends where {} bytes should be", buffer.len());
         return Err(Error::damaged(path, offset + read as u64, what));

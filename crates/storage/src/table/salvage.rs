@@ -9,11 +9,12 @@ use std::io;
 use bytes::Bytes;
 
 use super::block::{BlockCursor, Handle};
+use super::block_cache::Fill;
 use super::cursor::Entry;
 use super::data::{DataBlock, DataCursor};
 use super::index::decode_handle;
 use super::position::Position;
-use super::reader::{Fill, Table, at};
+use super::reader::{Table, at};
 use crate::{Error, Result};
 
 /// The keys before and after missing entries; `None` is the beginning or end of the table.
@@ -107,7 +108,7 @@ impl WholeEntries {
         }
         while let Some(handle) = self.next_handle()? {
             let inner = &*self.table.inner;
-            let entered = inner.data_block(handle, Fill::No).and_then(|block: DataBlock| {
+            let entered = inner.read_data_block(handle, Fill::No).and_then(|block: DataBlock| {
                 let mut cursor = DataCursor::new(block);
                 let moved = cursor.seek_first().map_err(at(inner.path(), handle.offset))?;
                 Ok(moved.then_some(cursor))

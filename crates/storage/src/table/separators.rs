@@ -97,8 +97,14 @@ impl Separators {
         }
         let next = self.next_of(target.key);
         let mut at = self.next.partition_point(|&other| other < next);
-        while self.next.get(at) == Some(&next) && self.get(at) < target {
-            at += 1;
+        if self.next.get(at) != Some(&next) {
+            return at;
+        }
+        // All numbers may be equal, if one key of another keyspace has shortened the common prefix.
+        let mut end = self.next.partition_point(|&other| other <= next);
+        while at < end {
+            let middle = at + (end - at) / 2;
+            if self.get(middle) < target { at = middle + 1 } else { end = middle }
         }
         at
     }

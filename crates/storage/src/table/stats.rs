@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counters are spread over this many cache lines, so that readers rarely contend for one.
+use crate::memtable::thread_number;
+
+/// Counters are spread over this many cache lines by thread, so that readers rarely share one.
 const STRIPES: usize = 16;
 
 /// Counters that all tables of an engine share. They are updated without ordering: a sum taken
@@ -52,25 +54,25 @@ impl TableStats {
         }
     }
 
-    pub(crate) fn add_read(&self, offset: u64, bytes: usize) {
-        let stripe = self.stripe(offset >> 12);
+    pub(crate) fn add_read(&self, bytes: usize) {
+        let stripe = self.stripe();
         stripe.reads.fetch_add(1, Ordering::Relaxed);
         stripe.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     #[inline]
-    pub(crate) fn add_probe(&self, hash: u64, is_positive: bool) {
-        let stripe = self.stripe(hash);
+    pub(crate) fn add_probe(&self, is_positive: bool) {
+        let stripe = self.stripe();
         let counter = if is_positive { &stripe.filter_positives } else { &stripe.filter_negatives };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn add_false_positive(&self, hash: u64) {
-        self.stripe(hash).filter_false_positives.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn add_false_positive(&self) {
+        self.stripe().filter_false_positives.fetch_add(1, Ordering::Relaxed);
     }
 
     #[inline]
-    fn stripe(&self, spread: u64) -> &Stripe {
-        &self.stripes[spread as usize % STRIPES]
+    fn stripe(&self) -> &Stripe {
+        &self.stripes[thread_number() % STRIPES]
     }
 }

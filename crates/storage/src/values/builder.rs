@@ -155,6 +155,7 @@ impl ValuesBuilder {
         let written = self.file.write_at(&self.buffer, self.written);
         written.map_err(Error::io(&self.path, "write"))?;
         self.has_failed = false;
+        self.file.will_sync(self.written, self.buffer.len() as u64);
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use base::KeyRange;
+use base::order::{compare, head};
 
 use super::LiveTable;
 use crate::table::common_prefix;
@@ -56,7 +57,7 @@ impl Run {
     pub fn position_of(&self, key: &[u8]) -> usize {
         let Inner { tables, prefix, fences } = &*self.inner;
         let len = prefix.len().min(key.len());
-        let (start, end) = match key[..len].cmp(&prefix[..len]) {
+        let (start, end) = match compare(&key[..len], &prefix[..len]) {
             std::cmp::Ordering::Less => return 0,
             std::cmp::Ordering::Greater => return tables.len(),
             std::cmp::Ordering::Equal => {
@@ -73,15 +74,17 @@ impl Run {
     #[inline]
     pub fn find(&self, key: &[u8]) -> Option<&Arc<LiveTable>> {
         let table = self.inner.tables.get(self.position_of(key))?;
-        (&table.meta.first_key()[..] <= key).then_some(table)
+        compare(table.meta.first_key(), key).is_le().then_some(table)
     }
 
     /// Returns the tables that may have keys in a range.
     pub fn overlapping(&self, range: &KeyRange) -> &[Arc<LiveTable>] {
         let tables = &self.tables()[self.position_of(&range.start)..];
         let end = match &range.end {
-            None => tables.len(),
-            Some(end) => tables.partition_point(|table| table.meta.first_key() < end),
+            Some(end) if tables.last().is_some_and(|last| last.meta.first_key() >= end) => {
+                tables.partition_point(|table| table.meta.first_key() < end)
+            }
+            _ => tables.len(),
         };
         &tables[..end]
     }
@@ -98,8 +101,5 @@ impl Run {
 
 /// Returns the first eight bytes as a number; missing ones count as zero.
 fn fence(key: &[u8]) -> u64 {
-    let mut bytes = [0; 8];
-    let len = key.len().min(8);
-    bytes[..len].copy_from_slice(&key[..len]);
-    u64::from_be_bytes(bytes)
+    (head(key) >> 64) as u64
 }

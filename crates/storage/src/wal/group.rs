@@ -13,7 +13,7 @@
 //! two could reach the disk last. So batches to be written in parallel end with a record that fills
 //! their last block, and share none.
 //!
-//! Writes that fail on a full disk are handled in [`space`].
+//! Writes that fail on a full disk are handled in [`space`]; [`segments`] has the files come and go.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -34,6 +34,7 @@ use crate::sync::{
 use crate::{Error, Result};
 
 mod batch;
+mod segments;
 mod space;
 
 use batch::Batch;
@@ -85,8 +86,7 @@ pub struct Wal {
     preparation: Condvar,
     /// Everything in the stream below this position is on disk.
     durable: AtomicU64,
-    /// The position at which the active segment is half full; `u64::MAX` once the next one is being
-    /// prepared.
+    /// The position from which the next segment is wanted; `u64::MAX` once it is being prepared.
     prepare_at: AtomicU64,
     /// Space that is given up when the disk is full.
     reserve: Option<Arc<Reserve>>,
@@ -180,9 +180,6 @@ const WRITES_MAX: usize = 4;
 /// Number of batches padded to a full block after a writer had to wait, so that they can be written
 /// in parallel. Limited, because padding wastes space when there is a single writer.
 const CROWDED_WRITES: u32 = 16;
-
-/// Length of a segment created while the disk is full, in bytes.
-const SCARCE_SEGMENT_BYTES: u64 = 64 << 10;
 
 impl Wal {
     /// Opens the log for appending at the end that was found by reading it, and removes the remains
@@ -526,123 +523,6 @@ impl Wal {
         queue
     }
 
-    /// Begins the next segment, with room for a record of `bytes`.
-    fn roll(&self, queue: &mut Queue, bytes: u64) -> Result<()> {
-        let segment = match queue.prepared.take() {
-            Some(prepared) if prepared.capacity() >= bytes => prepared,
-            unfit => {
-                // The background did not keep up, or the record is longer than a normal segment.
-                let number = queue.active.number + 1;
-                if let Some(unfit) = unfit {
-                    let path = unfit.path.clone();
-                    self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
-                }
-                let bytes = (SEGMENT_HEADER_BYTES + bytes).next_multiple_of(WRITE_ALIGN as u64);
-                let bytes = bytes.max(self.next_segment_bytes(queue));
-                Segment::prepare(&*self.disk, &self.folder, number, bytes, None)?
-            }
-        };
-        // A segment written by an earlier version may have no room left for this record.
-        if queue.has_room_for(NEXT_RECORD_BYTES) {
-            let next = record::encode_next(segment.number, segment.file_bytes);
-            let crc = checksum::of(&[&next]);
-            let what = Appended::Embedded { kind: RecordKind::Next, timestamp: Timestamp::ZERO };
-            queue.push_record(what, &next, crc, self.durable());
-        }
-        let base = queue.next;
-        let old = std::mem::replace(&mut queue.active, Arc::new(segment));
-        queue.older.push_back(SegmentSummary {
-            number: old.number,
-            base: queue.active_base,
-            end: base,
-            file_bytes: old.file_bytes,
-            path: old.path.clone(),
-        });
-        queue.active_base = base;
-        queue.stats.segments += 1;
-        let prepare_at = base.0 + queue.active.capacity() / 2;
-        self.prepare_at.store(prepare_at, Ordering::Relaxed);
-        let spare =
-            if queue.filling.dirty { None } else { queue.filling.pieces.pop().map(|p| p.buffer) };
-        let mut begun = Batch::beginning(&queue.active, base, self.database_id, spare);
-        queue.filling.pieces.append(&mut begun.pieces);
-        Ok(())
-    }
-
-    fn next_segment_bytes(&self, queue: &Queue) -> u64 {
-        if self.is_short_of_space() {
-            return SCARCE_SEGMENT_BYTES.min(self.options.segment_bytes_min);
-        }
-        let twice = queue.active.file_bytes.saturating_mul(2);
-        twice.clamp(self.options.segment_bytes_min, self.options.segment_bytes_max)
-    }
-
-    /// Returns true if the next segment should be prepared now: the active one is half full, and
-    /// the log has reached `position`.
-    pub fn wants_segment(&self, position: Lsn) -> bool {
-        position.0 >= self.prepare_at.load(Ordering::Relaxed)
-    }
-
-    /// Prepares the next segment in the background, so that no writer has to wait for it. Does
-    /// nothing if none is needed.
-    ///
-    /// # Errors
-    /// The system's errors, `DiskFull` among them; the log continues in its active segment.
-    pub fn prepare_segment(&self) -> Result<()> {
-        let (number, bytes, spare) = {
-            let mut queue = lock(&self.queue);
-            let takes_space = queue.spares.is_empty();
-            if queue.preparing
-                || !queue.wants_segment()
-                || (takes_space && self.is_short_of_space())
-            {
-                return Ok(());
-            }
-            queue.preparing = true;
-            self.prepare_at.store(u64::MAX, Ordering::Relaxed);
-            let spare = queue.spares.pop();
-            (queue.active.number + 1, self.next_segment_bytes(&queue), spare)
-        };
-        let (bytes, old) = spare.map_or((bytes, None), |(old, bytes)| (bytes, Some(old)));
-        let segment = Segment::prepare(&*self.disk, &self.folder, number, bytes, old);
-        let mut queue = lock(&self.queue);
-        queue.preparing = false;
-        self.preparation.notify_all();
-        queue.prepared = Some(segment?);
-        Ok(())
-    }
-
-    /// Releases the segments that end at or below a position, because a checkpoint covers them.
-    /// Some are kept for reuse, the rest is deleted.
-    ///
-    /// # Errors
-    /// The system's errors; the segments are kept then, and the next call tries again.
-    pub fn release_before(&self, position: Lsn) -> Result<()> {
-        loop {
-            let path = {
-                let mut queue = lock(&self.queue);
-                // Keep the segment until the next one has durable records: only its header says
-                // where the stream continues, and that is written with its first records.
-                let durable = self.durable();
-                let Some(oldest) = queue.older.front() else { return Ok(()) };
-                if oldest.end > position || oldest.end >= durable {
-                    return Ok(());
-                }
-                let oldest = oldest.clone();
-                if queue.spares.len() < self.options.spares_max
-                    && oldest.file_bytes >= self.next_segment_bytes(&queue)
-                {
-                    queue.forget_oldest();
-                    queue.spares.push((oldest.path, oldest.file_bytes));
-                    continue;
-                }
-                oldest.path
-            };
-            self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
-            lock(&self.queue).forget_oldest();
-        }
-    }
-
     /// Makes everything durable and appends the mark of a clean close, unless the log ends with one
     /// that the next opening will read: it reads from `replayed_from` on.
     ///
@@ -847,16 +727,5 @@ impl Queue {
         self.stats.records += u64::from(!matches!(kind, RecordKind::Next | RecordKind::Fill));
         self.stats.bytes += bytes;
         self.next
-    }
-
-    fn forget_oldest(&mut self) {
-        self.older.pop_front();
-        self.stats.segments -= 1;
-    }
-
-    fn wants_segment(&self) -> bool {
-        self.prepared.is_none()
-            && self.failed.is_none()
-            && self.next.0 - self.active_base.0 > self.active.capacity() / 2
     }
 }

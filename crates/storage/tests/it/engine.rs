@@ -535,6 +535,32 @@ fn what_costs_readers_much_is_compacted_without_a_write() {
     scan();
 }
 
+/// It held the view in which it began: up to three memtables beyond the budget.
+#[test]
+fn a_compaction_keeps_no_memtable_in_memory() {
+    let compaction = CompactionOptions::for_flush_bytes(1 << 20);
+    let memory = MemoryOptions::of_budget(64 << 20);
+    let options = EngineOptions { compaction, memory, log_bytes_max: 8 << 20, ..options() };
+    let engine = Engine::open(Arc::new(SimDisk::new()), Path::new(PATH), options).unwrap().0;
+    let engine = Arc::new(engine);
+    for raw in 1..=400 {
+        put(&engine, raw, &format!("k{:03}", raw % 200), &[7; 2000]);
+        if raw % 200 == 0 {
+            flush(&engine, raw).unwrap();
+        }
+    }
+    engine.collect(ts(400));
+    let nothing = storage::batch::encode_batch(std::iter::empty(), 0);
+    let appended = engine.append(ts(400), ts(401), &nothing, base::checksum::of(&[&nothing]));
+    let memtable = Arc::downgrade(&appended.unwrap().2);
+    let compacted = engine.compact_next(u64::MAX, |_| {
+        flush(&engine, 401).unwrap();
+        assert!(memtable.upgrade().is_none());
+        ControlFlow::Break(())
+    });
+    assert_eq!(compacted.unwrap(), Compacted::Stopped);
+}
+
 /// Point reads shift the memory for caches to rows, and scans shift it back to blocks.
 #[test]
 fn the_memory_for_caches_goes_to_what_is_read() {

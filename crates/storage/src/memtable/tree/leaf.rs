@@ -26,6 +26,8 @@
 
 use std::cmp::Ordering as Compare;
 
+use base::order::compare;
+
 use super::super::entry::{EntryCell, EntryRef, Tagged};
 use super::super::link::{Guard, Link, Shared, prefetch};
 use super::super::sync::{AtomicBool, AtomicU32, AtomicU64, Mutex, Ordering, spin_loop};
@@ -207,8 +209,14 @@ impl Leaf {
         if !tie(at) {
             return Place { at, found: false };
         }
-        let below = |at: usize| self.entry(at, guard).is_some_and(|entry| entry.key() < key);
+        let below = |at: usize| {
+            self.entry(at, guard).is_some_and(|entry| compare(entry.key(), key).is_lt())
+        };
         if tie(at + 1) {
+            // The last leaf has no prefix, so keys that rise have equal heads there.
+            if tie(count - 1) && below(count - 1) {
+                return Place { at: count, found: false };
+            }
             let ties = partition(at, count, |at| self.heads[at].load(Ordering::Acquire) == head);
             at = partition(at, ties, below);
         } else if below(at) {

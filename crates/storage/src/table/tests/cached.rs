@@ -42,6 +42,28 @@ fn a_read_that_is_repeated_needs_no_disk() {
 }
 
 #[test]
+fn a_full_cache_takes_a_block_when_it_is_missed_again() {
+    let disk = SimDisk::new();
+    large(&disk);
+    let (table, context) = open_cached(&disk, 256 << 10);
+    table.pin_metadata().unwrap();
+    (0..ROWS - 1_000).for_each(|number| assert!(found(&table, number)));
+    let read = || reads(&context, || assert!(found(&table, ROWS - 100)));
+    assert_eq!([read(), read(), read()], [1, 1, 0]);
+}
+
+#[test]
+fn the_blocks_of_a_replaced_table_leave_the_cache() {
+    let disk = SimDisk::new();
+    large(&disk);
+    let (table, context) = open_cached(&disk, 8 << 20);
+    table.pin_metadata().unwrap();
+    (0..ROWS).for_each(|number| assert!(found(&table, number)));
+    table.mark_obsolete(crate::directory::FileId::table(1), &Default::default());
+    assert_eq!(context.cache.as_ref().unwrap().stats().bytes, 0);
+}
+
+#[test]
 fn metadata_that_is_pinned_is_not_in_the_cache() {
     let disk = SimDisk::new();
     let summary = large(&disk);

@@ -9,7 +9,8 @@ use crate::wal::segment::{Segment, encode_segment_header};
 use crate::{Error, Result};
 
 /// Maximum size of a buffer that is kept for another batch, in bytes; larger ones are freed.
-const SPARE_BUFFER_BYTES_MAX: usize = 1 << 20;
+/// Commits that are not synced are written when they have a little more than half of this.
+const SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
 
 /// Records that will be written together.
 pub(super) struct Batch {

@@ -1,0 +1,53 @@
+//! What follows the load: the division of the caches, and what an idle database gives back.
+
+use super::Engine;
+use super::balance::{Balance, Counted};
+use crate::sync::{Ordering, lock};
+
+impl Engine {
+    /// Adapts the caches to the load, once a second: as [`Engine::follow_reads`], and lends them the
+    /// memory of unused memtables while there are no writes. Returns true if much memory was freed
+    /// in small pieces, so that the allocator should return it.
+    pub fn balance_caches(&self) -> bool {
+        self.follow_reads();
+        let log_next = self.log_next.load(Ordering::Relaxed);
+        let is_idle = lock(&self.balance).is_idle(log_next) && !self.wants_flush();
+        self.tables.account_writes(!is_idle);
+        self.tables.has_returned_memory()
+    }
+
+    /// Divides the memory of the caches between hot rows and blocks, by the hits and misses since
+    /// the last call. May be called as often as wanted.
+    pub fn follow_reads(&self) {
+        if self.memory.has_row_cache {
+            let mut balance = lock(&self.balance);
+            let blocks = self.tables.blocks.stats();
+            let counted = Counted::new(&self.rows.stats(), self.scans(), &blocks);
+            balance.measure(counted, self.memory.cache_bytes as u64 / self.tables.block_bytes());
+            self.size_rows(&mut balance);
+        }
+    }
+
+    /// Returns the number of batches that scans have read.
+    pub fn scans(&self) -> u64 {
+        self.counters.scans.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if nothing was written for some calls of [`Engine::balance_caches`].
+    pub(super) fn is_idle(&self) -> bool {
+        lock(&self.balance).is_quiet()
+    }
+
+    /// Gives back the space of the log that only writers need, if the database is idle. Returns true
+    /// if there was any; compactions may have more to do then, too.
+    pub fn rest(&self) -> bool {
+        self.is_idle() && !self.is_short_of_space() && self.remove_spares(0)
+    }
+
+    pub(super) fn size_rows(&self, balance: &mut Balance) {
+        if let Some(bytes) = balance.row_bytes(self.tables.cache_bytes()) {
+            self.rows.set_capacity(bytes);
+            self.tables.account_rows(self.rows.bytes());
+        }
+    }
+}

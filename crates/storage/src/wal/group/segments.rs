@@ -1,0 +1,171 @@
+//! The life of the log's files.
+//!
+//! ```text
+//!   zeros ──► prepared ──► active ──► older ──► released by a flush ──► removed
+//!                ▲                                 │                       ▲ when writes have ended
+//!                └──────────── renamed ───────── spare ────────────────────┘
+//! ```
+//!
+//! A new segment is written twice, first with zeros. So a database under load keeps as many spares
+//! as its log may need. Space that is only allocated (`fallocate`) was measured instead: durable
+//! writes into it took a quarter longer.
+
+use std::sync::Arc;
+
+use base::{Timestamp, checksum};
+use env::WRITE_ALIGN;
+
+use super::{Appended, Batch, NEXT_RECORD_BYTES, Queue, Wal};
+use crate::sync::{Ordering, lock};
+use crate::wal::record::{self, RecordKind};
+use crate::wal::segment::{SEGMENT_HEADER_BYTES, Segment};
+use crate::wal::{Lsn, SegmentSummary};
+use crate::{Error, Result};
+
+/// Length of a segment created while the disk is full, in bytes.
+const SCARCE_SEGMENT_BYTES: u64 = 64 << 10;
+
+impl Wal {
+    /// Begins the next segment, with room for a record of `bytes`.
+    pub(super) fn roll(&self, queue: &mut Queue, bytes: u64) -> Result<()> {
+        let segment = match queue.prepared.take() {
+            Some(prepared) if prepared.capacity() >= bytes => prepared,
+            unfit => {
+                // The background did not keep up, or the record is longer than a normal segment.
+                let number = queue.active.number + 1;
+                if let Some(unfit) = unfit {
+                    let path = unfit.path.clone();
+                    self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
+                }
+                let bytes = (SEGMENT_HEADER_BYTES + bytes).next_multiple_of(WRITE_ALIGN as u64);
+                let bytes = bytes.max(self.next_segment_bytes(queue));
+                Segment::prepare(&*self.disk, &self.folder, number, bytes, None)?
+            }
+        };
+        // A segment written by an earlier version may have no room left for this record.
+        if queue.has_room_for(NEXT_RECORD_BYTES) {
+            let next = record::encode_next(segment.number, segment.file_bytes);
+            let crc = checksum::of(&[&next]);
+            let what = Appended::Embedded { kind: RecordKind::Next, timestamp: Timestamp::ZERO };
+            queue.push_record(what, &next, crc, self.durable());
+        }
+        let base = queue.next;
+        let old = std::mem::replace(&mut queue.active, Arc::new(segment));
+        queue.older.push_back(SegmentSummary {
+            number: old.number,
+            base: queue.active_base,
+            end: base,
+            file_bytes: old.file_bytes,
+            path: old.path.clone(),
+        });
+        queue.active_base = base;
+        queue.stats.segments += 1;
+        self.prepare_at.store(queue.prepare_at(), Ordering::Relaxed);
+        let spare =
+            if queue.filling.dirty { None } else { queue.filling.pieces.pop().map(|p| p.buffer) };
+        let mut begun = Batch::beginning(&queue.active, base, self.database_id, spare);
+        queue.filling.pieces.append(&mut begun.pieces);
+        Ok(())
+    }
+
+    fn next_segment_bytes(&self, queue: &Queue) -> u64 {
+        if self.is_short_of_space() {
+            return SCARCE_SEGMENT_BYTES.min(self.options.segment_bytes_min);
+        }
+        let twice = queue.active.file_bytes.saturating_mul(2);
+        twice.clamp(self.options.segment_bytes_min, self.options.segment_bytes_max)
+    }
+
+    /// Returns true if the next segment should be prepared now that the log has reached `position`.
+    pub fn wants_segment(&self, position: Lsn) -> bool {
+        position.0 >= self.prepare_at.load(Ordering::Relaxed)
+    }
+
+    /// Prepares the next segment in the background, so that no writer has to wait for it. Does
+    /// nothing if none is needed.
+    ///
+    /// # Errors
+    /// The system's errors, `DiskFull` among them; the log continues in its active segment.
+    pub fn prepare_segment(&self) -> Result<()> {
+        let (number, bytes, spare) = {
+            let mut queue = lock(&self.queue);
+            let takes_space = queue.spares.is_empty();
+            if queue.preparing
+                || !queue.wants_segment()
+                || (takes_space && self.is_short_of_space())
+            {
+                return Ok(());
+            }
+            queue.preparing = true;
+            self.prepare_at.store(u64::MAX, Ordering::Relaxed);
+            let spare = queue.spares.pop();
+            (queue.active.number + 1, self.next_segment_bytes(&queue), spare)
+        };
+        let (bytes, old) = spare.map_or((bytes, None), |(old, bytes)| (bytes, Some(old)));
+        let segment = Segment::prepare(&*self.disk, &self.folder, number, bytes, old);
+        let mut queue = lock(&self.queue);
+        queue.preparing = false;
+        self.preparation.notify_all();
+        queue.prepared = Some(segment?);
+        Ok(())
+    }
+
+    /// Releases the segments that end at or below a position, because a checkpoint covers them.
+    /// Some are kept for reuse, the rest is deleted.
+    ///
+    /// # Errors
+    /// The system's errors; the segments are kept then, and the next call tries again.
+    pub fn release_before(&self, position: Lsn) -> Result<()> {
+        loop {
+            let path = {
+                let mut queue = lock(&self.queue);
+                // Keep the segment until the next one has durable records: only its header says
+                // where the stream continues, and that is written with its first records.
+                let durable = self.durable();
+                let Some(oldest) = queue.older.front() else { return Ok(()) };
+                if oldest.end > position || oldest.end >= durable {
+                    return Ok(());
+                }
+                let oldest = oldest.clone();
+                if queue.spares.len() < self.options.spares_max
+                    && oldest.file_bytes >= self.next_segment_bytes(&queue)
+                {
+                    queue.forget_oldest();
+                    queue.spares.push((oldest.path, oldest.file_bytes));
+                    continue;
+                }
+                oldest.path
+            };
+            self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
+            lock(&self.queue).forget_oldest();
+        }
+    }
+
+    /// Removes spare segments until so many are left; returns true if there were more.
+    pub(crate) fn remove_spares(&self, kept: usize) -> bool {
+        let mut queue = lock(&self.queue);
+        let kept = kept.min(queue.spares.len());
+        let removed = queue.spares.split_off(kept);
+        drop(queue);
+        // The next opening removes what is left after a failure.
+        removed.iter().for_each(|(path, _)| _ = self.disk.remove(path));
+        !removed.is_empty()
+    }
+}
+
+impl Queue {
+    fn forget_oldest(&mut self) {
+        self.older.pop_front();
+        self.stats.segments -= 1;
+    }
+
+    fn wants_segment(&self) -> bool {
+        self.prepared.is_none() && self.failed.is_none() && self.next.0 > self.prepare_at()
+    }
+
+    /// Returns the position from which the next segment is wanted. A new one takes space, so it
+    /// waits until the active one is half full. A spare does not, and a fast writer needs it soon.
+    fn prepare_at(&self) -> u64 {
+        self.active_base.0 + if self.spares.is_empty() { self.active.capacity() / 2 } else { 0 }
+    }
+}
