@@ -43,7 +43,8 @@ pub struct Options {
     #[arg(long, default_value_t = 15.0)]
     pub patience: f64,
 
-    /// Time for which a store is left alone after `overwrite`, before its space at rest is measured.
+    /// Time for which a store is left alone after `overwrite`, before its space at rest is
+    /// measured.
     #[arg(long, default_value_t = 0.0)]
     pub rest: f64,
 

@@ -30,12 +30,7 @@ pub(crate) struct Refused {
 
 impl Refused {
     pub(crate) fn has(&self, txn: &TxnId) -> bool {
-        self.has_by_age(txn) || self.names.contains(txn)
-    }
-
-    /// Returns true if a transaction is refused like all that are as old.
-    pub(crate) fn has_by_age(&self, txn: &TxnId) -> bool {
-        txn.start <= self.upto
+        txn.start <= self.upto || self.names.contains(txn)
     }
 
     pub(crate) fn add(&mut self, txn: TxnId) {

@@ -178,6 +178,7 @@ fn the_thread_of_the_replicas_does_not_write_the_file_node() {
     let joined = second.join(&first);
     let place = joined.addresses.of(joined.node);
     assert_eq!(first.identity().addresses.of(joined.node), place, "durable before the answer");
+    until(&node, |status| status.members.len() == 2);
     node.remove(joined.node, PATIENCE).unwrap();
     drop(node);
     assert_eq!(first.identity().addresses.of(joined.node), None);

@@ -51,6 +51,10 @@ const FREQUENCY_MAX: u8 = 3;
 /// The share of the small queue in the capacity: the paper's tenth.
 const SMALL_DIVISOR: usize = 10;
 
+/// One of this many evictions is from the small queue in any case. Values that are admitted as
+/// ghosts go past it, so it would keep what it had when the cache got full.
+const SMALL_TURN: u64 = 16;
+
 /// The smallest index of a shard that holds anything; a power of two.
 const INDEX_LEN_MIN: usize = 16;
 
@@ -352,6 +356,7 @@ impl<V: Clone> Shard<V> {
         while self.bytes() > 0 && self.bytes() + bytes > self.capacity_bytes {
             let is_small = self.small.oldest != NONE
                 && (self.main.oldest == NONE
+                    || self.stats.evictions % SMALL_TURN == SMALL_TURN - 1
                     || self.small.bytes > self.capacity_bytes / SMALL_DIVISOR);
             let at = if is_small { self.small.oldest } else { self.main.oldest };
             let slot = &mut self.slots[at as usize];

@@ -392,8 +392,11 @@ impl Engine {
 
     /// Removes spare segments of the log until so many are left; returns true if there were more.
     fn remove_spares(&self, kept: usize) -> bool {
-        let _files = lock(&self.files);
-        self.wal.remove_spares(kept)
+        // A commit that finds the disk full waits for a reader of all segments only if that helps.
+        self.wal.spares() > kept && {
+            let _files = lock(&self.files);
+            self.wal.remove_spares(kept)
+        }
     }
 
     /// Returns the log position at which replay would begin.

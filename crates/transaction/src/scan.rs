@@ -217,6 +217,7 @@ impl<'t> Scan<'t> {
             Batch::new(buffer.unwrap_or_default(), ends, self.batch_rows, self.hidden_prefix);
         let Scan { source, range, direction, rows, passed, .. } = self;
         let (writes, direction) = (source.writes, *direction);
+        rows.expect(batch.rows_max);
         let is_at_end = match writes {
             None => rows.visit(|key, _, value| {
                 batch.push(key, value);
@@ -297,6 +298,7 @@ impl<'t> Scan<'t> {
         while is_wanted && count < rows_max && !self.exhausted {
             let Scan { rows, returned_before, hidden_prefix, .. } = self;
             let view_end = rows_max.min(count.saturating_add(LENT_ROWS_MAX));
+            rows.expect(view_end - count);
             let visited = rows.visit(|key, _, value| {
                 let key = key.get(*hidden_prefix..).unwrap_or_default();
                 if is_recorded {

@@ -199,6 +199,12 @@ impl Shard {
         self.sequencer.hurry(txn);
     }
 
+    /// Returns true if commits in this shard alone were woken by the end of a promise, since the
+    /// last call.
+    pub fn take_woken(&self) -> bool {
+        self.sequencer.take_woken()
+    }
+
     /// Returns the transactions that are to be decided at once, each of them once.
     pub fn take_hurried(&self) -> Vec<TxnId> {
         self.sequencer.take_hurried()

@@ -12,7 +12,8 @@ use crate::runner::{Runner, TWO_CONFLICTS, is_known, without_timestamps};
 use crate::shards::spread_evenly;
 use crate::words::scripts_below;
 
-/// Keys at which shards begin: between any two keys that an anomaly is about, and inside the ranges.
+/// Keys at which shards begin: between any two keys that an anomaly is about, and inside the
+/// ranges.
 const SPLITS: [&str; 8] = ["a2", "b", "c", "e", "k00010", "room1/0915", "x", "y"];
 
 /// Where x and another key are both in conflict, the shard that answers first names its key.

@@ -1,5 +1,7 @@
 //! Databases in several shards, on clusters of real processes.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{
@@ -469,18 +471,28 @@ fn operations_that_are_sent_twice_take_place_once() {
 fn transactions_that_only_write_the_same_keys_all_commit() {
     in_three_shards(async |db, keys| {
         let mut running = JoinSet::new();
+        let is_done = Arc::new(AtomicBool::new(false));
         for writer in 0..8 {
-            let (db, keys) = (db.clone(), keys.clone());
+            let (db, keys, is_done) = (db.clone(), keys.clone(), is_done.clone());
             running.spawn(async move {
-                for round in 0..10 {
+                for round in 0.. {
+                    let is_last = round >= 10 && is_done.load(Ordering::Relaxed);
                     let mut txn = db.begin();
                     for key in ["a", "i", "r"] {
                         txn.put(&keys, key, format!("{writer} {round}")).unwrap();
                     }
                     txn.commit().await.unwrap();
+                    if is_last {
+                        break;
+                    }
                 }
             });
         }
+        // Commits in one shard get their turn between them.
+        for _ in 0..3 {
+            db.put(&keys, "i", "alone").await.unwrap();
+        }
+        is_done.store(true, Ordering::Relaxed);
         running.join_all().await;
         let last = db.get(&keys, "a").await.unwrap();
         assert_eq!(db.get(&keys, "i").await.unwrap(), last);

@@ -30,7 +30,7 @@ impl Remote {
             matches!(step.action, Some(Action::Put(_) | Action::Delete(_) | Action::Check(_)))
         });
         let results = operations.len();
-        let (mut was_renamed, mut retry) = (false, Retry::default());
+        let (mut was_renamed, mut has_lost, mut retry) = (false, false, Retry::default());
         // These operations leave no record if there was nothing to delete.
         let may_be_idle = operations.iter().all(|step| {
             !matches!(step.action, Some(Action::Put(_) | Action::Delete(_) | Action::Add(_)))
@@ -71,7 +71,8 @@ impl Remote {
             let mut pending = self.begin_call("execute");
             pending.near = near();
             let named = (name, anchor.clone());
-            let mut is_first = true;
+            // After a conflict it takes two rounds, as a commit that was given up does.
+            let mut is_first = !has_lost;
             let send = |node: &Node| send(node, id, std::mem::take(&mut is_first));
             let answer = self.commit_once(&mut pending, named, send, unsure, answer_at).await;
             let answer = pending.end(answer);
@@ -82,7 +83,7 @@ impl Remote {
                     Err(error @ Error::Conflict(_)) => {
                         let pause = retry.failed(error, crate::transact::below)?;
                         sleep(pause).await;
-                        id = Some(self.new_name().await?);
+                        (id, has_lost) = (Some(self.new_name().await?), true);
                     }
                     answer => break answer?,
                 },

@@ -470,8 +470,9 @@ impl Transaction {
         let answer_at = |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
         let (mut was_renamed, mut given_up) = (false, 0);
         let answer = loop {
-            // The program may have used its own name before.
-            let mut is_first = self.settings.id.is_none();
+            // The program may have used its own name before. What was given up takes two rounds,
+            // which no shard refuses for a split or for the age of the name.
+            let mut is_first = self.settings.id.is_none() && given_up == 0;
             let send = |node: &Node| {
                 let is_first = std::mem::take(&mut is_first);
                 let request = v1::CommitRequest { is_first, ..self.to_wire(id, read_ts) };
@@ -489,8 +490,12 @@ impl Transaction {
                     }
                     (id, was_renamed) = (new, true);
                 }
-                // Nothing that it has read has changed. With the same start it keeps its age.
-                _ if has_no_winner && self.settings.id.is_none() && given_up < GIVEN_UP_MAX => {
+                // Nothing that it has read has changed. With the same start it keeps its age. One
+                // that had locks has lost them, and must not overtake their next holder.
+                _ if has_no_winner
+                    && self.settings.id.or(held).is_none()
+                    && given_up < GIVEN_UP_MAX =>
+                {
                     (id, given_up) = (remote.name_from(id.start), given_up + 1);
                 }
                 _ => break answer,

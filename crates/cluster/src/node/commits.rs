@@ -37,7 +37,7 @@
 //! # Invariants
 //! * The groups learn how a transaction has ended from its record only.
 //! * "Not committed" is answered only if it can never commit under this name. "Nothing was done"
-//!   may be answered if some group has not promised its part.
+//!   may be answered to an attempt in two rounds, if some group has not promised its part.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -228,13 +228,14 @@ impl Node {
                 }
             }
             // Its keys have just moved to another group. Nothing was committed.
-            (Step::Promises(_), Response::Refused(Refusal::OtherGroup)) => {
-                let is_harmless = open.rounds == Rounds::Two || !open.is_unsure;
-                self.end_first(number, Outcome::Aborted, out);
-                self.answer_commit(number, not_now(is_harmless), out);
-            }
+            (Step::Promises(_), Response::Refused(Refusal::OtherGroup)) => match open.rounds {
+                Rounds::Two => _ = self.answer_commit(number, not_now(true), out),
+                // Not "nothing was done": the same request could come again, and be acknowledged
+                // before the end of this attempt reaches its promise.
+                Rounds::One => self.abort(number, Response::Ended(Some(Outcome::Aborted)), out),
+            },
             // The request may have been sent twice, and have committed just before.
-            (Step::Decision, Response::Refused(Refusal::OtherGroup)) => {
+            (Step::Decision | Step::Record(_), Response::Refused(Refusal::OtherGroup)) => {
                 self.answer_commit(number, not_now(false), out);
             }
             // The group that has decided ends the promises.

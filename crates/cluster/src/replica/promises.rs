@@ -33,7 +33,6 @@ use super::commits::{Answer, Taken};
 use crate::codec::committed_at;
 use crate::command::{Body, Command, Write};
 use crate::node::Output;
-use crate::refusal::Refusal;
 use crate::request::{Commit, Response};
 use crate::state::{Outcome, TxnId, Unfinished};
 use crate::version::{ONE_ROUND, PROMISES};
@@ -107,10 +106,6 @@ impl Replica {
         let Some(log) = self.leader_log() else { return Ok(self.not_leader().into()) };
         let is_refused =
             || self.state.refused.has(&part.txn) || self.known.refusing.contains(&part.txn);
-        if part.is_at_once && self.state.refused.has_by_age(&part.txn) {
-            // Most likely it was never refused. This answer has it sent again, for two rounds.
-            return Ok(Response::Refused(Refusal::OtherGroup).into());
-        }
         if part.is_at_once && is_refused() {
             return Ok(Response::Ended(Some(Outcome::Aborted)).into());
         }

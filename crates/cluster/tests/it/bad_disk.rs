@@ -16,6 +16,9 @@ fn leaders(group: &mut Group, names: std::ops::Range<u64>) -> Vec<ReplicaId> {
             leaders.push(leader);
         }
         let key = Bytes::from(KeyspaceId(1).encode(b"key"));
+        // Does not compress, so that a full disk has no room for it in the end.
+        let mut random = env::SeededRandom::new(nonce);
+        let value: Bytes = (0..250).flat_map(|_| random.next_u64().to_le_bytes()).collect();
         let commit = Commit {
             txn: TxnId { start: Timestamp::ZERO, home: 1, nonce },
             read_ts: Timestamp::ZERO,
@@ -29,7 +32,7 @@ fn leaders(group: &mut Group, names: std::ops::Range<u64>) -> Vec<ReplicaId> {
             points: Vec::new(),
             ranges: Vec::new(),
             // A segment of the log is full after a few.
-            writes: vec![(key, Some(Bytes::from(vec![7; 2000])))],
+            writes: vec![(key, Some(value))],
         };
         group.ask(leader, &Request::Commit(commit));
         group.run(ELECTION_TICKS / 4);

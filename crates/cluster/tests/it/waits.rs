@@ -1,6 +1,6 @@
 //! Transactions over several groups that meet the promises of others.
 
-use cluster::{Commit, FIRST_GROUP, Request, Response, TxnId};
+use cluster::{Commit, FIRST_GROUP, Outcome, Request, Response, TxnId};
 
 use crate::several::{ROUNDS, SECOND, both, key, leader_of, two_groups};
 use crate::stage::{ELECTION_TICKS, TICK_MICROS};
@@ -48,5 +48,19 @@ fn an_older_transaction_does_not_wait_for_one_that_lacks_a_promise() {
         let answer = nodes.call(leader, &rounds(blind(&parts, 1)));
         assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
         assert!(nodes.stage.now() < soon, "it has waited until the promise was overdue");
+    }
+}
+
+/// After "nothing was done" it could be sent again for one round, and be lost.
+#[test]
+fn a_first_attempt_that_meets_a_split_ends_for_good() {
+    let mut nodes = two_groups(6);
+    let parts = both(&mut nodes, 1, "1");
+    let mut stale = parts.clone();
+    stale[0].points.push(key("n"));
+    let at = nodes.elect();
+    for parts in [stale, parts] {
+        let answer = nodes.call(at, &Request::CommitAtOnce(parts));
+        assert_eq!(answer, Some(Response::Ended(Some(Outcome::Aborted))));
     }
 }

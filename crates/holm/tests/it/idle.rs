@@ -84,7 +84,7 @@ fn what_was_written_and_deleted_within_one_memtable_leaves_the_log() {
 }
 
 #[test]
-fn what_only_writers_need_is_given_back_after_some_seconds() {
+fn what_only_writers_need_is_given_back_after_half_a_minute() {
     let world = World::new(0);
     for count in [20_000, 20_000, 2_000] {
         world.put(500, count);
@@ -103,7 +103,7 @@ fn what_only_writers_need_is_given_back_after_some_seconds() {
             world.disk.files().into_iter().filter(is_segment).count(),
         )
     };
-    world.wait(2);
+    world.wait(25);
     let (levels, segments) = state();
     assert_eq!(levels, 2);
     world.wait(10);

@@ -96,6 +96,10 @@ const FOUND_AT_REPLICAS: [&str; 5] = [
 fn worlds_that_failed_once_are_sound() {
     FOUND.iter().for_each(|printed| check::<RaftNode>(printed));
     FOUND_AT_REPLICAS.iter().for_each(|printed| check::<ClusterNode>(printed));
+    // A commit met a split and was answered with "nothing was done". It came again, and was
+    // acknowledged; then the end of the first attempt arrived, and its writes were lost.
+    let lost = world::run_with::<ClusterNode>(&Setup::new(103), &PredicateWorkload).violation;
+    assert!(lost.is_none(), "{lost:?}");
 }
 
 fn check<N: Node>(printed: &str) {

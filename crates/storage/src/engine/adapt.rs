@@ -5,13 +5,14 @@ use super::balance::{Balance, Counted};
 use crate::sync::{Ordering, lock};
 
 impl Engine {
-    /// Adapts the caches to the load, once a second: as [`Engine::follow_reads`], and lends them the
-    /// memory of unused memtables while there are no writes. Returns true if much memory was freed
-    /// in small pieces, so that the allocator should return it.
+    /// Adapts the caches to the load, once a second: as [`Engine::follow_reads`], and lends them
+    /// the memory of unused memtables while there are no writes. Returns true if much memory was
+    /// freed in small pieces, so that the allocator should return it.
     pub fn balance_caches(&self) -> bool {
         self.follow_reads();
         let log_next = self.log_next.load(Ordering::Relaxed);
-        let is_idle = lock(&self.balance).is_idle(log_next) && !self.wants_flush();
+        let mut balance = lock(&self.balance);
+        let is_idle = balance.is_idle(log_next) && !self.wants_flush();
         self.tables.account_writes(!is_idle);
         self.tables.has_returned_memory()
     }
@@ -33,15 +34,15 @@ impl Engine {
         self.counters.scans.load(Ordering::Relaxed)
     }
 
-    /// Returns true if nothing was written for some calls of [`Engine::balance_caches`].
-    pub(super) fn is_idle(&self) -> bool {
-        lock(&self.balance).is_quiet()
+    /// Returns true if nothing was written for long, and not because the disk is full.
+    pub(super) fn is_at_rest(&self) -> bool {
+        lock(&self.balance).is_at_rest() && !self.is_short_of_space()
     }
 
-    /// Gives back the space of the log that only writers need, if the database is idle. Returns true
-    /// if there was any; compactions may have more to do then, too.
+    /// Gives back the space of the log that only writers need, if the database is idle. Returns
+    /// true if there was any; compactions may have more to do then, too.
     pub fn rest(&self) -> bool {
-        self.is_idle() && !self.is_short_of_space() && self.remove_spares(0)
+        self.is_at_rest() && self.remove_spares(0)
     }
 
     pub(super) fn size_rows(&self, balance: &mut Balance) {

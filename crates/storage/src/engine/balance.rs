@@ -34,6 +34,9 @@ const WHOLE: usize = 64;
 /// memtables.
 const QUIET_LOOKS_MIN: u32 = 5;
 
+/// The same for giving disk space back. That costs writes, and is not for a pause between bursts.
+const REST_LOOKS_MIN: u32 = 30;
+
 /// Largest share of rows. Blocks need the rest, because each has to be read once.
 const SHARE_MAX: i32 = 62;
 
@@ -179,6 +182,11 @@ impl Balance {
     /// Returns the result of the last call of [`Balance::is_idle`].
     pub(super) fn is_quiet(&self) -> bool {
         self.quiet_looks >= QUIET_LOOKS_MIN
+    }
+
+    /// Returns true if the log has not moved for much longer.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.quiet_looks >= REST_LOOKS_MIN
     }
 
     /// Evaluates the counters, and changes the share when a measurement is complete. `enough`

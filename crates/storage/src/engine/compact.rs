@@ -76,7 +76,8 @@ impl Engine {
             return Ok(Compacted::Nothing);
         }
         let watermark = self.pins.watermark();
-        let options = if self.is_idle() { &self.compaction.while_idle() } else { &self.compaction };
+        let options =
+            if self.is_at_rest() { &self.compaction.while_idle() } else { &self.compaction };
         let is_held = || self.holds_compactions.load(Ordering::Acquire);
         let mut pace = |progress| if is_held() { ControlFlow::Break(()) } else { pace(progress) };
         let (version, choice) = {

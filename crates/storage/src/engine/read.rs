@@ -192,7 +192,7 @@ impl ReadPin {
     /// Returns the rows of a range in order, to be fetched batch by batch.
     pub fn rows(&self, range: KeyRange, direction: Direction) -> Rows<'_> {
         let is_done = range.is_empty();
-        Rows { pin: self, range, direction, is_done }
+        Rows { pin: self, range, direction, is_done, expected: usize::MAX }
     }
 }
 
@@ -274,9 +274,15 @@ pub struct Rows<'p> {
     range: KeyRange,
     direction: Direction,
     is_done: bool,
+    expected: usize,
 }
 
 impl Rows<'_> {
+    /// Announces about how many rows the next batches take, so that no more is read ahead.
+    pub fn expect(&mut self, rows: usize) {
+        self.expected = rows;
+    }
+
     /// Visits rows until `take` stops the batch; returns true if there are no more.
     ///
     /// # Errors
@@ -313,7 +319,7 @@ impl Rows<'_> {
                 next = rows.next();
             }
         } else {
-            visit_merged(&view, &runs, self.pin.ts, &mut stop, &mut take)?;
+            visit_merged(&view, &runs, self.pin.ts, self.expected, &mut stop, &mut take)?;
         }
         self.is_done = !stop.is_stopped;
         if let Some(gap) = stop.gap {
@@ -473,6 +479,7 @@ fn visit_merged(
     view: &View,
     runs: &[&Run],
     ts: Timestamp,
+    expected_rows: usize,
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
@@ -486,6 +493,7 @@ fn visit_merged(
     sources.extend(runs.map(|run| Source::Tables(Box::new(RunCursor::above(run)))));
     match stop.direction {
         Direction::Forward => {
+            oldest.iter_mut().for_each(|oldest| oldest.expect(expected_rows));
             visit_forward(MergedRows::new(sources, ts), oldest.as_mut(), values, stop, take)
         }
         Direction::Reverse => {

@@ -42,7 +42,12 @@ impl Engine {
         payload: &[u8],
         payload_crc: u32,
     ) -> Result<Lsn> {
-        match self.wal.append(ts, payload, payload_crc) {
+        let append = || self.wal.append(ts, payload, payload_crc);
+        let appended = match append() {
+            Err(Error::DiskFull { .. }) if self.remove_spares(1) => append(),
+            appended => appended,
+        };
+        match appended {
             Err(Error::DiskFull { .. }) if deletes(payload) => {
                 self.reserve.give_up();
                 self.wal.append_from_reserve(ts, payload, payload_crc)
@@ -100,6 +105,7 @@ impl Engine {
         if let Err(error) = self.directory.check_is_there() {
             self.wal.fail(&error);
         } else if self.reserve.is_given_up() {
+            self.remove_spares(1);
             self.reserve.restore();
             self.wal.write_unwritten(on_durable);
         }

@@ -29,8 +29,8 @@ impl LiveCursor {
         LiveCursor { cursor, ts_override }
     }
 
-    pub(super) fn look_ahead(&mut self, blocks: usize) {
-        self.cursor.look_ahead(blocks);
+    pub(super) fn look_ahead(&mut self, rows: usize) {
+        self.cursor.look_ahead(rows);
     }
 
     /// Calls `take` for the rows visible at `ts` from the current entry on, as

@@ -76,7 +76,8 @@ impl<S: RowSource> MergedRows<S> {
     }
 
     /// Calls `take` with the visible version of each key from `start` on and before `end`, which
-    /// may be a tombstone, until it returns `Break`. `oldest` is one more source, beneath the others.
+    /// may be a tombstone, until it returns `Break`. `oldest` is one more source, beneath the
+    /// others.
     ///
     /// # Errors
     /// If a source fails. The rows before that were taken.

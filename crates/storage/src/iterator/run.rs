@@ -6,7 +6,7 @@ use base::Timestamp;
 
 use super::{Cursor, LiveCursor, RowSource};
 use crate::Result;
-use crate::table::{BLOCKS_AT_ONCE, Entry};
+use crate::table::Entry;
 #[cfg(doc)]
 use crate::version::LiveTable;
 use crate::version::Run;
@@ -24,8 +24,8 @@ pub struct RunCursor {
     /// The index of the table that `cursor` belongs to.
     at: usize,
     cursor: Option<LiveCursor>,
-    /// Number of blocks that a forward scan looks up at its start; zero for other reads.
-    blocks_at_once: usize,
+    /// Number of rows that a forward scan is likely to read; `None` for other reads.
+    expected_rows: Option<usize>,
     /// Bytes per read, if the whole run is read once.
     read_bytes: Option<usize>,
     /// Whether the tables lie above others that are read, too.
@@ -41,7 +41,7 @@ impl RunCursor {
             run,
             at: 0,
             cursor: None,
-            blocks_at_once: 0,
+            expected_rows: None,
             read_bytes: None,
             is_above: false,
             rows: 0,
@@ -64,6 +64,11 @@ impl RunCursor {
         cursor
     }
 
+    /// Announces about how many rows the next visit takes.
+    pub(crate) fn expect(&mut self, rows: usize) {
+        self.expected_rows = Some(rows);
+    }
+
     /// Calls `take` for each key from `start` on and before `end`, until it returns `Break`: with
     /// the version that is visible at `ts`, which may be a tombstone. Like a [`RowSource`], it may
     /// first pass a version that is too new.
@@ -77,7 +82,7 @@ impl RunCursor {
         ts: Timestamp,
         mut take: impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
-        self.blocks_at_once = BLOCKS_AT_ONCE;
+        self.expected_rows.get_or_insert(usize::MAX);
         let mut is_valid = self.seek(start, ts)?;
         while is_valid && let Some(cursor) = &mut self.cursor {
             if cursor.visit(ts, end, &mut take)?.is_break() {
@@ -127,8 +132,8 @@ impl RunCursor {
                 Some(bytes) => table.sequential_cursor(bytes),
                 None => table.cursor(),
             });
-            if let Some(cursor) = &mut self.cursor {
-                cursor.look_ahead(self.blocks_at_once);
+            if let (Some(cursor), Some(rows)) = (&mut self.cursor, self.expected_rows) {
+                cursor.look_ahead(rows);
             }
         }
         self.cursor.as_mut()
@@ -179,7 +184,7 @@ impl RowSource for RunCursor {
 
     fn seek_row(&mut self, key: &[u8], ts: Timestamp) -> Result<bool> {
         // A run above others has few of the rows.
-        self.blocks_at_once = 1;
+        self.expected_rows = Some(0);
         let at = self.run.position_of(key);
         self.count_seek(at);
         match self.open(at) {

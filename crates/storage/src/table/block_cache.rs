@@ -111,7 +111,8 @@ impl BlockCache {
         let mut get =
             |offset| shard.get(hash(table, offset), |cached| cached.is(table, offset))?.into_data();
         let Some(block) = get(handle.offset) else {
-            let bytes = owned_bytes(handle.stored_len()) + BLOCK_OVERHEAD_BYTES;
+            // It may be compressed.
+            let bytes = handle.stored_len().max(PAGE_BYTES) + BLOCK_OVERHEAD_BYTES;
             return Err(if shard.admits(first, bytes) { Fill::Yes } else { Fill::No });
         };
         for (found, offset) in found.iter_mut().zip(next).take(cached - 1) {

@@ -75,7 +75,7 @@ pub struct TableCursor {
 }
 
 /// Largest number of blocks that a scan looks up in the cache at once: some hundred small rows.
-pub(crate) const BLOCKS_AT_ONCE: usize = 5;
+const BLOCKS_AT_ONCE: usize = 5;
 
 /// The blocks behind the current one, for a cursor that moves forward.
 #[derive(Default)]
@@ -108,10 +108,13 @@ impl TableCursor {
         }
     }
 
-    /// Makes the cursor look up blocks in the cache ahead of their use, at first so many at once.
-    /// For forward scans.
-    pub(crate) fn look_ahead(&mut self, blocks: usize) {
-        self.ahead.at_once = blocks.min(BLOCKS_AT_ONCE);
+    /// Makes the cursor look up blocks in the cache ahead of their use, at first those of so many
+    /// rows. For forward scans.
+    pub(crate) fn look_ahead(&mut self, rows: usize) {
+        let properties = self.table.properties();
+        let per_block = (properties.entries / properties.data_blocks.max(1)).max(1) as usize;
+        let further = rows.saturating_sub(1).saturating_add(per_block / 2) / per_block;
+        self.ahead.at_once = 1 + further.min(BLOCKS_AT_ONCE - 1);
     }
 
     /// Returns the current entry; `None` if the cursor is off the table.

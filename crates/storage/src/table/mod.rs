@@ -79,7 +79,6 @@ pub use block_cache::BlockCache;
 pub use builder::{SEPARATE_FROM_DEFAULT, TableBuilder, TableOptions, TableSummary};
 pub use compression::Compression;
 pub(crate) use compression::{Compressor, decompress};
-pub(crate) use cursor::BLOCKS_AT_ONCE;
 pub use cursor::{Entry, Scan, TableCursor};
 pub use data::Place;
 pub use describe::{BlockLine, BlockRole, TableDescription};

@@ -13,7 +13,8 @@
 //! two could reach the disk last. So batches to be written in parallel end with a record that fills
 //! their last block, and share none.
 //!
-//! Writes that fail on a full disk are handled in [`space`]; [`segments`] has the files come and go.
+//! Writes that fail on a full disk are handled in [`space`]; [`segments`] has the files come and
+//! go.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

@@ -120,6 +120,8 @@ pub(super) struct Promises {
     has_dropped: bool,
     /// Tasks that wait for the end of a promise.
     waiting: Vec<Waker>,
+    /// True if an awaited promise has ended.
+    has_woken: bool,
 }
 
 struct Open {
@@ -127,6 +129,8 @@ struct Open {
     /// Its end has a place in the order.
     is_ending: bool,
     urgency: Urgency,
+    /// A commit in this shard alone waits for its end.
+    is_awaited: bool,
 }
 
 /// Whether the transaction of a promise is to be decided without the node that drives it.
@@ -149,7 +153,12 @@ impl Promises {
     }
 
     pub(super) fn add(&mut self, promise: Promise) {
-        self.open.push(Open { promise, is_ending: false, urgency: Urgency::Usual });
+        self.open.push(Open {
+            promise,
+            is_ending: false,
+            urgency: Urgency::Usual,
+            is_awaited: false,
+        });
     }
 
     /// Returns a transaction whose promise another one has to wait for. That may be its own, from
@@ -257,7 +266,9 @@ impl Sequencer {
         let mut has_ended = false;
         for commit in commits.range(before..*shown).map(|listed| &listed.commit) {
             if let Some(ended) = &commit.ends {
-                promises.open.retain(|open| open.promise.part.txn != *ended);
+                for open in promises.open.extract_if(.., |open| open.promise.part.txn == *ended) {
+                    promises.has_woken |= open.is_awaited;
+                }
                 has_ended = true;
             }
             promises.untold_bytes += commit.memory_bytes();
@@ -295,6 +306,18 @@ impl Sequencer {
         let promise = open.find(|promise| promise.part.txn == *txn)?.clone();
         let is_visible = promise.since <= self.visible();
         Some((promise, is_visible))
+    }
+
+    /// Records that a commit in this shard alone waits for the promise of a transaction.
+    pub(crate) fn await_promise(&self, txn: &TxnId) {
+        for open in &mut lock(&self.order).promises.open {
+            open.is_awaited |= open.promise.part.txn == *txn;
+        }
+    }
+
+    /// Returns true if such a promise has ended since the last call.
+    pub(crate) fn take_woken(&self) -> bool {
+        std::mem::take(&mut lock(&self.order).promises.has_woken)
     }
 
     /// Marks the promise of a transaction that is to be decided at once.

@@ -51,8 +51,9 @@ impl Transaction {
 
     /// Has the transaction wait for one whose promise blocks it.
     pub(super) fn blocked_by(mut self, blocker: TxnId) -> Transaction {
-        if let Some(own) = self.options.id.filter(|_| self.is_promised()) {
-            self.avoid_cycle(own, blocker);
+        match self.options.id.filter(|_| self.is_promised()) {
+            Some(own) => self.avoid_cycle(own, blocker),
+            None => self.shard.sequencer().await_promise(&blocker),
         }
         self.waits_for = Some(blocker);
         self

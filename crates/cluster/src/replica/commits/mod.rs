@@ -20,6 +20,7 @@
 //!   acknowledged is applied here: above the applied ceiling in the first group, above the time of
 //!   the cluster in the others ([`super::time`]).
 
+mod blocked;
 mod requests;
 
 use std::collections::VecDeque;
@@ -415,30 +416,9 @@ impl Replica {
         {
             out.push(Output::Reply { id, response: answer.of(&pending) });
         }
-        let visible = leading.shard.visible();
-        let is_free = |(ts, ..): &mut (Timestamp, u64, Request)| *ts <= visible;
-        let mut free = Vec::new();
-        while let Some((_, id, request)) = leading.blocked.pop_front_if(is_free) {
-            free.push((id, request));
-        }
-        // The oldest first, as in all other groups: a younger one would be given up for it.
-        free.sort_by_key(|(_, request)| match request {
-            Request::Commit(commit) | Request::Promise(commit) => Some(commit.txn),
-            _ => None,
-        });
-        for (id, request) in free {
-            self.order_for(id, request, out);
-        }
+        self.retry_blocked(out);
         self.serve_openings(out);
         self.answer_questions();
-    }
-
-    /// Refuses the requests that wait for other transactions, because one of those does not end.
-    /// Their repetitions would take all places of requests in the end.
-    pub(super) fn refuse_blocked(&mut self, out: &mut Vec<Output>) {
-        let response = self.busy();
-        let blocked = self.leading.iter_mut().flat_map(|leading| leading.blocked.drain(..));
-        out.extend(blocked.map(|(_, id, _)| Output::Reply { id, response: response.clone() }));
     }
 
     /// Ends the leadership. Proposed commits may take place or not: the next leader will know.

@@ -37,7 +37,7 @@ impl Replica {
                 | Request::Confirm { .. }
         );
         let is_full = self.waiting() >= self.options.requests_max && !is_end;
-        if is_full || self.engine.no_room().is_some() {
+        if is_full || self.is_blocked_already(&request) || self.engine.no_room().is_some() {
             let response = self.busy();
             return out.push(Output::Reply { id, response });
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   zeros ──► prepared ──► active ──► older ──► released by a flush ──► removed
-//!                ▲                                 │                       ▲ when writes have ended
+//!                ▲                                 │                       ▲ when idle
 //!                └──────────── renamed ───────── spare ────────────────────┘
 //! ```
 //!
@@ -139,6 +139,11 @@ impl Wal {
             self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
             lock(&self.queue).forget_oldest();
         }
+    }
+
+    /// Returns the number of spare segments.
+    pub(crate) fn spares(&self) -> usize {
+        lock(&self.queue).spares.len()
     }
 
     /// Removes spare segments until so many are left; returns true if there were more.
