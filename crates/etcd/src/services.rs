@@ -230,6 +230,14 @@ async fn forget(store: Store, revision: i64) {
     }
 }
 
+fn reads_of(keys: &[Vec<u8>]) -> Vec<(Right, Span)> {
+    keys.iter().map(|key| (Right::Read, Span::new(key, b""))).collect()
+}
+
+fn everything(right: Right) -> [(Right, Span); 1] {
+    [(right, Span::new(b"\0", b"\0"))]
+}
+
 /// Returns the id that clients see: zero stands for none.
 fn member_id(node: u64) -> u64 {
     node.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -398,8 +406,7 @@ impl pb::lease_server::Lease for Api {
             Ok((self.store.head(&now).await?, lease, keys))
         };
         let (head, lease, keys) = look.await.map_err(|error: holm_client::Error| failed(&error))?;
-        let seen = keys.iter().map(|key| (Right::Read, Span::new(key, b"")));
-        self.admit(&caller, head, &seen.collect::<Vec<_>>()).await?;
+        self.admit(&caller, head, &reads_of(&keys)).await?;
         let ttl = lease.map_or(-1, |lease| self.leases.left(id).unwrap_or(lease.ttl));
         let (header, granted_ttl) =
             (Some(self.header(head.revision)), lease.map_or(0, |it| it.ttl));
@@ -410,12 +417,15 @@ impl pb::lease_server::Lease for Api {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Answer<pb::LeaseLeasesResponse> {
-        let look = async {
-            let now = self.store.now(false).await?;
-            Ok((self.store.head(&now).await?, self.store.leases(&now).await?))
-        };
-        let (head, leases) = look.await.map_err(|error: holm_client::Error| failed(&error))?;
-        self.admit(&Caller::of(&request), head, &[]).await?;
+        let caller = Caller::of(&request);
+        let (now, head) = self.now(&caller, &[], false).await?;
+        let leases = self.store.leases(&now).await.map_err(|error| failed(&error))?;
+        if self.admit(&caller, head, &everything(Right::Read)).await.is_err() {
+            for (id, _) in &leases {
+                let keys = self.store.keys_of(&now, *id).await.map_err(|error| failed(&error))?;
+                self.admit(&caller, head, &reads_of(&keys)).await?;
+            }
+        }
         let leases = leases.into_iter().map(|(id, _)| pb::LeaseStatus { id }).collect();
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.header(head.revision)),
@@ -449,8 +459,9 @@ impl pb::cluster_server::Cluster for Api {
 
     async fn member_list(
         &self,
-        _: Request<pb::MemberListRequest>,
+        request: Request<pb::MemberListRequest>,
     ) -> Answer<pb::MemberListResponse> {
+        self.now(&Caller::of(&request), &[], false).await?;
         let (header, (members, _)) = (Some(self.header(0)), self.members().await?);
         Ok(Response::new(pb::MemberListResponse { header, members }))
     }
@@ -468,12 +479,17 @@ impl pb::maintenance_server::Maintenance for Api {
     type SnapshotStream = Stream<pb::SnapshotResponse>;
 
     /// There is no quota, so there is never an alarm.
-    async fn alarm(&self, _: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
-        Ok(Response::new(pb::AlarmResponse::default()))
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
+        let only_asks = request.get_ref().action() == pb::alarm_request::AlarmAction::Get;
+        let needs = if only_asks { &[][..] } else { &everything(Right::Write) };
+        let (_, head) = self.now(&Caller::of(&request), needs, false).await?;
+        let header = Some(self.header(head.revision));
+        Ok(Response::new(pb::AlarmResponse { header, alarms: Vec::new() }))
     }
 
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
-        let header = self.header(self.head().await?.revision);
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
+        let (_, head) = self.now(&Caller::of(&request), &[], false).await?;
+        let header = self.header(head.revision);
         let index = header.revision.max(0) as u64;
         let size = self.size().await? as i64;
         let (_, leader) = self.members().await?;
@@ -511,8 +527,7 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Answer<Self::SnapshotStream> {
-        let everything = [(Right::Read, Span::new(b"\0", b"\0"))];
-        self.admit(&Caller::of(&request), self.head().await?, &everything).await?;
+        self.admit(&Caller::of(&request), self.head().await?, &everything(Right::Read)).await?;
         let (out, stream) = mpsc::channel(STREAM_BUFFER);
         tokio::spawn(snapshot::send(self.clone(), out));
         Ok(Response::new(ReceiverStream::new(stream)))

@@ -278,7 +278,6 @@ impl Watchers {
             ""
         };
         let id = match request.watch_id {
-            id if refused.is_some() => id,
             _ if !wrong.is_empty() => NO_WATCH,
             0 => {
                 while is_taken(self.next_id) {

@@ -24,13 +24,13 @@ impl<A: Access> Turn<'_, A> {
         if accounts.is_root(user) {
             return Ok(());
         }
-        let mut is_permitted = !matches!(ask, Ask::Change(_));
+        let mut is_permitted = !matches!(ask, Ask::Change(_) | Ask::Compact(_));
         each_need(ask, &mut |right, keys| is_permitted &= accounts.permits(user, right, &keys));
         for lease in leases_of(ask) {
             if !is_permitted {
                 break;
             }
-            // It may end soon, with all its keys.
+            // The request decides when it ends, with all its keys.
             let keys = self.attached(lease).await?;
             let may_end =
                 |key: &Vec<u8>| accounts.permits(user, Right::Write, &Span::new(key, b""));
@@ -136,7 +136,7 @@ pub(crate) fn each_need_of_txn(request: &TxnRequest, each: &mut dyn FnMut(Right,
     }
 }
 
-/// Returns the leases that a request ends, or gives keys to.
+/// Returns the leases that a request ends, renews, or gives keys to.
 fn leases_of(ask: &Ask) -> BTreeSet<i64> {
     fn of_txn(request: &TxnRequest, leases: &mut BTreeSet<i64>) {
         for RequestOp { request } in request.success.iter().chain(&request.failure) {
@@ -151,7 +151,7 @@ fn leases_of(ask: &Ask) -> BTreeSet<i64> {
     match ask {
         Ask::Put(request) => _ = leases.insert(request.lease),
         Ask::Txn(request) => of_txn(request, &mut leases),
-        Ask::Revoke(lease) => _ = leases.insert(*lease),
+        Ask::Revoke(lease) | Ask::Renew(lease) => _ = leases.insert(*lease),
         _ => {}
     }
     leases.remove(&0);

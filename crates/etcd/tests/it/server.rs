@@ -172,6 +172,10 @@ fn shown(mut answer: Value) -> Value {
     for name in ["cluster_id", "member_id", "raft_term"] {
         remove(&mut answer, name);
     }
+    // A stream has its failure in an object.
+    if let Some(message) = answer.pointer("/error/message").cloned() {
+        answer["message"] = message;
+    }
     // The text is there twice, and newer servers have it once.
     remove(&mut answer, "error");
     remove(&mut answer, "details");
