@@ -80,8 +80,8 @@ impl BlockCache {
     }
 
     /// Returns a data block, or whether to insert it once it is read. A full cache takes a block at
-    /// its second miss: to insert one and evict another takes a third as long as a read from the
-    /// system's cache, and most such blocks are not read again.
+    /// its second miss: most are not read again, and threads that evict each other's blocks wait
+    /// for the allocator.
     pub(crate) fn data(&self, table: u64, handle: Handle) -> Result<DataBlock, Fill> {
         self.data_and_next(table, handle, &[], &mut [])
     }
