@@ -402,8 +402,8 @@ impl TableCursor {
             }
             Err(fill) => {
                 // One read for all blocks that would have been looked up.
-                let wanted = next.iter().take(self.ahead.at_once.saturating_sub(1));
-                let end = wanted.last().unwrap_or(&handle).end();
+                let mut wanted = next.iter().take(self.ahead.at_once.saturating_sub(1));
+                let end = wanted.next_back().unwrap_or(&handle).end();
                 self.window.expect((end.saturating_sub(handle.offset)) as usize);
                 let contents = self.window.block(inner, handle)?;
                 let fill = if self.fill_left > 0 { fill } else { Fill::No };
