@@ -31,6 +31,7 @@ use bytes::Bytes;
 use raft::{LogIndex, ReadMode, Role};
 use transaction::{PendingCommit, Shard};
 
+use self::blocked::Blocked;
 use super::leader_log::LeaderLog;
 use super::log::Write;
 use super::{Replica, Teller};
@@ -38,7 +39,7 @@ use crate::ceiling::Ceiling;
 use crate::command::{Body, Command};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
-use crate::request::{Request, Response};
+use crate::request::Response;
 use crate::state::Outcome;
 use crate::version::PIECES;
 
@@ -70,9 +71,7 @@ pub(super) struct Leading {
     rounds: VecDeque<(u64, u64)>,
     /// Requests with a commit that is in order, by timestamp.
     ordered: VecDeque<(u64, Answer, PendingCommit)>,
-    /// Requests that depend on an unapplied commit. They are tried again when everything up to the
-    /// timestamp is applied.
-    blocked: VecDeque<(Timestamp, u64, Request)>,
+    blocked: Blocked,
     /// The position up to which a thread wants everything in tables, and the last entry for that.
     flush: Option<(u64, LogIndex)>,
     /// The cluster version that was proposed last.
@@ -274,7 +273,7 @@ impl Replica {
             pieces: VecDeque::new(),
             rounds: VecDeque::new(),
             ordered: VecDeque::new(),
-            blocked: VecDeque::new(),
+            blocked: Blocked::default(),
             flush: None,
             proposed_version: self.state.version,
         });
@@ -439,7 +438,7 @@ impl Replica {
             };
             out.push(Output::Reply { id, response });
         }
-        for (_, id, _) in leading.blocked {
+        for (_, id, _) in leading.blocked.requests {
             out.push(Output::Reply { id, response: Response::NotLeader { hint } });
         }
     }
@@ -447,7 +446,8 @@ impl Replica {
     /// Returns how many requests wait for something.
     pub(super) fn waiting(&self) -> usize {
         let leading = self.leading.as_ref();
-        let at_leader = leading.map_or(0, |leading| leading.ordered.len() + leading.blocked.len());
+        let at_leader =
+            leading.map_or(0, |leading| leading.ordered.len() + leading.blocked.requests.len());
         at_leader + self.queue.len() + self.reads.len() + self.time.len()
     }
 

@@ -135,7 +135,7 @@ impl Replica {
             late = self.take_waiting(is_late);
         }
         let Some(leading) = &mut self.leading else { return };
-        leading.blocked.retain(|(_, id, waiting)| {
+        leading.blocked.requests.retain(|(_, id, waiting)| {
             let is_late = is_late(waiting);
             late.extend(is_late.then_some(*id));
             !is_late
@@ -148,7 +148,7 @@ impl Replica {
             }
             Taken::Ordered(answer, pending) => leading.ordered.push_back((id, answer, pending)),
             Taken::Blocked => {
-                leading.blocked.push_back((leading.shard.last_issued(), id, request));
+                leading.blocked.requests.push_back((leading.shard.last_issued(), id, request));
             }
         }
     }
