@@ -7,12 +7,14 @@
 //!
 //! # Format
 //! The highest number of a shard is a row of the catalogue, beside those of holds, whose names have
-//! no slash.
+//! no slash. So is each shard that the cluster may merge into the one before it.
 //!
 //! ```text
-//!   key    "/hold/" "/shards"        value    u64, big-endian
+//!   key    "/hold/" "/shards"                  value    u64, big-endian
+//!   key    "/hold/" "/mergeable/" u64          value    empty
 //! ```
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,6 +33,13 @@ use crate::{Db, Environment, Keyspace, Options};
 
 /// Where the highest number is, behind the prefix.
 const NUMBER: &[u8] = b"/shards";
+
+/// Where the shards are that may be merged, behind the prefix.
+const MERGEABLE: &[u8] = b"/mergeable/";
+
+fn mergeable_key(shard: u64) -> Vec<u8> {
+    [HOLD_PREFIX, MERGEABLE, &shard.to_be_bytes()].concat()
+}
 
 /// One of the keys that a transaction writes: see [`crate::TransactionBuilder::anchor`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,11 +113,12 @@ impl Db {
         self.inner().time.store(now.wall_ms().saturating_sub(passed_ms), Ordering::Relaxed);
     }
 
-    /// Returns a number for a new shard: above all earlier ones, and above `lowest`.
+    /// Returns a number for a new shard: above all earlier ones, and above `lowest`. If it
+    /// `may_merge`, it is among the [`Db::mergeable_shards`].
     ///
     /// # Errors
     /// As [`crate::Transaction::commit`].
-    pub fn new_shard(&self, lowest: u64) -> Result<u64> {
+    pub fn new_shard(&self, lowest: u64, may_merge: bool) -> Result<u64> {
         let key = [HOLD_PREFIX, NUMBER].concat();
         self.transact(|txn| {
             let last = match txn.get(&catalogue(), &key)? {
@@ -119,7 +129,33 @@ impl Db {
             };
             let number = last.max(lowest) + 1;
             txn.put(&catalogue(), &key, number.to_be_bytes())?;
+            if may_merge {
+                txn.put(&catalogue(), mergeable_key(number), [])?;
+            }
             Ok(number)
+        })
+    }
+
+    /// Returns the shards that the cluster may merge into the one before, and some that are gone.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn mergeable_shards(&self) -> Result<BTreeSet<u64>> {
+        let (snapshot, prefix) = (self.snapshot(), [HOLD_PREFIX, MERGEABLE].concat());
+        let mut all = BTreeSet::new();
+        for row in snapshot.scan(&catalogue(), KeyRange::prefix(&prefix)) {
+            all.extend(row?.key()[prefix.len()..].try_into().map(u64::from_be_bytes));
+        }
+        Ok(all)
+    }
+
+    /// Removes shards that are gone from the [`Db::mergeable_shards`].
+    ///
+    /// # Errors
+    /// As [`crate::Transaction::commit`].
+    pub fn forget_shards(&self, gone: &[u64]) -> Result<()> {
+        self.transact(|txn| {
+            gone.iter().try_for_each(|shard| txn.delete(&catalogue(), mergeable_key(*shard)))
         })
     }
 

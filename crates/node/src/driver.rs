@@ -502,9 +502,11 @@ impl Driver {
         }
         let led = self.node.groups().filter_map(|it| Some((it, self.node.replica(it)?)));
         let led = led.filter(|(_, replica)| replica.is_ready());
-        let is_drained = |node| shared.placement().is_drained(node);
-        let moves =
-            leaders_to_move(self.shared.node, &self.all_shards, led, self.ready(now), is_drained);
+        let placement = shared.placement();
+        let (layout, is_drained) = (placement.layout(), |node| placement.is_drained(node));
+        let (all, ready) = (&self.all_shards, self.ready(now));
+        let moves = leaders_to_move(shared.node, all, led, ready, layout, is_drained);
+        drop(placement);
         for (group, to) in moves {
             self.balanced_at = now;
             let id = self.next_request();

@@ -2,6 +2,7 @@
 
 use crate::addresses::NodeId;
 use crate::plan::{Layout, Next, Placed, Plan, Reason};
+use crate::usage::ALL_PROCESSORS;
 
 /// Returns what is to be said of a shard, one sentence each; nothing if it is unknown.
 pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
@@ -28,6 +29,7 @@ pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
     }
     said.extend(zones(layout, shard));
     said.extend(load(layout, shard));
+    said.extend(work(layout, shard));
     said
 }
 
@@ -62,7 +64,7 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
             Next::Go(plan) => plan,
             Next::Stay => {
                 let what = "it stays there until one of them leaves the cluster, is drained, or \
-                            has clearly more shards than another node";
+                            has clearly more data or work than another node";
                 return what.to_string();
             }
             Next::Wait => {
@@ -80,7 +82,8 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
         Reason::Missing => "because a node has left, or there were too few copies".to_string(),
         Reason::Drained => format!("because {} is drained", names(&gone)),
         Reason::Zone => "so that its copies are in more zones".to_string(),
-        Reason::Load => format!("because {} has clearly more shards", names(&gone)),
+        Reason::Load => format!("because {} has clearly more data", names(&gone)),
+        Reason::Processors => "because all its nodes are busy, and that one is not".to_string(),
         Reason::Room => format!("because the disk of {} is nearly full", names(&gone)),
         Reason::Order => "because an operator wants it".to_string(),
     };
@@ -123,18 +126,45 @@ fn zones(layout: &Layout, shard: &Placed) -> Option<String> {
     })
 }
 
-/// Says how many shards its nodes have, and the one with the fewest.
+/// Says what its nodes have, and the one with the least.
 fn load(layout: &Layout, shard: &Placed) -> Option<String> {
     if layout.is_everywhere() {
         return None;
     }
-    let load = layout.load();
-    let of = |node: &NodeId| Some((*node, *load.get(node)?));
-    let least = load.iter().filter(|(node, _)| !shard.voters.contains(node));
-    let least = least.min_by_key(|(node, count)| (**count, **node)).and_then(|(node, _)| of(node));
-    let own = shard.voters.iter().filter_map(of).chain(least);
-    let own: Vec<_> = own.map(|(node, count)| format!("node {node} has {count}")).collect();
+    let all = layout.held();
+    let others = all.iter().filter(|(node, _)| !shard.voters.contains(node));
+    let least = others.min_by_key(|(node, held)| (held.bytes, held.shards, **node));
+    let own = shard.voters.iter().filter_map(|node| all.get_key_value(node)).chain(least);
+    let own = own.map(|(node, held)| {
+        let capacity = layout.nodes.get(node).map_or(0, |node| node.capacity_bytes);
+        let share = held.bytes.saturating_mul(100).checked_div(capacity);
+        let share = share.map(|share| format!(" ({share} % of its space)")).unwrap_or_default();
+        format!("node {node} has {} with {} MiB{share}", held.shards, held.bytes >> 20)
+    });
+    let own: Vec<_> = own.collect();
     (!own.is_empty()).then(|| format!("shards besides the first: {}", own.join(", ")))
+}
+
+/// Says how much work a shard is, if it is any, and how busy its nodes are.
+fn work(layout: &Layout, shard: &Placed) -> Vec<String> {
+    let Some(usage) = shard.usage.as_ref().filter(|usage| usage.calls_per_s > 0) else {
+        return Vec::new();
+    };
+    let percent = |processors: u64| processors / (ALL_PROCESSORS / 100);
+    let used = shard.voters.iter().filter_map(|node| {
+        Some(format!("node {node} uses {} %", percent(layout.nodes.get(node)?.processors?)))
+    });
+    let mut said = vec![format!(
+        "its {} calls a second take {} % of the processors of its leader: {}",
+        usage.calls_per_s,
+        percent(usage.processors),
+        used.collect::<Vec<_>>().join(", ")
+    )];
+    if !usage.hot_key.is_empty() {
+        let key = &usage.hot_key;
+        said.push(format!("most of them are for the key {key}, so no split spreads them"));
+    }
+    said
 }
 
 /// Returns "node 1", or "nodes 1, 2 and 3".
@@ -157,6 +187,7 @@ fn list(words: &[&str]) -> String {
 mod tests {
     use super::*;
     use crate::plan::Candidate;
+    use crate::usage::ShardUsage;
 
     fn check(nodes: u64, change: impl FnOnce(&mut Layout, &mut Placed), parts: &[&str]) {
         let node = |is_up| Candidate { is_up, ..Candidate::default() };
@@ -189,7 +220,7 @@ mod tests {
             silent(layout, 4);
         };
         let stuck = "no other node can take the copy of node 1: node 4 does not answer";
-        check(4, is_alone, &[place, stuck, "node 2 has 1, node 3 has 1"]);
+        check(4, is_alone, &[place, stuck, "node 2 has 1 with 0 MiB, node 3 has 1"]);
         let moves = "it moves from node 1 to node 4, because node 1 is drained";
         check(4, |layout, _| drained(layout, 1), &[place, moves, load]);
         let ordered = |_: &mut Layout, shard: &mut Placed| {
@@ -202,5 +233,15 @@ mod tests {
             layout.nodes.entry(NodeId(1)).and_modify(|node| node.zone = "a".into());
         };
         check(4, is_in_a, &[place, "it stays there", "nodes 2, 3 and 4 has not", load]);
+        let is_used = |layout: &mut Layout, shard: &mut Placed| {
+            for node in layout.nodes.values_mut() {
+                (node.capacity_bytes, node.processors) = (1 << 30, Some(420_000));
+            }
+            let (bytes, hot_key) = (256 << 20, "events/a".into());
+            shard.usage = Some(ShardUsage { bytes, calls_per_s: 900, processors: 70_000, hot_key });
+        };
+        let data = "node 1 has 1 with 256 MiB (25 % of its space)";
+        let work = "900 calls a second take 7 % of the processors of its leader: node 1 uses 42 %";
+        check(4, is_used, &[place, "it stays there", data, work, "for the key events/a"]);
     }
 }

@@ -8,6 +8,7 @@ use cluster::{FIRST_GROUP, Replica, node_of};
 use raft::{LogIndex, ReplicaId, Ticks};
 
 use crate::addresses::NodeId;
+use crate::plan::{GIVEN_AT_ONCE, Layout};
 use crate::shards::ShardView;
 use crate::status::Weakest;
 
@@ -63,32 +64,30 @@ pub(crate) fn led(all: &[ShardView]) -> BTreeMap<NodeId, usize> {
 }
 
 /// Returns the voter of a group that can take it over and leads the fewest shards, and how many
-/// those are. Drained nodes lead none.
+/// those are.
 pub(crate) fn heir(
     replica: &Replica,
     led: &BTreeMap<NodeId, usize>,
     ready: Ready,
-    is_drained: impl Fn(NodeId) -> bool,
+    is_excluded: impl Fn(NodeId) -> bool,
 ) -> Option<(ReplicaId, usize)> {
     let own = NodeId(node_of(replica.replica_id()).0);
     let others = voters(replica, ready)
         .into_iter()
-        .filter(|(node, is_ready)| *is_ready && *node != own && !is_drained(*node));
+        .filter(|(node, is_ready)| *is_ready && *node != own && !is_excluded(*node));
     let counted = others.map(|(node, _)| (led.get(&node).copied().unwrap_or(0), node));
     counted.min().map(|(count, node)| (ReplicaId(node.0), count))
 }
 
-/// Maximum number of shards that a node gives to others at once: clients wait for a moment with
-/// each.
-const MOVED_AT_ONCE: usize = 16;
-
 /// Returns shards to give to other nodes, and those nodes: while this one leads at least two more
-/// than another, or if it is drained.
+/// than another, or if it is drained. Shards with little work go first, and none that the other
+/// node would give back because it is busy.
 pub(crate) fn leaders_to_move<'r>(
     own: NodeId,
     all: &[ShardView],
     replicas: impl Iterator<Item = (u64, &'r Replica)>,
     ready: Ready,
+    layout: &Layout,
     is_drained: impl Fn(NodeId) -> bool,
 ) -> Vec<(u64, ReplicaId)> {
     let mut led = led(all);
@@ -102,16 +101,19 @@ pub(crate) fn leaders_to_move<'r>(
     // The first group stays: its leader issues the time, and all others ask it.
     let mut replicas: Vec<_> = replicas.filter(|(group, _)| *group != FIRST_GROUP).collect();
     let mut moves = Vec::new();
-    while moves.len() < MOVED_AT_ONCE {
+    while moves.len() < GIVEN_AT_ONCE {
         let heirs = replicas.iter().filter_map(|(group, replica)| {
-            let (node, others) = heir(replica, &led, ready, &is_drained)?;
+            let is_excluded =
+                |to| is_drained(to) || !is_drained(own) && layout.would_overload(*group, to);
+            let (node, others) = heir(replica, &led, ready, is_excluded)?;
+            let work = layout.shards.get(group).map_or(0, |shard| shard.processors());
             let to = NodeId(node_of(node).0);
             let has_share = others >= count(to) + share(to) && !is_drained(own);
-            (!has_share).then_some((others, *group, node))
+            (!has_share).then_some((others, work, *group, node))
         });
         let count = led.get(&own).copied().unwrap_or(0);
         let next = heirs.min().filter(|(others, ..)| count >= others + 2 || is_drained(own));
-        let Some((others, group, to)) = next else { break };
+        let Some((others, _, group, to)) = next else { break };
         led.insert(own, count.saturating_sub(1));
         led.insert(NodeId(to.0), others + 1);
         replicas.retain(|(of, _)| *of != group);

@@ -27,6 +27,7 @@ mod disk;
 mod driver;
 mod error;
 mod explain;
+mod facts;
 mod identity;
 mod incoming;
 mod join;
@@ -45,6 +46,7 @@ mod shared;
 mod status;
 mod time;
 mod unsent;
+mod usage;
 mod wire;
 
 #[cfg(test)]
@@ -65,4 +67,5 @@ pub use recovery::Step as RecoveryStep;
 pub use running::{Cause, Leadership, Node, Options, timing};
 pub use shards::ShardView;
 pub use status::{MemberStatus, Status, Weakest};
+pub use usage::{ALL_PROCESSORS, ShardUsage, Usage};
 pub use wire::PREFACE;

@@ -10,7 +10,7 @@ use cluster::FIRST_GROUP;
 use crate::addresses::NodeId;
 use crate::error::{Error, Result};
 use crate::explain::{explain, names, place};
-use crate::plan::{Layout, Next, Reason, Room, replaced};
+use crate::plan::{Layout, Next, Reason, replaced};
 use crate::running::Node;
 
 /// Time in which a node hears of a shard that is new.
@@ -101,11 +101,6 @@ impl Node {
             Some(what) => Err(Error::Refused(what)),
             None => Ok(left),
         }
-    }
-
-    /// Tells the node whether its disk has room for more data.
-    pub fn tell_room(&self, room: Room) {
-        self.shared.placement().set_room(room);
     }
 
     /// Returns what keeps drained nodes from being empty, one sentence for each.

@@ -1,8 +1,8 @@
-//! Carries out the placement of shards: what each node announces for it, and the plans that are
-//! under way.
+//! Carries out the placement of shards: what each node announces for it ([`crate::facts`]), and the
+//! plans that are under way.
 //!
 //! ```text
-//!   all nodes ══ zone, room, drained nodes, plans ══► Layout ─► plan.rs ─► Plan
+//!   all nodes ══ zone, usage, drained nodes, plans ═► Layout ─► plan.rs ─► Plan
 //!                                                                     │ the leader of the shard
 //!   learners get the data ◄── Change ─────────────────────────────────┤
 //!   they vote, and the others leave, in one step ◄── Change ──────────┘
@@ -14,27 +14,18 @@
 //! for longer, so that the load does not move the shard again; after a restart of all nodes it may.
 //!
 //! A node is drained until it starts again: then its address has a later time.
-//!
-//! # Format
-//! A list in a message for the group [`crate::announced::ANNOUNCED`], with another first byte than
-//! that of the shards, so that programs without it ignore it. Numbers are varints, and so are
-//! nodes. What later versions add stands at the end.
-//!
-//! ```text
-//!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | …
-//!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
-//! ```
 
 use std::collections::BTreeMap;
 
-use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use bytes::Bytes;
 use cluster::{FIRST_GROUP, Replica, Request, node_of};
 use raft::{Config, LogIndex, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
-use crate::plan::{Candidate, Layout, Next, Placed, Plan, Reason, Room};
+use crate::facts::Facts;
+use crate::plan::{BUSY, Candidate, Layout, Next, Placed, Plan, Reason, Relief, Room};
 use crate::shards::ShardView;
+use crate::usage::{ShardUsage, Usage};
 
 /// Time without a message after which a node gets no copies. Nodes announce themselves every
 /// second, and a restart takes less than this.
@@ -47,8 +38,8 @@ const PLAN_TICKS: u64 = 1000;
 /// to hear of it, or for the next leader.
 const HELD_TICKS: u64 = 10_000;
 
-/// The first byte of these messages.
-const FORMAT: u8 = 2;
+/// Time for which a node is busy before it gives work away, and again after that: three measures.
+const BUSY_TICKS: u64 = 15_000;
 
 /// What another node has announced.
 #[derive(Debug, Default)]
@@ -56,16 +47,6 @@ struct Heard {
     at: Ticks,
     /// None from a program that does not announce plans.
     facts: Option<Facts>,
-}
-
-/// What a node announces.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Facts {
-    zone: String,
-    room: Room,
-    /// When each drained node had started.
-    drained: BTreeMap<NodeId, u64>,
-    plans: BTreeMap<u64, Plan>,
 }
 
 /// The placement of shards, as one node knows it.
@@ -83,6 +64,8 @@ pub(crate) struct Placement {
     /// The shards have changed since the layout was made.
     is_stale: bool,
     started_at: Option<Ticks>,
+    /// Since when this node has been busy without giving work away.
+    busy_since: Option<Ticks>,
     is_new: bool,
 }
 
@@ -98,6 +81,7 @@ impl Placement {
             planned_at: Ticks(0),
             is_stale: true,
             started_at: None,
+            busy_since: None,
             is_new: false,
         }
     }
@@ -119,7 +103,7 @@ impl Placement {
 
     /// Returns true if the program of a node carries plans out.
     pub(crate) fn knows_plans(&self, node: NodeId) -> bool {
-        node == self.own || self.heard.get(&node).is_some_and(|heard| heard.facts.is_some())
+        self.facts_of(node).is_some()
     }
 
     /// Returns true if a node is to have neither votes nor leaderships.
@@ -130,6 +114,20 @@ impl Placement {
     /// Sets whether the disk of this node has room for more data.
     pub(crate) fn set_room(&mut self, room: Room) {
         self.facts.room = room;
+    }
+
+    /// Sets what this node has measured.
+    pub(crate) fn set_usage(&mut self, usage: Usage, now: Ticks) {
+        self.busy_since = (usage.processors >= BUSY).then(|| self.busy_since.unwrap_or(now));
+        self.facts.usage = Some(usage);
+    }
+
+    /// Returns the last measures of the shards; of the first one only if this node leads it.
+    pub(crate) fn shard_usage(&self) -> BTreeMap<u64, ShardUsage> {
+        let first = self.facts.usage.as_ref().and_then(|it| it.shards.get_key_value(&FIRST_GROUP));
+        let others = self.layout.shards.iter();
+        let others = others.filter_map(|(group, shard)| Some((group, shard.usage.as_ref()?)));
+        first.into_iter().chain(others).map(|(group, usage)| (*group, usage.clone())).collect()
     }
 
     /// Has a node be emptied until it starts again.
@@ -154,9 +152,7 @@ impl Placement {
         let heard = self.heard.entry(from).or_default();
         heard.at = now;
         // Of a message that is cut short, nothing is used: another one follows.
-        if bytes.first() == Some(&FORMAT)
-            && let Ok(facts) = Facts::decode(&bytes[1..])
-        {
+        if let Some(facts) = Facts::decode(bytes) {
             // An order may be for a shard that this node leads.
             self.is_stale |= heard.facts.as_ref().is_none_or(|old| old.plans != facts.plans);
             heard.facts = Some(facts);
@@ -186,12 +182,23 @@ impl Placement {
             self.look_at_nodes(first, addresses, now);
             self.look_at_shards(all, |group| led(group).is_some(), now);
         }
-        let mut balance = Vec::new();
+        let (mut balance, mut requests) = (Vec::new(), Vec::new());
         if is_due {
             self.planned_at = now;
-            balance = self.balance(now);
+            match self.relief(now) {
+                Some(Relief::Lead(given)) => {
+                    let transfer = |(group, to): (u64, NodeId)| {
+                        let what = "this node is busy, and another one leads the shard";
+                        tracing::info!(event = "shard_given", shard = group, to = to.0, "{what}");
+                        (group, Request::Transfer(ReplicaId(to.0)))
+                    };
+                    requests.extend(given.into_iter().map(transfer));
+                }
+                Some(Relief::Copy(group, plan)) => balance.push((group, plan)),
+                None => {}
+            }
+            balance.extend(self.balance(now));
         }
-        let mut requests = Vec::new();
         for group in node.groups().filter(|group| *group != FIRST_GROUP) {
             let Some(replica) = led(group) else { continue };
             let config = replica.raft().current_config().1;
@@ -233,6 +240,10 @@ impl Placement {
         Some([exchanged(&config.voters, from, to), exchanged(&config.learners, to, from)])
     }
 
+    fn facts_of(&self, node: NodeId) -> Option<&Facts> {
+        if node == self.own { Some(&self.facts) } else { self.heard.get(&node)?.facts.as_ref() }
+    }
+
     fn look_at_nodes(&mut self, first: &Config, addresses: &Addresses, now: Ticks) {
         let heard = self.heard.values().filter_map(|heard| heard.facts.as_ref());
         for (node, started) in heard.flat_map(|facts| &facts.drained) {
@@ -244,15 +255,16 @@ impl Placement {
         };
         self.facts.drained.retain(is_same);
         let nodes = sorted(&first.members()).into_iter().map(|node| {
-            let heard = self.heard.get(&node);
-            let facts = heard.and_then(|heard| heard.facts.as_ref());
-            let facts = if node == self.own { Some(&self.facts) } else { facts };
+            let (heard, facts) = (self.heard.get(&node), self.facts_of(node));
+            let usage = facts.and_then(|facts| facts.usage.as_ref());
             let answers = heard.is_some_and(|heard| heard.at.after(SILENT_TICKS) > now);
             let candidate = Candidate {
                 zone: facts.map(|facts| facts.zone.clone()).unwrap_or_default(),
                 is_up: node == self.own || answers,
                 is_drained: self.is_drained(node),
                 room: facts.map(|facts| facts.room).unwrap_or_default(),
+                capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
+                processors: usage.map(|usage| usage.processors),
             };
             (node, candidate)
         });
@@ -266,14 +278,18 @@ impl Placement {
         for (group, plan) in others.filter_map(|it| it.facts.as_ref()).flat_map(|it| &it.plans) {
             heard.entry(*group).or_default().push(plan.clone());
         }
-        self.layout.shards.clear();
+        let mut before = std::mem::take(&mut self.layout.shards);
         for view in all.iter().filter(|view| view.group != FIRST_GROUP) {
             let voters: Vec<_> = view.voters.iter().map(|(node, _)| *node).collect();
             let missing = view.voters.iter().filter(|(_, is_ready)| !is_ready);
             let missing = missing.map(|(node, _)| *node).collect();
             let heard = heard.remove(&view.group).unwrap_or_default();
             let plan = self.plan_of(view.group, &voters, heard, leads(view.group), now);
-            let placed = Placed { voters, leader: view.leader, missing, plan };
+            let told = view.leader.and_then(|leader| self.facts_of(leader)?.usage.as_ref());
+            // A new leader has not measured it yet.
+            let usage = told.and_then(|told| told.shards.get(&view.group).cloned());
+            let usage = usage.or_else(|| before.remove(&view.group)?.usage);
+            let placed = Placed { voters, leader: view.leader, missing, plan, usage };
             self.layout.shards.insert(view.group, placed);
         }
         self.facts.plans.retain(|group, _| self.layout.shards.contains_key(group));
@@ -322,6 +338,13 @@ impl Placement {
         };
         let is_possible = plan.is_alive(voters) && plan.new_nodes().all(is_usable);
         Some(plan).filter(|_| is_possible)
+    }
+
+    /// Returns how this node gives work away, if it has been busy for long.
+    fn relief(&mut self, now: Ticks) -> Option<Relief> {
+        self.busy_since.filter(|since| since.after(BUSY_TICKS) <= now)?;
+        self.busy_since = Some(now);
+        self.layout.relief(self.own)
     }
 
     /// Returns the moves for the balance that were due a moment ago, too: other leaders may have
@@ -414,86 +437,4 @@ fn next_members(
             || others.any(|it| is_it(it.id) && it.matched >= enough && !it.gets_snapshot)
     };
     wanted.iter().all(has_data).then(|| [ids(wanted), ids(standing_by)])
-}
-
-impl Reason {
-    const ALL: [Reason; 7] = [
-        Reason::First,
-        Reason::Missing,
-        Reason::Drained,
-        Reason::Zone,
-        Reason::Load,
-        Reason::Order,
-        Reason::Room,
-    ];
-}
-
-impl Facts {
-    fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT];
-        put_bytes(&mut out, self.zone.as_bytes());
-        put_varint(&mut out, self.room as u64);
-        put_varint(&mut out, self.drained.len() as u64);
-        for (node, started) in &self.drained {
-            put_varint(&mut out, node.0);
-            put_varint(&mut out, *started);
-        }
-        put_varint(&mut out, self.plans.len() as u64);
-        for (group, Plan { was, nodes, why }) in &self.plans {
-            put_varint(&mut out, *group);
-            let why = Reason::ALL.iter().position(|reason| reason == why);
-            put_varint(&mut out, why.unwrap_or_default() as u64);
-            for nodes in [was, nodes] {
-                put_varint(&mut out, nodes.len() as u64);
-                nodes.iter().for_each(|node| put_varint(&mut out, node.0));
-            }
-        }
-        Bytes::from(out)
-    }
-
-    /// Decodes what follows the first byte.
-    fn decode(bytes: &[u8]) -> Result<Facts, Truncated> {
-        let mut reader = Reader::new(bytes);
-        let zone = String::from_utf8_lossy(reader.bytes()?).into_owned();
-        let room = match reader.varint()? {
-            0 => Room::Enough,
-            1 => Room::Scarce,
-            _ => Room::Little,
-        };
-        let (mut drained, mut plans) = (BTreeMap::new(), BTreeMap::new());
-        for _ in 0..reader.varint()? {
-            drained.insert(NodeId(reader.varint()?), reader.varint()?);
-        }
-        for _ in 0..reader.varint()? {
-            let (group, why) = (reader.varint()?, reader.varint()?);
-            let mut nodes = || {
-                let count = reader.varint()?;
-                (0..count).map(|_| reader.varint().map(NodeId)).collect::<Result<Vec<_>, _>>()
-            };
-            let (was, nodes) = (nodes()?, nodes()?);
-            // A reason of a newer program: the shard moves all the same.
-            let why = Reason::ALL.get(why as usize).copied().unwrap_or(Reason::Load);
-            plans.insert(group, Plan { was, nodes, why });
-        }
-        Ok(Facts { zone, room, drained, plans })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn announcements_survive_the_way_and_no_cut_does() {
-        let ids = |nodes: [u64; 3]| nodes.map(NodeId).to_vec();
-        let plan = Plan { was: ids([1, 2, 3]), nodes: ids([2, 3, 700]), why: Reason::Order };
-        let drained = BTreeMap::from([(NodeId(1), 1 << 40)]);
-        let (zone, plans) = ("a".to_string(), BTreeMap::from([(900, plan)]));
-        let facts = Facts { zone, room: Room::Scarce, drained, plans };
-        let bytes = facts.encode();
-        assert_eq!(Facts::decode(&bytes[1..]), Ok(facts.clone()));
-        assert!((1..bytes.len()).all(|len| Facts::decode(&bytes[1..len]).is_err()));
-        let newer = [&bytes[1..], b"more"].concat();
-        assert_eq!(Facts::decode(&newer), Ok(facts));
-    }
 }

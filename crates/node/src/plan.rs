@@ -1,13 +1,15 @@
 //! Decides on which nodes each shard is.
 //!
 //! ```text
-//!   new shard      rendezvous hashing: of all nodes, those with the highest hashes with its number
+//!   new shard      rendezvous hashing: the node with the highest hash with its number, and
+//!                  partners of that one                                                 partners
 //!   afterwards     it stays, unless
 //!     Missing        a node has left the cluster, or there are fewer copies than asked for
 //!     Drained        an operator wants the node to be empty
 //!     Zone           two copies are in one zone, and another zone has none
-//!     Load           a node has clearly more shards than another: one at a time for each node
+//!     Load           a node has clearly more data than another, for its free space       balance
 //!     Room           the disk of a node is nearly full
+//!     Processors     all its nodes are busy, and another one is not                       relief
 //!     Order          an operator has moved it. Zones and load do not move it again
 //! ```
 //!
@@ -22,10 +24,18 @@
 //! # Not here
 //! Clocks and messages: [`crate::placement`] collects what is decided from, and carries plans out.
 
+mod balance;
+mod partners;
+mod relief;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::balance::is_clearly_more;
+use self::partners::{Partners, sort_along_ring};
+pub(crate) use self::relief::{BUSY, GIVEN_AT_ONCE, Relief};
 use crate::addresses::NodeId;
+use crate::usage::ShardUsage;
 
 /// Why a shard moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +47,7 @@ pub(crate) enum Reason {
     Load,
     Order,
     Room,
+    Processors,
 }
 
 /// Whether the disk of a node has room for more data.
@@ -94,6 +105,10 @@ pub(crate) struct Candidate {
     pub(crate) is_up: bool,
     pub(crate) is_drained: bool,
     pub(crate) room: Room,
+    /// As in [`crate::Usage`].
+    pub(crate) capacity_bytes: u64,
+    /// None if it has not told.
+    pub(crate) processors: Option<u64>,
 }
 
 /// A shard, where it is and where it goes.
@@ -104,12 +119,23 @@ pub(crate) struct Placed {
     /// The voters that lack data or do not answer.
     pub(crate) missing: Vec<NodeId>,
     pub(crate) plan: Option<Plan>,
+    /// What its leader has measured last, or an earlier one.
+    pub(crate) usage: Option<ShardUsage>,
 }
 
 impl Placed {
     /// Returns the nodes that have it, or will.
     fn nodes(&self) -> &[NodeId] {
         self.plan.as_ref().map_or(&self.voters, |plan| &plan.nodes)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.usage.as_ref().map_or(0, |usage| usage.bytes)
+    }
+
+    /// Returns true if it is whole, moves nowhere, and was not placed by an operator.
+    fn is_movable(&self) -> bool {
+        self.plan.is_none() && self.missing.is_empty() && self.leader.is_some()
     }
 }
 
@@ -221,71 +247,6 @@ impl Layout {
         Some((*from, others.into_iter().max_by_key(|node| hash(group, node.0))?))
     }
 
-    /// Returns the moves that even out the number of shards, for the whole cluster.
-    pub(crate) fn balance(&self) -> Vec<(u64, Plan)> {
-        let (load, busy) = (self.load(), self.busy());
-        let is_free = |node: &&NodeId| !busy.contains(*node);
-        let mut free: Vec<_> = load.keys().filter(is_free).copied().collect();
-        free.sort_by_key(|node| (load[node], *node));
-        let (mut moves, mut taken) = (Vec::new(), BTreeSet::new());
-        let most = load.values().max().copied().unwrap_or_default();
-        let reason = |from: &NodeId, to: &NodeId| match () {
-            // Disks get their space back later, so a node keeps half of what others have.
-            () if self.room(*from) == Room::Little
-                && self.room(*to) == Room::Enough
-                && load[from] * 2 > most =>
-            {
-                Some(Reason::Room)
-            }
-            () if is_clearly_more(load[from], load[to]) => Some(Reason::Load),
-            () => None,
-        };
-        let roomiest = load.keys().map(|node| self.room(*node)).min();
-        for to in free.iter().filter(|node| Some(self.room(**node)) == roomiest) {
-            for from in free.iter().rev() {
-                if taken.contains(from) || taken.contains(to) || from == to {
-                    continue;
-                }
-                if let Some(why) = reason(from, to)
-                    && let Some((group, shard)) = self.movable(*from, *to)
-                {
-                    taken.extend([*from, *to]);
-                    moves.push((group, replaced(&shard.voters, *from, *to, why)));
-                }
-            }
-        }
-        moves
-    }
-
-    /// Returns a shard that can go from one node to another: it is whole, moves nowhere else, was
-    /// not placed by an operator, and is in as many zones afterwards.
-    fn movable(&self, from: NodeId, to: NodeId) -> Option<(u64, &Placed)> {
-        let is_movable = |(_, shard): &(&u64, &Placed)| {
-            let after = || replaced(&shard.voters, from, to, Reason::Load).nodes;
-            shard.plan.is_none()
-                && shard.missing.is_empty()
-                && shard.leader.is_some()
-                && shard.voters.contains(&from)
-                && !shard.voters.contains(&to)
-                && self.zones(&after()).len() >= self.zones(&shard.voters).len()
-        };
-        let movable = self.shards.iter().filter(is_movable);
-        let best = movable.max_by_key(|(group, _)| (hash(**group, to.0), **group));
-        best.map(|(group, shard)| (*group, shard))
-    }
-
-    /// Returns the number of shards of each node that can take some.
-    pub(crate) fn load(&self) -> BTreeMap<NodeId, usize> {
-        let usable = self.nodes.iter().filter(|(_, node)| node.is_up && !node.is_drained);
-        let mut load: BTreeMap<_, _> = usable.map(|(node, _)| (*node, 0)).collect();
-        for node in self.shards.values().flat_map(Placed::nodes) {
-            if let Some(count) = load.get_mut(node) {
-                *count += 1;
-            }
-        }
-        load
-    }
-
     /// Returns the nodes that get data of a shard, or give theirs away.
     fn busy(&self) -> BTreeSet<NodeId> {
         let plans = self.shards.values().filter_map(|shard| shard.plan.as_ref());
@@ -295,22 +256,33 @@ impl Layout {
     /// Returns the nodes that can take a copy of a shard with these voters, and whether there are
     /// more that are busy.
     fn targets(&self, voters: &[NodeId]) -> (Vec<NodeId>, bool) {
-        let (mut load, busy) = (self.load(), self.busy());
+        let (mut load, busy) = (self.held(), self.busy());
         load.retain(|node, _| !voters.contains(node));
         let roomiest = load.keys().map(|node| self.room(*node)).min();
         load.retain(|node, _| Some(self.room(*node)) == roomiest);
         let before = load.len();
         load.retain(|node, _| !busy.contains(node));
-        let least = load.values().min().copied().unwrap_or_default();
+        let pressures = load.iter().map(|(node, held)| self.pressure(*node, *held));
+        let least = pressures.fold(f64::INFINITY, f64::min);
         let has_busy = load.len() < before;
-        load.retain(|_, count| !is_clearly_more(*count, least));
+        load.retain(|node, held| !is_clearly_more(self.pressure(*node, *held), least));
         (load.into_keys().collect(), has_busy)
     }
 
-    /// Adds nodes until there are as many as copies: those in other zones first, and of these the
-    /// ones with the highest hashes.
+    /// Adds nodes until there are as many as copies: those in other zones first, of these the
+    /// partners, and of these the ones with the highest hashes.
     fn spread(&self, group: u64, mut nodes: Vec<NodeId>, mut from: Vec<NodeId>) -> Vec<NodeId> {
         from.sort_by_key(|node| Reverse((hash(group, node.0), *node)));
+        if nodes.is_empty() {
+            sort_along_ring(group, &mut from);
+        } else {
+            let partners = Partners::of(self);
+            from.sort_by_cached_key(|node| {
+                let mut with = [&nodes[..], &[*node]].concat();
+                with.sort_unstable();
+                partners.cost(&with)
+            });
+        }
         while nodes.len() < self.copies && !from.is_empty() {
             let zones = self.zones(&nodes);
             let is_other = |node: &NodeId| {
@@ -343,13 +315,6 @@ pub(crate) fn replaced(voters: &[NodeId], from: NodeId, to: NodeId, why: Reason)
     nodes.push(to);
     nodes.sort_unstable();
     Plan { was: voters.to_vec(), nodes, why }
-}
-
-/// Returns true if a move from a node with `more` shards to one with `less` is worth it. Hashes
-/// alone make differences of a fifth between nodes with a hundred, and less would move them all
-/// the time.
-fn is_clearly_more(more: usize, less: usize) -> bool {
-    more >= less + 2 + more / 5
 }
 
 /// Mixes the numbers of a group and a node, as SplitMix64 does.

@@ -9,6 +9,8 @@ mod measured;
 mod merges;
 mod recovery;
 mod shards;
+mod small;
+mod usage;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,6 +26,7 @@ pub(crate) use self::growth::{Limits, split_the_large};
 pub(crate) use self::lifetimes::end_lifetimes;
 use self::login::log_in;
 use self::recovery::Recovery;
+pub(crate) use self::small::merge_the_small;
 use crate::deadlocks::keep_last;
 use crate::host::Host;
 use crate::identity::Asks;

@@ -151,3 +151,28 @@ fn a_shard_that_has_grown_is_split_in_the_middle() {
         }
     });
 }
+
+#[test]
+fn other_nodes_hear_of_the_calls_of_a_shard_and_name_its_hot_key() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let db = runtime.block_on(holm_client::Database::open(&nodes[0].url())).unwrap();
+    let keys = runtime.block_on(db.keyspace("hot")).unwrap();
+    bed.ok(&["--db", &nodes[0].url(), "--keyspace", "hot", "cluster", "split", "h"]);
+    let explain = |of: &Served| bed.ok(&["--db", &of.url(), "cluster", "explain", "3"]);
+    wait_for(|| {
+        let gets = (0..64).map(|_| {
+            let (db, keys) = (db.clone(), keys.clone());
+            runtime.spawn(async move {
+                for _ in 0..32 {
+                    db.get(&keys, "key").await.unwrap();
+                }
+            })
+        });
+        gets.collect::<Vec<_>>().into_iter().for_each(|gets| runtime.block_on(gets).unwrap());
+        let said = [explain(&nodes[1]), explain(&nodes[2])];
+        let is_named = said.iter().all(|said| said.contains("are for the key hot/key"));
+        if is_named { Ok(()) } else { Err(said.concat().into()) }
+    });
+}

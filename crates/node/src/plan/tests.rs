@@ -1,6 +1,7 @@
 //! A cluster of leaders that decide from outdated news, and single decisions.
 
 use super::*;
+use crate::usage::ALL_PROCESSORS;
 
 /// A cluster whose leaders decide from what they heard a round ago, and whose moves take a while.
 struct World {
@@ -77,8 +78,24 @@ impl World {
         assert!((0..2000).any(|_| !self.round() && !self.round()), "it does not settle");
     }
 
+    fn set_sizes(&mut self, mib: impl Fn(u64) -> u64) {
+        for (group, shard) in &mut self.layout.shards {
+            shard.usage = Some(ShardUsage { bytes: mib(*group) << 20, ..ShardUsage::default() });
+        }
+        self.seen = self.layout.clone();
+    }
+
+    fn mib(&self) -> Vec<u64> {
+        self.layout.held().into_values().map(|held| held.bytes >> 20).collect()
+    }
+
+    /// Returns the number of sets of nodes whose loss would lose a shard.
+    fn sets(&self) -> usize {
+        self.layout.shards.values().map(|shard| &shard.voters).collect::<BTreeSet<_>>().len()
+    }
+
     fn loads(&self) -> Vec<usize> {
-        self.layout.load().into_values().collect()
+        self.layout.held().into_values().map(|held| held.shards as usize).collect()
     }
 }
 
@@ -87,7 +104,7 @@ fn up(zone: &str) -> Candidate {
 }
 
 fn placed() -> Placed {
-    Placed { voters: Vec::new(), leader: Some(NodeId(1)), missing: Vec::new(), plan: None }
+    Placed { leader: Some(NodeId(1)), ..Placed::default() }
 }
 
 #[test]
@@ -141,7 +158,7 @@ fn layout(nodes: &str) -> Layout {
             () => Room::Enough,
         };
         let zone = rest.trim_matches(['!', '?', '%', '#']).to_string();
-        (NodeId(number.parse().unwrap()), Candidate { zone, is_up, is_drained, room })
+        (NodeId(number.parse().unwrap()), Candidate { zone, is_up, is_drained, room, ..up("") })
     };
     let nodes = nodes.split(' ').map(node).collect();
     Layout { copies: 3, nodes, shards: BTreeMap::new() }
@@ -216,4 +233,143 @@ fn load_moves_what_an_operator_has_not_placed_and_no_copy_to_a_zone_that_has_one
     check("1# 2 3 4%", &[&[1, 2, 3]], &[]);
     check("1# 2 3 4", &[&[1, 2, 3], &[2, 3, 4]], &[]);
     check("1a 2b 3c 4a", &[&[1, 2, 3], &[1, 2, 3]], &[(3, &[2, 3, 4])]);
+}
+
+#[test]
+fn bytes_are_evened_out_and_not_the_number_of_shards() {
+    let mut world = World::new(6, 120);
+    world.settle();
+    let is_large = |shard: &Placed| shard.voters.contains(&NodeId(1));
+    let large = world.layout.shards.iter().filter(|(_, shard)| is_large(shard));
+    let large: BTreeSet<_> = large.map(|(group, _)| *group).collect();
+    world.set_sizes(|group| if large.contains(&group) { 250 } else { 2 });
+    let is_even = |mib: Vec<u64>| mib.iter().all(|a| mib.iter().all(|b| a * 7 < b * 10));
+    assert!(!is_even(world.mib()));
+    world.settle();
+    assert!(is_even(world.mib()), "{:?}", world.mib());
+    assert!(world.moved.keys().all(|group| large.contains(group)), "small ones gain nothing");
+    assert!(world.moved.len() < large.len() / 2, "{}", world.moved.len());
+}
+
+#[test]
+fn a_small_disk_gets_less_once_it_fills() {
+    let check = |shard_mib: u64, least: f64, most: f64| {
+        let mut world = World::new(6, 120);
+        for (node, candidate) in &mut world.layout.nodes {
+            candidate.capacity_bytes = if node.0 == 1 { 10 << 30 } else { 100 << 30 };
+        }
+        world.set_sizes(|_| shard_mib);
+        world.settle();
+        let mib = world.mib();
+        let share = mib[0] as f64 * 5.0 / mib[1..].iter().sum::<u64>() as f64;
+        assert!((least..most).contains(&share), "{share}: {mib:?}");
+        assert!(mib[0] < 9 << 10, "{mib:?}");
+    };
+    check(10, 0.75, 1.25);
+    // As much as on the others would be one and a half times its disk.
+    check(250, 0.3, 0.55);
+}
+
+#[test]
+fn one_large_shard_does_not_wander() {
+    let mut world = World::new(5, 10);
+    world.set_sizes(|group| if group == 3 { 4000 } else { 1 });
+    world.settle();
+    assert!(!world.moved.contains_key(&3));
+}
+
+#[test]
+fn few_sets_of_nodes_have_a_shard() {
+    // Of 4,060 sets. Chance would give shards to 890 of them.
+    let mut world = World::new(30, 1000);
+    assert_eq!(world.sets(), 60);
+    world.layout.nodes.insert(NodeId(31), up(""));
+    world.settle();
+    world.layout.nodes.get_mut(&NodeId(7)).unwrap().is_drained = true;
+    world.settle();
+    assert!(world.sets() < 100, "{}", world.sets());
+}
+
+#[test]
+fn few_sets_of_nodes_have_a_shard_after_growth_by_splits() {
+    let mut world = World::new(30, 1);
+    for group in 4..600 {
+        let split = 3 + hash(group, 1) % (group - 3);
+        let voters = world.layout.shards[&split].voters.clone();
+        world.layout.shards.insert(group, Placed { leader: Some(voters[0]), voters, ..placed() });
+        world.round();
+    }
+    world.settle();
+    assert!(world.sets() < 130, "{}", world.sets());
+}
+
+/// Nodes that use so many percent of their processors, and shards from 3 on that node 1 leads,
+/// with the percent that each takes.
+fn busy(nodes: &[u64], shards: &[u64]) -> Layout {
+    let mut layout = Layout { copies: 3, ..Layout::default() };
+    for (node, used) in (1..).zip(nodes) {
+        let processors = Some(used * ALL_PROCESSORS / 100);
+        layout.nodes.insert(NodeId(node), Candidate { processors, ..up("") });
+    }
+    for (group, used) in (3..).zip(shards) {
+        let processors = used * ALL_PROCESSORS / 100;
+        let usage = Some(ShardUsage { processors, ..ShardUsage::default() });
+        layout.shards.insert(group, Placed { voters: ids(&[1, 2, 3]), usage, ..placed() });
+    }
+    layout
+}
+
+#[test]
+fn a_busy_node_gives_work_to_those_that_stay_below_it() {
+    let check = |layout: Layout, expected: &str| {
+        let shown = match layout.relief(NodeId(1)) {
+            None => String::new(),
+            Some(Relief::Lead(given)) => {
+                let given = given.iter().map(|(group, to)| format!("{group}@{to}"));
+                given.collect::<Vec<_>>().join(" ")
+            }
+            Some(Relief::Copy(group, plan)) => {
+                format!("{group} on {}", crate::explain::names(&plan.nodes))
+            }
+        };
+        assert_eq!(shown, expected);
+    };
+    check(busy(&[29, 0, 0], &[14, 14]), "");
+    check(busy(&[80, 20, 10], &[45, 30]), "4@3");
+    check(busy(&[90, 20, 10], &[31, 30, 29]), "3@2 5@3");
+    // All of the work would only be somewhere else.
+    check(busy(&[80, 0, 0], &[75]), "");
+    check(busy(&[80, 75, 72], &[5, 0]), "");
+    check(busy(&[80, 75, 72, 10], &[30, 4]), "3 on nodes 1, 3 and 4");
+    check(busy(&[80, 79, 78, 10], &[4, 4]), "");
+    let changed = |change: fn(&mut Layout)| {
+        let mut layout = busy(&[80, 75, 10, 10], &[30]);
+        change(&mut layout);
+        layout
+    };
+    check(changed(|_| {}), "3@3");
+    check(changed(|it| it.shards.get_mut(&3).unwrap().missing = ids(&[3])), "");
+    // An older program tells nothing.
+    let untold = |it: &mut Layout| it.nodes.get_mut(&NodeId(3)).unwrap().processors = None;
+    check(changed(untold), "3 on nodes 1, 3 and 4");
+}
+
+#[test]
+fn work_that_was_given_away_does_not_come_back() {
+    for seed in 0..500 {
+        let shards: Vec<_> = (0..6).map(|at| hash(seed, at) % 16).collect();
+        let own = shards.iter().sum::<u64>() + hash(seed, 7) % 10;
+        let mut layout = busy(&[own, hash(seed, 8) % 60, hash(seed, 9) % 60], &shards);
+        let Some(Relief::Lead(given)) = layout.relief(NodeId(1)) else { continue };
+        let (group, to) = given[0];
+        let shard = layout.shards.get_mut(&group).unwrap();
+        let (work, _) = (shard.processors(), shard.leader.replace(to));
+        *layout.nodes.get_mut(&NodeId(1)).unwrap().processors.as_mut().unwrap() -= work;
+        *layout.nodes.get_mut(&to).unwrap().processors.as_mut().unwrap() += work;
+        assert!(layout.would_overload(group, NodeId(1)), "seed {seed}");
+        let back = Relief::Lead(vec![(group, NodeId(1))]);
+        assert_ne!(layout.relief(to), Some(back), "seed {seed}");
+    }
+    assert!(!busy(&[5, 90, 0], &[0]).would_overload(3, NodeId(2)), "an idle shard is no work");
+    assert!(!busy(&[5, 12, 0], &[4]).would_overload(3, NodeId(2)), "it is far from busy");
 }

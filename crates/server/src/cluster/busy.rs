@@ -5,8 +5,7 @@
 //!                                └─ the new shard, which another node will lead
 //! ```
 //!
-//! The new shard is given to the node that leads the fewest. Shards that were split for their load
-//! stay: a merge would bring the load back.
+//! The new shard is given to the node that leads the fewest.
 
 use std::collections::BTreeMap;
 
@@ -65,6 +64,14 @@ fn halving(keys: &mut [Bytes]) -> Option<Bytes> {
     keys.get(at).filter(|_| is_half).cloned()
 }
 
+/// Returns the key that most of these are, if they are enough to tell.
+pub(super) fn hot_key(keys: &[Bytes]) -> Option<&Bytes> {
+    let mut sorted: Vec<_> = keys.iter().collect();
+    sorted.sort_unstable();
+    let middle = *sorted.get(keys.len() / 2).filter(|_| keys.len() >= KEYS_MIN)?;
+    (keys.iter().filter(|key| *key == middle).count() > keys.len() / 2).then_some(middle)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,6 +97,14 @@ mod tests {
         assert_eq!(look(100, "abcd", 1), [], "it was quiet in between");
         assert_eq!(look(101, "abcd", BUSY_LOOKS), [(2, Bytes::from("c"))]);
         assert_eq!(look(101, "abcd", BUSY_LOOKS - 1), [], "it has just been split");
+    }
+
+    #[test]
+    fn a_key_is_hot_with_most_of_many_calls() {
+        for (keys, hot) in [("abzb", None), ("bab", Some("b")), ("z", Some("z"))] {
+            assert_eq!(hot_key(&done(2, 1, keys).keys).cloned(), hot.map(Bytes::from), "{keys}");
+        }
+        assert_eq!(hot_key(&done(2, 1, "a").keys[..KEYS_MIN - 1]), None);
     }
 
     #[test]

@@ -96,7 +96,7 @@ pub(super) async fn split(
         // A split of the first shard ends its log, and its leader opens another one.
         let now = route.service().map_or_else(|| db.clone(), |service| service.db.clone());
         let (asked, known) = (now.clone(), highest(route));
-        match blocking(move || asked.new_shard(known)).await? {
+        match blocking(move || asked.new_shard(known, request.may_merge)).await? {
             Ok(shard) => break shard,
             Err(_) if now.has_moved() && Instant::now() < until => tokio::time::sleep(AGAIN).await,
             Err(error) => return Err(to_status(&error)),

@@ -22,7 +22,7 @@ use super::alone::{ATTEMPTS, PAUSE};
 use super::opening::Opening;
 use super::shards::Known;
 use super::{Addresses, CanFound, Process, ProcessError, run_blocking};
-use crate::cluster::{Joining, Limits, Part, end_lifetimes, split_the_large};
+use crate::cluster::{Joining, Limits, Part, end_lifetimes, merge_the_small, split_the_large};
 use crate::connection::TakeNode;
 use crate::identity::LOOK_EVERY;
 use crate::local::LocalCalls;
@@ -388,7 +388,9 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             copies: self.config.replicas,
             calls_per_s: self.config.shard_calls.unwrap_or(u64::MAX),
         };
-        tokio::spawn(split_the_large(running.route(), Arc::downgrade(node), limits));
+        let directory = self.config.db.clone();
+        tokio::spawn(split_the_large(running.route(), Arc::downgrade(node), limits, directory));
+        tokio::spawn(merge_the_small(running.route(), Arc::downgrade(node), limits));
         self.console.show(running.calls());
         self.local.lead_to(running);
         let (route, node) = (running.route(), Arc::downgrade(node));

@@ -1,0 +1,129 @@
+//! What each node announces to all others every second, for the placement of shards.
+//!
+//! # Format
+//! A list in a message for the group [`crate::announced::ANNOUNCED`], with another first byte than
+//! that of the shards, so that programs without it ignore it. Numbers are varints, and so are
+//! nodes. What later versions add stands at the end.
+//!
+//! ```text
+//!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
+//!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
+//!   usage  left out until the node has measured: crate::usage
+//! ```
+
+use std::collections::BTreeMap;
+
+use base::codec::{Reader, Truncated, put_bytes, put_varint};
+use bytes::Bytes;
+
+use crate::addresses::NodeId;
+use crate::plan::{Plan, Reason, Room};
+use crate::usage::Usage;
+
+/// The first byte of these messages.
+const FORMAT: u8 = 2;
+
+/// What a node announces.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Facts {
+    pub(crate) zone: String,
+    pub(crate) room: Room,
+    /// When each drained node had started.
+    pub(crate) drained: BTreeMap<NodeId, u64>,
+    pub(crate) plans: BTreeMap<u64, Plan>,
+    pub(crate) usage: Option<Usage>,
+}
+
+impl Reason {
+    const ALL: [Reason; 8] = [
+        Reason::First,
+        Reason::Missing,
+        Reason::Drained,
+        Reason::Zone,
+        Reason::Load,
+        Reason::Order,
+        Reason::Room,
+        Reason::Processors,
+    ];
+}
+
+impl Facts {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = vec![FORMAT];
+        put_bytes(&mut out, self.zone.as_bytes());
+        put_varint(&mut out, self.room as u64);
+        put_varint(&mut out, self.drained.len() as u64);
+        for (node, started) in &self.drained {
+            put_varint(&mut out, node.0);
+            put_varint(&mut out, *started);
+        }
+        put_varint(&mut out, self.plans.len() as u64);
+        for (group, Plan { was, nodes, why }) in &self.plans {
+            put_varint(&mut out, *group);
+            let why = Reason::ALL.iter().position(|reason| reason == why);
+            put_varint(&mut out, why.unwrap_or_default() as u64);
+            for nodes in [was, nodes] {
+                put_varint(&mut out, nodes.len() as u64);
+                nodes.iter().for_each(|node| put_varint(&mut out, node.0));
+            }
+        }
+        self.usage.iter().for_each(|usage| usage.encode(&mut out));
+        Bytes::from(out)
+    }
+
+    /// Returns `None` for another message, and for one that is cut short.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Facts> {
+        Facts::read(&mut Reader::new(bytes.strip_prefix(&[FORMAT])?)).ok()
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Facts, Truncated> {
+        let zone = String::from_utf8_lossy(reader.bytes()?).into_owned();
+        let room = match reader.varint()? {
+            0 => Room::Enough,
+            1 => Room::Scarce,
+            _ => Room::Little,
+        };
+        let (mut drained, mut plans) = (BTreeMap::new(), BTreeMap::new());
+        for _ in 0..reader.varint()? {
+            drained.insert(NodeId(reader.varint()?), reader.varint()?);
+        }
+        for _ in 0..reader.varint()? {
+            let (group, why) = (reader.varint()?, reader.varint()?);
+            let mut nodes = || {
+                let count = reader.varint()?;
+                (0..count).map(|_| reader.varint().map(NodeId)).collect::<Result<Vec<_>, _>>()
+            };
+            let (was, nodes) = (nodes()?, nodes()?);
+            // A reason of a newer program: the shard moves all the same.
+            let why = Reason::ALL.get(why as usize).copied().unwrap_or(Reason::Load);
+            plans.insert(group, Plan { was, nodes, why });
+        }
+        let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
+        Ok(Facts { zone, room, drained, plans, usage })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::usage::ShardUsage;
+
+    #[test]
+    fn announcements_survive_the_way_and_no_cut_does() {
+        let ids = |nodes: [u64; 3]| nodes.map(NodeId).to_vec();
+        let plan = Plan { was: ids([1, 2, 3]), nodes: ids([2, 3, 700]), why: Reason::Order };
+        let drained = BTreeMap::from([(NodeId(1), 1 << 40)]);
+        let (zone, plans) = ("a".to_string(), BTreeMap::from([(900, plan)]));
+        let older = Facts { zone, room: Room::Scarce, drained, plans, usage: None };
+        let hot_key = "events/a".into();
+        let shard = ShardUsage { bytes: 1 << 33, calls_per_s: 900, processors: 70_000, hot_key };
+        let shards = BTreeMap::from([(900, shard)]);
+        let usage = Some(Usage { capacity_bytes: 1 << 42, processors: 300_000, shards });
+        let facts = Facts { usage, ..older.clone() };
+        let bytes = facts.encode();
+        assert_eq!(Facts::decode(&bytes), Some(facts.clone()));
+        let cut: Vec<_> = (0..bytes.len()).filter_map(|len| Facts::decode(&bytes[..len])).collect();
+        assert_eq!(cut, [older], "only where the message of an older program ends");
+        assert_eq!(Facts::decode(&[&bytes[..], b"more"].concat()), Some(facts));
+    }
+}

@@ -1,0 +1,193 @@
+//! Moves of copies that even out the data of the nodes, by their free space.
+//!
+//! ```text
+//!                 bytes of its shards + 16 MiB for each
+//!   pressure  =  ───────────────────────────────────────
+//!                  the share of its disk that is free
+//! ```
+//!
+//! While disks are far from full, nodes get about as many bytes each, or as many shards if those
+//! are small. The fuller a disk, the less it gets, so that disks of different sizes fill up
+//! together. Shares in proportion to the size of the disks would put most calls on the node with
+//! the largest one, even in an empty cluster.
+//!
+//! # Invariants
+//! * A move leaves both nodes below the pressure that the fuller one had. So no move is undone
+//!   while the measures stay, and the moves come to an end.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::partners::Partners;
+use super::{Layout, Placed, Plan, Reason, Room, hash, replaced};
+use crate::addresses::NodeId;
+
+/// What a shard counts beside its data, in bytes: empty ones are spread, too, because they are
+/// made for the data to come.
+const SHARD_BYTES: u64 = 16 << 20;
+
+/// A node gives a shard to one that has less than this share of its pressure. Hashes alone make
+/// differences of a fifth between nodes with a hundred shards, and more would move them all the
+/// time.
+const CLEARLY_LESS: f64 = 0.8;
+
+/// Measures differ by this factor from leader to leader. A smaller gain is none.
+const NOISE: f64 = 0.95;
+
+/// A full disk counts as if this share of it were free.
+const FREE_SHARE_MIN: f64 = 0.01;
+
+/// Maximum number of moves that begin in the cluster at once. It bounds the time for finding them.
+const BEGUN_AT_ONCE: usize = 16;
+
+/// The shards that a node has, or will.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Held {
+    pub(crate) shards: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Held {
+    fn with(self, shard: &Placed) -> Held {
+        Held { shards: self.shards + 1, bytes: self.bytes.saturating_add(shard.bytes()) }
+    }
+
+    fn without(self, shard: &Placed) -> Held {
+        Held { shards: self.shards - 1, bytes: self.bytes.saturating_sub(shard.bytes()) }
+    }
+
+    fn weight(self) -> u64 {
+        self.bytes.saturating_add(self.shards * SHARD_BYTES)
+    }
+}
+
+/// A node that may give or take a shard.
+#[derive(Clone, Copy)]
+struct Side {
+    node: NodeId,
+    held: Held,
+    pressure: f64,
+}
+
+/// The shards that may move, by a node that has them and by all their voters.
+type Movable<'l> = BTreeMap<NodeId, BTreeMap<&'l [NodeId], Vec<(u64, &'l Placed)>>>;
+
+impl Layout {
+    /// Returns what each node has that can take shards.
+    pub(crate) fn held(&self) -> BTreeMap<NodeId, Held> {
+        let usable = self.nodes.iter().filter(|(_, node)| node.is_up && !node.is_drained);
+        let mut all: BTreeMap<_, _> = usable.map(|(node, _)| (*node, Held::default())).collect();
+        for shard in self.shards.values() {
+            for node in shard.nodes() {
+                all.entry(*node).and_modify(|held| *held = held.with(shard));
+            }
+        }
+        all
+    }
+
+    pub(super) fn pressure(&self, node: NodeId, held: Held) -> f64 {
+        let capacity = self.nodes.get(&node).map_or(0, |node| node.capacity_bytes);
+        let used = if capacity == 0 { 0.0 } else { held.bytes as f64 / capacity as f64 };
+        held.weight() as f64 / (1.0 - used).max(FREE_SHARE_MIN)
+    }
+
+    /// Returns the moves that even out the data, for the whole cluster.
+    pub(crate) fn balance(&self) -> Vec<(u64, Plan)> {
+        let side = |(node, held)| Side { node, held, pressure: self.pressure(node, held) };
+        let mut sides: Vec<_> = self.held().into_iter().map(side).collect();
+        sides.sort_by(|a, b| a.pressure.total_cmp(&b.pressure));
+        let mean = sides.iter().map(|side| side.pressure).sum::<f64>() / sides.len() as f64;
+        let most = sides.iter().map(|side| side.held.weight()).max().unwrap_or_default();
+        let roomiest = sides.iter().map(|side| self.room(side.node)).min();
+        let reason = |from: &Side, to: &Side| match () {
+            // Disks get their space back later, so a node keeps half of what others have.
+            () if self.room(from.node) == Room::Little
+                && self.room(to.node) == Room::Enough
+                && from.held.weight() > most / 2 =>
+            {
+                Some(Reason::Room)
+            }
+            () if is_clearly_more(from.pressure, to.pressure) => Some(Reason::Load),
+            () => None,
+        };
+        let (mut taken, mut moves) = (self.busy(), Vec::new());
+        // Made only if something has to move.
+        let mut known = None;
+        for to in sides.iter().filter(|side| Some(self.room(side.node)) == roomiest) {
+            if taken.contains(&to.node) || moves.len() == BEGUN_AT_ONCE {
+                continue;
+            }
+            let givers = sides.iter().rev().filter(|from| !taken.contains(&from.node));
+            let mut best: Option<(_, NodeId, u64, Plan)> = None;
+            for (from, why) in givers.filter_map(|from| Some((from, reason(from, to)?))) {
+                let (movable, partners) =
+                    known.get_or_insert_with(|| (self.movable(), Partners::of(self)));
+                // Fewer partners are not worth a move from a node that would then need shards.
+                let is_needed_there = why != Reason::Room && from.pressure < mean * NOISE;
+                for (voters, shards) in movable.get(&from.node).into_iter().flatten() {
+                    if voters.contains(&to.node) {
+                        continue;
+                    }
+                    let plan = replaced(voters, from.node, to.node, why);
+                    let rank = (is_needed_there, partners.cost(&plan.nodes));
+                    if best.as_ref().is_none_or(|(best, ..)| rank < *best)
+                        && self.zones(&plan.nodes).len() >= self.zones(voters).len()
+                        && let Some(group) = self.choose(shards, from, to, why)
+                    {
+                        best = Some((rank, from.node, group, plan));
+                    }
+                }
+            }
+            if let Some((_, from, group, plan)) = best {
+                taken.extend([from, to.node]);
+                moves.push((group, plan));
+            }
+        }
+        // One shard has one plan.
+        let mut groups = BTreeSet::new();
+        moves.retain(|(group, _)| groups.insert(*group));
+        moves
+    }
+
+    fn movable(&self) -> Movable<'_> {
+        let mut all = Movable::new();
+        for (group, shard) in self.shards.iter().filter(|(_, shard)| shard.is_movable()) {
+            for node in &shard.voters {
+                let sets = all.entry(*node).or_default();
+                sets.entry(&shard.voters).or_default().push((*group, shard));
+            }
+        }
+        all
+    }
+
+    /// Returns the shard whose move brings two nodes closest: about the largest one that leaves
+    /// them in their order.
+    fn choose(
+        &self,
+        shards: &[(u64, &Placed)],
+        from: &Side,
+        to: &Side,
+        why: Reason,
+    ) -> Option<u64> {
+        let ranked = shards.iter().filter_map(|(group, shard)| {
+            let there = self.pressure(to.node, to.held.with(shard));
+            let here = self.pressure(from.node, from.held.without(shard));
+            // A shard that takes much processor time is placed by that.
+            let helps = there < from.pressure * NOISE;
+            if why != Reason::Room && (!helps || shard.is_hot()) {
+                return None;
+            }
+            // Coarse, so that nodes with slightly different measures choose alike.
+            let size = i64::from(Held::default().with(shard).weight().ilog2());
+            let keeps_order = why == Reason::Room || there <= here;
+            let size = if keeps_order { size } else { -size };
+            Some((size, hash(*group, to.node.0), Reverse(*group)))
+        });
+        ranked.max().map(|(.., Reverse(group))| group)
+    }
+}
+
+/// Returns true if a move from a node with one pressure to a node with another is worth it.
+pub(super) fn is_clearly_more(more: f64, less: f64) -> bool {
+    more * CLEARLY_LESS > less + SHARD_BYTES as f64
+}

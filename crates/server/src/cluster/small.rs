@@ -1,0 +1,142 @@
+//! Merges of neighbours that were split for their size or their calls, and have little of both now.
+//!
+//! ```text
+//!   bytes, calls   0 ─────── ¼ of the limit ─────────────────── limit ───────►
+//!                  merged, after ten minutes                    split
+//! ```
+//!
+//! So a merge never leads to a split, and the halves of a split are far from being merged. Shards
+//! that were split by hand stay: they may wait for load to come.
+//!
+//! The leader of the first shard decides, because the catalogue there says which shards were split
+//! off by themselves. The measures are those that the leaders announce ([`super::usage`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+
+use node::{FIRST_SHARD, Node, ShardUsage};
+
+use super::growth::{LOOK_EVERY, Limits};
+use super::merges;
+use super::shards::blocking;
+use crate::route::{Route, Served};
+
+/// Two neighbours are merged if together they stay below this part of each limit.
+const SMALL_SHARE: u64 = 4;
+
+/// Number of looks at which two neighbours have to be small: ten minutes.
+const SMALL_LOOKS: u32 = 120;
+
+/// Merges small neighbours while this node leads the first shard, as long as the node is there.
+pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits: Limits) {
+    let mut small = Small::default();
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let (Some(route), Some(node)) = (route.upgrade(), node.upgrade()) else { return };
+        let order = in_order(&route);
+        let Some(db) = route.service().map(|first| first.db.clone()).filter(|_| order.len() > 1)
+        else {
+            small = Small::default();
+            continue;
+        };
+        let asked = db.clone();
+        let Ok(Ok(mergeable)) = blocking(move || asked.mergeable_shards()).await else { continue };
+        let nodes = node.status().members.len();
+        let mut usage = node.shard_usage();
+        // The first shard is on all nodes, and takes in only a shard that is, too.
+        usage.retain(|shard, _| *shard != FIRST_SHARD || nodes <= limits.copies);
+        let most = (limits.bytes(nodes), limits.calls_per_s);
+        let Some((left, right)) = small.look(&small_pairs(&order, &mergeable, &usage, most)) else {
+            continue;
+        };
+        match merges::merge(&route, &node, left, right).await {
+            // Its data is on the way to the nodes of the other one: the next look asks again.
+            Ok(false) => _ = small.0.insert((left, right), SMALL_LOOKS),
+            Ok(true) => {
+                tracing::info!(event = "merge", left, right, is_done = true, "two small shards");
+                // This node has led for long, so it knows all shards.
+                let all: BTreeSet<_> = in_order(&route).into_iter().collect();
+                let gone: Vec<_> = mergeable.difference(&all).copied().collect();
+                // If this fails, they are removed after the next merge.
+                let _ = blocking(move || db.forget_shards(&gone)).await;
+            }
+            Err(status) => {
+                let why = status.message();
+                tracing::warn!(event = "not_merged", left, right, why, "they stay apart");
+            }
+        }
+    }
+}
+
+/// Returns the numbers of the shards in the order of their keys.
+fn in_order(route: &Route) -> Vec<u64> {
+    let Served::Split(split) = &**route.now() else { return Vec::new() };
+    split.gateway.shards().iter().map(|shard| shard.place.shard).collect()
+}
+
+/// Returns the neighbours that may be merged, and are far below the limits of bytes and calls.
+fn small_pairs(
+    order: &[u64],
+    mergeable: &BTreeSet<u64>,
+    usage: &BTreeMap<u64, ShardUsage>,
+    (bytes_max, calls_max): (u64, u64),
+) -> Vec<(u64, u64)> {
+    let is_small = |left, right| {
+        let (Some(left), Some(right)) = (usage.get(left), usage.get(right)) else { return false };
+        left.bytes.saturating_add(right.bytes) < bytes_max / SMALL_SHARE
+            && left.calls_per_s.saturating_add(right.calls_per_s) <= calls_max / SMALL_SHARE
+    };
+    let pairs = order.array_windows();
+    let pairs = pairs.filter(|[left, right]| mergeable.contains(right) && is_small(left, right));
+    pairs.map(|[left, right]| (*left, *right)).collect()
+}
+
+/// For how many looks neighbours have been small.
+#[derive(Default)]
+struct Small(BTreeMap<(u64, u64), u32>);
+
+impl Small {
+    /// Returns two neighbours that have been small for long.
+    fn look(&mut self, small: &[(u64, u64)]) -> Option<(u64, u64)> {
+        let looks = |pair| self.0.get(pair).copied().unwrap_or_default() + 1;
+        self.0 = small.iter().map(|pair| (*pair, looks(pair))).collect();
+        let pair = *self.0.iter().find(|(_, looks)| **looks >= SMALL_LOOKS)?.0;
+        self.0.remove(&pair);
+        Some(pair)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbours_are_small_with_little_data_and_few_calls() {
+        let check = |mergeable: &[u64], usage: &[(u64, u64, u64)], expected: &[(u64, u64)]| {
+            let usage = usage.iter().map(|&(shard, bytes, calls_per_s)| {
+                (shard, ShardUsage { bytes, calls_per_s, ..ShardUsage::default() })
+            });
+            let mergeable = mergeable.iter().copied().collect();
+            assert_eq!(small_pairs(&[3, 9, 7], &mergeable, &usage.collect(), (100, 40)), expected);
+        };
+        check(&[9, 7], &[(3, 12, 0), (9, 12, 5), (7, 12, 5)], &[(3, 9), (9, 7)]);
+        check(&[9, 7], &[(3, 13, 0), (9, 12, 5), (7, 12, 6)], &[]);
+        // Shard 9 was split off by hand.
+        check(&[7], &[(3, 0, 0), (9, 0, 0), (7, 0, 0)], &[(9, 7)]);
+        // Shard 7 was not measured.
+        check(&[9, 7], &[(3, 0, 0), (9, 0, 0)], &[(3, 9)]);
+    }
+
+    #[test]
+    fn neighbours_are_merged_once_they_have_been_small_for_long() {
+        let mut small = Small::default();
+        let mut look = |pairs: &[(u64, u64)], looks: u32| {
+            (0..looks).filter_map(|_| small.look(pairs)).collect::<Vec<_>>()
+        };
+        assert_eq!(look(&[(2, 7)], SMALL_LOOKS - 1), []);
+        assert_eq!(look(&[], 1), [], "they have grown in between");
+        assert_eq!(look(&[(2, 7)], SMALL_LOOKS - 1), []);
+        assert_eq!(look(&[(2, 7)], 1), [(2, 7)]);
+        assert_eq!(look(&[(2, 7)], SMALL_LOOKS - 1), [], "it may have failed, and is tried later");
+    }
+}
