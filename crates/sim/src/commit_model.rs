@@ -1,4 +1,8 @@
-//! A model of Holm's commit protocol, small enough to read and fast enough to break.
+//! Two models of a commit in several shards, small enough to read and fast enough to break.
+//!
+//! [`promises`] is the protocol that Holm runs, with all that can happen around a commit. This
+//! module is the simpler setting, with fixed shards and single keys, and a variant in which a
+//! prepared part does not keep what was read: it has a limit and a refresh instead.
 //!
 //! A transaction reads at one timestamp and buffers its writes. To commit, it needs one message to
 //! each shard that it writes to: **parallel commit**. The textbook protocol needs two rounds
@@ -53,9 +57,9 @@
 //! and that the transactions form no cycle. See `watch`.
 //!
 //! # Not here
-//! Ranges, splits, locks taken by users, garbage collection, follower reads, closed timestamps
-//! (I-T4), and the oracle's lease. A new leader gets its floor in the same step as its election,
-//! because it serves no requests in between.
+//! Ranges, splits, locks taken by users, garbage collection, follower reads, closed timestamps, the
+//! oracle's ceiling and clients that repeat a commit are in [`promises`]. A new leader gets its
+//! floor in the same step as its election, because it serves no requests in between.
 //!
 //! A late Prepare can leave a lock of a transaction that has ended. The lock is harmless, but the
 //! record of the transaction must be kept for as long as such a message may arrive.
@@ -67,6 +71,7 @@ mod choices;
 mod coordinator;
 pub mod message;
 mod mutant;
+pub mod promises;
 mod recoverer;
 mod set;
 mod shard;
