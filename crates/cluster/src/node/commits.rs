@@ -256,8 +256,7 @@ impl Node {
             // It began too long ago to commit. An earlier attempt may have been in time; or this
             // one, if a question may have arrived twice.
             (Step::Record(_), refused) => {
-                let may_have = open.rounds == Rounds::One && open.is_unsure;
-                let answer = if may_have { not_now(false) } else { refused };
+                let answer = if open.is_unsure { not_now(false) } else { refused };
                 self.answer_commit(number, answer, out);
             }
             (Step::Promises(_) | Step::Decision, refused) if cfg!(mutant = "aborts_in_doubt") => {

@@ -18,6 +18,7 @@
 //! # Invariants
 //! * A promise ends only as the record of its transaction says.
 //! * A transaction is unfinished until all its promises have ended, whatever happens to its record.
+//! * Another group hears that a name has expired only after this group's log says so.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

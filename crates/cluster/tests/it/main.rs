@@ -16,3 +16,4 @@ mod shard;
 mod snapshots;
 mod stage;
 mod waits;
+mod watermark;

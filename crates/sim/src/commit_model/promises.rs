@@ -49,10 +49,6 @@
 //!   it asks for a stale read. With the last one, that is strict serializability.
 //! * `everything-ends`: after the faults, each client and each promise ends.
 //!
-//! # Where the product differs
-//! It behaves as the mutants [`Mutant::WatermarkPerNode`] and [`Mutant::TwoRoundsAreSure`] do. Both
-//! need a watermark that passes the start of a transaction while it commits.
-//!
 //! # Not here
 //! Merges, moves, deletes, snapshot isolation, watches, and records without an anchor. Raft and its
 //! leases are assumed: a shard has one leader at a time. The oracle has no keys of its own. There

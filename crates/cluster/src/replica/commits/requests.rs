@@ -65,17 +65,21 @@ impl Replica {
         request: Request,
         out: &mut Vec<Output>,
     ) {
+        let visible = self.leading.as_ref().map(Leading::visible);
+        // An idle group falls behind the watermark, where no transaction can begin.
+        let is_idle = visible.is_some_and(|visible| visible < self.engine.oldest_readable());
         let start = match &request {
             Request::Promise(part) | Request::Commit(part) if !part.is_blind => {
                 part.read_ts.max(part.txn.start)
             }
-            Request::Promise(part) if part.promised.is_empty() => Timestamp::ZERO,
+            Request::Promise(part) if part.promised.is_empty() && !is_idle => Timestamp::ZERO,
             Request::Commit(Commit { txn, .. })
             | Request::Promise(Commit { txn, .. })
             | Request::Status { txn, abort_if_absent: true, .. } => txn.start,
+            Request::Status { txn, .. } if is_idle => txn.start,
             _ => Timestamp::ZERO,
         };
-        let is_behind = self.leading.as_ref().is_some_and(|leading| start > leading.visible());
+        let is_behind = visible.is_some_and(|visible| start > visible);
         match is_behind.then(|| self.read_ahead(id, start, request.clone(), out)) {
             // It is being made sure of.
             Some(None) => {}
@@ -100,7 +104,14 @@ impl Replica {
             Request::End { txn, outcome } => self.end_promise(&shard, txn, *outcome),
             Request::Decide { txn, outcome } => self.end_record(&shard, txn, *outcome),
             Request::Status { txn, anchor, abort_if_absent } => {
-                self.status(&shard, txn, anchor.as_deref(), *abort_if_absent)
+                match self.status(&shard, txn, anchor.as_deref(), *abort_if_absent) {
+                    Err(Error::TooOld { asked, .. })
+                        if *abort_if_absent && asked == txn.start && asked >= self.state.gc_ts =>
+                    {
+                        self.expire(txn)
+                    }
+                    taken => taken,
+                }
             }
             Request::SetGc(_) if self.group != FIRST_GROUP => {
                 Ok(Response::Refused(Refusal::Unsupported).into())
@@ -259,6 +270,16 @@ impl Replica {
             None if abort_if_absent => self.order(shard.abort_of(txn, anchor)?, Answer::Aborted),
             None => Ok(Response::Ended(None).into()),
         }
+    }
+
+    /// Raises the group's own watermark past the start of a transaction, which lies below that of
+    /// this node, and has the request wait for that. Other groups abort their parts after "too
+    /// old", so it has to hold at the next leader, too, whose node may know a lower watermark.
+    fn expire(&self, txn: &TxnId) -> transaction::Result<Taken> {
+        Ok(match self.order_gc(txn.start.next())? {
+            Taken::Ordered(..) => Taken::Blocked,
+            other => other,
+        })
     }
 
     /// Returns how a transaction has ended whose outcome is recorded here, or why that cannot be

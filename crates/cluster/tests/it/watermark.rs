@@ -1,0 +1,82 @@
+//! Transactions over several groups while the watermark rises. The model of the protocol
+//! (`holm_sim::commit_model::promises`) found the first two faults.
+
+use cluster::{Commit, FIRST_GROUP, Refusal, Replica, Request, Response};
+use raft::ReplicaId;
+
+use crate::several::{ROUNDS, SECOND, both, leader_of, two_groups};
+use crate::stage::Group;
+
+/// Commits in the first group alone, and raises the watermark to that commit.
+fn collect(nodes: &mut Group, nonce: u64) {
+    let (leader, commit) = (nodes.elect(), both(nodes, nonce, "0").remove(0));
+    let Some(Response::Committed { ts }) = nodes.call(leader, &Request::Commit(commit)) else {
+        panic!("it does not commit")
+    };
+    assert_eq!(nodes.call(leader, &Request::SetGc(ts)), Some(Response::Done));
+}
+
+fn second(nodes: &Group, at: ReplicaId) -> &Replica {
+    nodes.stage.node(at).unwrap().node().replica(SECOND).unwrap()
+}
+
+/// "Too old" came from the watermark of one node, and other groups aborted their parts. The next
+/// leader, whose node knew a lower one, could still commit the transaction: half of it was lost.
+#[test]
+fn a_name_has_expired_only_once_the_log_of_its_group_says_so() {
+    let mut nodes = two_groups(3);
+    collect(&mut nodes, 1);
+    let Commit { txn, writes, .. } = both(&mut nodes, 2, "1").remove(1);
+    collect(&mut nodes, 3);
+    nodes.run(50);
+    let anchor = Some(writes[0].0.clone());
+    let leader = leader_of(&mut nodes, SECOND);
+    let status = Request::Status { txn, anchor, abort_if_absent: true };
+    let answer = nodes.call_group(leader, SECOND, &status);
+    assert!(matches!(answer, Some(Response::Refused(Refusal::TooOld { .. }))), "{answer:?}");
+    assert!(second(&nodes, leader).gc_timestamp() > txn.start);
+}
+
+/// "Too old" has the client send the transaction under a new name, so it was applied twice.
+#[test]
+fn a_commit_whose_answer_was_lost_is_not_refused_as_too_old() {
+    let mut nodes = two_groups(3);
+    collect(&mut nodes, 1);
+    let leaders = [nodes.elect(), leader_of(&mut nodes, SECOND)];
+    let driver = nodes.ids().into_iter().find(|id| !leaders.contains(id)).unwrap();
+    let mut parts = both(&mut nodes, 2, "1");
+    // The record is in the second group.
+    parts.reverse();
+    let anchor = parts[0].writes[0].0.clone();
+    parts.iter_mut().for_each(|part| part.anchor = Some(anchor.clone()));
+    parts[1].writes.clear();
+    let last = |nodes: &Group| second(nodes, leaders[1]).raft().last();
+    let (before, asked) = (last(&nodes), nodes.ask(driver, &Request::CommitAll(parts)));
+    while last(&nodes) == before {
+        nodes.step();
+    }
+    nodes.stage.cut(leaders[1], driver);
+    nodes.run(50);
+    collect(&mut nodes, 3);
+    nodes.stage.join();
+    nodes.run(500);
+    let answer = nodes.replies.iter().find(|(of, _)| *of == asked).map(|(_, answer)| answer);
+    assert_eq!(answer, Some(&Response::Unknown { hint: None }));
+}
+
+/// Its part was checked at the last timestamp of the group, which lay below the watermark.
+#[test]
+fn a_blind_write_reaches_a_group_that_was_idle_for_the_whole_retention() {
+    for rounds in ROUNDS {
+        let mut nodes = two_groups(3);
+        (1..4).for_each(|nonce| collect(&mut nodes, nonce));
+        nodes.run(50);
+        let mut parts = both(&mut nodes, 9, "1");
+        for part in &mut parts {
+            (part.is_blind, part.points) = (true, Vec::new());
+        }
+        let leader = leader_of(&mut nodes, FIRST_GROUP);
+        let answer = nodes.call(leader, &rounds(parts));
+        assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
+    }
+}
