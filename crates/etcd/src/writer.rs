@@ -79,6 +79,8 @@ async fn work(store: Store, mut queue: mpsc::Receiver<Job>) {
     let mut waiting: VecDeque<Job> = VecDeque::new();
     let mut known = Known::default();
     let mut most = TOGETHER_MAX;
+    // The number of requests at the front whose rows an earlier transaction has read.
+    let mut prepared = 0;
     loop {
         if waiting.is_empty() {
             let Some(job) = queue.recv().await else { return };
@@ -92,7 +94,7 @@ async fn work(store: Store, mut queue: mpsc::Receiver<Job>) {
         known.trim();
         let some = waiting.len().min(most);
         let jobs = &waiting.make_contiguous()[..some];
-        let replies = match decide(&store, &mut known, jobs).await {
+        let replies = match decide(&store, &mut known, jobs, prepared).await {
             Ok(None) => {
                 known.forget();
                 carry_out(&store, jobs).await
@@ -118,7 +120,7 @@ async fn work(store: Store, mut queue: mpsc::Receiver<Job>) {
             Ok(replies) => replies,
         };
         most = TOGETHER_MAX;
-        let mut later = Vec::new();
+        let (mut later, before) = (Vec::new(), waiting.len());
         for reply in replies {
             match (waiting.pop_front(), reply) {
                 // Fails if the client has given up.
@@ -127,12 +129,18 @@ async fn work(store: Store, mut queue: mpsc::Receiver<Job>) {
             }
         }
         later.into_iter().rev().for_each(|job| waiting.push_front(job));
+        prepared = some - (before - waiting.len());
     }
 }
 
 /// Carries out requests with the rows that are known, as [`carry_out`] does; `None` if that needs a
-/// transaction.
-async fn decide(store: &Store, known: &mut Known, waiting: &[Job]) -> Result<Option<Replies>> {
+/// transaction. The rows of the first `prepared` ones are probably known.
+async fn decide(
+    store: &Store,
+    known: &mut Known,
+    waiting: &[Job],
+    prepared: usize,
+) -> Result<Option<Replies>> {
     let mut unknown = HashSet::new();
     let mut want = |place, key: Vec<u8>| {
         if !known.has(place, &key) {
@@ -140,7 +148,7 @@ async fn decide(store: &Store, known: &mut Known, waiting: &[Job]) -> Result<Opt
         }
     };
     want(Place::Revisions, typed::encode(&HEAD));
-    for job in waiting {
+    for job in waiting.iter().skip(prepared) {
         job.asked.ask.each_row(&mut want);
     }
     let mut wanted = Wanted { rows: unknown.into_iter().collect(), ranges: Vec::new() };
@@ -349,7 +357,7 @@ mod tests {
             Job { asked, reply: oneshot::channel().0 }
         };
         let (jobs, mut known) = (asks.into_iter().map(job).collect::<Vec<_>>(), Known::default());
-        let replies = decide(store, &mut known, &jobs).await.unwrap().unwrap();
+        let replies = decide(store, &mut known, &jobs, 0).await.unwrap().unwrap();
         assert!(replies.iter().all(|reply| matches!(reply, Some(Ok(_)))), "{replies:?}");
         known.reads
     }

@@ -121,6 +121,7 @@ impl<'k> Reader<'k> {
 }
 
 fn write_escaped(code: u8, bytes: &[u8], out: &mut Vec<u8>) {
+    out.reserve(bytes.len() + 2);
     out.push(code);
     for byte in bytes {
         out.push(*byte);
