@@ -1,7 +1,9 @@
 //! Locks and elections: keys with leases, of which the oldest one wins.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
 
 use crate::feed::Event;
@@ -26,6 +28,9 @@ use crate::turn::{Ask, Reply};
 /// The longest time until a change is looked for again, should one have been missed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
+/// The pause after a failure.
+const AGAIN_AFTER: Duration = Duration::from_millis(200);
+
 /// The length of a lease for callers that bring none, in seconds.
 const OWN_LEASE: i64 = 60;
 
@@ -41,6 +46,19 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
         }
     }
     vec![0]
+}
+
+/// Returns the request for the oldest key of a lock or an election.
+fn oldest_of(name: &[u8]) -> RangeRequest {
+    let prefix = [name, b"/"].concat();
+    RangeRequest {
+        range_end: prefix_end(&prefix),
+        key: prefix,
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..RangeRequest::default()
+    }
 }
 
 fn is_created(key: &[u8], revision: i64) -> Compare {
@@ -89,16 +107,67 @@ impl Api {
 
     /// Returns the oldest key of a lock or an election.
     async fn holder(&self, caller: &Caller, name: &[u8]) -> Result<Option<KeyValue>, Status> {
-        let prefix = [name, b"/"].concat();
-        let request = RangeRequest {
-            range_end: prefix_end(&prefix),
-            key: prefix,
-            limit: 1,
-            sort_order: SortOrder::Ascend.into(),
-            sort_target: SortTarget::Create.into(),
-            ..RangeRequest::default()
-        };
-        self.first_of(caller, request).await
+        self.first_of(caller, oldest_of(name)).await
+    }
+
+    /// Sends the leader of an election, and then each new leader or value, in order. The leader is
+    /// read at each revision that changes a candidate, because the newest state lacks the values
+    /// that were replaced meanwhile. If those revisions are not kept, it goes on with the newest.
+    async fn send_leaders(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+        out: &mpsc::Sender<Result<LeaderResponse, Status>>,
+    ) -> Result<(), Status> {
+        const NEWEST: i64 = 0;
+        let mut news = self.feed.news();
+        let mut request = oldest_of(name);
+        // The revisions to read at, and the one up to which changes are accounted for.
+        let (mut due, mut seen) = (VecDeque::from([NEWEST]), 0);
+        let mut last = None;
+        loop {
+            while let Some(revision) = due.pop_front() {
+                request.revision = revision;
+                let found = match self.read(caller, &request).await {
+                    Ok(found) => found,
+                    Err(refusal) if refusal.code() == Code::Unavailable => {
+                        due.push_front(revision);
+                        tokio::time::sleep(AGAIN_AFTER).await;
+                        continue;
+                    }
+                    Err(refusal) if refusal.code() == Code::OutOfRange && revision != NEWEST => {
+                        due = VecDeque::from([NEWEST]);
+                        continue;
+                    }
+                    Err(refusal) => return Err(refusal),
+                };
+                let newest = found.header.map_or(0, |header| header.revision);
+                let revision = if revision == NEWEST { newest } else { revision };
+                seen = seen.max(revision);
+                let kv = found.kvs.into_iter().next();
+                if kv.is_some() && kv != last {
+                    last.clone_from(&kv);
+                    let header = Some(self.header(revision));
+                    // The caller notices if the client is gone.
+                    let _ = out.send(Ok(LeaderResponse { header, kv })).await;
+                }
+            }
+            news.mark_unchanged();
+            let Some(commits) = self.feed.after(seen) else {
+                due.push_back(NEWEST);
+                continue;
+            };
+            for event in commits.iter().flat_map(|commit| &commit.events) {
+                let KeyValue { key, mod_revision, .. } = &event.row;
+                if key.starts_with(&request.key) && due.back() != Some(mod_revision) {
+                    due.push_back(*mod_revision);
+                }
+            }
+            seen = commits.last().map_or(seen, |commit| commit.last);
+            if due.is_empty() {
+                news.changed().await.map_err(|_| refusal::STOPPED)?;
+            }
+        }
     }
 
     /// Waits until a key is the oldest one; returns the revision then, and when it was created. If
@@ -250,31 +319,12 @@ impl election_server::Election for Api {
     async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Self::ObserveStream> {
         let (api, caller) = (self.clone(), Caller::of(&request));
         let name = request.into_inner().name;
-        let (out, stream) = tokio::sync::mpsc::channel(4);
+        let (out, stream) = mpsc::channel(4);
         tokio::spawn(async move {
-            let mut news = api.feed.news();
-            let mut last = None;
-            loop {
-                let revision = *news.borrow_and_update();
-                let leader = api.holder(&caller, &name).await;
-                if let Err(refusal) = &leader
-                    && refusal.code() != Code::Unavailable
-                {
-                    let _ = out.send(Err(refusal.clone())).await;
-                    return;
-                }
-                if let Ok(Some(kv)) = leader
-                    && last.as_ref() != Some(&kv)
-                {
-                    last = Some(kv.clone());
-                    let header = Some(api.header(revision));
-                    if out.send(Ok(LeaderResponse { header, kv: Some(kv) })).await.is_err() {
-                        return;
-                    }
-                }
-                tokio::select! {
-                    () = out.closed() => return,
-                    _ = tokio::time::timeout(LOOK_EVERY, news.changed()) => {}
+            tokio::select! {
+                () = out.closed() => {}
+                Err(refusal) = api.send_leaders(&caller, &name, &out) => {
+                    let _ = out.send(Err(refusal)).await;
                 }
             }
         });

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::server::{PATIENCE, Server};
@@ -72,4 +73,37 @@ async fn who_resigns_hands_over_and_an_old_term_ends_no_new_one() {
     server.call("election/resign", None, json!({ "leader": first })).await;
     wait_for(&server, "e/", 2).await;
     again.abort();
+}
+
+/// Found by `scripts/etcd-clients`: the server read only the newest value after a change, and so
+/// skipped those that were replaced meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_gets_each_value_of_each_leader_in_order() {
+    const VALUES: usize = 100;
+    let server = server_with_leases().await;
+    let request = json!({ "name": "e", "lease": "1", "value": "first" });
+    let leader = server.call("election/campaign", None, request).await["leader"].take();
+    let mut next = server.observe("e").await;
+    assert_eq!(next().await, "first");
+    // A candidate is not observed before it leads, and another election never.
+    for (key, value) in [("e/2", "second"), ("ee/1", "other")] {
+        server.call("kv/put", None, json!({ "key": key, "value": value })).await;
+    }
+    let proclaim = async |number: usize| {
+        // Long values fill the buffers, so that the server is behind until the test reads.
+        let value = format!("{number} {}", "x".repeat(50_000));
+        let request = json!({ "leader": leader, "value": value });
+        let done = server.call("election/proclaim", None, request).await;
+        (done["header"]["revision"].as_str().unwrap().parse::<i64>().unwrap(), number)
+    };
+    let mut proclaimed = join_all((0..VALUES).map(proclaim)).await;
+    proclaimed.sort_unstable();
+    server.call("election/resign", None, json!({ "leader": leader })).await;
+    let mut expected: Vec<String> = proclaimed.iter().map(|it| it.1.to_string()).collect();
+    expected.push("second".into());
+    let mut seen: Vec<String> = Vec::new();
+    while seen.last() != expected.last() {
+        seen.extend(next().await.as_str().unwrap().split(' ').next().map(String::from));
+    }
+    assert_eq!(seen, expected);
 }

@@ -132,6 +132,21 @@ impl Server {
         (first.unwrap_or_default(), seen)
     }
 
+    /// Observes an election. Each call of the result returns the next value of a leader.
+    pub(crate) async fn observe(&self, name: &str) -> impl AsyncFnMut() -> Value {
+        let mut body = self.send("election/observe", None, json!({ "name": name })).await;
+        let mut text = Vec::new();
+        async move || loop {
+            if let Some(end) = text.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = text.drain(..=end).collect();
+                return shown(serde_json::from_slice(&line).unwrap())["result"]["kv"]["value"]
+                    .take();
+            }
+            let frame = tokio::time::timeout(PATIENCE, body.frame()).await.unwrap();
+            text.extend_from_slice(frame.unwrap().unwrap().data_ref().unwrap());
+        }
+    }
+
     /// Returns a page of the server.
     pub(crate) async fn get(&self, path: &str) -> String {
         let asked = Request::get(path).header("host", "test").body(Full::default()).unwrap();
