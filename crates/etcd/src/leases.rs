@@ -4,6 +4,9 @@
 //! renewed, its time begins anew. When it is over, the server asks for the end of the lease, and
 //! names the renewal that it saw last: if there was another one, the lease goes on. So clocks need
 //! not agree, a lease never ends early, and after a restart each one has its whole time again.
+//!
+//! The same holds after a time without a leader, in which no lease could be renewed: a lease is
+//! over only if its whole time lies in one period of [contact](crate::contact).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,8 +14,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use holm_client::{Result, Watch, WatchFrom};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::contact::{Contact, Period};
 use crate::feed::is_over;
 use crate::login::Caller;
 use crate::row::Lease;
@@ -20,13 +25,17 @@ use crate::store::{Store, read};
 use crate::turn::{Ask, Reply};
 use crate::writer::Writer;
 
-/// How often leases are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The pause after a failure.
+const AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy)]
 struct Known {
     lease: Lease,
     until: Instant,
+}
+
+fn time_of(lease: Lease) -> Duration {
+    Duration::from_secs(lease.ttl.max(0) as u64)
 }
 
 /// What this server knows of the leases.
@@ -36,13 +45,17 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Begins to follow the leases.
-    pub(crate) async fn start(store: Store, writer: Writer) -> Result<Leases> {
+    /// Returns the leases, and their changes for [`Leases::start`].
+    pub(crate) async fn open(store: &Store) -> Result<(Leases, Watch)> {
         let leases = Leases::default();
-        let watch = leases.begin(&store).await?;
-        tokio::spawn(leases.clone().follow(store, watch));
-        tokio::spawn(leases.clone().end_some(writer));
-        Ok(leases)
+        let changes = leases.begin(store).await?;
+        Ok((leases, changes))
+    }
+
+    /// Begins to follow the leases, and to end those that are over.
+    pub(crate) fn start(&self, store: Store, changes: Watch, writer: Writer, contact: &Contact) {
+        tokio::spawn(self.clone().follow(store, changes));
+        tokio::spawn(self.clone().end_some(writer, contact.period()));
     }
 
     /// Begins to follow the leases from now on: all of them have their whole time.
@@ -63,7 +76,7 @@ impl Leases {
         let mut known = self.lock();
         match lease {
             Some(lease) => {
-                let until = Instant::now() + Duration::from_secs(lease.ttl.max(0) as u64);
+                let until = Instant::now() + time_of(lease);
                 known.insert(id, Known { lease, until });
             }
             None => _ = known.remove(&id),
@@ -81,7 +94,7 @@ impl Leases {
             let changes = match watch.next_change().await {
                 Ok(changes) => changes,
                 Err(error) => {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(AGAIN_AFTER).await;
                     if is_over(&error)
                         && let Ok(again) = self.begin(&store).await
                     {
@@ -98,14 +111,22 @@ impl Leases {
         }
     }
 
-    async fn end_some(self, writer: Writer) {
-        loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let now = Instant::now();
-            let due: Vec<(i64, Lease)> = (self.lock().iter())
-                .filter(|(_, known)| known.until <= now)
-                .map(|(id, known)| (*id, known.lease))
-                .collect();
+    /// Returns the leases whose whole time has passed in this period.
+    fn due(&self, period: Period) -> Vec<(i64, Lease)> {
+        let mut due = Vec::new();
+        for (id, known) in self.lock().iter_mut() {
+            known.until = known.until.max(period.since + time_of(known.lease));
+            if known.until <= period.until {
+                due.push((*id, known.lease));
+            }
+        }
+        due
+    }
+
+    async fn end_some(self, writer: Writer, mut period: watch::Receiver<Period>) {
+        while period.changed().await.is_ok() {
+            let newest = *period.borrow_and_update();
+            let due = self.due(newest);
             let ended = due.into_iter().map(|(id, lease)| {
                 let writer = &writer;
                 async move {
@@ -121,5 +142,30 @@ impl Leases {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the second in which a lease of ten seconds is over, if reads fail in these seconds.
+    async fn end_with(outage: std::ops::Range<u64>) -> u64 {
+        let (start, leases) = (Instant::now(), Leases::default());
+        leases.set(1, Some(Lease { ttl: 10, renewals: 0 }));
+        let read = move || std::future::ready(!outage.contains(&start.elapsed().as_secs()));
+        let mut period = Contact::start(read).period();
+        period.wait_for(|period| !leases.due(*period).is_empty()).await.unwrap();
+        start.elapsed().as_secs()
+    }
+
+    /// Leases expired as soon as there was a leader again, before their clients could renew them.
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_has_its_whole_time_again_after_a_time_without_a_leader() {
+        assert_eq!(end_with(0..0).await, 10);
+        assert_eq!(end_with(2..4).await, 10);
+        assert_eq!(end_with(9..11).await, 11);
+        assert_eq!(end_with(2..9).await, 19);
+        assert_eq!(end_with(9..60).await, 70);
     }
 }

@@ -6,7 +6,7 @@
 //!            (json translates)     ├─ view      transactions that only read
 //!                                  ├─ writer    one transaction for many requests ── turn
 //!                                  ├─ watch     events in order ◄── feed ◄── the database's watch
-//!                                  └─ leases    what ends by itself
+//!                                  └─ leases    what ends by itself ◄── contact with a leader
 //! ```
 //!
 //! # Revisions
@@ -42,6 +42,7 @@ mod auth;
 mod bolt;
 pub mod client;
 mod connection;
+mod contact;
 mod feed;
 mod http2;
 pub mod import;

@@ -50,6 +50,7 @@ refusals! {
     BAD_TOKEN Unauthenticated "invalid auth token"
     DENIED PermissionDenied "permission denied"
     TOO_MANY_REQUESTS ResourceExhausted "too many requests"
+    NO_LEADER Unavailable "no leader"
     STOPPED Unavailable "server stopped"
 }
 

@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::accounts::Right;
+use crate::contact::Contact;
 use crate::feed::Feed;
 use crate::leases::Leases;
 use crate::locks::new_id;
@@ -69,6 +70,7 @@ pub(crate) struct Parts {
     pub(crate) writer: Writer,
     pub(crate) feed: Feed,
     leases: Leases,
+    contact: Contact,
     /// The id of this node; zero until it is one of a cluster.
     node: AtomicU64,
     cluster_id: u64,
@@ -82,8 +84,14 @@ impl Api {
         store.join(&member).await?;
         let writer = Writer::start(store.clone());
         let (feed, changes) = Feed::start(&store).await?;
-        let leases = Leases::start(store.clone(), writer.clone()).await?;
+        let (leases, renewals) = Leases::open(&store).await?;
         // Nothing can fail any more.
+        let read_from = store.clone();
+        let contact = Contact::start(move || {
+            let store = read_from.clone();
+            async move { async { store.head(&store.now(false).await?).await }.await.is_ok() }
+        });
+        leases.start(store.clone(), renewals, writer.clone(), &contact);
         tokio::spawn(feed.clone().follow(store.clone(), changes));
         let cluster_id = store.db.id() as u64;
         let request_kb = Arc::new(Semaphore::new(REQUEST_KB_MAX));
@@ -94,6 +102,7 @@ impl Api {
             writer,
             feed,
             leases,
+            contact,
             node,
             cluster_id,
             admin,
@@ -230,6 +239,20 @@ async fn forget(store: Store, revision: i64) {
     }
 }
 
+/// Serves a stream in a task of its own, and ends it with a refusal once its leader is `lost`.
+fn spawn_stream<T: Send + 'static>(
+    out: mpsc::Sender<std::result::Result<T, Status>>,
+    lost: impl Future<Output = ()> + Send + 'static,
+    serve: impl Future<Output = ()> + Send + 'static,
+) {
+    tokio::spawn(async move {
+        tokio::select! {
+            () = serve => {}
+            () = lost => drop(out.send(Err(refusal::NO_LEADER.into())).await),
+        }
+    });
+}
+
 fn reads_of(keys: &[Vec<u8>]) -> Vec<(Right, Span)> {
     keys.iter().map(|key| (Right::Read, Span::new(key, b""))).collect()
 }
@@ -321,8 +344,9 @@ impl pb::watch_server::Watch for Api {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Answer<Self::WatchStream> {
         let (out, stream) = mpsc::channel(STREAM_BUFFER);
-        let watchers = Watchers::new(self.clone(), Caller::of(&request), out);
-        tokio::spawn(watchers.run(request.into_inner()));
+        let watchers = Watchers::new(self.clone(), Caller::of(&request), out.clone());
+        let lost = self.contact.lost_for(&request);
+        spawn_stream(out, lost, watchers.run(request.into_inner()));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
@@ -378,8 +402,9 @@ impl pb::lease_server::Lease for Api {
             }
         };
         // Clients renew all their leases on one stream.
+        let lost = self.contact.lost_for(&request);
         let mut answers = request.into_inner().map(renew).buffered(RENEWALS_MAX);
-        tokio::spawn(async move {
+        spawn_stream(out.clone(), lost, async move {
             while let Some(answer) = answers.next().await {
                 let is_over = answer.is_err();
                 if out.send(answer).await.is_err() || is_over {
@@ -633,6 +658,30 @@ mod tests {
             let answer = api.txn(Request::new(txn.clone())).await;
             let answer = answer.map(Response::into_inner).map_err(|status| status.to_string());
             assert_eq!(answer, expected, "{txn:?}");
+        }
+    }
+
+    /// Such streams stayed open and silent, so their clients never went to another node.
+    #[tokio::test]
+    async fn streams_that_require_a_leader_end_without_one() {
+        use http_body_util::{BodyExt, StreamBody};
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let mut api = open(db, 1).await;
+        tokio::time::pause();
+        Arc::get_mut(&mut api.0).unwrap().contact = Contact::start(std::future::pending);
+        for method in ["Watch/Watch", "Lease/LeaseKeepAlive"] {
+            for (required, expected) in [("true", Some("etcdserver: no leader")), ("", None)] {
+                type Frame = std::result::Result<http_body::Frame<bytes::Bytes>, Status>;
+                let silent = StreamBody::new(futures_util::stream::pending::<Frame>());
+                let request = http::Request::post(format!("/etcdserverpb.{method}"));
+                let request = request.header("hasleader", required);
+                let request = request.body(tonic::body::Body::new(silent)).unwrap();
+                let answer = crate::connection::call(&api, request).await.into_body().collect();
+                let ended = tokio::time::timeout(Duration::from_secs(10), answer).await.ok();
+                let status = ended.and_then(|it| Status::from_header_map(it.unwrap().trailers()?));
+                assert_eq!(status.as_ref().map(Status::message), expected, "{method}");
+            }
         }
     }
 

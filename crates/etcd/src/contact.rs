@@ -1,0 +1,103 @@
+//! Whether this node is in contact with a leader: it reads the newest revision again and again.
+//!
+//! ```text
+//!   reads    ✓   ✓   ✓   ? ─────────────────────── ✓   ✓
+//!                    │◄─ LOST_AFTER ─►│◄── lost ──►│ since
+//! ```
+//!
+//! A node that is cut off still answers pings, so its clients cannot tell it from a quiet database.
+//! Streams with the metadata `hasleader`, which the client of Go sends for the watches of
+//! Kubernetes and for renewals of leases, therefore end, and their clients go to another node.
+//! Leases do not expire meanwhile, because they cannot be renewed ([`crate::leases`]).
+//!
+//! A read is the test, and not the state of the cluster, because that asks every node, and says
+//! nothing about the shard with the revisions.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Request;
+
+/// The pause between reads. Leases expire up to this much late, as those of etcd do.
+const READ_EVERY: Duration = Duration::from_millis(500);
+
+/// Time without a successful read after which contact is lost. Several elections fit into it. etcd
+/// waits as long.
+const LOST_AFTER: Duration = Duration::from_secs(4);
+
+/// The newest period with contact.
+#[derive(Clone, Copy)]
+pub(crate) struct Period {
+    pub(crate) since: Instant,
+    /// The start of the last successful read.
+    pub(crate) until: Instant,
+}
+
+/// The contact of this node. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Contact {
+    period: watch::Sender<Period>,
+    /// Apart from the period, so that a read does not wake every stream.
+    is_lost: watch::Sender<bool>,
+}
+
+impl Contact {
+    /// Starts to call `read`, which returns true if it has succeeded.
+    pub(crate) fn start<F>(read: impl Fn() -> F + Send + 'static) -> Contact
+    where
+        F: Future<Output = bool> + Send + 'static,
+    {
+        let now = Instant::now();
+        let period = watch::Sender::new(Period { since: now, until: now });
+        let contact = Contact { period, is_lost: watch::Sender::new(false) };
+        tokio::spawn(contact.clone().follow(read));
+        contact
+    }
+
+    async fn follow<F: Future<Output = bool>>(self, mut read: impl FnMut() -> F) {
+        let mut since = Instant::now();
+        loop {
+            let deadline = Instant::now() + LOST_AFTER;
+            let mut success = std::pin::pin!(async {
+                loop {
+                    sleep(READ_EVERY).await;
+                    let start = Instant::now();
+                    if read().await {
+                        return start;
+                    }
+                }
+            });
+            let until = tokio::select! {
+                start = &mut success => start,
+                () = sleep_until(deadline) => {
+                    self.is_lost.send_replace(true);
+                    let start = success.await;
+                    self.is_lost.send_replace(false);
+                    start
+                }
+            };
+            // Also true after the process was frozen.
+            if Instant::now() >= deadline {
+                since = Instant::now();
+            }
+            self.period.send_replace(Period { since, until });
+        }
+    }
+
+    /// Returns a receiver of the period, which changes with each successful read.
+    pub(crate) fn period(&self) -> watch::Receiver<Period> {
+        self.period.subscribe()
+    }
+
+    /// Returns a future that is ready when contact is lost, if the request requires a leader.
+    pub(crate) fn lost_for<M>(&self, request: &Request<M>) -> impl Future<Output = ()> + use<M> {
+        let is_required = request.metadata().get("hasleader").is_some_and(|it| it == "true");
+        let mut is_lost = self.is_lost.subscribe();
+        async move {
+            if !is_required || is_lost.wait_for(|is_lost| *is_lost).await.is_err() {
+                std::future::pending().await
+            }
+        }
+    }
+}
