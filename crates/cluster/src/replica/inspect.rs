@@ -117,7 +117,8 @@ impl Replica {
     /// have the same one (I-S2), whatever they flushed, compacted or got as a snapshot. Reads all
     /// versions above the watermark, and those that are visible at it. None while a replica that
     /// was just opened has not yet applied the watermark of a compaction before the restart. Groups
-    /// other than the first have no watermark of their own: for them it reads the newest versions.
+    /// other than the first do not follow the cluster's watermark in their logs: for them it reads
+    /// the newest versions.
     ///
     /// # Errors
     /// Those of the disk.

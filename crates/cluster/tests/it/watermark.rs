@@ -80,3 +80,30 @@ fn a_blind_write_reaches_a_group_that_was_idle_for_the_whole_retention() {
         assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
     }
 }
+
+/// It followed the commits of the first group alone, so no node removed old versions any more.
+#[test]
+fn the_watermark_follows_the_commits_of_other_groups_and_then_rests() {
+    let mut nodes = two_groups(3);
+    let (first, leader) = (nodes.elect(), leader_of(&mut nodes, SECOND));
+    let shard = nodes.replica(first).and_then(Replica::shard).unwrap().clone();
+    let ask_for = |nodes: &mut Group, ts| {
+        shard.collect(ts);
+        nodes.stage.tick(first);
+        nodes.run(50);
+        nodes.replica(first).unwrap().gc_timestamp()
+    };
+    // Names have to begin after the split.
+    let commit = both(&mut nodes, 9, "1").remove(0);
+    nodes.call(first, &Request::Commit(commit));
+    for nonce in 1..4 {
+        let part = both(&mut nodes, nonce, "1").remove(1);
+        let commit = Commit { anchor: Some(part.writes[0].0.clone()), ..part };
+        let answer = nodes.call_group(leader, SECOND, &Request::Commit(commit));
+        assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
+    }
+    let ts = second(&nodes, leader).last_timestamp();
+    assert_eq!(ask_for(&mut nodes, ts), ts);
+    let rests_at = ask_for(&mut nodes, shard.visible());
+    assert_eq!(ask_for(&mut nodes, shard.visible()), rests_at, "nothing was written");
+}

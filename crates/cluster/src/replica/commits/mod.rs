@@ -327,7 +327,12 @@ impl Replica {
         let Some(leading) = self.leading.as_ref().filter(|_| self.group == FIRST_GROUP) else {
             return;
         };
-        let keep_from = leading.log.keep_from().min(self.state.last_ts);
+        // Commits of other groups only show in the time that was told to them.
+        let (newest, last_write) = match self.has_others() {
+            true => (leading.visible(), self.last_write_ts.max(self.known_time())),
+            false => (self.state.last_ts, self.last_write_ts),
+        };
+        let keep_from = leading.log.keep_from().min(newest);
         let gc_ts = self.state.gc_ts;
         // The last state before this leader began may have an old timestamp, and still have been
         // the newest a moment ago: a client may be reading it. This replica cannot tell for how
@@ -338,7 +343,7 @@ impl Replica {
         }
         // A watermark has a timestamp, too. If nothing was written since the last one, each would
         // only cause the next, for ever.
-        if keep_from > gc_ts && self.last_write_ts > gc_ts && leading.shard.is_settled() {
+        if keep_from > gc_ts && last_write > gc_ts && leading.shard.is_settled() {
             // If the log has ended, the next leader gets the request again.
             let _ = self.order_gc(keep_from);
         }
