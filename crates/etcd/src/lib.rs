@@ -111,6 +111,16 @@ pub struct Member {
     pub client: String,
 }
 
+/// The server that has the database, and runs this API.
+#[derive(Clone)]
+pub struct Server {
+    /// Is asked for the size of the database and for the nodes of its cluster.
+    pub admin: Admin,
+    /// Returns its own number in the cluster; 0 while it is in none. `admin` would tell that of the
+    /// leader.
+    pub node: Arc<dyn Fn() -> u64 + Send + Sync>,
+}
+
 /// What a server of this API may use.
 #[derive(Debug, Clone)]
 pub struct Limits {
@@ -124,8 +134,7 @@ impl Default for Limits {
     }
 }
 
-/// Serves the API of a database until the process ends. `admin` is asked for its size and its
-/// nodes, if there is a server.
+/// Serves the API of a database until the process ends.
 ///
 /// # Errors
 /// Those of the database, until its keyspaces are there.
@@ -134,10 +143,10 @@ pub async fn serve(
     db: Database,
     member: Member,
     certs: Option<Arc<NodeCerts>>,
-    admin: Option<Admin>,
+    server: Option<Server>,
     limits: Limits,
 ) -> holm_client::Result<()> {
-    let api = Api::open(db, member, admin).await?;
+    let api = Api::open(db, member, server).await?;
     connection::accept(listener, api, certs, limits.connections).await;
     Ok(())
 }

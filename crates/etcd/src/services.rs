@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use holm_client::{Admin, Database, Result, Snapshot};
+use holm_client::{Database, Result, Snapshot};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -29,7 +29,7 @@ use crate::validate;
 use crate::view::only_reads;
 use crate::watch::Watchers;
 use crate::writer::Writer;
-use crate::{Member, VERSION};
+use crate::{Member, Server, VERSION};
 
 /// Answers that may wait for a slow client of a stream.
 const STREAM_BUFFER: usize = 64;
@@ -74,12 +74,12 @@ pub(crate) struct Parts {
     /// The id of this node; zero until it is one of a cluster.
     node: AtomicU64,
     cluster_id: u64,
-    admin: Option<Admin>,
+    server: Option<Server>,
 }
 
 impl Api {
     /// Opens the keyspaces, and begins to follow them.
-    pub(crate) async fn open(db: Database, member: Member, admin: Option<Admin>) -> Result<Api> {
+    pub(crate) async fn open(db: Database, member: Member, server: Option<Server>) -> Result<Api> {
         let store = Store::open(db).await?;
         store.join(&member).await?;
         let writer = Writer::start(store.clone());
@@ -105,9 +105,9 @@ impl Api {
             contact,
             node,
             cluster_id,
-            admin,
+            server,
         }));
-        if member.id == 0 && api.admin.is_some() {
+        if member.id == 0 && api.server.is_some() {
             tokio::spawn(api.clone().join_later(member));
         }
         Ok(api)
@@ -115,9 +115,9 @@ impl Api {
 
     /// Lists this node anew once it is one of a cluster, which gives it an id.
     async fn join_later(self, member: Member) {
-        while let Some(admin) = &self.admin {
+        while let Some(server) = &self.server {
             tokio::time::sleep(LOOK_EVERY).await;
-            let Ok(id) = admin.cluster().await.map(|cluster| cluster.node) else { continue };
+            let id = (server.node)();
             if id == 0 {
                 continue;
             }
@@ -195,7 +195,7 @@ impl Api {
 
     /// Returns the bytes that the database takes on disk, if there is a server to ask.
     pub(crate) async fn size(&self) -> std::result::Result<u64, Status> {
-        let Some(admin) = &self.admin else { return Ok(0) };
+        let Some(Server { admin, .. }) = &self.server else { return Ok(0) };
         let status = admin.status().await.map_err(|error| failed(&error))?;
         Ok(status.table_bytes + status.log_bytes)
     }
@@ -205,7 +205,7 @@ impl Api {
         let nodes = async { self.store.nodes(&self.store.now(false).await?).await };
         let mut nodes = nodes.await.map_err(|error| failed(&error))?;
         let mut leader = 0;
-        if let Some(admin) = &self.admin
+        if let Some(Server { admin, .. }) = &self.server
             && let Ok(cluster) = admin.cluster().await
             && !cluster.members.is_empty()
         {

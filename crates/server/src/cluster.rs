@@ -11,6 +11,7 @@ mod recovery;
 mod shards;
 mod small;
 mod usage;
+mod watches;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(crate) use self::lifetimes::end_lifetimes;
 use self::login::log_in;
 use self::recovery::Recovery;
 pub(crate) use self::small::merge_the_small;
+pub(crate) use self::watches::move_watches;
 use crate::deadlocks::keep_last;
 use crate::host::Host;
 use crate::identity::Asks;

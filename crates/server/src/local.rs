@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use http::{Extensions, HeaderMap};
+use node::NodeId;
 use protocol::calls::to_failure;
 use protocol::error::to_status;
 use protocol::local::{Later, LocalServer, Messages, Opened};
@@ -50,6 +51,7 @@ struct Target {
     host: Weak<Host>,
     route: Weak<Route>,
     phase: watch::Receiver<Phase>,
+    node: u64,
 }
 
 /// A call that has arrived.
@@ -60,17 +62,22 @@ struct Arrived {
 }
 
 impl LocalCalls {
-    /// Leads to a server from now on.
-    pub(crate) fn lead_to(&self, running: &Running) {
+    /// Returns the number of this node in its cluster; 0 while it is in none.
+    pub fn node(&self) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
+    }
+
+    /// Leads to a server from now on, which is the node with this number, or none.
+    pub(crate) fn lead_to(&self, running: &Running, node: Option<NodeId>) {
         let (host, route, phase) = (running.host(), running.route(), running.phase());
-        let target = Target { host, route, phase };
+        let target = Target { host, route, phase, node: node.map_or(0, |node| node.0) };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
     }
 
     /// Returns what is needed for a call, unless that has to name its user.
     fn enter(&self) -> Option<Arrived> {
         let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Target { host, route, phase } = target.as_ref()?;
+        let Target { host, route, phase, .. } = target.as_ref()?;
         let (host, route, phase) = (host.upgrade()?, route.upgrade()?, phase.clone());
         (!host.users.are_there()).then_some(Arrived { host, route, phase })
     }

@@ -332,8 +332,13 @@ impl Shard {
     /// that snapshots and transactions still see. Memory is freed at once, disk space by later
     /// compactions.
     pub fn collect(&self, keep_from: Timestamp) -> Collected {
-        self.sequencer.move_watches(|ts| self.engine.pin_at(ts).ok());
+        self.move_watches();
         self.log.collect(keep_from.min(self.visible()))
+    }
+
+    /// Has watches release the versions that they have delivered. Returns true if there are any.
+    pub fn move_watches(&self) -> bool {
+        self.sequencer.move_watches(|ts| self.engine.pin_at(ts).ok())
     }
 
     /// Writes everything committed to tables, and frees the log before it.

@@ -647,3 +647,30 @@ fn a_watch_reaches_over_shards_that_begin_in_another_keyspace() {
         });
     }
 }
+
+/// It stayed behind, until the watermark had passed it and no client could resume there.
+#[test]
+fn the_position_of_a_watch_in_an_idle_shard_follows_the_cluster() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let first = &nodes[0].url();
+    bed.ok(&["--db", first, "put", "a", "1"]);
+    bed.ok(&["--db", first, "cluster", "split", "h", "q"]);
+    spread_evenly(&bed, &nodes[0], 3);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let db = Database::open(first).await.unwrap();
+        let rows = db.keyspace("default").await.unwrap();
+        let mut watch = db.watch(&rows, "q".."z", WatchFrom::Now).await.unwrap();
+        let follows = async {
+            // Twice, because a watch that connects again gets a new position anyway.
+            for value in ["2", "3"] {
+                let ts = db.put(&rows, "a", value).await.unwrap();
+                while watch.position() < ts {
+                    let change = watch.next_change_within(PATIENCE / 600).await;
+                    assert_eq!(change.unwrap(), None);
+                }
+            }
+        };
+        tokio::time::timeout(PATIENCE, follows).await.expect("it follows");
+    });
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holm_client::{Database, Error, WatchFrom};
 use tokio_stream::StreamExt;
 
-use crate::world::everywhere;
+use crate::world::{Target, World, everywhere};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -36,4 +36,25 @@ async fn a_watch_has_a_time_limit_and_can_be_stopped() {
         assert!(changes.next().await.is_none() && changes.next().await.is_none());
     })
     .await;
+}
+
+/// Another leader may have committed before that time, and the client would resume behind it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_position_is_told_only_by_a_leader_that_is_confirmed() {
+    let world = World::new(Target::Group).await;
+    let (db, group) = (&world.client, world.group.as_ref().unwrap());
+    let rows = db.keyspace("rows").await.unwrap();
+    let mut watch = db.watch(&rows, "a".."b", WatchFrom::Now).await.unwrap();
+    let before = db.put(&rows, "z", "1").await.unwrap();
+    assert_eq!(watch.next_change_until(before).await.unwrap(), None);
+    group.pause(true);
+    let passed = group.shard.last_issued().next();
+    group.shard.pass(passed);
+    // However long this takes, the position stays.
+    assert_eq!(watch.next_change_within(Duration::from_millis(200)).await.unwrap(), None);
+    assert!(watch.position() < passed);
+    group.pause(false);
+    assert_eq!(watch.next_change_until(passed).await.unwrap(), None);
+    drop(watch);
+    world.end().await;
 }

@@ -36,6 +36,7 @@ pub(crate) struct Group {
     /// Asks the leader to transfer the leadership.
     transfers: mpsc::Sender<()>,
     is_ending: Arc<AtomicBool>,
+    is_paused: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -50,14 +51,21 @@ impl Wake for Unpark {
 impl Group {
     pub(crate) fn start(seed: u64) -> Group {
         let is_ending = Arc::new(AtomicBool::new(false));
+        let is_paused = Arc::new(AtomicBool::new(false));
         let (found, leaders) = mpsc::channel();
         let (transfers, asked) = mpsc::channel();
         let thread = std::thread::spawn({
-            let is_ending = is_ending.clone();
-            move || run(seed, &found, &asked, &is_ending)
+            let (is_ending, is_paused) = (is_ending.clone(), is_paused.clone());
+            move || run(seed, &found, &asked, &is_ending, &is_paused)
         });
         let shard = leaders.recv().expect("a replica comes to lead");
-        Group { shard, leaders, transfers, is_ending, thread: Some(thread) }
+        Group { shard, leaders, transfers, is_ending, is_paused, thread: Some(thread) }
+    }
+
+    /// Has the replicas stand still, or go on. The leader cannot tell whether it still leads.
+    pub(crate) fn pause(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Release);
+        self.thread.as_ref().unwrap().thread().unpark();
     }
 
     /// Transfers the leadership to another replica. Unconfirmed commits of the old leader may be
@@ -84,6 +92,7 @@ fn run(
     found: &mpsc::Sender<Arc<Shard>>,
     transfers: &mpsc::Receiver<()>,
     is_ending: &AtomicBool,
+    is_paused: &AtomicBool,
 ) {
     let mut now = 0;
     let open = |id| {
@@ -100,6 +109,10 @@ fn run(
     let (mut inputs, mut outputs) = (VecDeque::<(usize, Input)>::new(), Vec::new());
     let mut last_leader = None;
     while !is_ending.load(Ordering::Acquire) {
+        if is_paused.load(Ordering::Acquire) {
+            std::thread::park();
+            continue;
+        }
         while let Some((at, input)) = inputs.pop_front() {
             nodes[at].step(Ticks(now), input, &mut outputs);
             assert_eq!(nodes[at].failure(), None);

@@ -39,7 +39,7 @@ pub(crate) struct World {
     pub(crate) db: Db,
     pub(crate) proxy: Option<Proxy>,
     server: Option<Running>,
-    group: Option<Group>,
+    pub(crate) group: Option<Group>,
     moving: Option<Moving>,
 }
 

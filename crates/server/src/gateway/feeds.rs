@@ -15,6 +15,7 @@ use std::task::Poll;
 
 use base::{KeyRange, key};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use protocol::error::to_status;
 use protocol::v1;
@@ -25,7 +26,7 @@ use transaction::WAITING_BYTES_MAX;
 
 use super::asked::Messages;
 use super::rows::part;
-use super::{Gateway, Head};
+use super::{At, Gateway, Head};
 use crate::admission::Permit;
 use crate::service::{Answered, EAGER, enter_watch};
 
@@ -80,6 +81,19 @@ const PROGRESS_MS: u64 = 5000;
 const PROGRESS_EVERY_MIN: Duration = Duration::from_millis(10);
 
 impl Gateway {
+    /// Has the watches of the shards that this node leads follow the time of the cluster. Otherwise
+    /// they would keep the old versions of the whole node, and the position in an idle shard would
+    /// fall behind the watermark, where no client can resume.
+    pub(crate) async fn move_watches(&self) {
+        // The first shard has the time, and moves its watches itself.
+        let watched = self.shards().iter().skip(1).filter_map(|shard| match &shard.at {
+            At::Here(led) if led.shard.move_watches() => Some(led.reach_newest(&self.node)),
+            _ => None,
+        });
+        // A shard that fails has another leader, and its watches end.
+        join_all(watched).await;
+    }
+
     /// Watches a range of engine keys in some shards.
     pub(super) async fn feeds(
         &self,

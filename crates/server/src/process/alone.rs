@@ -48,7 +48,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             Server::listen(self.tokio_listener()?, options, health, Part::Alone, Some(take))?;
         running.serve(db);
         self.console.show(running.calls());
-        self.local.lead_to(&running);
+        self.local.lead_to(&running, None);
         let route = running.route();
         self.figures.show({
             let route = route.clone();

@@ -22,7 +22,9 @@ use super::alone::{ATTEMPTS, PAUSE};
 use super::opening::Opening;
 use super::shards::Known;
 use super::{Addresses, CanFound, Process, ProcessError, run_blocking};
-use crate::cluster::{Joining, Limits, Part, end_lifetimes, merge_the_small, split_the_large};
+use crate::cluster::{
+    Joining, Limits, Part, end_lifetimes, merge_the_small, move_watches, split_the_large,
+};
 use crate::connection::TakeNode;
 use crate::identity::LOOK_EVERY;
 use crate::local::LocalCalls;
@@ -75,7 +77,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let listener = self.tokio_listener()?;
         let running = Server::listen(listener, options, health, part, Some(take))?;
         self.console.show(running.calls());
-        self.local.lead_to(&running);
+        self.local.lead_to(&running, None);
         let is_over = Arc::new(AtomicBool::new(false));
         let (environment, directory) = (self.environment.clone(), self.config.db.clone());
         let (listening, asked) = (self.listening(), seeds.clone());
@@ -383,6 +385,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         };
         tokio::spawn(keep_looking(Arc::downgrade(node), ROOM_EVERY, look));
         tokio::spawn(end_lifetimes(running.route()));
+        tokio::spawn(move_watches(running.route()));
         let limits = Limits {
             size: self.config.shard_size,
             copies: self.config.replicas,
@@ -392,7 +395,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         tokio::spawn(split_the_large(running.route(), Arc::downgrade(node), limits, directory));
         tokio::spawn(merge_the_small(running.route(), Arc::downgrade(node), limits));
         self.console.show(running.calls());
-        self.local.lead_to(running);
+        self.local.lead_to(running, Some(node.id()));
         let (route, node) = (running.route(), Arc::downgrade(node));
         let (directory, observer) = (self.config.db.clone(), self.telemetry.clone());
         self.figures.show({

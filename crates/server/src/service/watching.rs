@@ -11,6 +11,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use holm::{Change, ChangeSet, Db, Keyspace, Result, Watch, WatchFrom};
 use protocol::error::status;
 use protocol::v1;
@@ -111,6 +113,7 @@ impl Service {
             told: begin,
             has_begun: false,
             progress,
+            confirming: None,
             idle: self.idle.clone(),
             call: None,
             guard: None,
@@ -143,6 +146,9 @@ pub(crate) struct Changes {
     told: Timestamp,
     has_begun: bool,
     progress: Interval,
+    /// A position without changes, once this node is known to have led the shard up to there. A
+    /// deposed leader lets time pass, too, and lacks the commits of the next one.
+    confirming: Option<BoxFuture<'static, Option<Timestamp>>>,
     idle: Arc<IdleTimeouts>,
     call: Option<Call>,
     guard: Option<Guard<v1::WatchRequest>>,
@@ -209,11 +215,20 @@ impl Stream for Changes {
             Poll::Pending => {}
         }
         loop {
+            if let Some(confirming) = &mut feed.confirming {
+                let confirmed = ready!(confirming.poll_unpin(cx));
+                feed.confirming = None;
+                if let Some(ts) = confirmed.filter(|ts| *ts > feed.told) {
+                    return Poll::Ready(Some(Ok(feed.tell(ts, Vec::new()))));
+                }
+            }
             ready!(feed.progress.poll_tick(cx));
             let skip = |watch: &mut Watch| (watch.skip_quiet(), true);
             let ts = feed.idle.with(&feed.watch, || Err(()), skip).unwrap_or(feed.told);
             if ts > feed.told {
-                return Poll::Ready(Some(Ok(feed.tell(ts, Vec::new()))));
+                let db = feed.source.db.clone();
+                let confirm = async move { db.confirm_newest().await.ok().map(|()| ts) };
+                feed.confirming = Some(confirm.boxed());
             }
         }
     }

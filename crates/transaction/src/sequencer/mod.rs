@@ -574,12 +574,14 @@ impl Sequencer {
     }
 
     /// Moves the pins of the watches up to what they still need. `pin_at` pins a timestamp.
-    pub(crate) fn move_watches(&self, pin_at: impl Fn(Timestamp) -> Option<ReadPin>) {
+    /// Returns true if there are any.
+    pub(crate) fn move_watches(&self, pin_at: impl Fn(Timestamp) -> Option<ReadPin>) -> bool {
         let mut order = lock(&self.order);
         order.watches.retain(|watch| !watch.is_gone());
         // Under the lock, so that no commit becomes visible before it was passed to the watches.
         let told = order.told(self.visible());
         order.watches.iter().for_each(|watch| watch.keep_from(told, &pin_at));
+        !order.watches.is_empty()
     }
 
     /// Returns the newest commit that writes a key and is not visible yet.

@@ -96,7 +96,6 @@ async fn attempt(
     let port = tokio::net::TcpListener::from_std(port).map_err(|error| error.to_string())?;
     let (url, options) = (own::url(config, listen), own::options(config)?);
     let admin = Admin::with(&url, &options).map_err(|error| error.to_string())?;
-    let id = admin.cluster().await.map_err(|error| error.to_string())?.node;
     let db = options
         .local_server(Arc::new(calls.clone()))
         .open(&url)
@@ -111,6 +110,7 @@ async fn attempt(
         Some((host, _)) => format!("{host}:{}", address.port()),
         None => SocketAddr::new(own::reachable(address.ip()), address.port()).to_string(),
     };
+    let id = calls.node();
     let member = Member {
         id,
         name: format!("holm-{id}"),
@@ -129,7 +129,9 @@ async fn attempt(
         })
     });
     let limits = etcd::Limits { connections: server::more_connections_max() };
-    let served = etcd::serve(port, db, member, certs, Some(admin), limits).await;
+    let own = calls.clone();
+    let server = etcd::Server { admin, node: Arc::new(move || own.node()) };
+    let served = etcd::serve(port, db, member, certs, Some(server), limits).await;
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
 }
