@@ -118,7 +118,7 @@ mod tests {
         let hot_key = "events/a".into();
         let shard = ShardUsage { bytes: 1 << 33, calls_per_s: 900, processors: 70_000, hot_key };
         let shards = BTreeMap::from([(900, shard)]);
-        let usage = Some(Usage { capacity_bytes: 1 << 42, processors: 300_000, shards });
+        let usage = Some(Usage { capacity_bytes: 1 << 42, cores: 8, processors: 300_000, shards });
         let facts = Facts { usage, ..older.clone() };
         let bytes = facts.encode();
         assert_eq!(Facts::decode(&bytes), Some(facts.clone()));

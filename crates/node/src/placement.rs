@@ -264,6 +264,7 @@ impl Placement {
                 is_drained: self.is_drained(node),
                 room: facts.map(|facts| facts.room).unwrap_or_default(),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
+                cores: usage.map_or(0, |usage| usage.cores),
                 processors: usage.map(|usage| usage.processors),
             };
             (node, candidate)
@@ -351,12 +352,12 @@ impl Placement {
     /// begun some since.
     fn balance(&mut self, now: Ticks) -> Vec<(u64, Plan)> {
         let started_at = *self.started_at.get_or_insert(now);
-        // A node that has just started does not know all shards. Programs without plans move shards
-        // back to where hashing wants them.
+        // A node that has just started does not know all shards. Programs that measure nothing have
+        // other aims, and would move shards back.
         let mut nodes = self.layout.nodes.iter().filter(|(_, node)| node.is_up);
         let is_ready = started_at.after(SILENT_TICKS) <= now
             && !self.layout.is_everywhere()
-            && nodes.all(|(node, _)| self.knows_plans(*node));
+            && nodes.all(|(_, node)| node.processors.is_some());
         let due = if is_ready { self.layout.balance() } else { Vec::new() };
         let before = std::mem::replace(&mut self.proposed, due.clone());
         due.into_iter().filter(|next| before.contains(next)).collect()

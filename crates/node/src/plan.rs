@@ -107,6 +107,7 @@ pub(crate) struct Candidate {
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
     pub(crate) capacity_bytes: u64,
+    pub(crate) cores: u64,
     /// None if it has not told.
     pub(crate) processors: Option<u64>,
 }
@@ -301,6 +302,15 @@ impl Layout {
 
     fn zone(&self, node: NodeId) -> &str {
         self.nodes.get(&node).map_or("", |node| &node.zone)
+    }
+
+    /// Returns true if some nodes are in as many zones once one of them is replaced.
+    fn keeps_zones(&self, nodes: &[NodeId], from: NodeId, to: NodeId) -> bool {
+        let adds_zone = |node: NodeId| {
+            let (zone, mut rest) = (self.zone(node), nodes.iter().filter(|it| **it != from));
+            !zone.is_empty() && rest.all(|other| self.zone(*other) != zone)
+        };
+        adds_zone(to) || !adds_zone(from)
     }
 
     /// Returns the zones of some nodes.

@@ -5,7 +5,7 @@
 //! Numbers are varints, and the hot key has its length before it.
 //!
 //! ```text
-//!   | capacity | processors | count | group | bytes | calls | processors | hot key | …
+//!   | capacity | cores | processors | count | group | bytes | calls | processors | hot key | …
 //! ```
 
 use std::collections::BTreeMap;
@@ -24,7 +24,9 @@ pub const ALL_PROCESSORS: u64 = 1_000_000;
 pub struct Usage {
     /// Its data and the free space of its disk together; 0 if that is unknown.
     pub capacity_bytes: u64,
-    /// The share of its processors that it has used of late, of [`ALL_PROCESSORS`].
+    /// The number of its processors.
+    pub cores: u64,
+    /// The share of them that it has used of late, of [`ALL_PROCESSORS`].
     pub processors: u64,
     /// The shards that it has led during that time.
     pub shards: BTreeMap<u64, ShardUsage>,
@@ -45,7 +47,7 @@ pub struct ShardUsage {
 
 impl Usage {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for number in [self.capacity_bytes, self.processors, self.shards.len() as u64] {
+        for number in [self.capacity_bytes, self.cores, self.processors, self.shards.len() as u64] {
             put_varint(out, number);
         }
         for (group, shard) in &self.shards {
@@ -57,7 +59,8 @@ impl Usage {
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Usage, Truncated> {
-        let (capacity_bytes, processors) = (reader.varint()?, reader.varint()?);
+        let [capacity_bytes, cores, processors] =
+            [reader.varint()?, reader.varint()?, reader.varint()?];
         let mut shards = BTreeMap::new();
         for _ in 0..reader.varint()? {
             let [group, bytes] = [reader.varint()?, reader.varint()?];
@@ -65,7 +68,7 @@ impl Usage {
             let hot_key = String::from_utf8_lossy(reader.bytes()?).into();
             shards.insert(group, ShardUsage { bytes, calls_per_s, processors, hot_key });
         }
-        Ok(Usage { capacity_bytes, processors, shards })
+        Ok(Usage { capacity_bytes, cores, processors, shards })
     }
 }
 

@@ -16,8 +16,8 @@ const SLOTS: usize = 1 << SLOT_BITS;
 /// The end of each client's pause.
 pub(crate) struct Throttle {
     began: Instant,
-    /// In microseconds since `began`; 0 without a pause. Allocated for the first pause, because each
-    /// shard has a throttle.
+    /// In microseconds since `began`; 0 without a pause. Allocated for the first pause, because
+    /// each shard has a throttle.
     until_us: OnceLock<Box<[AtomicU64; SLOTS]>>,
 }
 

@@ -113,6 +113,9 @@ impl Layout {
         let (mut taken, mut moves) = (self.busy(), Vec::new());
         // Made only if something has to move.
         let mut known = None;
+        // Whether a node has a shard that may go to a zone. With zones of different sizes most have
+        // none, and are fuller for good.
+        let mut may_go = BTreeMap::new();
         for to in sides.iter().filter(|side| Some(self.room(side.node)) == roomiest) {
             if taken.contains(&to.node) || moves.len() == BEGUN_AT_ONCE {
                 continue;
@@ -124,14 +127,19 @@ impl Layout {
                     known.get_or_insert_with(|| (self.movable(), Partners::of(self)));
                 // Fewer partners are not worth a move from a node that would then need shards.
                 let is_needed_there = why != Reason::Room && from.pressure < mean * NOISE;
-                for (voters, shards) in movable.get(&from.node).into_iter().flatten() {
-                    if voters.contains(&to.node) {
+                let sets = movable.get(&from.node).into_iter().flatten();
+                let keeps_zones = |voters: &[NodeId]| self.keeps_zones(voters, from.node, to.node);
+                let any = || sets.clone().any(|(voters, _)| keeps_zones(voters));
+                if !*may_go.entry((from.node, self.zone(to.node))).or_insert_with(any) {
+                    continue;
+                }
+                for (voters, shards) in sets {
+                    if voters.contains(&to.node) || !keeps_zones(voters) {
                         continue;
                     }
                     let plan = replaced(voters, from.node, to.node, why);
                     let rank = (is_needed_there, partners.cost(&plan.nodes));
                     if best.as_ref().is_none_or(|(best, ..)| rank < *best)
-                        && self.zones(&plan.nodes).len() >= self.zones(voters).len()
                         && let Some(group) = self.choose(shards, from, to, why)
                     {
                         best = Some((rank, from.node, group, plan));

@@ -67,13 +67,13 @@ impl Layout {
                 let ready = shard.voters.iter().filter(|node| !shard.missing.contains(node));
                 let used = &used;
                 ready.filter_map(move |to| {
-                    Some((busier_after(used, own, *to, shard)?, hash(**group, to.0), at, *to))
+                    Some((self.busier_after(used, own, *to, shard)?, hash(**group, to.0), at, *to))
                 })
             });
             let Some((.., at, to)) = ways.min() else { break };
             let (group, shard) = led.swap_remove(at);
             used.entry(own).and_modify(|used| *used = used.saturating_sub(shard.processors()));
-            used.entry(to).and_modify(|used| *used += shard.processors());
+            used.entry(to).and_modify(|used| *used += self.work_at(shard, to));
             given.push((*group, to));
         }
         if !given.is_empty() {
@@ -98,14 +98,12 @@ impl Layout {
         let mut ways = Vec::new();
         for (group, shard) in hot {
             for to in used.keys().filter(is_free).filter(|node| !shard.voters.contains(node)) {
-                let Some(after) = busier_after(used, own, *to, shard) else { continue };
-                let followers = shard.voters.iter().filter(|node| **node != own);
-                let plans = followers.map(|from| {
-                    (used.get(from), replaced(&shard.voters, *from, *to, Reason::Processors))
-                });
-                let zones = self.zones(&shard.voters).len();
-                let plans = plans.filter(|(_, plan)| self.zones(&plan.nodes).len() >= zones);
-                if let Some((_, plan)) = plans.max_by_key(|(used, _)| *used) {
+                let Some(after) = self.busier_after(used, own, *to, shard) else { continue };
+                let may_leave =
+                    |from: &&NodeId| **from != own && self.keeps_zones(&shard.voters, **from, *to);
+                let followers = shard.voters.iter().filter(may_leave);
+                if let Some(from) = followers.max_by_key(|from| used.get(from)) {
+                    let plan = replaced(&shard.voters, *from, *to, Reason::Processors);
                     let rank = (after / MARGIN, partners.cost(&plan.nodes), hash(**group, to.0));
                     ways.push((rank, Relief::Copy(**group, plan)));
                 }
@@ -118,21 +116,29 @@ impl Layout {
     pub(crate) fn would_overload(&self, group: u64, to: NodeId) -> bool {
         let Some(shard) = self.shards.get(&group) else { return false };
         let used = |node: NodeId| self.nodes.get(&node).and_then(|it| it.processors).unwrap_or(0);
-        let after = used(to) + shard.processors();
+        let after = used(to) + self.work_at(shard, to);
         shard.processors() > 0
             && after + MARGIN > BUSY
             && after > shard.leader.map_or(0, used) + MARGIN / 2
     }
-}
 
-/// Returns what the busier of two nodes uses once the second leads a shard of the first; `None` if
-/// that gains too little.
-fn busier_after(
-    used: &BTreeMap<NodeId, u64>,
-    from: NodeId,
-    to: NodeId,
-    shard: &Placed,
-) -> Option<u64> {
-    let (here, there) = (*used.get(&from)?, used.get(&to)? + shard.processors());
-    (there + MARGIN <= here).then(|| there.max(here.saturating_sub(shard.processors())))
+    /// Returns what the busier of two nodes uses once the second leads a shard of the first; `None`
+    /// if that gains too little.
+    fn busier_after(
+        &self,
+        used: &BTreeMap<NodeId, u64>,
+        from: NodeId,
+        to: NodeId,
+        shard: &Placed,
+    ) -> Option<u64> {
+        let (here, there) = (*used.get(&from)?, used.get(&to)? + self.work_at(shard, to));
+        (there + MARGIN <= here).then(|| there.max(here.saturating_sub(shard.processors())))
+    }
+
+    /// Returns the share of a node's processors that a shard would take: it may have more or fewer
+    /// than the leader.
+    fn work_at(&self, shard: &Placed, to: NodeId) -> u64 {
+        let cores = |node: NodeId| self.nodes.get(&node).map_or(1, |it| it.cores.max(1));
+        shard.processors().saturating_mul(cores(shard.leader.unwrap_or(to))) / cores(to)
+    }
 }

@@ -1,8 +1,8 @@
 //! Splits of shards that have grown, or have too many calls ([`super::busy`]).
 //!
 //! Each node looks at the shards that it leads, as it has them in its tables. What a split needs,
-//! and who decides it, is the same as for a split by hand ([`super::shards`]). The halves are merged
-//! again once they have shrunk ([`super::small`]).
+//! and who decides it, is the same as for a split by hand ([`super::shards`]). The halves are
+//! merged again once they have shrunk ([`super::small`]).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

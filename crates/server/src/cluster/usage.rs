@@ -40,12 +40,13 @@ pub(super) struct Led {
 pub(super) struct Meter {
     directory: PathBuf,
     cpu_time: Duration,
-    led: BTreeSet<u64>,
+    /// None before the first measure.
+    led: Option<BTreeSet<u64>>,
 }
 
 impl Meter {
     pub(super) fn new(directory: PathBuf) -> Meter {
-        Meter { directory, cpu_time: cpu_time(), led: BTreeSet::new() }
+        Meter { directory, cpu_time: cpu_time(), led: None }
     }
 
     /// Tells the node what was used in the time since the last call, and returns the shards that it
@@ -73,10 +74,12 @@ impl Meter {
         let Ok((led, capacity_bytes, cores)) = blocking(measure).await else { return Vec::new() };
         let share = |used: f64| (used / cores as f64 * ALL_PROCESSORS as f64) as u64;
         let cores_per_call = per_call(cores_used, led.iter().map(|it| it.done.calls_per_s).sum());
-        let known = std::mem::replace(&mut self.led, led.iter().map(|it| it.done.shard).collect());
+        let known = self.led.replace(led.iter().map(|it| it.done.shard).collect());
         let mut shards = BTreeMap::new();
-        // The calls of a shard that has just come are those of a part of the time.
-        for Led { bytes, done, .. } in led.iter().filter(|it| known.contains(&it.done.shard)) {
+        // The calls of a shard that has just come are those of a part of the time: other nodes keep
+        // what its last leader has measured. After a start there may be none.
+        let is_told = |it: &&Led| known.as_ref().is_none_or(|known| known.contains(&it.done.shard));
+        for Led { bytes, done, .. } in led.iter().filter(is_told) {
             let (Some(bytes), calls_per_s) = (*bytes, done.calls_per_s) else { continue };
             let processors = share(cores_per_call * calls_per_s as f64);
             let hot_key = match hot_key(&done.keys) {
@@ -85,7 +88,8 @@ impl Meter {
             };
             shards.insert(done.shard, ShardUsage { bytes, calls_per_s, processors, hot_key });
         }
-        node.tell_usage(Usage { capacity_bytes, processors: share(cores_used), shards });
+        let (cores, processors) = (cores as u64, share(cores_used));
+        node.tell_usage(Usage { capacity_bytes, cores, processors, shards });
         led
     }
 }
