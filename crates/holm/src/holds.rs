@@ -27,12 +27,20 @@
 //! timestamps stays noted, because the failed log may have kept it, or a commit that found the disk
 //! full may take place later. A later change of the same hold decides that.
 //!
+//! A cluster removes versions a while after a collection has asked for it. So what was asked for
+//! counts as gone, too.
+//!
+//! # Readers behind a network
+//! They begin each read anew at their timestamp, on any shard, so a pin would not help them. A
+//! [`KeptPast`] is a hold without a name, in memory only.
+//!
 //! # Repeated requests
 //! A client may repeat a request over a network while the first one is still on its way. Arriving
 //! late, that one could move a hold back, or create a hold that is never released. So a change can
 //! have a transaction id, and takes place once per id.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -60,9 +68,47 @@ struct Noted {
     committed: BTreeMap<Arc<str>, Term>,
     /// Names and timestamps of changes that are in progress, or whose outcome is unknown.
     uncertain: Vec<(Arc<str>, Timestamp)>,
+    /// The number of [`KeptPast`]s at each timestamp.
+    readers: BTreeMap<Timestamp, usize>,
+    /// The highest timestamp that a collection has asked to keep from.
+    collected: Timestamp,
+}
+
+/// Keeps a timestamp readable until it is dropped.
+#[doc(hidden)]
+pub struct KeptPast {
+    db: Db,
+    ts: Timestamp,
+}
+
+impl KeptPast {
+    /// Returns the timestamp.
+    pub fn timestamp(&self) -> Timestamp {
+        self.ts
+    }
+}
+
+impl Drop for KeptPast {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut count) = self.db.inner().holds.noted().readers.entry(self.ts) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
 }
 
 impl Noted {
+    /// Fails if the versions of a timestamp are gone, or about to go.
+    fn check_is_kept(&self, inner: &Inner, ts: Timestamp) -> Result<()> {
+        inner.shard.snapshot_at(ts)?;
+        match ts < self.collected {
+            true => Err(Error::TooOld { asked: ts, oldest: self.collected }),
+            false => Ok(()),
+        }
+    }
+
     /// Notes a hold as it is in the catalogue, after a change of it is durable. Returns the one
     /// before.
     fn record(&mut self, name: &str, term: Option<Term>) -> Option<Term> {
@@ -136,11 +182,14 @@ impl Holds {
         now_ms: u64,
         collect: impl FnOnce(Timestamp),
     ) {
-        let noted = self.noted();
+        let mut noted = self.noted();
         let lasting = noted.committed.values().filter(|term| !term.has_ended(now_ms));
         let held =
             lasting.map(|term| term.from).chain(noted.uncertain.iter().map(|(_, from)| *from));
-        collect(held.fold(keep_from, Timestamp::min));
+        let read = noted.readers.keys().next().copied();
+        let keep_from = held.chain(read).fold(keep_from, Timestamp::min);
+        noted.collected = noted.collected.max(keep_from);
+        collect(keep_from);
     }
 }
 
@@ -243,6 +292,19 @@ impl Db {
         self.change_hold(Some(id), name, None)
     }
 
+    /// Keeps a timestamp readable beyond the retention; in a cluster on all shards, if this is the
+    /// first one.
+    ///
+    /// # Errors
+    /// `TooOld`, `InTheFuture`.
+    #[doc(hidden)]
+    pub fn keep_past(&self, ts: Timestamp) -> Result<KeptPast> {
+        let mut noted = self.inner().holds.noted();
+        noted.check_is_kept(self.inner(), ts)?;
+        *noted.readers.entry(ts).or_default() += 1;
+        Ok(KeptPast { db: self.clone(), ts })
+    }
+
     /// Returns all holds, sorted by name, including expired ones.
     pub fn holds(&self) -> Vec<Hold> {
         self.inner().holds()
@@ -269,7 +331,7 @@ impl Db {
         }
         if let Some(term) = term {
             let mut noted = inner.holds.noted();
-            inner.shard.snapshot_at(term.from)?;
+            noted.check_is_kept(inner, term.from)?;
             noted.uncertain.push((name.into(), term.from));
         }
         if term.is_none() && !inner.holds.noted().may_have(name) {

@@ -18,6 +18,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use base::Timestamp;
 use cluster::{ChunkRead, DigestRead, Flush, TableWrite};
 use storage::compaction::Progress;
 use storage::{Compacted, Engine, LogWrite};
@@ -46,6 +47,9 @@ enum Work {
     Segment,
     /// Writes the file NODE.
     Identity,
+    /// Has the memtable sealed if its deletions would free much space. The newest write has this
+    /// timestamp.
+    DeletedSpace(Timestamp),
 }
 
 /// Work for the thread that reads for other nodes.
@@ -129,6 +133,7 @@ impl DiskThreads {
                 if looked.after(LOOK_EVERY.as_millis() as u64) <= flushing.now() {
                     looked = flushing.now();
                     flushed.look_after_disk(&|| ());
+                    flushed.rest();
                     if flushed.balance_caches() {
                         env::heap::trim();
                     }
@@ -136,6 +141,12 @@ impl DiskThreads {
                 match work_due.recv_timeout(LOOK_EVERY) {
                     Ok(Work::Flush(flush)) => {
                         flushing.mailbox.put(Event::Flushed(flush.run()));
+                    }
+                    Ok(Work::DeletedSpace(newest)) => {
+                        // A table that cannot be read is reported when it is compacted.
+                        if flushed.keeps_deleted_space(newest).unwrap_or(false) {
+                            flushing.mailbox.put(Event::Look(Box::new(cluster::Node::seal)));
+                        }
                     }
                     Ok(Work::Identity) => flushing.save(),
                     Ok(Work::Segment) => {
@@ -215,6 +226,11 @@ impl DiskThreads {
     /// Has the file NODE written, because addresses have changed.
     pub(crate) fn save_identity(&self) {
         self.put(Work::Identity);
+    }
+
+    /// Has a quiet node give back the space of deleted rows: it may not fill its memtable for long.
+    pub(crate) fn look_for_deleted_space(&self, newest_write: Timestamp) {
+        self.put(Work::DeletedSpace(newest_write));
     }
 
     fn put(&self, work: Work) {

@@ -44,6 +44,9 @@ const LOOK_TICKS: u64 = 50;
 /// that a fast disk fills only a small part of either in between.
 const ROOM_TICKS: u64 = 5;
 
+/// Interval at which the memtable is searched for deletions that would free much space.
+const DELETED_TICKS: u64 = 5000;
+
 /// Pause before a failed flush is repeated.
 const FLUSH_PAUSE_TICKS: u64 = 1000;
 
@@ -105,6 +108,7 @@ pub(crate) struct Driver {
     woken_at: Ticks,
     looked_at: Ticks,
     made_room_at: Ticks,
+    deleted_at: Ticks,
     flush_after: Ticks,
     chunks: Chunks,
     /// Nodes that were given up: what they send is ignored.
@@ -157,6 +161,7 @@ impl Driver {
             woken_at: Ticks(0),
             looked_at: Ticks(0),
             made_room_at: Ticks(0),
+            deleted_at: Ticks(0),
             flush_after: Ticks(0),
             chunks: Chunks::default(),
         })
@@ -382,6 +387,10 @@ impl Driver {
         let engine = self.node.engine();
         if engine.wants_segment(engine.log_next()) {
             self.disk.prepare_segment();
+        }
+        if now >= self.deleted_at.after(DELETED_TICKS) {
+            self.deleted_at = now;
+            self.disk.look_for_deleted_space(self.node.newest_write());
         }
         if now >= self.flush_after
             && let Some(flush) = self.node.begin_flush()

@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use holm::{Error, Result, Snapshot, Timestamp, Transaction, TxnId};
+use holm::{Error, KeptPast, Result, Timestamp, Transaction, TxnId};
 use tokio::time::Instant;
 
 use crate::admission::{Permit, Semaphore};
@@ -94,14 +94,16 @@ struct Session {
     until: Instant,
     /// Memory reserved for the state of a transaction with locks.
     memory: Option<Permit>,
+    /// Keeps what the transaction reads, from its first KeepAlive on.
+    past: Option<KeptPast>,
     _pass: Permit,
 }
 
 enum Kept {
     /// The transaction holds locks.
     Locked(Box<Transaction>),
-    /// The versions that the transaction reads are kept.
-    Pinned { snapshot: Snapshot },
+    /// The transaction only reads.
+    Pinned,
     /// A call with this number works on the transaction.
     Busy(u64),
     /// The transaction has expired.
@@ -186,7 +188,8 @@ impl Sessions {
                 }
                 let _pass = self.semaphore.enter(1)?;
                 let kept = Kept::Busy(number);
-                vacant.insert(Session { kept, call: call.number, until, memory: None, _pass });
+                let (call, memory, past) = (call.number, None, None);
+                vacant.insert(Session { kept, call, until, memory, past, _pass });
                 None
             }
             Entry::Occupied(mut occupied) => {
@@ -202,7 +205,7 @@ impl Sessions {
                         return Err(Error::Invalid(what.into()));
                     }
                     // The call that works on it gets an error when it puts the transaction back.
-                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned { .. } => {}
+                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned => {}
                 }
                 session.call = call.number;
                 match std::mem::replace(&mut session.kept, Kept::Busy(number)) {
@@ -246,7 +249,7 @@ impl Sessions {
     pub(crate) fn is_alive(
         &self,
         id: TxnId,
-        pin: impl FnOnce() -> Result<Snapshot>,
+        pin: impl FnOnce() -> Result<KeptPast>,
     ) -> Result<bool> {
         let until = self.deadline();
         match self.lock().entry(id) {
@@ -256,13 +259,17 @@ impl Sessions {
                     return Ok(false);
                 }
                 session.until = until;
+                if session.past.is_none() {
+                    // Its locks last even if its past is gone.
+                    session.past = pin().ok();
+                }
                 Ok(true)
             }
             Entry::Vacant(vacant) => {
                 let _pass = self.semaphore.enter(1)?;
-                let Ok(snapshot) = pin() else { return Ok(false) };
-                let kept = Kept::Pinned { snapshot };
-                vacant.insert(Session { kept, call: 0, until, memory: None, _pass });
+                let Ok(past) = pin() else { return Ok(false) };
+                let (kept, past) = (Kept::Pinned, Some(past));
+                vacant.insert(Session { kept, call: 0, until, memory: None, past, _pass });
                 Ok(true)
             }
         }
@@ -272,7 +279,7 @@ impl Sessions {
     pub(crate) fn reading(&self) -> Vec<(TxnId, Timestamp)> {
         let by_id = self.lock();
         let reading = by_id.iter().filter_map(|(id, session)| match &session.kept {
-            Kept::Pinned { snapshot } => Some((*id, snapshot.timestamp())),
+            Kept::Pinned => Some((*id, session.past.as_ref()?.timestamp())),
             _ => None,
         });
         reading.collect()
@@ -308,7 +315,7 @@ impl Sessions {
             session.until = now + self.lease * REMEMBERED_LEASES;
             let kept = std::mem::replace(&mut session.kept, Kept::Over);
             let was_over = matches!(kept, Kept::Over);
-            given_up.push((kept, session.memory.take()));
+            given_up.push((kept, session.memory.take(), session.past.take()));
             !was_over
         });
         drop(by_id);

@@ -376,7 +376,8 @@ fn a_leader_that_cannot_open_the_database_lets_another_node_lead() {
     }
     bed.holm(&["--db", &nodes[0].url(), "cluster", "lead", "2"], b"");
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    assert_ne!(status(&bed, &nodes[0])["leader"], 2);
+    // The status is a moment old.
+    until(&bed, &nodes[0], |status| status["leader"] != 2);
     let failed = nodes[1].log_to("not_opened");
     assert!(failed["error"].is_string(), "{failed}");
 }

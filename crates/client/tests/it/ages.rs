@@ -1,9 +1,13 @@
 //! Reads at an age, and the creation time of keyspaces, on all kinds of databases.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use env::{ManualClock, SimDisk};
+use holm::{Db, Environment, Error, Options};
 use holm_client::Database;
 
+use crate::group::Group;
 use crate::world::everywhere;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,4 +39,34 @@ async fn what_may_be_old_is_not_older_than_that() {
         assert_eq!(recent.scan(&rows, ..).collect().await.unwrap().len(), 1);
     })
     .await;
+}
+
+/// KeepAlive pinned versions that no read could reach. And a hold was acknowledged although the
+/// watermark that would pass it was on its way.
+#[test]
+fn a_kept_past_stays_readable_in_a_group_and_none_is_kept_that_is_about_to_go() {
+    let (group, clock) = (Group::start(3), Arc::new(ManualClock::new(0)));
+    let disk = Arc::new(SimDisk::new());
+    let environment = Environment { disk, clock: clock.clone(), seed: 3, has_background: false };
+    let options = Options::new().retention(Duration::from_secs(1));
+    let db = Db::of_leader(group.shard.clone(), options, environment).unwrap();
+    let rows = db.keyspace("rows").unwrap();
+    let [first, second, _] = ["1", "2", "3"].map(|value| db.put(&rows, "a", value).unwrap());
+    let kept = db.keep_past(first).unwrap();
+    let pass_retention = || {
+        for _ in 0..3 {
+            clock.advance(2000);
+            db.maintain();
+        }
+    };
+    pass_retention();
+    // Behind the watermark in the log.
+    db.put(&rows, "b", "1").unwrap();
+    assert_eq!(db.at(first).unwrap().get(&rows, "a").unwrap().unwrap(), "1");
+    group.pause(true);
+    drop(kept);
+    pass_retention();
+    assert!(matches!(db.keep_past(second), Err(Error::TooOld { .. })));
+    assert!(matches!(db.hold("late", second, None), Err(Error::TooOld { .. })));
+    group.pause(false);
 }

@@ -13,6 +13,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use base::Timestamp;
 use raft::{LogIndex, Ticks};
 use storage::wal::Lsn;
 use storage::{Compacted, Engine, LogWrite};
@@ -159,8 +160,13 @@ impl Node {
         positions.min().unwrap_or(self.engine.log_next())
     }
 
-    /// Puts the states into the memtable and seals it.
-    pub(super) fn seal(&mut self) {
+    /// Returns the timestamp of the newest write of any replica.
+    pub fn newest_write(&self) -> Timestamp {
+        self.replicas.values().map(Replica::last_write).max().unwrap_or_default()
+    }
+
+    /// Puts the states into the memtable and seals it, so that the next flush writes it.
+    pub fn seal(&mut self) {
         let mut applied = Vec::new();
         for (group, replica) in self.replicas.iter_mut() {
             self.newest = self.newest.max(replica.newest_version());

@@ -217,6 +217,7 @@ impl Replica {
             keys.push(Bytes::copy_from_slice(key));
             if keys.len() < RECORDS_FORGOTTEN_MAX { Visit::Next } else { Visit::Stop }
         })?;
+        self.has_expired_records = keys.len() == RECORDS_FORGOTTEN_MAX;
         self.engine.put_applied(ts, keys.iter().map(|key| (&key[..], Value::Tombstone)));
         Ok(())
     }

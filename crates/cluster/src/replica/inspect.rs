@@ -113,6 +113,10 @@ impl Replica {
         self.state.version
     }
 
+    pub(crate) fn last_write(&self) -> Timestamp {
+        self.last_write_ts
+    }
+
     /// Returns a hash of everything that has been applied: replicas with the same applied index
     /// have the same one (I-S2), whatever they flushed, compacted or got as a snapshot. Reads all
     /// versions above the watermark, and those that are visible at it. None while a replica that

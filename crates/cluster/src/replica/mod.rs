@@ -109,6 +109,8 @@ pub struct Replica {
     state: ReplicaState,
     /// The newest timestamp of a transaction, or a later one if none was applied since the opening.
     last_write_ts: Timestamp,
+    /// The last watermark that was applied has left records below it.
+    has_expired_records: bool,
     /// The effects of entries up to here are in tables.
     flushed: LogIndex,
     /// Entries up to here are in tables, or in sealed memtables. None if not even the state is,
@@ -239,6 +241,7 @@ impl Replica {
             engine: engine.clone(),
             now,
             wall_ms: 0,
+            has_expired_records: false,
             flushed: state.applied.index,
             sealed: Some(state.applied.index),
             positions: if has_log { positions } else { VecDeque::new() },
@@ -337,6 +340,7 @@ impl Replica {
             self.asks_at(),
             self.overdue_at(),
             self.merge_deadline(),
+            self.receivers_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }

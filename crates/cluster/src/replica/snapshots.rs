@@ -30,7 +30,7 @@ use base::codec::{Reader, Truncated, put_bytes, put_u32, put_varint};
 use base::key::anchored_record_start;
 use base::{KeyRange, Timestamp, checksum};
 use bytes::Bytes;
-use raft::{ReplicaId, SnapshotMeta};
+use raft::{Other, ReplicaId, SnapshotMeta, Ticks};
 use storage::{Place, ReadPin, Visit};
 
 use super::Replica;
@@ -40,6 +40,10 @@ use crate::version::SPLITS;
 
 /// The formats without and with the oldest timestamp.
 const FORMATS: [u8; 2] = [1, 2];
+
+/// Election timeouts without a message after which a receiver is given up: a minute. Its snapshot
+/// keeps the old versions of all groups of the node.
+const SILENT_TIMEOUTS_MAX: u64 = 240;
 
 /// A snapshot that is being sent. Each receiver keeps the one that it began with, because a
 /// snapshot that was replaced before its end would never arrive.
@@ -54,6 +58,8 @@ pub(super) struct Outgoing {
     receivers: BTreeSet<ReplicaId>,
     /// Chunks that wait to be read, and their receivers.
     wanted: VecDeque<(ReplicaId, u64)>,
+    /// When it was last checked whether the receivers are there.
+    looked_at: Ticks,
 }
 
 impl Outgoing {
@@ -137,9 +143,28 @@ impl Replica {
         if self.outgoing.is_empty() {
             return;
         }
+        let (now, patience) = (self.now, self.silence_max());
+        if self.receivers_deadline().is_some_and(|due| due <= now) {
+            self.outgoing.iter_mut().for_each(|outgoing| outgoing.looked_at = now);
+            let is_gone = |other: &Other| other.heard_at.after(patience) <= now;
+            let gone = self.raft.others().filter(|other| other.gets_snapshot && is_gone(other));
+            for id in gone.map(|other| other.id).collect::<Vec<_>>() {
+                self.outgoing.iter_mut().for_each(|outgoing| outgoing.forget(id));
+                self.raft_step(raft::Input::SnapshotFailed(id));
+            }
+        }
         let others = self.raft.others().filter(|other| other.gets_snapshot);
         let receiving: BTreeSet<ReplicaId> = others.map(|other| other.id).collect();
         self.outgoing.retain(|outgoing| !outgoing.receivers.is_disjoint(&receiving));
+    }
+
+    /// Returns when it is checked next whether the receivers of snapshots are still there.
+    pub(super) fn receivers_deadline(&self) -> Option<Ticks> {
+        self.outgoing.iter().map(|outgoing| outgoing.looked_at.after(self.silence_max())).min()
+    }
+
+    fn silence_max(&self) -> u64 {
+        SILENT_TIMEOUTS_MAX * self.options.raft.election_timeout_ticks
     }
 
     /// Returns true if there is a chunk to read.
@@ -227,7 +252,14 @@ impl Replica {
         };
         let (receivers, wanted) = (BTreeSet::new(), VecDeque::new());
         let ends = BTreeMap::new();
-        Some(Outgoing { source: Arc::new(source), chunks, ends, receivers, wanted })
+        Some(Outgoing {
+            source: Arc::new(source),
+            chunks,
+            ends,
+            receivers,
+            wanted,
+            looked_at: self.now,
+        })
     }
 }
 

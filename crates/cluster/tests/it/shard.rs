@@ -5,11 +5,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use base::KeyspaceId;
+use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use cluster::{Outcome, Refusal, Request, Response, TxnId};
 use raft::{ReplicaId, Role};
-use transaction::{Shard, TransactionOptions};
+use transaction::{Direction, Shard, TransactionOptions, record};
 
 use crate::crashes::blind;
 use crate::stage::{Group, options};
@@ -201,4 +201,24 @@ fn a_commit_whose_record_is_gone_does_not_take_place_again_at_a_new_leader() {
     };
     let again = group.call(next, &Request::Commit(commit)).unwrap();
     assert!(matches!(again, Response::Refused(Refusal::TooOld { .. })), "{again:?}");
+}
+
+/// One entry removed 1,024 of them, and there was one entry a second, or none under steady load.
+#[test]
+fn all_records_below_the_watermark_are_removed_while_commits_go_on() {
+    let mut group = Group::new(3, 1, options());
+    let leader = group.elect();
+    for nonce in 0..2100 {
+        let answer = group.call(leader, &Request::Commit(blind(nonce, 1, b"1")));
+        assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
+    }
+    let shard = shard_of(&group, leader);
+    let watermark = shard.visible();
+    let mut txn = shard.begin(TransactionOptions::default());
+    txn.put(key("a"), Bytes::from_static(b"1")).unwrap();
+    let _under_way = txn.commit_pending(0).unwrap();
+    shard.collect(watermark);
+    replicate(&mut group, leader);
+    let records = KeyRange::new(record::before(Timestamp::ZERO), record::before(watermark));
+    assert_eq!(shard.snapshot().scan(records, Direction::Forward).count(), 0);
 }

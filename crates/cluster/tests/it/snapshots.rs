@@ -223,3 +223,33 @@ fn a_split_keeps_no_replica_from_its_snapshot() {
         assert_eq!(applied(late), applied(leader), "node {}", late + 1);
     }
 }
+
+/// The snapshot kept all old versions of the node for as long as the receiver was away.
+#[test]
+fn a_snapshot_is_given_up_if_its_receiver_stays_away() {
+    let mut group = Group::new(7);
+    let leader = group.elect();
+    (0..10).for_each(|_| group.commit(leader));
+    let receivers = |group: &Group| {
+        let raft = group.nodes[leader].replica(FIRST_GROUP).unwrap().raft();
+        raft.others().filter(|other| other.gets_snapshot).count()
+    };
+    let run = |group: &mut Group, rounds: u64, reads: bool| {
+        for _ in 0..rounds {
+            group.pass(100);
+            while group.step() || reads && group.read(leader) {}
+        }
+    };
+    group.late_are_away = false;
+    run(&mut group, 3, false);
+    group.late_are_away = true;
+    let timeout = ReplicaOptions::small(ReplicaId(1), &REPLICAS, 7).raft.election_timeout_ticks;
+    run(&mut group, timeout, true);
+    assert_eq!(receivers(&group), LATE.len(), "they may come back soon");
+    run(&mut group, 4 * timeout, true);
+    assert_eq!(receivers(&group), 0);
+    group.late_are_away = false;
+    run(&mut group, 200, true);
+    let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
+    assert_eq!(LATE.map(applied), [applied(leader); 2]);
+}

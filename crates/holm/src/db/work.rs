@@ -45,7 +45,7 @@ impl Inner {
             self.shard.look_after_disk();
         }
         // This also detects changes of the system's clock.
-        let keep_from = self.keep_from();
+        let keep_from = self.keep_from().min(self.shard.visible());
         self.save_clock();
         self.holds.collect(keep_from, self.clock.hold_ms(), |keep_from| {
             self.shard.collect(keep_from);

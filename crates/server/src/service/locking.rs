@@ -125,7 +125,8 @@ impl Service {
         check_items("transactions", request.transactions.len())?;
         let is_alive = request.transactions.iter().map(|live| {
             let id = txn_id(live.id)?;
-            self.sessions.is_alive(id, || self.snapshot(live.read_ts))
+            self.sessions
+                .is_alive(id, || self.db.keep_past(self.snapshot(live.read_ts)?.timestamp()))
         });
         Ok(v1::KeepAliveResponse { is_alive: is_alive.collect::<Result<_>>()? })
     }

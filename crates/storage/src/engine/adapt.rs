@@ -10,9 +10,11 @@ impl Engine {
     /// freed in small pieces, so that the allocator should return it.
     pub fn balance_caches(&self) -> bool {
         self.follow_reads();
-        let log_next = self.log_next.load(Ordering::Relaxed);
+        // Not the end of the log: a cluster writes its time there while no row changes.
+        let counts = [&self.counters.user_bytes, &self.counters.applied];
+        let written = counts.iter().map(|count| count.load(Ordering::Relaxed)).sum();
         let mut balance = lock(&self.balance);
-        let is_idle = balance.is_idle(log_next) && !self.wants_flush();
+        let is_idle = balance.is_idle(written) && !self.wants_flush();
         self.tables.account_writes(!is_idle);
         self.tables.has_returned_memory()
     }

@@ -132,9 +132,9 @@ pub(super) struct Balance {
     glanced: Counted,
     /// The capacity last returned for rows, in bytes.
     row_bytes: usize,
-    /// The end of the log at the last check, and the number of checks in a row that found it
+    /// The count of writes at the last check, and the number of checks in a row that found it
     /// unchanged.
-    log_next: u64,
+    written: u64,
     quiet_looks: u32,
 }
 
@@ -152,7 +152,7 @@ impl Default for Balance {
             is_only_scanned: false,
             glanced: Counted::default(),
             row_bytes: 0,
-            log_next: 0,
+            written: 0,
             quiet_looks: 0,
         }
     }
@@ -171,11 +171,11 @@ impl Balance {
         })
     }
 
-    /// Records the end of the log. Returns true if it has not moved for several checks, because a
+    /// Records a count that each write raises. Returns true if it has not moved for several checks, because a
     /// single check may fall between two commits.
-    pub(super) fn is_idle(&mut self, log_next: u64) -> bool {
-        self.quiet_looks = if self.log_next == log_next { self.quiet_looks + 1 } else { 0 };
-        self.log_next = log_next;
+    pub(super) fn is_idle(&mut self, written: u64) -> bool {
+        self.quiet_looks = if self.written == written { self.quiet_looks + 1 } else { 0 };
+        self.written = written;
         self.is_quiet()
     }
 
@@ -184,7 +184,7 @@ impl Balance {
         self.quiet_looks >= QUIET_LOOKS_MIN
     }
 
-    /// Returns true if the log has not moved for much longer.
+    /// Returns true if it has not moved for much longer.
     pub(super) fn is_at_rest(&self) -> bool {
         self.quiet_looks >= REST_LOOKS_MIN
     }

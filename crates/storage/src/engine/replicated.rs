@@ -119,6 +119,7 @@ impl Engine {
         writes: impl Iterator<Item = (&'w [u8], Value<'w>)> + Clone,
     ) {
         self.view.load().active.pin_writer().insert_all(ts, writes.clone());
+        self.counters.applied.fetch_add(writes.clone().take(1).count() as u64, Ordering::Relaxed);
         self.note_writes(writes);
     }
 

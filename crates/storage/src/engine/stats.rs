@@ -16,6 +16,8 @@ use crate::wal::WalStats;
 pub(super) struct Counters {
     pub(super) sealed: AtomicU64,
     pub(super) user_bytes: AtomicU64,
+    /// Entries of replicated groups that have written something.
+    pub(super) applied: AtomicU64,
     pub(super) bulk_rows: AtomicU64,
     /// Batches of rows read by scans.
     pub(super) scans: AtomicU64,

@@ -76,6 +76,8 @@ pub(super) struct Leading {
     flush: Option<(u64, LogIndex)>,
     /// The cluster version that was proposed last.
     proposed_version: u64,
+    /// The timestamp of the last watermark that was ordered.
+    watermark_at: Timestamp,
 }
 
 impl Leading {
@@ -276,6 +278,7 @@ impl Replica {
             blocked: Blocked::default(),
             flush: None,
             proposed_version: self.state.version,
+            watermark_at: Timestamp::ZERO,
         });
     }
 
@@ -338,14 +341,19 @@ impl Replica {
         // the newest a moment ago: a client may be reading it. This replica cannot tell for how
         // long it was the newest, so the watermark stays until all earlier commits are past the
         // retention.
-        if keep_from <= leading.began_at {
-            return;
-        }
+        let may_rise = keep_from > leading.began_at;
         // A watermark has a timestamp, too. If nothing was written since the last one, each would
         // only cause the next, for ever.
-        if keep_from > gc_ts && last_write > gc_ts && leading.shard.is_settled() {
-            // If the log has ended, the next leader gets the request again.
-            let _ = self.order_gc(keep_from);
+        let rises = may_rise && keep_from > gc_ts && last_write > gc_ts;
+        // One entry removes a limited number of records, so the same watermark comes again.
+        let is_due = rises || self.has_expired_records;
+        if !is_due || leading.watermark_at > leading.visible() {
+            return;
+        }
+        // If the log has ended, the next leader gets the request again.
+        let ordered = self.order_gc(if rises { keep_from } else { gc_ts });
+        if let (Ok(Taken::Ordered(_, pending)), Some(leading)) = (ordered, &mut self.leading) {
+            leading.watermark_at = pending.ts();
         }
     }
 
