@@ -430,9 +430,11 @@ async fn replay(
             // It begins before the first revision that there is.
             None => store.first_commit(&now).await?.map_or(now.timestamp(), before),
         };
-        let range = watcher.span.rows();
+        let (range, until) = (watcher.span.rows(), now.timestamp());
+        // It would keep the past of the whole database for a client that has stopped reading.
+        drop(now);
         let mut watch = store.db.watch(&store.rows, range, WatchFrom::After(from)).await?;
-        while let Some(changes) = watch.next_change_until(now.timestamp()).await? {
+        while let Some(changes) = watch.next_change_until(until).await? {
             if let Some(commit) = store.commit(changes).await?
                 && let Err(Gone) = watcher.tell(api, out, &commit).await
             {

@@ -640,7 +640,7 @@ impl Inner {
     ) -> Inner {
         let past = match recovery {
             Some(_) => Past::default(),
-            None => Past::of_leader(shard.visible(), environment.clock.passed_ms()),
+            None => Past::of_leader(environment.clock.passed_ms()),
         };
         Inner {
             shard,

@@ -222,8 +222,8 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// `TooOld` if versions from then on are already gone, `InTheFuture`; `Invalid` if the name
-    /// could not name a keyspace; as [`crate::Transaction::commit`].
+    /// `TooOld` if versions from then on are gone or about to go, `InTheFuture`; `Invalid` if the
+    /// name could not name a keyspace; as [`crate::Transaction::commit`].
     ///
     /// # Durability
     /// The hold survives a loss of power once this returns.

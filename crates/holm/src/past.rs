@@ -34,16 +34,17 @@ pub(crate) struct Past {
     /// Oldest first: the commit, and the elapsed time when it was last seen to be the newest, in
     /// milliseconds.
     seen: VecDeque<(Timestamp, u64)>,
-    /// For the leader of a group: the newest commit when it began to lead, and the elapsed time.
-    began: Option<(Timestamp, u64)>,
+    /// For the leader of a group: the elapsed time when it began to lead.
+    began_ms: Option<u64>,
 }
 
 impl Past {
     /// Returns the past of a group whose leader has changed. The clocks of two machines may differ
-    /// by any amount, so timestamps do not tell how old the earlier commits are. They are kept
-    /// until the new leader has led for the time of the retention.
-    pub(crate) fn of_leader(newest: Timestamp, passed_ms: u64) -> Past {
-        Past { began: Some((newest, passed_ms)), ..Past::default() }
+    /// by any amount, so timestamps do not tell how old the earlier commits are. And clients
+    /// have not told it yet what they still read. So everything is kept until it has led for the
+    /// time of the retention.
+    pub(crate) fn of_leader(passed_ms: u64) -> Past {
+        Past { began_ms: Some(passed_ms), ..Past::default() }
     }
 
     /// Records the newest commit; returns the oldest timestamp to keep. `from` is where the
@@ -57,10 +58,8 @@ impl Past {
     ) -> Timestamp {
         let retention_ms = retention.as_millis().min(u128::from(u64::MAX)) as u64;
         let apart_ms = retention_ms / u64::from(MOMENTS);
-        let from = match self.began {
-            Some((then, began_ms)) if passed_ms < began_ms.saturating_add(retention_ms) => {
-                from.min(then)
-            }
+        let from = match self.began_ms {
+            Some(began_ms) if passed_ms < began_ms.saturating_add(retention_ms) => Timestamp::ZERO,
             _ => from,
         };
         // Shifted by the retention, so that its start is not negative.
@@ -203,7 +202,7 @@ mod tests {
         let shard = last.inner().shard.clone();
         let next = Db::of_leader(shard, Options::new(), environment(&clock)).unwrap();
         next.put(&rows, "a", "3").unwrap();
-        assert!(next.inner().keep_from() <= read);
+        assert_eq!(next.inner().keep_from(), Timestamp::ZERO, "readers may be older than that");
         clock.advance(RETENTION.as_millis() as u64 - 1);
         next.put(&rows, "a", "4").unwrap();
         assert!(next.inner().keep_from() <= read);

@@ -41,12 +41,12 @@ use crate::version::SPLITS;
 /// The formats without and with the oldest timestamp.
 const FORMATS: [u8; 2] = [1, 2];
 
-/// Election timeouts without a message after which a receiver is given up: a minute. Its snapshot
-/// keeps the old versions of all groups of the node.
+/// Election timeouts without a message after which a receiver is given up, and between two checks
+/// for that: a minute. Its snapshot keeps the old versions of all groups of the node.
 const SILENT_TIMEOUTS_MAX: u64 = 240;
 
-/// A snapshot that is being sent. Each receiver keeps the one that it began with, because a
-/// snapshot that was replaced before its end would never arrive.
+/// A snapshot that is being sent. A receiver that answers keeps the one that it began with, because
+/// a snapshot that was replaced before its end would never arrive.
 pub(super) struct Outgoing {
     source: Arc<Source>,
     /// The first version of each chunk, by the offset of the chunk.

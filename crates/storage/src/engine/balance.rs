@@ -171,8 +171,8 @@ impl Balance {
         })
     }
 
-    /// Records a count that each write raises. Returns true if it has not moved for several checks, because a
-    /// single check may fall between two commits.
+    /// Records a count that each write raises. Returns true if it has not moved for several
+    /// checks, because a single check may fall between two commits.
     pub(super) fn is_idle(&mut self, written: u64) -> bool {
         self.quiet_looks = if self.written == written { self.quiet_looks + 1 } else { 0 };
         self.written = written;

@@ -75,6 +75,8 @@ impl Engine {
         let log_bytes = self.log_next.load(Ordering::Relaxed).saturating_sub(start);
         let held_bytes = view.active.memory_bytes() as u64;
         if is_last_look && log_bytes >= held_bytes + LOG_BYTES_MIN {
+            // Once: entries that a group has not applied keep their log after the flush, too.
+            replaced.until = watermark;
             return Ok(true);
         }
         let after = replaced.until;
