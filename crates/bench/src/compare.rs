@@ -37,28 +37,41 @@ pub struct Compare {
 }
 
 /// The target ratios of the engine. They were set on one machine, based on the best peer there.
-const TARGETS: [(&str, f64); 16] = [
+const TARGETS: [(&str, f64); 29] = [
     ("fill-rand-1/1", 1.5),
     ("fill-rand-1000/1", 1.5),
     ("overwrite/1", 1.1),
     ("get/1", 2.0),
     ("get/2", 2.0),
-    ("get-cold/1", 1.0),
-    ("get-cold/2", 1.0),
+    ("get-cold/1", 1.3),
+    ("get-cold/2", 1.3),
     ("absent/1", 1.2),
     ("absent/2", 1.2),
     ("scan/1", 1.0),
+    ("scan-all/1", 1.0),
+    ("get-loaded/1", 1.5),
+    ("get-loaded/2", 1.5),
+    ("scan-loaded/1", 1.0),
+    ("scan-all-loaded/1", 1.0),
+    ("get-paged/1", 0.8),
+    ("get-paged/2", 0.8),
+    ("fill-seq-1000/1", 1.0),
+    ("fill-16k/1", 1.0),
+    ("overwrite-16k/1", 1.0),
+    ("fill-256k/1", 1.0),
+    ("overwrite-256k/1", 1.0),
+    ("ycsb-e/2", 1.0),
     ("ycsb-a/2", 1.3),
     ("ycsb-b/2", 1.5),
     ("ycsb-f/2", 1.3),
-    ("commits/1", 1.15),
+    ("commits/1", 1.2),
     ("commits/8", 1.2),
     ("commits/64", 1.2),
 ];
 
 /// The same relative to the best log-structured peer, where trees with in-place updates are in
 /// another class: they append in key order, and scan without merging.
-const TARGETS_OF_LOG_STRUCTURED: [(&str, f64); 2] = [("fill-seq-1000/1", 1.0), ("scan-all/1", 1.0)];
+const TARGETS_OF_LOG_STRUCTURED: [(&str, f64); 2] = [("fill-seq-1000/1", 1.3), ("scan-all/1", 1.0)];
 
 const LOG_STRUCTURED: [&str; 4] = ["fjall", "fjall-plain", "rocksdb", "surrealkv"];
 

@@ -80,7 +80,7 @@ fn some_cells_are_also_held_against_their_own_kind() {
     let drawn = compare(vec![file]).run().unwrap();
     let expected = "\
 cell            best peer  ops/s  Holm  ratio  target
-scan-all/1           lmdb    200   120   0.60       -
+scan-all/1           lmdb    200   120   0.60    1.00
 scan-all/1 LSM  surrealkv     80   120   1.50    1.00
 ";
     assert_eq!(drawn, expected);
