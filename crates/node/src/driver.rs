@@ -20,18 +20,15 @@ use std::thread;
 use std::time::Duration;
 
 use cluster::{FIRST_GROUP, Input, Output, Replica, Request, Response, VERSION, node_of};
+use placement::{ANNOUNCED, Action, Addresses, NodeId, Placer, decode_addresses};
 use raft::{Config, ReplicaId, Ticks};
 
 use self::pace::Chunks;
-use crate::addresses::{Addresses, NodeId};
-use crate::announced::{self, ANNOUNCED, Announced};
 use crate::differences;
 use crate::disk::DiskThreads;
-use crate::leaders::{self, Ready, heir, leaders_to_move};
 use crate::mailbox::{Answer, Event};
 use crate::outgoing::Outgoing;
 use crate::presence::{self, Presence};
-use crate::shards::ShardView;
 use crate::shared::Shared;
 use crate::status::{MemberStatus, Status};
 use crate::wire::Frame;
@@ -49,24 +46,6 @@ const DELETED_TICKS: u64 = 5000;
 
 /// Pause before a failed flush is repeated.
 const FLUSH_PAUSE_TICKS: u64 = 1000;
-
-/// Maximum lag, in entries, of a learner that can become a voter. It receives them while the
-/// members are being changed.
-const LAG_MAX: u64 = 256;
-
-/// Time between two leaderships that a node gives to others, so that each is known before the next
-/// is chosen.
-const BALANCE_TICKS: u64 = 1000;
-
-/// The same once this node has begun to hand its shards over, because it stops.
-const HANDED_OVER_TICKS: u64 = 60_000;
-
-/// Interval at which the other nodes are told of the shards that this one leads.
-const ANNOUNCE_TICKS: u64 = 1000;
-
-/// With more shards the regular work for them is done less often, so that it takes no larger part
-/// of the time: with a thousand, twice a second.
-const SHARDS_PER_TICK: u64 = 2;
 
 /// Maximum sleep of the thread.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
@@ -91,18 +70,9 @@ pub(crate) struct Driver {
     /// The cluster version that the program of each other node understands.
     versions: HashMap<NodeId, u64>,
     leadership: Leadership,
-    /// The shards of this node's replicas, as they were last told; empty while there is one.
-    shards: Vec<ShardView>,
-    /// What other nodes have told of theirs.
-    announced: Announced,
-    announced_at: Ticks,
-    all_shards: Vec<ShardView>,
+    placer: Placer,
     /// Which of the nodes are there that have shards together with this one.
     presence: Presence,
-    /// When this node last gave a leadership to another.
-    balanced_at: Ticks,
-    /// When the regular work for shards is due.
-    shards_at: Ticks,
     /// The nodes that were not heard of late, and when quiet shards with them were last woken.
     silent: Vec<NodeId>,
     woken_at: Ticks,
@@ -134,6 +104,7 @@ impl Driver {
         let clock = shared.clone();
         node.set_clock(&(Arc::new(move || clock.now()) as _));
         let presence = Presence::new(shared.node, &options.raft);
+        let placer = Placer::new(&options.raft);
         Ok(Driver {
             disk: DiskThreads::start(&shared, node.engine())?,
             outgoing: Outgoing::new(shared.clone()),
@@ -150,13 +121,8 @@ impl Driver {
             told: None,
             versions: HashMap::new(),
             leadership: Leadership::Unknown,
-            shards: Vec::new(),
-            announced: Announced::default(),
-            announced_at: Ticks(0),
-            all_shards: Vec::new(),
+            placer,
             presence,
-            balanced_at: Ticks(0),
-            shards_at: Ticks(0),
             silent: Vec::new(),
             woken_at: Ticks(0),
             looked_at: Ticks(0),
@@ -253,13 +219,12 @@ impl Driver {
             Event::Message { from, .. } if self.given_up.contains(&NodeId(from.0)) => {}
             Event::Message { group: ANNOUNCED, bytes, .. } if bytes == presence::HERE => {}
             Event::Message { group: ANNOUNCED, from, bytes } => {
-                if let Some(addresses) = announced::decode_addresses(&bytes)
+                if let Some(addresses) = decode_addresses(&bytes)
                     && self.shared.learn(&addresses)
                 {
                     self.disk.save_identity();
                 }
-                self.announced.hear(NodeId(from.0), &bytes);
-                self.shared.placement().hear(NodeId(from.0), &bytes, now);
+                self.placer.hear(&mut self.shared.placement(), NodeId(from.0), &bytes, now);
             }
             Event::Message { group, from, bytes } => {
                 self.inputs.push(Input::Message { group, from, bytes });
@@ -307,15 +272,11 @@ impl Driver {
                 self.ask(group, id, request);
             }
             Event::HandOver { group } => {
-                let is_drained = |node| self.shared.placement().is_drained(node);
-                let (replica, ready) = (self.node.replica(group), self.ready(now));
-                let led = leaders::led(&self.all_shards);
-                if let Some((to, _)) = replica.and_then(|it| heir(it, &led, ready, is_drained)) {
-                    // The others do not give it back before it has stopped.
-                    self.balanced_at = now.after(HANDED_OVER_TICKS);
-                    let id = self.next_request();
-                    self.ask(group, id, Request::Transfer(to));
-                }
+                let mut actions = Vec::new();
+                let placement = self.shared.placement();
+                self.placer.hand_over(&self.node, &placement, group, now, &mut actions);
+                drop(placement);
+                self.act(actions);
             }
             Event::Recover { step, answer } => {
                 self.step(now);
@@ -419,107 +380,34 @@ impl Driver {
     /// Calls `on_shards` if the shards or their leaders have changed, and tells the other nodes of
     /// those that this one leads.
     fn tell_shards(&mut self) {
-        if !self.node.take_news() && !self.announced.is_new {
+        if !self.node.take_news() && !self.placer.has_news() {
             return;
         }
-        let replicas = || self.node.groups().filter_map(|it| Some((it, self.node.replica(it)?)));
-        let count = replicas().count();
-        let is_same = count == self.shards.len()
-            && self.shards.iter().zip(replicas()).all(|(known, (at, it))| known.is_of(at, it));
-        // This node may have a replica of the first shard only.
-        let is_whole = self.shards.is_empty() && count == 1 && self.replica().epoch() == 1;
-        if (is_same || is_whole) && !self.announced.is_new {
+        let (now, mut actions) = (self.shared.now(), Vec::new());
+        let mut placement = self.shared.placement();
+        let is_new = self.placer.look_at_shards(&mut self.node, &mut placement, now, &mut actions);
+        drop(placement);
+        self.act(actions);
+        if !is_new {
             return;
         }
-        self.shards = replicas().map(|(group, replica)| ShardView::of(group, replica)).collect();
-        self.look_at_voters(self.shared.now());
-        if !is_same {
-            self.announce();
-        }
-        self.all_shards = self.announced.merge(&self.shards);
-        for group in announced::left_behind(&self.shards, &self.all_shards, self.shared.node) {
-            tracing::info!(event = "absorbed", shard = group, "the shard was merged meanwhile");
-            self.node.leave_absorbed(group);
-        }
-        let leaders = self.all_shards.iter();
-        let leaders = leaders.filter_map(|it| Some((it.keys.start.clone(), it.leader?.0)));
-        self.node.learn_leaders(leaders.map(|(start, node)| (start, ReplicaId(node))).collect());
         let replicas = self.node.groups().filter(|group| *group != FIRST_GROUP);
         let replicas = replicas.filter_map(|group| self.node.replica(group));
         let members = replicas.flat_map(|it| it.raft().current_config().1.members());
         let members = members.map(|id| NodeId(node_of(id).0)).collect();
-        self.presence.set_shards(&self.all_shards, members, self.shared.now());
-        self.shared.placement().change();
-        (self.options.on_shards)(self.all_shards.clone());
+        self.presence.set_shards(self.placer.shards(), members, now);
+        (self.options.on_shards)(self.placer.shards().to_vec());
     }
 
-    fn ready(&self, now: Ticks) -> Ready {
-        let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
-        Ready { now, silent_ticks, lag_max: LAG_MAX }
-    }
-
-    /// Looks which nodes have the shards that this one leads; returns true if that has changed.
-    fn look_at_voters(&mut self, now: Ticks) -> bool {
-        let ready = self.ready(now);
-        let mut has_changed = false;
-        for view in self.shards.iter_mut().filter(|view| view.shard.is_some()) {
-            let replica = self.node.replica(view.group);
-            let voters = replica.map(|it| leaders::voters(it, ready));
-            let voters = voters.unwrap_or_default();
-            has_changed |= voters != view.voters;
-            view.voters = voters;
-        }
-        has_changed
-    }
-
-    /// Tells all other nodes of the shards that this one leads, and what their leaders need to know
-    /// of it.
-    fn announce(&mut self) {
-        self.announced_at = self.shared.now();
-        let led = self.shards.iter().filter(|view| view.shard.is_some());
-        let shards = (!self.shards.is_empty()).then(|| announced::encode(led));
-        let node = self.shared.placement().encode();
-        for other in self.replica().raft().current_config().1.members() {
-            if other != self.node.id() {
-                for bytes in shards.iter().chain([&node]) {
-                    self.outgoing.send(NodeId(other.0), ANNOUNCED, bytes.clone());
+    fn act(&mut self, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Send { to, bytes } => self.outgoing.send(to, ANNOUNCED, bytes),
+                Action::Ask { group, request } => {
+                    let id = self.next_request();
+                    self.ask(group, id, request);
                 }
             }
-        }
-    }
-
-    /// Has the shards that this node leads be on the nodes where they belong, and gives some to
-    /// others that lead fewer.
-    fn place_shards(&mut self, first: &Config, addresses: &Addresses, now: Ticks) {
-        let has_changed = self.look_at_voters(now);
-        self.announced.is_new |= has_changed;
-        let shared = self.shared.clone();
-        let mut placement = shared.placement();
-        let (node, all) = (&self.node, &self.all_shards);
-        let requests = placement.next(node, first, all, addresses, LAG_MAX, now);
-        let is_new = placement.take_news();
-        drop(placement);
-        if has_changed || is_new || now >= self.announced_at.after(ANNOUNCE_TICKS) {
-            self.announce();
-        }
-        for (group, request) in requests {
-            let id = self.next_request();
-            self.ask(group, id, request);
-        }
-        if now < self.balanced_at.after(BALANCE_TICKS) {
-            return;
-        }
-        let led = self.node.groups().filter_map(|it| Some((it, self.node.replica(it)?)));
-        let led = led.filter(|(_, replica)| replica.is_ready());
-        let placement = shared.placement();
-        let (layout, is_drained) = (placement.layout(), |node| placement.is_drained(node));
-        let (all, ready) = (&self.all_shards, self.ready(now));
-        let moves = leaders_to_move(shared.node, all, led, ready, layout, is_drained);
-        drop(placement);
-        for (group, to) in moves {
-            self.balanced_at = now;
-            let id = self.next_request();
-            self.ask(group, id, Request::Transfer(to));
         }
     }
 
@@ -543,15 +431,22 @@ impl Driver {
         self.outgoing.keep(&nodes);
         self.admit(&addresses);
         self.tell_addresses();
-        let is_time = now >= self.shards_at;
+        let is_time = self.placer.is_due(now);
         self.tell_versions(&config, is_time);
         if self.replica().is_ready() {
             self.change_members(&config, &addresses, now);
         }
         if is_time {
-            self.place_shards(&config, &addresses, now);
-            let pause = self.shards.len() as u64 / SHARDS_PER_TICK;
-            self.shards_at = now.after(pause.min(ANNOUNCE_TICKS));
+            let (mut placement, mut actions) = (self.shared.placement(), Vec::new());
+            self.placer.place(
+                &mut self.node,
+                &mut placement,
+                (&config, &addresses),
+                now,
+                &mut actions,
+            );
+            drop(placement);
+            self.act(actions);
         }
         self.tell_status(&config, &addresses, now);
     }
@@ -595,12 +490,7 @@ impl Driver {
             tracing::info!(event = "cluster_version", version, "all nodes run a newer program");
         }
         let nodes: Vec<_> = config.members().iter().map(|id| NodeId(id.0)).collect();
-        let weakest = {
-            let placement = self.shared.placement();
-            let known = &placement.layout().nodes;
-            let is_up = |node: &NodeId| known.get(node).is_none_or(|known| known.is_up);
-            leaders::weakest(&self.all_shards, |node| nodes.contains(&node) && is_up(&node))
-        };
+        let weakest = self.placer.weakest(&self.shared.placement(), &nodes);
         let differences = self.node.differences();
         let differences = differences.map(|(shard, at)| (shard, at.map(|at| NodeId(at.0))));
         self.shared.set_status(Status {

@@ -24,9 +24,9 @@ use std::path::Path;
 
 use base::checksum;
 use env::Disk;
+use placement::{Addresses, NodeId, Place};
 use storage::directory::{read_node, write_node};
 
-use crate::addresses::{Addresses, NodeId, Place};
 use crate::error::{Error, Result};
 
 const FIRST_LINE: &str = "holm node 1";

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use cluster::TIME;
+use placement::NodeId;
 use raft::{LEARNERS_MAX, ReplicaId, VOTERS_MAX};
 
-use crate::addresses::NodeId;
 use crate::link::Link;
 use crate::mailbox::Event;
 use crate::shared::Shared;

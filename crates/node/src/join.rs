@@ -24,10 +24,10 @@ use std::time::{Duration, Instant};
 use base::Timestamp;
 use cluster::ReplicaOptions;
 use env::{Clock, Disk};
+use placement::{Addresses, NodeId, Place};
 use raft::ReplicaId;
 use tls::NodeCerts;
 
-use crate::addresses::{Addresses, NodeId, Place};
 use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::incoming::{answer, read_hello};

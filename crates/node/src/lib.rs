@@ -18,26 +18,19 @@
 
 #![forbid(unsafe_code)]
 
-mod addresses;
-mod announced;
 mod commits;
 mod copies;
 mod differences;
 mod disk;
 mod driver;
 mod error;
-mod explain;
-mod facts;
 mod identity;
 mod incoming;
 mod join;
-mod leaders;
 mod link;
 mod mailbox;
 mod orders;
 mod outgoing;
-mod placement;
-mod plan;
 mod presence;
 mod recovery;
 mod running;
@@ -52,7 +45,6 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use addresses::{Addresses, NodeId, Place};
 pub use cluster::FIRST_GROUP as FIRST_SHARD;
 pub use cluster::RowCopy;
 pub use cluster::recovery::{Plan as RecoveryPlan, Survey};
@@ -61,11 +53,11 @@ pub use error::{Error, Result};
 pub use identity::{Identity, Recovery};
 pub use join::{Listening, NOT_JOINED, answer_later, found, join};
 pub use link::Link;
-pub use plan::Room;
+pub use placement::{
+    ALL_PROCESSORS, Addresses, NodeId, Place, Room, ShardUsage, ShardView, Usage, Weakest,
+};
 pub use raft::ReadMode;
 pub use recovery::Step as RecoveryStep;
 pub use running::{Cause, Leadership, Node, Options, timing};
-pub use shards::ShardView;
-pub use status::{MemberStatus, Status, Weakest};
-pub use usage::{ALL_PROCESSORS, ShardUsage, Usage};
+pub use status::{MemberStatus, Status};
 pub use wire::PREFACE;

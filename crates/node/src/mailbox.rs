@@ -8,9 +8,9 @@ use std::thread::Thread;
 use bytes::Bytes;
 use cluster::recovery::Survey;
 use cluster::{Chunk, ChunkRead, Digest, DigestRead, Request, Response, TableWrite};
+use placement::{NodeId, Place};
 use raft::ReplicaId;
 
-use crate::addresses::{NodeId, Place};
 use crate::recovery::Step;
 use crate::wire::Frame;
 

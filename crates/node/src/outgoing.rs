@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::PIECES;
+use placement::NodeId;
 use tls::NodeCerts;
 
-use crate::addresses::NodeId;
 use crate::link::{BEGIN_TIME, JOIN_ANSWER_TIME, Link};
 use crate::mailbox::Event;
 use crate::shared::Shared;

@@ -15,16 +15,14 @@
 //! leader that is missed answers at once.
 //!
 //! # Format
-//! A message for the group [`crate::announced::ANNOUNCED`]. Its only byte differs from the first
+//! A message for the group [`placement::ANNOUNCED`]. Its only byte differs from the first
 //! ones of the others there, so that programs without it ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::FIRST_GROUP;
+use placement::{NodeId, ShardView};
 use raft::Ticks;
-
-use crate::addresses::NodeId;
-use crate::shards::ShardView;
 
 /// Says that a node is there.
 pub(crate) const HERE: &[u8] = &[3];

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use cluster::Output;
 use cluster::recovery::{Acceptance, Plan, Survey};
+use placement::NodeId;
 use raft::{ReplicaId, Ticks};
 
-use crate::addresses::NodeId;
 use crate::error::{Error, Result};
 use crate::identity::Recovery;
 use crate::mailbox::Event;

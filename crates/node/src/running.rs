@@ -12,6 +12,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use cluster::{FIRST_GROUP, NodeOptions, Request, Response};
 use env::{Clock, Disk};
+use placement::{NodeId, Place, Placement, ShardView};
 use raft::{ReadMode, ReplicaId};
 use storage::directory::{Directory, erase_node};
 use storage::memtable::Direction;
@@ -20,7 +21,6 @@ use tls::NodeCerts;
 use transaction::Shard;
 
 use crate::CommitMode;
-use crate::addresses::{NodeId, Place};
 use crate::driver::{Driver, Failed};
 use crate::error::{Error, Result};
 use crate::identity::Identity;
@@ -28,8 +28,6 @@ use crate::incoming::Incoming;
 use crate::join::{Listening, replica_options};
 use crate::link::Link;
 use crate::mailbox::Event;
-use crate::placement::Placement;
-use crate::shards::ShardView;
 use crate::shared::Shared;
 use crate::status::Status;
 
@@ -195,7 +193,7 @@ impl Node {
         }
         let place = identity.addresses.of(identity.node).cloned();
         let place = place.unwrap_or(Place { address: String::new(), since_ms: 0 });
-        let placement = Placement::new(identity.node, &options.zone, options.voters);
+        let placement = Placement::new(identity.node, &options.zone, options.voters, 1);
         let shared = Shared::new(
             identity,
             place,

@@ -15,15 +15,14 @@ use base::Timestamp;
 use bytes::Bytes;
 use cluster::Teller;
 use env::{Clock, Disk};
+use placement::{Addresses, NodeId, Place, Placement};
 use raft::Ticks;
 use tls::NodeCerts;
 
-use crate::addresses::{Addresses, NodeId, Place};
 use crate::error::Result;
 use crate::identity::{Identity, Recovery};
 use crate::mailbox::Mailbox;
 use crate::outgoing::Peers;
-use crate::placement::Placement;
 use crate::status::Status;
 use crate::time::Questions;
 use crate::wire::{Frame, Hello, VERSION};

@@ -1,6 +1,6 @@
 //! The status of a cluster, as one of its nodes reports it.
 
-use crate::addresses::NodeId;
+use placement::{NodeId, Weakest};
 
 /// The cluster as a node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,17 +43,4 @@ pub struct MemberStatus {
     pub gets_snapshot: bool,
     /// Why there is no connection to it, if there is none.
     pub failure: Option<String>,
-}
-
-/// A shard of which not all nodes may be there.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Weakest {
-    /// Its number.
-    pub shard: u64,
-    /// How many nodes, whichever they are, can fail before it stops.
-    pub can_lose: usize,
-    /// False if it has stopped already.
-    pub has_majority: bool,
-    /// The nodes that should have it, and lack data or do not answer.
-    pub missing: Vec<NodeId>,
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use cluster::Request;
 use env::{Clock, Disk, File, LockGuard, OpenMode, SimDisk, SystemClock};
+use placement::{ANNOUNCED, encode_addresses};
 use raft::ReplicaId;
 
-use crate::announced::{ANNOUNCED, encode_addresses};
 use crate::mailbox::Event;
 use crate::*;
 

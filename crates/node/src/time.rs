@@ -17,9 +17,9 @@ use std::sync::{Mutex, PoisonError};
 use base::Timestamp;
 use bytes::Bytes;
 use cluster::{TIME, ask_time, told_time};
+use placement::NodeId;
 use raft::Ticks;
 
-use crate::addresses::NodeId;
 use crate::shared::Shared;
 
 /// Called with the time, or with `None` if there was no answer. It must not wait for anything.

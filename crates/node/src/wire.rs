@@ -30,8 +30,8 @@ use std::io::{self, ErrorKind, Read};
 use base::checksum;
 use base::codec::{Reader, Truncated, put_bytes, put_u32, put_varint};
 use bytes::Bytes;
+use placement::{Addresses, NodeId, Place};
 
-use crate::addresses::{Addresses, NodeId, Place};
 use crate::identity::Recovery;
 
 /// The first bytes of a connection between nodes. A client's connection begins as HTTP/2 does.

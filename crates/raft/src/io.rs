@@ -44,6 +44,9 @@ pub enum Input {
     /// Entries up to here are committed: the driver knows it from the log of another group. They
     /// must be in the log.
     Committed(LogIndex),
+    /// Makes sure that no replica gets this id or a lower one from now on, if this one leads and no
+    /// change is under way. A replica whose admission was never committed can then be erased.
+    Retire(ReplicaId),
     /// Asks for the index from which on a read sees everything acknowledged before this moment.
     Read {
         /// Returned with the answer.

@@ -218,6 +218,16 @@ impl Node {
         Ok(())
     }
 
+    /// Has a replica that hears no leader ask the node that is said to lead its group, whether it
+    /// still is a member. It is erased if it is not.
+    pub fn ask_if_removed(&mut self, group: u64, leader: ReplicaId) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.set_time(self.now, self.wall_ms);
+        if group != FIRST_GROUP && replica.doubt(leader) {
+            self.agenda.stir(group);
+        }
+    }
+
     /// Erases the replica of a group that goes on without it. If the disk has no space for that, it
     /// is tried again later.
     pub(super) fn remove_replica(&mut self, group: u64, out: &mut Vec<Output>) {

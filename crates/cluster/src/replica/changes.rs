@@ -9,7 +9,8 @@
 //!
 //! A replica that was away while it was removed does not know it. A voter finds out when it asks
 //! for votes. A learner never asks for anything, so it sends a message if it has heard nothing for
-//! long.
+//! long. If all members that it knows have left, too, or it has no state and knows none, only the
+//! node that is said to lead the group can answer ([`crate::Node::ask_if_removed`]).
 
 use raft::{Body, Message, ReplicaId, Role, SnapshotMeta, Ticks};
 
@@ -144,6 +145,15 @@ impl Replica {
         if was_removed {
             self.send(message.from, Body::Removed, out);
         }
+        // An earlier leader has admitted it in an entry that was lost. Its id could be given again,
+        // so it is not told to end before that is ruled out.
+        let is_stray = matches!(message.body, Body::Stale)
+            && message.from > config.highest_id
+            && !cfg!(mutant = "keeps_strays");
+        if is_stray && self.raft.role() == Role::Leader && !self.is_reshaping() {
+            let id = message.from.min(next_on(node_of(message.from), config));
+            self.raft_step(raft::Input::Retire(id));
+        }
         was_removed
     }
 
@@ -162,8 +172,21 @@ impl Replica {
         is_silent.then(|| self.heard_at.after(patience))
     }
 
+    /// Has the next tick ask a node whether this replica was removed, unless it hears a leader.
+    pub(crate) fn doubt(&mut self, node: ReplicaId) -> bool {
+        let patience = PATIENCE * self.options.raft.election_timeout_ticks;
+        let is_alone = self.raft.leader().is_none() || self.heard_at.after(patience) <= self.now;
+        let asks = is_alone && !cfg!(mutant = "asks_only_old_members");
+        self.asks_node = asks.then_some(node);
+        asks
+    }
+
     /// Sends a message that changes nothing to all members; one that knows better answers.
     pub(super) fn ask_if_removed(&mut self, out: &mut Vec<Output>) {
+        if let Some(node) = self.asks_node.take() {
+            // No replica there has a lower id, so none takes this for the news of a later one.
+            self.send(node, Body::Stale, out);
+        }
         if self.asks_at().is_some_and(|at| at <= self.now) {
             self.heard_at = self.now;
             for id in self.state.config.members().into_iter().filter(|id| *id != self.id) {

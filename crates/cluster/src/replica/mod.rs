@@ -143,6 +143,8 @@ pub struct Replica {
     ends_log: bool,
     /// The group goes on without this replica, for good.
     is_removed: bool,
+    /// The node to ask whether that is so.
+    asks_node: Option<ReplicaId>,
     /// The epoch, the term, the leader, and the number of this one's leadership if it serves, at
     /// the last call of [`Replica::has_news`].
     told: Option<(u64, Term, Option<ReplicaId>, Option<u64>)>,
@@ -258,6 +260,7 @@ impl Replica {
             merging: None,
             ends_log: false,
             is_removed: false,
+            asks_node: None,
             told: None,
             leaderships: 0,
             heard_at: now,

@@ -2,11 +2,10 @@
 
 use cluster::members::{Member, next_members};
 use cluster::{FEW_LEARNERS, FIRST_GROUP, MANY_LEARNERS, Output, Request, Response};
+use placement::{ANNOUNCED, Addresses, LAG_MAX, NodeId, Place, encode_addresses};
 use raft::{Config, LEARNERS_MAX, LogIndex, ReplicaId, Role, Ticks};
 
-use super::{Driver, Joining, LAG_MAX};
-use crate::addresses::{Addresses, NodeId, Place};
-use crate::announced::{self, ANNOUNCED};
+use super::{Driver, Joining};
 use crate::mailbox::Answer;
 use crate::wire::Frame;
 
@@ -72,7 +71,7 @@ impl Driver {
         if self.told != now
             && let Some((voters, addresses)) = &now
         {
-            let bytes = announced::encode_addresses(addresses);
+            let bytes = encode_addresses(addresses);
             for voter in voters {
                 self.outgoing.send(NodeId(voter.0), ANNOUNCED, bytes.clone());
             }

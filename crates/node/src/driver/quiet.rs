@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use cluster::{Input, Replica, node_of};
+use placement::{ANNOUNCED, NodeId};
 use raft::{ReplicaId, Role, Ticks};
 
 use super::Driver;
-use crate::addresses::NodeId;
-use crate::announced::ANNOUNCED;
 use crate::presence;
 
 /// Interval at which quiet shards are woken while a node is silent that does not lead them. Their

@@ -36,6 +36,16 @@ impl Raft {
         }
     }
 
+    pub(super) fn retire(&mut self, id: ReplicaId, out: &mut Vec<Output>) {
+        let Config { voters, learners, .. } = (**self.config()).clone();
+        if let Ok(config) = self.changed_config(voters, learners, self.hard_state.term)
+            && id > config.highest_id
+        {
+            self.wake(out);
+            self.append_config(Config { highest_id: id, ..config }, out);
+        }
+    }
+
     fn changed_config(
         &self,
         mut voters: Vec<ReplicaId>,

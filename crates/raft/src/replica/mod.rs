@@ -155,6 +155,7 @@ impl Raft {
             Input::Change { voters, learners, expected_term } => {
                 self.change(voters, learners, expected_term, out);
             }
+            Input::Retire(id) => self.retire(id, out),
             Input::Campaign => self.campaign_if_free(out),
             Input::Wake => self.wake(out),
             Input::Compact(upto) => self.compact(upto),

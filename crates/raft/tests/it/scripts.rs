@@ -200,6 +200,10 @@ impl goldenscript::Runner for Group {
                 let expected_term = self.term_of(id);
                 self.step(id, Input::Change { voters, learners, expected_term });
             }
+            "retire" => {
+                let (id, retired) = (positional(&mut args)?, positional(&mut args)?);
+                self.step(id, Input::Retire(ReplicaId(retired)));
+            }
             "force" => {
                 let id = positional(&mut args)?;
                 let term = Term(args.take_key("term").ok_or("term=")?.parse()?);

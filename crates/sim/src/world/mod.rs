@@ -37,6 +37,7 @@
 //! * [`request`], [`client`]: the requests, and the client API for them
 //! * `run`: the event loop, built on `machine` and `network`
 //! * `chaos`: the faults
+//! * `placed`: worlds whose nodes place their groups themselves
 //! * [`judge`]: checks the invariants after each step
 //! * [`raft_node`], [`cluster_node`]: the smallest node, and the one that a server runs
 //!
@@ -58,6 +59,7 @@ mod machine;
 pub(crate) mod network;
 mod outcome;
 mod owners;
+mod placed;
 pub(crate) mod queue;
 mod run;
 mod setup;
@@ -82,7 +84,7 @@ pub use clock::Time;
 pub use cluster_node::ClusterNode;
 pub use faults::{Fault, FaultSet};
 pub use judge::Violation;
-pub use node::{Applied, Host, Node, NodeId, NodeInput, NodeOutput, Promise};
+pub use node::{Applied, Host, Node, NodeId, NodeInput, NodeOutput, Order, Promise};
 pub use outcome::{Outcome, Totals};
 pub use raft_node::RaftNode;
 #[allow(deprecated)]

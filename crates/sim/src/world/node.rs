@@ -31,6 +31,9 @@ pub type NodeId = ReplicaId;
 /// The number of a piece of disk work. Tickets increase within one process.
 pub type Ticket = u64;
 
+/// The number of copies of each group but the first, where nodes place them.
+pub(crate) const COPIES: usize = 3;
+
 /// The environment of a node when it opens.
 #[derive(Clone)]
 pub struct Host {
@@ -108,6 +111,22 @@ pub trait Node: Sized {
     /// Returns true if all sets of clients begin with one group, which is split later.
     fn has_splits(config: &Self::Config) -> bool {
         let _ = config;
+        false
+    }
+
+    /// Returns true if nodes can place their groups themselves, and take an [`Order`].
+    fn can_place(config: &Self::Config) -> bool {
+        let _ = config;
+        false
+    }
+
+    /// Takes an order about the placement. Its effects follow in later steps.
+    fn order(&mut self, now: Time, order: Order) {
+        let _ = (now, order);
+    }
+
+    /// Returns true if the node knows that it is to give its groups away.
+    fn is_drained(&self) -> bool {
         false
     }
 
@@ -225,6 +244,28 @@ pub enum NodeInput {
     },
     /// The leader may be gone: leave the quiet state.
     Wake,
+}
+
+/// An order about the placement of groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Order {
+    /// From now on, place the groups that this process leads.
+    Place {
+        /// The time of the world: later for each process.
+        started: Time,
+    },
+    /// Have a node give its groups away, until it starts again.
+    Drain(NodeId),
+    /// Have a copy of some group move.
+    Move {
+        /// A node that may get it.
+        to: NodeId,
+        /// Chooses the group.
+        seed: u64,
+    },
+    /// Neither split nor merge any more.
+    Rest,
 }
 
 /// An output of a node.

@@ -11,13 +11,13 @@ use raft::LogIndex;
 use super::chaos::draw_rate;
 use super::client::{Answer, Ask, CLIENTS_MAX, Session};
 use super::clock::{MS, SECOND, Time};
-use super::cluster_node::TIME_GROUP;
+use super::cluster_node::{ANNOUNCED_GROUP, TIME_GROUP};
 use super::digest;
 use super::faults::{ALL, Fault, Intensities, stream};
 use super::judge::{Judge, Verdict, Violation};
 use super::machine::{End, Machine};
 use super::network::Network;
-use super::node::{Host, Node, NodeId, NodeInput, NodeOutput, Promise, Ticket};
+use super::node::{Host, Node, NodeId, NodeInput, NodeOutput, Order, Promise, Ticket};
 use super::outcome::{Outcome, Totals};
 use super::owners::Owners;
 use super::request::{ReplicaRequest, Reply};
@@ -97,6 +97,8 @@ pub(crate) struct World<N: Node> {
     founders: Vec<u64>,
     /// All sets of clients begin with one group, which is split later.
     pub(crate) has_splits: bool,
+    /// The nodes place these groups themselves.
+    pub(crate) has_placement: bool,
     pub(crate) now: Time,
     pub(crate) queue: super::queue::Queue<Event>,
     pub(crate) machines: Vec<Machine<N>>,
@@ -169,7 +171,9 @@ impl<N: Node> World<N> {
         let drawn = 3 + random.below(5) as usize;
         let nodes = setup.nodes.unwrap_or(drawn);
         let node_config = N::draw_config(&mut random);
+        let has_placement = N::can_place(&node_config) && stream(seed, 104).chance(500);
         let mut world = World::with_config(setup, workload, nodes, node_config);
+        world.has_placement = has_placement;
         (0..nodes).for_each(|index| world.start(index));
         world
     }
@@ -192,6 +196,7 @@ impl<N: Node> World<N> {
             setup: setup.clone(),
             node_config,
             has_splits,
+            has_placement: false,
             now: Time(0),
             queue: super::queue::Queue::new(),
             machines: Vec::new(),
@@ -239,7 +244,9 @@ impl<N: Node> World<N> {
     fn live(&mut self) -> Verdict {
         let present = self.intensities.present();
         let nodes = self.founders.len();
-        self.trace.line(self.now, Who::World, || format!("= {nodes} nodes, faults: {present}"));
+        let placed = if self.has_placement { " that place their groups" } else { "" };
+        let line = || format!("= {nodes} nodes{placed}, faults: {present}");
+        self.trace.line(self.now, Who::World, line);
         self.schedule_faults();
         self.queue.push(Time(WATCH_MICROS), Event::Watch);
         for index in 0..self.sessions.len() {
@@ -269,13 +276,16 @@ impl<N: Node> World<N> {
             }
             self.run_until(self.now.after(100 * MS))?;
         }
+        if self.has_placement {
+            self.judge_placement()?;
+        }
         self.machines
             .iter()
             .filter_map(|machine| machine.node.as_ref())
             .try_for_each(|node| node.check().map_err(|error| Violation::new("node", error)))
     }
 
-    fn run_until(&mut self, until: Time) -> Verdict {
+    pub(super) fn run_until(&mut self, until: Time) -> Verdict {
         while self.run_one(until)? {}
         Ok(())
     }
@@ -687,6 +697,9 @@ impl<N: Node> World<N> {
                                 state.term, last.index, last.term
                             )
                         });
+                        if self.has_placement {
+                            self.order(index, Order::Place { started: now });
+                        }
                         for group in self.groups_at(index) {
                             self.step_in(index, group, NodeInput::Wake);
                         }
@@ -782,6 +795,7 @@ pub(super) fn of_group(group: usize) -> String {
     match group {
         0 => String::new(),
         TIME_GROUP => " (time)".to_owned(),
+        ANNOUNCED_GROUP => " (placement)".to_owned(),
         _ => format!(" (group {group})"),
     }
 }

@@ -18,6 +18,11 @@
 //! half of these worlds they also merge neighbours. Members of the new groups are replaced, leave
 //! and come back. The node that gets a commit to several groups drives it.
 //!
+//! # Placement
+//! In half of the worlds with several groups, the nodes also place them as servers do: they
+//! announce what they lead, keep three copies of each group, and even out data, load and leaders.
+//! A commit is then split by the announced groups, which may be out of date.
+//!
 //! # Comparisons
 //! In a part of the worlds, leaders compare the replicas of their groups. There is no fault that
 //! changes a row without breaking a checksum, so a difference is a violation: [`Node::check`]
@@ -27,6 +32,7 @@
 //! In some of the worlds with one group, all nodes begin with the program of cluster version 1. A
 //! node may switch to the newer program when it restarts, and never goes back.
 
+mod placing;
 mod requests;
 
 use std::cell::RefCell;
@@ -41,10 +47,12 @@ use cluster::{
     ReplicaOptions, TIME, TableWrite, VERSION, node_of,
 };
 use env::{Clock, Disk, ManualClock, OpenMode, SeededRandom};
+use placement::ANNOUNCED;
 use raft::{LogIndex, Raft, ReadMode, ReplicaId, Role, Ticks};
 
+use self::placing::Placing;
 use super::clock::{MS, SECOND, Time};
-use super::node::{Applied, Host, Node, NodeInput, NodeOutput, Promise, draw_quiet};
+use super::node::{Applied, Host, Node, NodeInput, NodeOutput, Order, Promise, draw_quiet};
 
 /// The state is hashed at multiples of this number of entries, because hashing reads all of it.
 const HASHED_ENTRIES: u64 = 64;
@@ -123,6 +131,9 @@ const SPLIT_KEYS: [&str; 6] = ["", "a2", "l2", "r1", "r2", "r4"];
 /// The group number of messages about the time, in the world.
 pub(crate) const TIME_GROUP: usize = usize::MAX;
 
+/// The same for announcements of the placement.
+pub(crate) const ANNOUNCED_GROUP: usize = usize::MAX - 1;
+
 /// A node with replicas of the database.
 pub struct ClusterNode {
     node: cluster::Node,
@@ -137,6 +148,8 @@ pub struct ClusterNode {
     keyspaces: usize,
     has_splits: bool,
     has_merges: bool,
+    raft_options: raft::Options,
+    placing: Option<Placing>,
     /// Open client requests, by the request number within the node: the set of clients, the request
     /// number in the world, and the state of the request.
     calls: BTreeMap<u64, (usize, u64, Call)>,
@@ -229,6 +242,8 @@ impl Node for ClusterNode {
             keyspaces: config.groups,
             has_splits: config.has_splits,
             has_merges: has_merges(config),
+            raft_options: config.options.raft.clone(),
+            placing: None,
             calls: BTreeMap::new(),
             next_call: 1,
             outputs: Vec::new(),
@@ -260,6 +275,7 @@ impl Node for ClusterNode {
         let read = read.chain(self.writing.as_ref().map(|(due, _)| *due));
         let flush = self.flushing.as_ref().filter(|_| self.node.awaits_flush());
         let read = read.chain(flush.map(|(due, _)| *due));
+        let read = read.chain(self.placing.as_ref().map(Placing::next_deadline));
         self.node.next_deadline().into_iter().chain(read).min().map(|ticks| Time(ticks.0))
     }
 
@@ -281,6 +297,28 @@ impl Node for ClusterNode {
 
     fn has_splits(config: &ClusterNodeConfig) -> bool {
         config.has_splits
+    }
+
+    fn can_place(config: &ClusterNodeConfig) -> bool {
+        config.has_splits
+    }
+
+    fn order(&mut self, now: Time, order: Order) {
+        match (order, &mut self.placing) {
+            (Order::Place { started }, placing) => {
+                *placing = Some(Placing::new(&self.node, &self.raft_options, started));
+            }
+            (Order::Drain(node), Some(placing)) => placing.drain(node),
+            (Order::Move { to, seed }, Some(placing)) => {
+                placing.move_any(to, &mut SeededRandom::new(seed), Ticks(now.0));
+            }
+            (Order::Rest, _) => (self.has_splits, self.has_merges) = (false, false),
+            (_, None) => {}
+        }
+    }
+
+    fn is_drained(&self) -> bool {
+        self.placing.as_ref().is_some_and(|placing| placing.is_drained(self.node.id()))
     }
 
     fn groups_here(&self) -> Vec<usize> {
@@ -334,7 +372,13 @@ impl Node for ClusterNode {
                 self.versions.insert(from, u64::from(bytes.first().copied().unwrap_or(1)));
                 self.tell_versions();
                 let bytes = bytes.slice(1.min(bytes.len())..);
-                Some(Input::Message { group: id, from, bytes })
+                match self.placing.as_mut().filter(|_| id == ANNOUNCED) {
+                    Some(placing) => {
+                        placing.hear(from, &bytes, ticks);
+                        None
+                    }
+                    None => Some(Input::Message { group: id, from, bytes }),
+                }
             }
             NodeInput::DiskWork(ticket) => {
                 if let Some(work) = self.node.log_work(ticket)
@@ -346,9 +390,9 @@ impl Node for ClusterNode {
             }
             NodeInput::DiskDone(ticket) => Some(Input::DiskDone { ticket, result: Ok(()) }),
             NodeInput::Request { id, bytes } => Some(self.admit(group, id, &bytes, out)),
-            NodeInput::Transfer(to) => Some(self.order(group, cluster::Request::Transfer(to))),
+            NodeInput::Transfer(to) => Some(self.request(group, cluster::Request::Transfer(to))),
             NodeInput::Change { voters, learners } => {
-                Some(self.order(group, cluster::Request::Change { voters, learners }))
+                Some(self.request(group, cluster::Request::Change { voters, learners }))
             }
             NodeInput::Wake => Some(Input::Wake { group: id }),
         };
@@ -356,6 +400,7 @@ impl Node for ClusterNode {
             self.drive(ticks, input);
         }
         self.settle(ticks, out);
+        self.place(ticks, out);
         self.read_beside(ticks, out);
         self.write_beside(ticks, out);
         self.compare_beside(ticks, out);
@@ -422,7 +467,11 @@ fn has_merges(config: &ClusterNodeConfig) -> bool {
 
 /// Returns the group that has a number in the world, from 0.
 fn group_id(group: usize) -> u64 {
-    if group == TIME_GROUP { TIME } else { FIRST_GROUP + group as u64 }
+    match group {
+        TIME_GROUP => TIME,
+        ANNOUNCED_GROUP => ANNOUNCED,
+        _ => FIRST_GROUP + group as u64,
+    }
 }
 
 fn number_of(group: u64) -> usize {
@@ -561,7 +610,7 @@ impl ClusterNode {
         let is_due = self.gc_entries > 0 && applied.0 >= index.0 + self.gc_entries;
         if is_due && replica.role() == Role::Leader {
             self.collected = (applied, replica.last_timestamp());
-            let input = self.order(0, cluster::Request::SetGc(newest));
+            let input = self.request(0, cluster::Request::SetGc(newest));
             self.drive(now, input);
         }
     }
@@ -587,7 +636,7 @@ impl ClusterNode {
         (replica.is_ready() && replica.keys().contains(&at) && replica.keys().start != at).then(
             || {
                 let new = FIRST_GROUP + 1 + self.random.below(1 << 40);
-                self.order(group, cluster::Request::Split { group: new, at })
+                self.request(group, cluster::Request::Split { group: new, at })
             },
         )
     }
@@ -602,7 +651,7 @@ impl ClusterNode {
         let replica = self.replica(group);
         if replica.is_ready() {
             let at = replica.keys().start.clone();
-            let input = self.order(group, cluster::Request::Merge { at });
+            let input = self.request(group, cluster::Request::Merge { at });
             self.drive(now, input);
         }
     }
@@ -633,6 +682,7 @@ impl ClusterNode {
         let led: Vec<usize> = self.node.groups().filter_map(shard).collect();
         if self.node.take_news() {
             self.led = led;
+            self.placing.iter_mut().for_each(|placing| placing.has_news = true);
         } else {
             assert_eq!(led, self.led, "a node has another shard without telling");
         }
@@ -692,7 +742,7 @@ impl ClusterNode {
         Input::Request { group: group_id(group), id, request }
     }
 
-    fn order(&mut self, group: usize, request: cluster::Request) -> Input {
+    fn request(&mut self, group: usize, request: cluster::Request) -> Input {
         self.call((group, 0), group, Call::Order, request)
     }
 }

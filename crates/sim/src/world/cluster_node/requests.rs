@@ -78,7 +78,7 @@ impl ClusterNode {
                     Ok(Some(group)) => {
                         self.call(of, group, Call::Begin { keys }, cluster::Request::Begin)
                     }
-                    _ => self.refuse(of, Reply::NotLeader { leader: None }, out),
+                    _ => self.refer(of, &first.unwrap_or_default(), out),
                 }
             }
             Ok(Request::Commit { read_ts, reads, writes }) => {
@@ -115,7 +115,7 @@ impl ClusterNode {
                 let call = Call::Commit { is_repeated };
                 self.call(of, group, call, cluster::Request::Commit(commit))
             }
-            Ok(None) => self.refuse(of, Reply::NotLeader { leader: None }, out),
+            Ok(None) => self.refer(of, commit.anchor.as_deref().unwrap_or_default(), out),
             Ok(Some(_)) | Err(()) => match self.parts_of(&commit) {
                 Some(parts) => {
                     let request = match is_repeated {
@@ -133,8 +133,10 @@ impl ClusterNode {
     /// the groups of all its keys.
     fn parts_of(&self, commit: &Commit) -> Option<Vec<Commit>> {
         let replicas = self.node.groups().filter_map(|group| self.node.replica(group));
-        let mut parts: Vec<_> =
-            replicas.filter_map(|replica| commit.part_in(replica.keys())).collect();
+        let mut parts: Vec<_> = match &self.placing {
+            Some(all) => all.shards().iter().filter_map(|it| commit.part_in(&it.keys)).collect(),
+            None => replicas.filter_map(|replica| commit.part_in(replica.keys())).collect(),
+        };
         let found = parts.iter().map(|part| part.points.len() + part.writes.len()).sum::<usize>();
         let anchor = commit.anchor.as_ref()?;
         parts.sort_by_key(|part| part.writes.iter().all(|(key, _)| key != anchor));
@@ -159,12 +161,17 @@ impl ClusterNode {
     ) -> Input {
         let range = engine_range(of.0, &range);
         let Ok(Some(group)) = self.group_of([&range.start].into_iter()) else {
-            return self.refuse(of, Reply::NotLeader { leader: None }, out);
+            return self.refer(of, &range.start, out);
         };
         let range = range.common(self.replica(group).keys());
         let end = range.end.clone().expect("the range of a client has an end");
         let call = Call::Scan { group, epoch: self.replica(group).epoch(), read_ts, end };
         self.call(of, group, call, cluster::Request::Scan { read_ts, range, limit })
+    }
+
+    /// Refuses a request about a key of which this node has no replica.
+    fn refer(&mut self, of: (usize, u64), key: &[u8], out: &mut Vec<(usize, NodeOutput)>) -> Input {
+        self.refuse(of, Reply::NotLeader { leader: self.announced_leader(key) }, out)
     }
 
     fn refuse(
@@ -246,7 +253,7 @@ impl ClusterNode {
             return None;
         };
         let Ok(Some(group)) = self.group_of([&key].into_iter()) else {
-            self.refuse(of, Reply::NotLeader { leader: None }, out);
+            self.refer(of, &key, out);
             return None;
         };
         let call = Call::Get { keys, read_ts, values };

@@ -7,7 +7,7 @@ use crate::usage::ALL_PROCESSORS;
 /// Returns what is to be said of a shard, one sentence each; nothing if it is unknown.
 pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
     let Some(shard) = layout.shards.get(&group) else { return Vec::new() };
-    let mut said = vec![place(group, &shard.voters, shard.leader)];
+    let mut said = vec![say_place(group, &shard.voters, shard.leader)];
     if shard.voters.is_empty() {
         return said;
     }
@@ -34,7 +34,7 @@ pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
 }
 
 /// Says which nodes vote for a shard, and which leads it.
-pub(crate) fn place(group: u64, voters: &[NodeId], leader: Option<NodeId>) -> String {
+pub fn say_place(group: u64, voters: &[NodeId], leader: Option<NodeId>) -> String {
     match (voters, leader) {
         ([], _) => format!("no node says that it leads shard {group}: most of its nodes are away"),
         (_, Some(leader)) => {

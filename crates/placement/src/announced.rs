@@ -24,10 +24,10 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
 use crate::addresses::{Addresses, NodeId};
-use crate::shards::ShardView;
+use crate::view::ShardView;
 
 /// Takes the place of a group in these messages.
-pub(crate) const ANNOUNCED: u64 = 1;
+pub const ANNOUNCED: u64 = 1;
 
 /// The first byte of a message with addresses.
 const ADDRESSES: u8 = 4;
@@ -40,14 +40,15 @@ pub(crate) struct Announced {
     pub(crate) is_new: bool,
 }
 
-pub(crate) fn encode_addresses(addresses: &Addresses) -> Bytes {
+/// Returns a message with addresses.
+pub fn encode_addresses(addresses: &Addresses) -> Bytes {
     let mut out = vec![ADDRESSES];
     addresses.encode(&mut out);
     Bytes::from(out)
 }
 
 /// Returns the addresses in a message; `None` if it is another one.
-pub(crate) fn decode_addresses(bytes: &[u8]) -> Option<Addresses> {
+pub fn decode_addresses(bytes: &[u8]) -> Option<Addresses> {
     let addresses = bytes.strip_prefix(&[ADDRESSES])?;
     Addresses::decode(&mut Reader::new(addresses)).ok()
 }
@@ -105,6 +106,12 @@ impl Announced {
                 self.is_new = true;
             }
         }
+    }
+
+    /// Returns the leader of a shard, if it has named the voters and a node is not among them.
+    pub(crate) fn leader_without(&self, group: u64, node: NodeId) -> Option<NodeId> {
+        let ShardView { voters, leader, .. } = self.shards.get(&group)?;
+        leader.filter(|_| !voters.is_empty() && voters.iter().all(|(voter, _)| *voter != node))
     }
 
     /// Returns all shards that are known, from the replicas of this node and from other nodes. No

@@ -9,8 +9,24 @@ use raft::{LogIndex, ReplicaId, Ticks};
 
 use crate::addresses::NodeId;
 use crate::plan::{GIVEN_AT_ONCE, Layout};
-use crate::shards::ShardView;
-use crate::status::Weakest;
+use crate::view::ShardView;
+
+/// Maximum lag, in entries, of a replica that can get a vote or take over. It receives them while
+/// that is done.
+pub const LAG_MAX: u64 = 256;
+
+/// A shard of which not all nodes may be there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Weakest {
+    /// Its number.
+    pub shard: u64,
+    /// How many nodes, whichever they are, can fail before it stops.
+    pub can_lose: usize,
+    /// False if it has stopped already.
+    pub has_majority: bool,
+    /// The nodes that should have it, and lack data or do not answer.
+    pub missing: Vec<NodeId>,
+}
 
 /// When a replica counts as ready to take over.
 #[derive(Debug, Clone, Copy)]
@@ -18,14 +34,12 @@ pub(crate) struct Ready {
     pub(crate) now: Ticks,
     /// It was heard within this time.
     pub(crate) silent_ticks: u64,
-    /// It lacks at most so many entries. They arrive before the leadership changes.
-    pub(crate) lag_max: u64,
 }
 
 /// Returns the voters of a group that this node leads, and whether each has the data and answers.
 pub(crate) fn voters(replica: &Replica, ready: Ready) -> Vec<(NodeId, bool)> {
-    let Ready { now, silent_ticks, lag_max } = ready;
-    let enough = LogIndex(replica.commit_index().0.saturating_sub(lag_max).max(1));
+    let Ready { now, silent_ticks } = ready;
+    let enough = LogIndex(replica.commit_index().0.saturating_sub(LAG_MAX).max(1));
     let config = replica.raft().current_config().1;
     let others = replica.raft().others().filter(|other| config.is_voter(other.id)).map(|other| {
         let answers = replica.raft().hears(other.id, silent_ticks, now);
@@ -103,8 +117,12 @@ pub(crate) fn leaders_to_move<'r>(
     let mut moves = Vec::new();
     while moves.len() < GIVEN_AT_ONCE {
         let heirs = replicas.iter().filter_map(|(group, replica)| {
-            let is_excluded =
-                |to| is_drained(to) || !is_drained(own) && layout.would_overload(*group, to);
+            let is_excluded = |to| {
+                is_drained(to)
+                    || !is_drained(own)
+                        && layout.would_overload(*group, to)
+                        && !cfg!(mutant = "leads_to_and_fro")
+            };
             let (node, others) = heir(replica, &led, ready, is_excluded)?;
             let work = layout.shards.get(group).map_or(0, |shard| shard.processors());
             let to = NodeId(node_of(node).0);

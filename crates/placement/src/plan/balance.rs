@@ -181,7 +181,7 @@ impl Layout {
             let there = self.pressure(to.node, to.held.with(shard));
             let here = self.pressure(from.node, from.held.without(shard));
             // A shard that takes much processor time is placed by that.
-            let helps = there < from.pressure * NOISE;
+            let helps = there < from.pressure * NOISE || cfg!(mutant = "moves_to_and_fro");
             if why != Reason::Room && (!helps || shard.is_hot()) {
                 return None;
             }

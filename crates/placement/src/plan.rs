@@ -22,7 +22,7 @@
 //! * A shard on the way to other nodes counts there, so leaders do not all choose the same one.
 //!
 //! # Not here
-//! Clocks and messages: [`crate::placement`] collects what is decided from, and carries plans out.
+//! Clocks and messages: [`crate::moves`] collects what is decided from, and carries plans out.
 
 mod balance;
 mod partners;

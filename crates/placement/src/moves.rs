@@ -23,23 +23,24 @@ use raft::{Config, LogIndex, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
 use crate::facts::Facts;
+use crate::leaders::LAG_MAX;
 use crate::plan::{BUSY, Candidate, Layout, Next, Placed, Plan, Reason, Relief, Room};
-use crate::shards::ShardView;
 use crate::usage::{ShardUsage, Usage};
+use crate::view::ShardView;
 
 /// Time without a message after which a node gets no copies. Nodes announce themselves every
 /// second, and a restart takes less than this.
-const SILENT_TICKS: u64 = 5000;
+const SILENT_MS: u64 = 5000;
 
 /// Interval at which leaders look for a reason to move a shard: that of the announcements.
-const PLAN_TICKS: u64 = 1000;
+const PLAN_MS: u64 = 1000;
 
 /// Time for which a plan of a node that does not lead the shard is announced: enough for its leader
 /// to hear of it, or for the next leader.
-const HELD_TICKS: u64 = 10_000;
+const HELD_MS: u64 = 10_000;
 
 /// Time for which a node is busy before it gives work away, and again after that: three measures.
-const BUSY_TICKS: u64 = 15_000;
+const BUSY_MS: u64 = 15_000;
 
 /// What another node has announced.
 #[derive(Debug, Default)]
@@ -50,8 +51,9 @@ struct Heard {
 }
 
 /// The placement of shards, as one node knows it.
-pub(crate) struct Placement {
+pub struct Placement {
     own: NodeId,
+    ticks_per_ms: u64,
     facts: Facts,
     /// When the node stops to announce a plan, unless it leads the shard.
     held_until: BTreeMap<u64, Ticks>,
@@ -70,9 +72,12 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    pub(crate) fn new(own: NodeId, zone: &str, copies: usize) -> Placement {
+    /// Returns that of a node which has just started. `copies` is the number asked for of each
+    /// shard. All times are in the ticks of the replicas.
+    pub fn new(own: NodeId, zone: &str, copies: usize, ticks_per_ms: u64) -> Placement {
         Placement {
             own,
+            ticks_per_ms,
             facts: Facts { zone: zone.to_string(), ..Facts::default() },
             held_until: BTreeMap::new(),
             heard: BTreeMap::new(),
@@ -84,6 +89,10 @@ impl Placement {
             busy_since: None,
             is_new: false,
         }
+    }
+
+    pub(crate) fn ticks(&self, ms: u64) -> u64 {
+        ms * self.ticks_per_ms
     }
 
     /// Returns the cluster as it was a moment ago.
@@ -107,23 +116,23 @@ impl Placement {
     }
 
     /// Returns true if a node is to have neither votes nor leaderships.
-    pub(crate) fn is_drained(&self, node: NodeId) -> bool {
+    pub fn is_drained(&self, node: NodeId) -> bool {
         self.facts.drained.contains_key(&node)
     }
 
     /// Sets whether the disk of this node has room for more data.
-    pub(crate) fn set_room(&mut self, room: Room) {
+    pub fn set_room(&mut self, room: Room) {
         self.facts.room = room;
     }
 
     /// Sets what this node has measured.
-    pub(crate) fn set_usage(&mut self, usage: Usage, now: Ticks) {
+    pub fn set_usage(&mut self, usage: Usage, now: Ticks) {
         self.busy_since = (usage.processors >= BUSY).then(|| self.busy_since.unwrap_or(now));
         self.facts.usage = Some(usage);
     }
 
     /// Returns the last measures of the shards; of the first one only if this node leads it.
-    pub(crate) fn shard_usage(&self) -> BTreeMap<u64, ShardUsage> {
+    pub fn shard_usage(&self) -> BTreeMap<u64, ShardUsage> {
         let first = self.facts.usage.as_ref().and_then(|it| it.shards.get_key_value(&FIRST_GROUP));
         let others = self.layout.shards.iter();
         let others = others.filter_map(|(group, shard)| Some((group, shard.usage.as_ref()?)));
@@ -131,7 +140,7 @@ impl Placement {
     }
 
     /// Has a node be emptied until it starts again.
-    pub(crate) fn drain(&mut self, node: NodeId, addresses: &Addresses) {
+    pub fn drain(&mut self, node: NodeId, addresses: &Addresses) {
         let started = addresses.of(node).map_or(0, |place| place.since_ms);
         self.is_new |= self.facts.drained.insert(node, started) != Some(started);
     }
@@ -144,7 +153,7 @@ impl Placement {
 
     fn hold(&mut self, group: u64, plan: Plan, now: Ticks) {
         self.facts.plans.insert(group, plan);
-        self.held_until.insert(group, now.after(HELD_TICKS));
+        self.held_until.insert(group, now.after(self.ticks(HELD_MS)));
     }
 
     /// Takes a message of another node.
@@ -173,11 +182,10 @@ impl Placement {
         first: &Config,
         all: &[ShardView],
         addresses: &Addresses,
-        lag_max: u64,
         now: Ticks,
     ) -> Vec<(u64, Request)> {
         let led = |group: u64| node.replica(group).filter(|replica| replica.is_ready());
-        let is_due = now >= self.planned_at.after(PLAN_TICKS);
+        let is_due = now >= self.planned_at.after(self.ticks(PLAN_MS));
         if std::mem::take(&mut self.is_stale) || is_due {
             self.look_at_nodes(first, addresses, now);
             self.look_at_shards(all, |group| led(group).is_some(), now);
@@ -207,13 +215,13 @@ impl Placement {
             }
             let next = if first.members().len() <= self.layout.copies {
                 let [voters, learners] = [&first.voters, &first.learners].map(|ids| sorted(ids));
-                next_members(replica, &voters, &learners, lag_max)
+                next_members(replica, &voters, &learners)
             } else {
                 if is_due {
                     self.decide(group, config, &balance, now);
                 }
                 let plan = self.facts.plans.get(&group);
-                plan.and_then(|plan| next_members(replica, &plan.nodes, &[], lag_max))
+                plan.and_then(|plan| next_members(replica, &plan.nodes, &[]))
             };
             if let Some([voters, learners]) = next {
                 requests.push((group, Request::Change { voters, learners }));
@@ -224,11 +232,7 @@ impl Placement {
 
     /// Returns the next voters and learners of the first shard, if its votes can be in more zones.
     /// `ready` are nodes that have all of its data.
-    pub(crate) fn vote_in_zones(
-        &self,
-        config: &Config,
-        ready: &[NodeId],
-    ) -> Option<[Vec<ReplicaId>; 2]> {
+    pub fn vote_in_zones(&self, config: &Config, ready: &[NodeId]) -> Option<[Vec<ReplicaId>; 2]> {
         let voters = sorted(&config.voters);
         let spares = ready.iter().filter(|node| !voters.contains(node)).copied().collect();
         let other = self.layout.other_zone(FIRST_GROUP, &voters, spares, Some(self.own));
@@ -257,7 +261,7 @@ impl Placement {
         let nodes = sorted(&first.members()).into_iter().map(|node| {
             let (heard, facts) = (self.heard.get(&node), self.facts_of(node));
             let usage = facts.and_then(|facts| facts.usage.as_ref());
-            let answers = heard.is_some_and(|heard| heard.at.after(SILENT_TICKS) > now);
+            let answers = heard.is_some_and(|heard| heard.at.after(self.ticks(SILENT_MS)) > now);
             let candidate = Candidate {
                 zone: facts.map(|facts| facts.zone.clone()).unwrap_or_default(),
                 is_up: node == self.own || answers,
@@ -275,7 +279,8 @@ impl Placement {
 
     fn look_at_shards(&mut self, all: &[ShardView], leads: impl Fn(u64) -> bool, now: Ticks) {
         let mut heard: BTreeMap<u64, Vec<Plan>> = BTreeMap::new();
-        let others = self.heard.values().filter(|heard| heard.at.after(SILENT_TICKS) > now);
+        let others =
+            self.heard.values().filter(|heard| heard.at.after(self.ticks(SILENT_MS)) > now);
         for (group, plan) in others.filter_map(|it| it.facts.as_ref()).flat_map(|it| &it.plans) {
             heard.entry(*group).or_default().push(plan.clone());
         }
@@ -337,13 +342,14 @@ impl Placement {
         let is_usable = |node: NodeId| {
             self.layout.nodes.get(&node).is_some_and(|node| node.is_up && !node.is_drained)
         };
-        let is_possible = plan.is_alive(voters) && plan.new_nodes().all(is_usable);
+        let is_possible = plan.is_alive(voters)
+            && (plan.new_nodes().all(is_usable) || cfg!(mutant = "keeps_void_plans"));
         Some(plan).filter(|_| is_possible)
     }
 
     /// Returns how this node gives work away, if it has been busy for long.
     fn relief(&mut self, now: Ticks) -> Option<Relief> {
-        self.busy_since.filter(|since| since.after(BUSY_TICKS) <= now)?;
+        self.busy_since.filter(|since| since.after(self.ticks(BUSY_MS)) <= now)?;
         self.busy_since = Some(now);
         self.layout.relief(self.own)
     }
@@ -355,7 +361,7 @@ impl Placement {
         // A node that has just started does not know all shards. Programs that measure nothing have
         // other aims, and would move shards back.
         let mut nodes = self.layout.nodes.iter().filter(|(_, node)| node.is_up);
-        let is_ready = started_at.after(SILENT_TICKS) <= now
+        let is_ready = started_at.after(self.ticks(SILENT_MS)) <= now
             && !self.layout.is_everywhere()
             && nodes.all(|(_, node)| node.processors.is_some());
         let due = if is_ready { self.layout.balance() } else { Vec::new() };
@@ -409,12 +415,11 @@ fn sorted(ids: &[ReplicaId]) -> Vec<NodeId> {
 }
 
 /// Returns the next voters and learners of a group on its way to other nodes; `None` if it is
-/// there, or has to wait. A replica that lacks more than `lag_max` entries learns before it votes.
+/// there, or has to wait. A replica that lacks more than [`LAG_MAX`] entries learns before it votes.
 fn next_members(
     replica: &Replica,
     wanted: &[NodeId],
     standing_by: &[NodeId],
-    lag_max: u64,
 ) -> Option<[Vec<ReplicaId>; 2]> {
     let config = replica.raft().current_config().1;
     let (voters, mut learners) = (sorted(&config.voters), sorted(&config.learners));
@@ -429,7 +434,7 @@ fn next_members(
         learners.extend(new);
         return Some([ids(&voters), ids(&learners)]);
     }
-    let enough = LogIndex(replica.commit_index().0.saturating_sub(lag_max).max(1));
+    let enough = LogIndex(replica.commit_index().0.saturating_sub(LAG_MAX).max(1));
     let has_data = |node: &NodeId| {
         let is_it = |id: ReplicaId| node_of(id).0 == node.0;
         let mut others = replica.raft().others();

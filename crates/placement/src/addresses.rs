@@ -53,7 +53,7 @@ impl Addresses {
     }
 
     /// Removes the addresses of nodes that have left the cluster. Returns true if there were any.
-    pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) -> bool {
+    pub fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) -> bool {
         let before = self.0.len();
         self.0.retain(|node, _| is_member(*node));
         self.0.len() != before
@@ -77,7 +77,7 @@ impl Addresses {
     }
 
     /// Appends their encoding: a count, then node, time and address of each.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.0.len() as u64);
         for (node, place) in &self.0 {
             put_varint(out, node.0);
@@ -86,7 +86,11 @@ impl Addresses {
         }
     }
 
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Addresses, Truncated> {
+    /// Reads what [`Addresses::encode`] has written.
+    ///
+    /// # Errors
+    /// If it is cut short.
+    pub fn decode(reader: &mut Reader<'_>) -> Result<Addresses, Truncated> {
         let mut addresses = Addresses::default();
         for _ in 0..reader.varint()? {
             let (node, since_ms) = (NodeId(reader.varint()?), reader.varint()?);

@@ -1,0 +1,217 @@
+//! What an operator asks of the placement, and why that may not be possible.
+//!
+//! Any node takes an order and announces it. The leader of the shard carries it out. So nothing is
+//! lost if the leader changes: the operator repeats the order until it is carried out.
+
+use cluster::FIRST_GROUP;
+use raft::Ticks;
+
+use crate::addresses::NodeId;
+use crate::explain::{explain, names, say_place};
+use crate::moves::Placement;
+use crate::plan::{Layout, Next, Plan, Reason, replaced};
+
+impl Placement {
+    /// Returns true if this node has heard of a shard besides the first.
+    pub fn knows(&self, shard: u64) -> bool {
+        self.layout().shards.contains_key(&shard)
+    }
+
+    /// Returns true if no leader has told yet on which nodes a shard is.
+    pub fn is_unclear(&self, shard: u64) -> bool {
+        is_unclear(self.layout(), shard)
+    }
+
+    /// Has a copy of a shard move from one node to another. Returns true once it is there; until
+    /// then the order has to be repeated.
+    ///
+    /// # Errors
+    /// A sentence, if the shard is not on the first node, or the second one cannot take it.
+    pub fn move_shard(
+        &mut self,
+        shard: u64,
+        (from, to): (NodeId, NodeId),
+        now: Ticks,
+    ) -> Result<bool, String> {
+        if self.is_unclear(shard) {
+            return Ok(false);
+        }
+        let plan = order(self.layout(), shard, from, to, |leader| self.knows_plans(leader))?;
+        Ok(plan.map(|plan| self.order(shard, plan, now)).is_none())
+    }
+
+    /// Says why a shard is where it is, and what keeps it from moving: one sentence each.
+    pub fn explain(&self, shard: u64) -> Vec<String> {
+        explain(self.layout(), shard)
+    }
+
+    /// Returns the shards of which a node has a vote, or the leadership, or may have.
+    pub fn left_on(&self, node: NodeId) -> Vec<u64> {
+        left_on(self.layout(), node)
+    }
+
+    /// Says why a shard cannot leave a drained node, if no other can take it.
+    pub fn blocker(&self, shard: u64) -> Option<String> {
+        blocker(self.layout(), shard)
+    }
+
+    /// Returns what keeps drained nodes from being empty, one sentence for each.
+    pub fn not_empty(&self) -> Vec<String> {
+        let layout = self.layout();
+        let drained = layout.nodes.iter().filter(|(_, node)| node.is_drained);
+        let said = drained.filter_map(|(node, _)| {
+            let mut left = left_on(layout, *node);
+            left.retain(|shard| !is_unclear(layout, *shard));
+            let first = left.first()?;
+            let count = left.len();
+            Some(left.iter().find_map(|shard| blocker(layout, *shard)).unwrap_or_else(|| {
+                format!(
+                    "node {node} is drained, and still has {count} of the shards: `holm cluster \
+                     explain {first}` says what one of them waits for"
+                )
+            }))
+        });
+        said.collect()
+    }
+}
+
+/// Returns the plan for an operator's order; `None` if it is carried out.
+fn order(
+    layout: &Layout,
+    shard: u64,
+    from: NodeId,
+    to: NodeId,
+    knows_plans: impl Fn(NodeId) -> bool,
+) -> Result<Option<Plan>, String> {
+    if shard == FIRST_GROUP {
+        return Err(format!("shard {shard} is on all nodes, and does not move"));
+    }
+    let Some(placed) = layout.shards.get(&shard) else {
+        return Err(format!("shard {shard} is not known any more: ask again"));
+    };
+    let voters = &placed.voters;
+    if voters.contains(&to) && !voters.contains(&from) {
+        return Ok(None);
+    }
+    if let Some(plan) = placed.plan.as_ref().filter(|it| it.why == Reason::Order && !it.is_done()) {
+        // While the group changes, it has both nodes.
+        let is_same = plan.nodes.contains(&to) && !plan.nodes.contains(&from);
+        return match is_same && plan.was.contains(&from) {
+            true => Ok(Some(plan.clone())),
+            false => Err(format!(
+                "shard {shard} is on its way to {}: ask again when it is there",
+                names(&plan.nodes)
+            )),
+        };
+    }
+    if layout.is_everywhere() {
+        return Err(format!("shard {shard} is on all nodes: there is none to move it to"));
+    }
+    if !voters.contains(&from) {
+        return Err(format!("shard {shard} is not on node {from}: it is on {}", names(voters)));
+    }
+    if voters.contains(&to) {
+        return Err(format!("shard {shard} is on node {to} already"));
+    }
+    match layout.nodes.get(&to) {
+        None => return Err(format!("there is no node {to}")),
+        Some(node) if !node.is_up => return Err(format!("node {to} does not answer")),
+        Some(node) if node.is_drained => {
+            return Err(format!("node {to} is drained: start it again first"));
+        }
+        Some(_) => {}
+    }
+    match placed.leader {
+        Some(leader) if !knows_plans(leader) => Err(format!(
+            "node {leader}, which leads shard {shard}, runs an older program: upgrade it first"
+        )),
+        _ => Ok(Some(replaced(voters, from, to, Reason::Order))),
+    }
+}
+
+/// That is so after each change of leaders.
+fn is_unclear(layout: &Layout, shard: u64) -> bool {
+    layout.shards.get(&shard).is_some_and(|placed| placed.voters.is_empty())
+}
+
+fn left_on(layout: &Layout, node: NodeId) -> Vec<u64> {
+    let has = layout.shards.iter().filter(|(group, shard)| {
+        shard.voters.contains(&node) || shard.leader == Some(node) || is_unclear(layout, **group)
+    });
+    has.map(|(group, _)| *group).collect()
+}
+
+fn blocker(layout: &Layout, shard: u64) -> Option<String> {
+    let placed = layout.shards.get(&shard)?;
+    if placed.voters.is_empty() {
+        return Some(say_place(shard, &[], None));
+    }
+    let is_stuck = !layout.is_everywhere()
+        && matches!(layout.next(shard, &placed.voters, &[]), Next::Stuck(_));
+    is_stuck
+        .then(|| explain(layout, shard).swap_remove(1))
+        .map(|why| format!("shard {shard}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::{Candidate, Placed};
+
+    /// Five nodes, of which 4 is silent and 5 is drained, and shard 7 on three of them.
+    fn layout(plan: Option<Plan>) -> Layout {
+        let node = |id| {
+            let candidate =
+                Candidate { is_up: id != 4, is_drained: id == 5, ..Candidate::default() };
+            (NodeId(id), candidate)
+        };
+        let voters = [1, 2, 3].map(NodeId).to_vec();
+        let shard = Placed { voters, leader: Some(NodeId(1)), plan, ..Placed::default() };
+        let nodes = (1..=6).map(node).collect();
+        Layout { copies: 3, nodes, shards: [(7, shard)].into() }
+    }
+
+    #[test]
+    fn an_order_that_cannot_be_carried_out_is_refused_with_the_reason() {
+        let check = |shard, [from, to]: [u64; 2], expected: &str| {
+            let ordered = order(&layout(None), shard, NodeId(from), NodeId(to), |_| true);
+            let said = match ordered {
+                Ok(None) => "done".to_string(),
+                Ok(Some(plan)) => names(&plan.nodes),
+                Err(error) => error,
+            };
+            assert!(said.contains(expected), "{said}");
+        };
+        check(7, [1, 6], "nodes 2, 3 and 6");
+        check(7, [6, 1], "done");
+        check(7, [1, 2], "is on node 2 already");
+        check(7, [6, 5], "is not on node 6: it is on nodes 1, 2 and 3");
+        check(7, [1, 4], "node 4 does not answer");
+        check(7, [1, 5], "node 5 is drained");
+        check(7, [1, 9], "there is no node 9");
+        check(FIRST_GROUP, [1, 6], "is on all nodes");
+        let old = order(&layout(None), 7, NodeId(1), NodeId(6), |_| false);
+        assert!(old.unwrap_err().contains("upgrade it first"));
+    }
+
+    #[test]
+    fn a_node_is_not_empty_while_a_new_leader_has_not_told_who_votes() {
+        let mut layout = layout(None);
+        assert_eq!(left_on(&layout, NodeId(2)), [7]);
+        assert_eq!(left_on(&layout, NodeId(6)), []);
+        layout.shards.get_mut(&7).unwrap().voters.clear();
+        assert_eq!(left_on(&layout, NodeId(2)), [7]);
+        let why = blocker(&layout, 7).unwrap();
+        assert!(why.contains("no node says that it leads shard 7"), "{why}");
+    }
+
+    #[test]
+    fn an_order_is_repeated_until_it_is_carried_out_and_no_other_comes_between() {
+        let voters = [1, 2, 3].map(NodeId);
+        let plan = replaced(&voters, NodeId(1), NodeId(6), Reason::Order);
+        let ordered =
+            |from, to| order(&layout(Some(plan.clone())), 7, NodeId(from), NodeId(to), |_| true);
+        assert_eq!(ordered(1, 6).unwrap(), Some(plan.clone()));
+        assert!(ordered(2, 6).unwrap_err().contains("on its way to nodes 2, 3 and 6"));
+    }
+}

@@ -1,0 +1,248 @@
+//! The regular work of one node for the placement: what it announces, and what it asks of the
+//! groups that it leads.
+//!
+//! ```text
+//!   its replicas ──┐                        ┌─► announcements: after each change, and every second
+//!                  ├─► all shards ─► place ─┼─► Change: a step of a plan
+//!   announcements ─┘                        └─► Transfer: a leadership, to a node with fewer
+//! ```
+
+use bytes::Bytes;
+use cluster::{FIRST_GROUP, Node, Request};
+use raft::{Config, ReplicaId, Ticks};
+
+use crate::addresses::{Addresses, NodeId};
+use crate::announced::{self, Announced};
+use crate::leaders::{self, Ready, Weakest, heir, leaders_to_move};
+use crate::moves::Placement;
+use crate::view::ShardView;
+
+/// Time between two leaderships that a node gives to others, so that each is known before the next
+/// is chosen.
+const BALANCE_MS: u64 = 1000;
+
+/// The same once this node has begun to hand its shards over, because it stops.
+const HANDED_OVER_MS: u64 = 60_000;
+
+/// Interval at which the other nodes are told of the shards that this one leads.
+const ANNOUNCE_MS: u64 = 1000;
+
+/// Interval at which replicas without a vote ask whether they were removed.
+const DOUBT_MS: u64 = 10_000;
+
+/// With more shards the regular work for them is done less often, so that it takes no larger part
+/// of the time: with a thousand, twice a second.
+const SHARDS_PER_MS: u64 = 2;
+
+/// What a driver does for a [`Placer`].
+#[derive(Debug)]
+pub enum Action {
+    /// Send a message for the group [`crate::ANNOUNCED`]. It may get lost.
+    Send {
+        /// The node that gets it.
+        to: NodeId,
+        /// The message.
+        bytes: Bytes,
+    },
+    /// Give a request to a replica of this node. Nothing waits for the answer.
+    Ask {
+        /// Its group.
+        group: u64,
+        /// The request.
+        request: Request,
+    },
+}
+
+/// The shards of the cluster as one node knows them, and its part in placing them.
+pub struct Placer {
+    /// A replica that was not heard for so long cannot take over.
+    silent_ticks: u64,
+    /// The shards of this node's replicas, as they were last told; empty while there is one.
+    own: Vec<ShardView>,
+    announced: Announced,
+    all: Vec<ShardView>,
+    announced_at: Ticks,
+    /// When this node last gave a leadership to another.
+    balanced_at: Ticks,
+    /// When the regular work is due.
+    due_at: Ticks,
+    doubted_at: Ticks,
+}
+
+impl Placer {
+    /// Returns one that knows no shards yet, for replicas with these options.
+    pub fn new(options: &raft::Options) -> Placer {
+        Placer {
+            silent_ticks: 2 * options.election_timeout_ticks,
+            own: Vec::new(),
+            announced: Announced::default(),
+            all: Vec::new(),
+            announced_at: Ticks(0),
+            balanced_at: Ticks(0),
+            due_at: Ticks(0),
+            doubted_at: Ticks(0),
+        }
+    }
+
+    /// Returns all shards that are known, in the order of their keys; none while there is one.
+    pub fn shards(&self) -> &[ShardView] {
+        &self.all
+    }
+
+    /// Takes a message of another node for the group [`crate::ANNOUNCED`].
+    pub fn hear(&mut self, placement: &mut Placement, from: NodeId, bytes: &[u8], now: Ticks) {
+        self.announced.hear(from, bytes);
+        placement.hear(from, bytes, now);
+    }
+
+    /// Returns true if [`Placer::look_at_shards`] has to be called although the replicas have no
+    /// news.
+    pub fn has_news(&self) -> bool {
+        self.announced.is_new
+    }
+
+    /// Takes the shards from the replicas and from what was heard. Returns true if they have
+    /// changed.
+    pub fn look_at_shards(
+        &mut self,
+        node: &mut Node,
+        placement: &mut Placement,
+        now: Ticks,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        let replicas = || node.groups().filter_map(|it| Some((it, node.replica(it)?)));
+        let count = replicas().count();
+        let is_same = count == self.own.len()
+            && self.own.iter().zip(replicas()).all(|(known, (at, it))| known.is_of(at, it));
+        // This node may have a replica of the first shard only.
+        let is_whole =
+            self.own.is_empty() && count == 1 && replicas().all(|(_, it)| it.epoch() == 1);
+        if (is_same || is_whole) && !self.announced.is_new {
+            return false;
+        }
+        self.own = replicas().map(|(group, replica)| ShardView::of(group, replica)).collect();
+        self.look_at_voters(node, now);
+        if !is_same {
+            self.announce(node, placement, now, out);
+        }
+        self.all = self.announced.merge(&self.own);
+        for group in announced::left_behind(&self.own, &self.all, NodeId(node.id().0)) {
+            tracing::info!(event = "absorbed", shard = group, "the shard was merged meanwhile");
+            node.leave_absorbed(group);
+        }
+        let leaders = self.all.iter().filter_map(|it| Some((it.keys.start.clone(), it.leader?.0)));
+        node.learn_leaders(leaders.map(|(start, node)| (start, ReplicaId(node))).collect());
+        placement.change();
+        true
+    }
+
+    /// Returns true if it is time for [`Placer::place`].
+    pub fn is_due(&self, now: Ticks) -> bool {
+        now >= self.due_at
+    }
+
+    /// Has the shards that this node leads be on the nodes where they belong, and gives some to
+    /// others that lead fewer. `first` is the configuration of the first shard.
+    pub fn place(
+        &mut self,
+        node: &mut Node,
+        placement: &mut Placement,
+        (first, addresses): (&Config, &Addresses),
+        now: Ticks,
+        out: &mut Vec<Action>,
+    ) {
+        let pause_ms = (self.own.len() as u64 / SHARDS_PER_MS).min(ANNOUNCE_MS);
+        self.due_at = now.after(placement.ticks(pause_ms));
+        // Where each node has each shard, those without a vote stand by.
+        let is_due = now >= self.doubted_at.after(placement.ticks(DOUBT_MS));
+        if is_due && !placement.layout().is_everywhere() {
+            self.doubted_at = now;
+            self.doubt(node);
+        }
+        let has_changed = self.look_at_voters(node, now);
+        self.announced.is_new |= has_changed;
+        let requests = placement.next(node, first, &self.all, addresses, now);
+        let is_new = placement.take_news();
+        if has_changed || is_new || now >= self.announced_at.after(placement.ticks(ANNOUNCE_MS)) {
+            self.announce(node, placement, now, out);
+        }
+        out.extend(requests.into_iter().map(|(group, request)| Action::Ask { group, request }));
+        if now < self.balanced_at.after(placement.ticks(BALANCE_MS)) {
+            return;
+        }
+        let led = node.groups().filter_map(|it| Some((it, node.replica(it)?)));
+        let led = led.filter(|(_, replica)| replica.is_ready());
+        let (layout, is_drained) = (placement.layout(), |node| placement.is_drained(node));
+        let (own, ready) = (NodeId(node.id().0), self.ready(now));
+        for (group, to) in leaders_to_move(own, &self.all, led, ready, layout, is_drained) {
+            self.balanced_at = now;
+            out.push(Action::Ask { group, request: Request::Transfer(to) });
+        }
+    }
+
+    /// Has another node lead a shard before this one stops, if one is ready.
+    pub fn hand_over(
+        &mut self,
+        node: &Node,
+        placement: &Placement,
+        group: u64,
+        now: Ticks,
+        out: &mut Vec<Action>,
+    ) {
+        let (led, is_drained) = (leaders::led(&self.all), |node| placement.is_drained(node));
+        let heir = node.replica(group).and_then(|it| heir(it, &led, self.ready(now), is_drained));
+        if let Some((to, _)) = heir {
+            // The others do not give it back before it has stopped.
+            self.balanced_at = now.after(placement.ticks(HANDED_OVER_MS));
+            out.push(Action::Ask { group, request: Request::Transfer(to) });
+        }
+    }
+
+    /// Returns the shard that can lose the fewest of these nodes; `None` if there is one shard.
+    pub fn weakest(&self, placement: &Placement, nodes: &[NodeId]) -> Option<Weakest> {
+        let known = &placement.layout().nodes;
+        let is_up = |node: &NodeId| known.get(node).is_none_or(|known| known.is_up);
+        leaders::weakest(&self.all, |node| nodes.contains(&node) && is_up(&node))
+    }
+
+    /// Finds the replicas whose shards have moved on while this node was away.
+    fn doubt(&self, node: &mut Node) {
+        let own = NodeId(node.id().0);
+        for group in self.own.iter().map(|view| view.group) {
+            if let Some(leader) = self.announced.leader_without(group, own) {
+                node.ask_if_removed(group, ReplicaId(leader.0));
+            }
+        }
+    }
+
+    fn ready(&self, now: Ticks) -> Ready {
+        Ready { now, silent_ticks: self.silent_ticks }
+    }
+
+    /// Looks which nodes have the shards that this one leads; returns true if that has changed.
+    fn look_at_voters(&mut self, node: &Node, now: Ticks) -> bool {
+        let ready = self.ready(now);
+        let mut has_changed = false;
+        for view in self.own.iter_mut().filter(|view| view.shard.is_some()) {
+            let voters = node.replica(view.group).map(|it| leaders::voters(it, ready));
+            let voters = voters.unwrap_or_default();
+            has_changed |= voters != view.voters;
+            view.voters = voters;
+        }
+        has_changed
+    }
+
+    /// Tells all other nodes of the shards that this one leads, and what their leaders need to know
+    /// of it.
+    fn announce(&mut self, node: &Node, placement: &Placement, now: Ticks, out: &mut Vec<Action>) {
+        self.announced_at = now;
+        let led = self.own.iter().filter(|view| view.shard.is_some());
+        let shards = (!self.own.is_empty()).then(|| announced::encode(led));
+        let facts = placement.encode();
+        let members = node.replica(FIRST_GROUP).map(|it| it.raft().current_config().1.members());
+        for other in members.into_iter().flatten().filter(|other| *other != node.id()) {
+            let send = |bytes: &Bytes| Action::Send { to: NodeId(other.0), bytes: bytes.clone() };
+            out.extend(shards.iter().chain([&facts]).map(send));
+        }
+    }
+}

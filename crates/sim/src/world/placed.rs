@@ -1,0 +1,126 @@
+//! Worlds whose nodes place their groups themselves: what an operator does there, and the check
+//! that the placement comes to rest.
+//!
+//! ```text
+//!   faults, splits, merges, joins, deaths, drains, moves ─► calm ─► clients end ─► rest
+//! ```
+//!
+//! At rest each group has [`COPIES`] voters and no learner, on nodes that are members, alive and
+//! not drained. No other node has a replica of it, and neither members nor leaders change any more.
+//! The check reads the configurations of the groups, not the plans of the nodes.
+
+use std::collections::BTreeSet;
+
+use env::SeededRandom;
+use raft::{Config, LogIndex, ReplicaId, Term};
+
+use super::clock::SECOND;
+use super::judge::{Verdict, Violation, machine_of};
+use super::node::{COPIES, Node, NodeId, Order};
+use super::run::{World, of_group};
+use super::trace::Who;
+
+/// Time without a change that counts as rest: longer than a busy node waits before it gives work
+/// away.
+const REST_MICROS: u64 = 6 * SECOND;
+
+/// Time in which the placement has to come to rest. Each leader moves one group at a time.
+const PLACED_MICROS: u64 = 120 * SECOND;
+
+impl<N: Node> World<N> {
+    pub(super) fn order(&mut self, index: usize, order: Order) {
+        let machine = &mut self.machines[index];
+        let local = machine.clock.shows(self.now);
+        if let Some(node) = machine.node.as_mut() {
+            node.order(local, order);
+        }
+    }
+
+    /// Has some node be drained, or some copy move.
+    pub(super) fn operate(&mut self, random: &mut SeededRandom) {
+        let count = self.machines.len() as u64;
+        let (at, node) = (random.below(count) as usize, ReplicaId(1 + random.below(count)));
+        let order = match random.chance(250) {
+            true => Order::Drain(node),
+            false => Order::Move { to: node, seed: random.next_u64() },
+        };
+        self.trace.line(self.now, Who::Node(at), || format!("-> {order:?}"));
+        self.order(at, order);
+    }
+
+    /// Runs until the groups are where they belong, and stay there.
+    pub(super) fn judge_placement(&mut self) -> Verdict {
+        let until = self.now.after(PLACED_MICROS);
+        loop {
+            (0..self.machines.len()).for_each(|index| self.order(index, Order::Rest));
+            let before = self.last_changes();
+            self.run_until(self.now.after(REST_MICROS))?;
+            let moving = self.last_changes().into_iter().find(|now| !before.contains(now));
+            let moving = moving.map(|(group, _)| format!("changes go on{}", of_group(group)));
+            match self.misplaced().or(moving) {
+                None => return Ok(()),
+                Some(what) if self.now >= until => return Err(Violation::new("placement", what)),
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Returns the term of each group, and the entry with its members.
+    fn last_changes(&self) -> Vec<(usize, Option<(Term, LogIndex)>)> {
+        let of = |group: usize| {
+            let raft = self.machines[self.leader(group)?].node.as_ref()?.raft_in(group)?;
+            Some((raft.term(), raft.current_config().0))
+        };
+        self.judges.keys().map(|group| (*group, of(*group))).collect()
+    }
+
+    fn config_of(&self, group: usize) -> Option<&Config> {
+        let node = self.machines[self.leader(group)?].node.as_ref()?;
+        Some(node.raft_in(group)?.current_config().1)
+    }
+
+    /// Describes a group that is not where it belongs.
+    fn misplaced(&self) -> Option<String> {
+        let Some(first) = self.config_of(0) else { return Some("there is no leader".into()) };
+        let members = machines(&first.members());
+        let node = |at: usize| self.machines[at].node.as_ref();
+        let is_usable = |at: &usize| node(*at).is_some_and(|node| !node.is_drained());
+        let usable: BTreeSet<_> = members.iter().copied().filter(is_usable).collect();
+        for group in self.judges.keys().copied().filter(|group| *group != 0) {
+            let of = of_group(group);
+            let Some(config) = self.config_of(group) else { return Some(format!("no leader{of}")) };
+            let (voters, learners) = (machines(&config.voters), machines(&config.learners));
+            let is_right = match members.len() <= COPIES {
+                true => {
+                    [&voters, &learners] == [&machines(&first.voters), &machines(&first.learners)]
+                }
+                // The operator is told to add a node.
+                false if usable.len() < COPIES => true,
+                false => voters.len() == COPIES && voters.is_subset(&usable) && learners.is_empty(),
+            };
+            if !is_right || config.is_joint() {
+                let (voters, learners, usable) = (shown(&voters), shown(&learners), shown(&usable));
+                return Some(format!("voters {voters}, learners {learners}, usable {usable}{of}"));
+            }
+        }
+        members.into_iter().find_map(|at| {
+            let is_member = |config: &Config| machines(&config.members()).contains(&at);
+            // No node could tell a replica without data that its group was absorbed.
+            let has_data =
+                |group: &usize| node(at).is_some_and(|it| it.applied_in(*group).index.0 > 0);
+            let groups = self.groups_at(at).into_iter();
+            let groups =
+                groups.filter(|group| has_data(group) || !self.owners.has_absorbed(*group));
+            let mut left = groups.filter(|group| !self.config_of(*group).is_some_and(is_member));
+            Some(format!("n{} keeps a replica that it has lost{}", at + 1, of_group(left.next()?)))
+        })
+    }
+}
+
+fn machines(ids: &[NodeId]) -> BTreeSet<usize> {
+    ids.iter().map(|id| machine_of(*id)).collect()
+}
+
+fn shown(machines: &BTreeSet<usize>) -> String {
+    format!("{:?}", machines.iter().map(|at| at + 1).collect::<Vec<_>>())
+}
