@@ -64,7 +64,7 @@ pub use node::{
 };
 pub use options::{FIRST_GROUP, NodeOptions, ReplicaOptions};
 pub use refusal::Refusal;
-pub use replica::{Chunk, ChunkRead, Digest, Replica, RowCopy, Teller};
+pub use replica::{Chunk, ChunkRead, Digest, Replica, RowCopy, Teller, ToldTime};
 pub use request::{Commit, Isolation, Request, Response, Row};
 pub use state::{Outcome, TxnId};
 pub use version::{FEW_LEARNERS, MANY_LEARNERS, MERGES, PIECES, PROMISES, SPLITS, VERSION};

@@ -134,13 +134,13 @@ impl WideCommit {
 impl Node {
     /// Returns true if all nodes of the cluster can commit a transaction in several shards.
     pub fn commits_widely(&self) -> bool {
-        self.status().version >= PROMISES
+        self.shared.version() >= PROMISES
     }
 
     /// Returns true if this node has just joined, and lacks the state of a database in several
     /// shards.
     pub fn knows_no_version(&self) -> bool {
-        self.status().version < SPLITS
+        self.shared.version() < SPLITS
     }
 
     /// Commits a transaction in several shards, which have these keys. `answer` is called on the

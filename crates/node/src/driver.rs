@@ -143,6 +143,7 @@ impl Driver {
             shared.mailbox.take(&mut events);
             let now = shared.now();
             self.node.set_wall_clock(shared.clock.wall_ms());
+            self.node.learn_time(shared.take_reached());
             for event in events.drain(..) {
                 self.take(event, now);
             }
@@ -485,7 +486,7 @@ impl Driver {
         let (term, members) = (self.replica().term().0, members.collect());
         let (node, highest) = (self.shared.node, NodeId(config.highest_id.0));
         let version = self.replica().version();
-        let before = self.shared.status().version;
+        let before = self.shared.version();
         if version > before && before > 0 {
             tracing::info!(event = "cluster_version", version, "all nodes run a newer program");
         }
@@ -502,6 +503,7 @@ impl Driver {
             members,
             weakest,
             differences: differences.collect(),
+            commit_rounds: self.node.commit_rounds(),
         });
     }
 }

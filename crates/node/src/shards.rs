@@ -19,6 +19,13 @@ const CHANGE_TIME: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(20);
 
 impl Node {
+    /// Asks for the time of the cluster: everything that was acknowledged before is at or below it.
+    /// `answer` gets `None` if only the replica of the first shard can tell. It is called on any
+    /// thread, and must not block.
+    pub fn time(&self, answer: impl FnOnce(Option<Timestamp>) + Send + 'static) {
+        self.shared.ask_time(Box::new(answer));
+    }
+
     /// Asks for a timestamp at which everything is visible that was acknowledged before, on any
     /// shard. `answer` gets `None` if this node does not lead the given one, whose transactions run
     /// on `led`. It is called on any thread, and must not block.

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::Timestamp;
 use bytes::Bytes;
-use cluster::Teller;
+use cluster::{Teller, ToldTime};
 use env::{Clock, Disk};
 use placement::{Addresses, NodeId, Place, Placement};
 use raft::Ticks;
@@ -47,6 +47,8 @@ pub(crate) struct Shared {
     /// Tells other nodes the time of the cluster, while this one leads the first shard.
     teller: Mutex<Option<Arc<Teller>>>,
     first_leader: AtomicU64,
+    /// The time that the cluster has reached by the answers to other threads than the replicas'.
+    reached: AtomicU64,
     /// Questions for that time.
     pub(crate) questions: Questions,
 }
@@ -89,6 +91,7 @@ impl Shared {
                 members: Vec::new(),
                 weakest: None,
                 differences: Vec::new(),
+                commit_rounds: [0; 2],
             }),
             saved: Mutex::new(Saved::Identity(identity.clone())),
             identity: Mutex::new(identity),
@@ -96,6 +99,7 @@ impl Shared {
             peers: Peers::default(),
             teller: Mutex::default(),
             first_leader: AtomicU64::new(0),
+            reached: AtomicU64::new(0),
             questions: Questions::after(questions),
         })
     }
@@ -187,7 +191,17 @@ impl Shared {
 
     /// Returns the time of the cluster, if this node issues it.
     pub(crate) fn tell_time(&self) -> Option<Timestamp> {
-        self.teller()?.tell(Timestamp::ZERO, self.clock.wall_ms())
+        Some(self.heard_time(self.teller()?.tell(Timestamp::ZERO, self.clock.wall_ms())?))
+    }
+
+    /// Keeps what an answer says for the thread of the replicas; returns the time.
+    pub(crate) fn heard_time(&self, time: ToldTime) -> Timestamp {
+        self.reached.fetch_max(time.reached.raw(), Ordering::Relaxed);
+        time.ts
+    }
+
+    pub(crate) fn take_reached(&self) -> Timestamp {
+        Timestamp::from_raw(self.reached.swap(0, Ordering::Relaxed))
     }
 
     /// Answers a question of another node for the time; `None` if the message is none, or only the
@@ -207,6 +221,11 @@ impl Shared {
 
     pub(crate) fn status(&self) -> Status {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the cluster version.
+    pub(crate) fn version(&self) -> u64 {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).version
     }
 
     pub(crate) fn set_status(&self, status: Status) {

@@ -22,6 +22,8 @@ pub struct Status {
     /// Shards whose copies differ, and the node with the wrong one, if it is known. Only the leader
     /// knows them.
     pub differences: Vec<(u64, Option<NodeId>)>,
+    /// Transactions in several shards that this node has committed in one round, and in more.
+    pub commit_rounds: [u64; 2],
 }
 
 /// A node of the cluster. Only the leader knows its progress.

@@ -128,8 +128,9 @@ impl Shared {
             self.send_now(from, answer);
             return true;
         }
-        let Some((id, ts)) = told_time(message) else { return false };
+        let Some((id, time)) = told_time(message) else { return false };
         let Some((waiting, next)) = self.questions.end(id, self.now()) else { return false };
+        let ts = self.heard_time(time);
         if let Some(id) = next {
             self.send_now(from, ask_time(id));
         }

@@ -415,6 +415,7 @@ mod tests {
         let members = silent.iter().zip(votes).enumerate().map(member).collect();
         let (node, leader) = (NodeId(1), Some(NodeId(1)));
         let described = describe(&NodeStatus {
+            commit_rounds: [0; 2],
             node,
             leader,
             term: 4,

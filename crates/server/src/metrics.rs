@@ -70,6 +70,8 @@ pub(crate) struct Metrics {
     /// The counters at each tick of the last minute, the oldest first.
     past: Mutex<VecDeque<(Instant, Counts)>>,
     history: Mutex<History>,
+    /// Commits in several shards that took one round, and more.
+    commit_rounds: [AtomicU64; 2],
 }
 
 /// Counters of the answers of an operation.
@@ -103,8 +105,8 @@ impl Metrics {
             nanoseconds: AtomicU64::new(0),
         });
         let begun = Instant::now();
-        let (past, history) = Default::default();
-        let metrics = Metrics { begun, operations, past, history };
+        let (past, history, commit_rounds) = Default::default();
+        let metrics = Metrics { begun, operations, past, history, commit_rounds };
         metrics.tick(begun);
         metrics
     }
@@ -116,6 +118,12 @@ impl Metrics {
         answers.codes[code as usize % CODES].fetch_add(1, Ordering::Relaxed);
         answers.times[bucket_of(nanoseconds / 1000)].fetch_add(1, Ordering::Relaxed);
         answers.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_commit_rounds(&self, counts: [u64; 2]) {
+        for (kept, count) in self.commit_rounds.iter().zip(counts) {
+            kept.store(count, Ordering::Relaxed);
+        }
     }
 
     /// Counts a rejected request. Its duration is left out, since many rejections would make the

@@ -65,6 +65,8 @@ pub(super) struct Commits {
     open: BTreeMap<u64, Open>,
     /// Transactions with their record in a group of this node, which finds out how they end.
     in_doubt: BTreeMap<(u64, TxnId), Promised>,
+    /// Number of those that have committed after one round, and after more.
+    rounds: [u64; 2],
 }
 
 /// After how many rounds a transaction is answered.
@@ -124,6 +126,12 @@ fn record_key(anchor: Option<&Bytes>) -> Bytes {
 }
 
 impl Node {
+    /// Returns how many transactions in several groups this node has answered as committed after
+    /// one round, and after more.
+    pub fn commit_rounds(&self) -> [u64; 2] {
+        self.commits.rounds
+    }
+
     /// Commits a transaction that has parts in several groups.
     pub(super) fn commit_all(
         &mut self,
@@ -285,6 +293,9 @@ impl Node {
     ) -> Option<Open> {
         self.calls.forget(number);
         let open = self.commits.open.remove(&number)?;
+        if let Response::Committed { .. } = response {
+            self.commits.rounds[usize::from(!matches!(open.step, Step::Promises(_)))] += 1;
+        }
         out.push(Output::Reply { id: open.id, response });
         Some(open)
     }

@@ -7,11 +7,14 @@
 //!     │ ◄─────────────────  │ ◄────────────── Answer {1, 70} ─│
 //!                           │ Question {2, at least 0} ─────► │
 //!
-//!   message   | 1 | id | at least |    | 2 | id | timestamp |            numbers: varints
+//!   message   | 1 | id | at least |    | 2 | id | timestamp | reserved |     varints
 //! ```
 //!
 //! What arrives while a question is under way waits for the next one: the answer to the first may
 //! be older than a commit that was acknowledged meanwhile.
+//!
+//! An answer also says by how many timestamps the time has gone on since. Older programs neither
+//! send nor read that number.
 //!
 //! The messages are sent under the number [`TIME`], which no group has. A lost one is sent again.
 
@@ -20,17 +23,20 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use base::codec::{Reader, put_varint};
 use bytes::Bytes;
-use raft::{ReplicaId, Ticks};
+use raft::{ReplicaId, Term, Ticks};
 
 use super::{Node, Output};
 use crate::options::FIRST_GROUP;
-use crate::replica::{Replica, Teller};
+use crate::replica::{Replica, Teller, ToldTime};
 
 /// Takes the place of a group in messages about the time, and in those about comparisons.
 pub const TIME: u64 = 0;
 
 const QUESTION: u8 = 1;
 const ANSWER: u8 = 2;
+
+/// Room for the longest message.
+const MESSAGE_BYTES: usize = 24;
 
 /// A bit of the numbers of questions that threads ask by themselves.
 const FOR_THREADS: u64 = 1 << 63;
@@ -43,6 +49,9 @@ pub(super) struct Questions {
     open: Option<Open>,
     /// Begins at a random number, so that no answer to an earlier process is taken for one to this.
     next: u64,
+    /// The time that the cluster has reached, and the term of the first group in which that was
+    /// heard. It counts in that term only, because a recovery may lose what a leader has told.
+    reached: (Term, Timestamp),
 }
 
 struct Open {
@@ -54,7 +63,12 @@ struct Open {
 
 impl Questions {
     pub(super) fn new(seed: u64) -> Questions {
-        Questions { wanting: BTreeSet::new(), open: None, next: seed >> 1 }
+        Questions {
+            wanting: BTreeSet::new(),
+            open: None,
+            next: seed >> 1,
+            reached: Default::default(),
+        }
     }
 }
 
@@ -62,6 +76,14 @@ impl Node {
     /// Sends the question of the groups that want the time, and the answers of the first group.
     /// Returns true if an answer has come from this very node.
     pub(super) fn keep_time(&mut self, out: &mut Vec<Output>) -> bool {
+        let (term, reached) = self.time.reached;
+        let mut is_answered = false;
+        if self.replica(FIRST_GROUP).is_some_and(|first| first.term() == term) {
+            for group in &self.touched {
+                let replica = self.replicas.get_mut(group);
+                is_answered |= replica.is_some_and(|replica| replica.time_reached(reached, out));
+            }
+        }
         let replicas = self
             .touched
             .iter()
@@ -72,18 +94,17 @@ impl Node {
         {
             self.time.wanting.extend(open.groups);
         }
-        let mut is_answered = false;
         if self.time.open.is_none() && !self.time.wanting.is_empty() {
             self.ask_time(out);
-            is_answered = self.time.open.is_none();
+            is_answered |= self.time.open.is_none();
         }
         let Some(first) = self.replicas.get_mut(&FIRST_GROUP) else { return is_answered };
         for answer in first.take_answers() {
             if answer.to == self.options.id {
-                self.time_came(answer.id, answer.ts, out);
+                self.time_came(answer.id, answer.time, out);
                 is_answered = true;
             } else {
-                let bytes = encode(ANSWER, answer.id, answer.ts);
+                let bytes = encode_answer(answer.id, answer.time);
                 out.push(Output::Send { group: TIME, to: answer.to, bytes });
             }
         }
@@ -106,14 +127,18 @@ impl Node {
         let told = first.and_then(Replica::teller).and_then(|it| it.tell(at_least, self.wall_ms));
         let (own, leader) = (self.options.id, first.and_then(Replica::leader));
         match leader {
-            _ if let Some(ts) = told => self.time_came(id, ts, out),
+            _ if let Some(time) = told => self.time_came(id, time, out),
             Some(leader) if leader == own => {
                 if let Some(first) = self.touch(FIRST_GROUP) {
                     first.tell_time(own, id, at_least, out);
                 }
             }
             Some(to) => {
-                out.push(Output::Send { group: TIME, to, bytes: encode(QUESTION, id, at_least) });
+                out.push(Output::Send {
+                    group: TIME,
+                    to,
+                    bytes: encode(QUESTION, id, at_least).into(),
+                });
             }
             None => {}
         }
@@ -124,19 +149,26 @@ impl Node {
         match decode(bytes) {
             Some((QUESTION, id, at_least)) => {
                 if let Some(first) = self.touch(FIRST_GROUP) {
-                    first.tell_time(from, id, at_least, out);
+                    first.tell_time(from, id, at_least.ts, out);
                 }
             }
-            Some((ANSWER, id, ts)) => self.time_came(id, ts, out),
+            Some((ANSWER, id, time)) => self.time_came(id, time, out),
             _ => out.push(Output::Trace(format!("node {from} says something else about the time"))),
         }
     }
 
-    fn time_came(&mut self, id: u64, ts: Timestamp, out: &mut Vec<Output>) {
+    /// Takes a time that the cluster has reached, from an answer that another thread has got.
+    pub fn learn_time(&mut self, reached: Timestamp) {
+        let Some(term) = self.replica(FIRST_GROUP).map(Replica::term) else { return };
+        self.time.reached = self.time.reached.max((term, reached));
+    }
+
+    fn time_came(&mut self, id: u64, time: ToldTime, out: &mut Vec<Output>) {
         let Some(open) = self.time.open.take_if(|open| open.id == id) else { return };
+        self.learn_time(time.reached);
         for group in open.groups {
             if let Some(replica) = self.touch(group) {
-                replica.time_came(ts, out);
+                replica.time_came(time.ts, out);
             }
         }
     }
@@ -152,35 +184,43 @@ impl Teller {
     /// node has to handle the message.
     pub fn answer(&self, message: &[u8], wall_ms: u64) -> Option<Bytes> {
         let (_, id, at_least) = decode(message).filter(|(kind, ..)| *kind == QUESTION)?;
-        let ts = self.tell(at_least, wall_ms)?;
-        Some(encode(ANSWER, id, ts))
+        Some(encode_answer(id, self.tell(at_least.ts, wall_ms)?))
     }
 }
 
 /// Returns a question for the time, which any node may send to the leader of the first group. The
 /// replicas of a node have numbers of their own for theirs.
 pub fn ask_time(id: u64) -> Bytes {
-    encode(QUESTION, id | FOR_THREADS, Timestamp::ZERO)
+    encode(QUESTION, id | FOR_THREADS, Timestamp::ZERO).into()
 }
 
 /// Returns the number of such a question and the answer, if the message is one.
-pub fn told_time(message: &[u8]) -> Option<(u64, Timestamp)> {
-    let (_, id, ts) = decode(message).filter(|(kind, ..)| *kind == ANSWER)?;
-    (id & FOR_THREADS != 0).then_some((id & !FOR_THREADS, ts))
+pub fn told_time(message: &[u8]) -> Option<(u64, ToldTime)> {
+    let (_, id, time) = decode(message).filter(|(kind, ..)| *kind == ANSWER)?;
+    (id & FOR_THREADS != 0).then_some((id & !FOR_THREADS, time))
 }
 
-fn encode(kind: u8, id: u64, ts: Timestamp) -> Bytes {
-    let mut out = vec![kind];
+fn encode(kind: u8, id: u64, ts: Timestamp) -> Vec<u8> {
+    let mut out = Vec::with_capacity(MESSAGE_BYTES);
+    out.push(kind);
     put_varint(&mut out, id);
     put_varint(&mut out, ts.raw());
-    Bytes::from(out)
+    out
 }
 
-fn decode(bytes: &[u8]) -> Option<(u8, u64, Timestamp)> {
+fn encode_answer(id: u64, time: ToldTime) -> Bytes {
+    let mut out = encode(ANSWER, id, time.ts);
+    put_varint(&mut out, time.reached.raw() - time.ts.raw());
+    out.into()
+}
+
+fn decode(bytes: &[u8]) -> Option<(u8, u64, ToldTime)> {
     let mut reader = Reader::new(bytes);
     let kind = reader.u8().ok()?;
     let (id, ts) = (reader.varint().ok()?, reader.varint().ok()?);
-    Some((kind, id, Timestamp::from_raw(ts)))
+    let reserved = if reader.rest().is_empty() { 0 } else { reader.varint().ok()? };
+    let [ts, reached] = [ts, ts.checked_add(reserved)?].map(Timestamp::from_raw);
+    Some((kind, id, ToldTime { ts, reached }))
 }
 
 #[cfg(test)]
@@ -189,11 +229,14 @@ mod tests {
 
     #[test]
     fn messages_survive_the_round_trip_and_no_cut_does() {
-        let ts = Timestamp::from_raw(1 << 45);
-        for kind in [QUESTION, ANSWER] {
-            let bytes = encode(kind, 300, ts);
-            assert_eq!(decode(&bytes), Some((kind, 300, ts)));
-            assert!((0..bytes.len()).all(|len| decode(&bytes[..len]).is_none()));
-        }
+        let [ts, reached] = [1 << 45, (1 << 45) + 128].map(Timestamp::from_raw);
+        let question = encode(QUESTION, 300, ts);
+        assert_eq!(decode(&question), Some((QUESTION, 300, ToldTime { ts, reached: ts })));
+        assert!((0..question.len()).all(|len| decode(&question[..len]).is_none()));
+        let answer = encode_answer(300, ToldTime { ts, reached });
+        assert_eq!(decode(&answer), Some((ANSWER, 300, ToldTime { ts, reached })));
+        let cut: Vec<_> = (0..answer.len()).filter_map(|len| decode(&answer[..len])).collect();
+        let older = (ANSWER, 300, ToldTime { ts, reached: ts });
+        assert_eq!(cut, [older], "only where the answer of an older program ends");
     }
 }

@@ -89,7 +89,7 @@ pub(crate) use receiving::ChunkWrite;
 use receiving::{Incoming, Spoiled};
 use snapshots::Outgoing;
 pub use snapshots::{Chunk, ChunkRead};
-pub use teller::Teller;
+pub use teller::{Teller, ToldTime};
 use time::Time;
 
 /// Size of most messages, in bytes: those without a long entry.

@@ -9,6 +9,9 @@
 //! Each commit in a cluster of several groups asks for the time, and all ask the same leader. So an
 //! answer is worth a way without the replica's thread.
 //!
+//! With each answer the time goes on by [`RESERVED`] timestamps, and the answer says so. Commits
+//! that get one of those need not tell the leader of it before they are acknowledged.
+//!
 //! # Invariants
 //! * What was told is at or below the applied ceiling, where the next leader starts.
 //! * Once it has ended, it tells nothing more: the same leader may go on with another one, and has
@@ -21,6 +24,19 @@ use storage::sync::{Mutex, lock};
 use transaction::Shard;
 
 use super::leader_log::LeaderLog;
+
+/// Number of timestamps that pass with an answer: more than a shard gives to commits before its node
+/// has the next one. At 100,000 answers a second they are a twentieth of all.
+const RESERVED: u64 = 128;
+
+/// An answer to a question for the time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ToldTime {
+    /// Everything that was acknowledged before the question is at or below this.
+    pub ts: Timestamp,
+    /// No later answer is below this.
+    pub reached: Timestamp,
+}
 
 /// Tells the time as long as the leader of the first group has a lease.
 pub struct Teller {
@@ -51,30 +67,33 @@ impl Teller {
 
     /// Returns the time, which has reached at least `at_least` and the wall clock. `None` if only
     /// the replica can answer.
-    pub fn tell(&self, at_least: Timestamp, wall_ms: u64) -> Option<Timestamp> {
+    pub fn tell(&self, at_least: Timestamp, wall_ms: u64) -> Option<ToldTime> {
         let mut told = lock(&self.told);
         // Whatever was acknowledged before the question came, this leader knows if it still leads.
         if told.is_over || !self.log.has_lease() {
             return None;
         }
         let clock = Timestamp::from_parts(wall_ms.min(told.ceiling.wall_ms()), 0);
-        self.reach(&mut told, at_least.max(clock))
+        self.reach(&mut told, at_least.max(clock), wall_ms)
     }
 
     /// The same for a replica that knows that it leads.
-    pub(super) fn tell_sure(&self, at_least: Timestamp) -> Option<Timestamp> {
-        self.reach(&mut lock(&self.told), at_least)
+    pub(super) fn tell_sure(&self, at_least: Timestamp, wall_ms: u64) -> Option<ToldTime> {
+        self.reach(&mut lock(&self.told), at_least, wall_ms)
     }
 
-    fn reach(&self, told: &mut Told, at_least: Timestamp) -> Option<Timestamp> {
-        let known = told.known.max(self.shard.visible());
-        if at_least.max(known) > told.ceiling {
+    fn reach(&self, told: &mut Told, at_least: Timestamp, wall_ms: u64) -> Option<ToldTime> {
+        let ts = told.known.max(self.shard.visible()).max(at_least);
+        if ts > told.ceiling {
             return None;
         }
+        // Without a clock, as in scripts, timestamps only count.
+        let reserved = if wall_ms > 0 { RESERVED } else { 0 };
+        let reached = Timestamp::from_raw(ts.raw().saturating_add(reserved)).min(told.ceiling);
+        told.known = if cfg!(mutant = "forgets_reserved_time") { ts } else { reached };
         // Commits of the first group are above it from now on.
-        self.shard.pass(at_least);
-        told.known = known.max(at_least);
-        Some(told.known)
+        self.shard.pass(told.known);
+        Some(ToldTime { ts, reached })
     }
 
     pub(super) fn known(&self) -> Timestamp {

@@ -14,8 +14,8 @@
 //!
 //! So if one transaction is acknowledged before another begins, on whatever shards, the second one
 //! gets a later timestamp. Two questions are all that this takes, and neither waits for the log:
-//! the second one is on its way while the entry is replicated. A transaction that began with a
-//! fresh timestamp needs the second one only.
+//! the second one is on its way while the entry is replicated. It is left out if an answer to this
+//! node has said that the time has reached the commit, which is usual ([`super::teller`]).
 //!
 //! While there is one group, none of this happens.
 //!
@@ -35,7 +35,8 @@
 use base::Timestamp;
 use raft::{ReplicaId, Role, Term};
 
-use super::Replica;
+use super::commits::Leading;
+use super::{Replica, ToldTime};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::request::{Request, Response};
@@ -89,7 +90,7 @@ pub(crate) struct Answer {
     pub(crate) to: ReplicaId,
     /// The number of its question.
     pub(crate) id: u64,
-    pub(crate) ts: Timestamp,
+    pub(crate) time: ToldTime,
 }
 
 impl Time {
@@ -178,6 +179,17 @@ impl Replica {
         self.time.is_fresh = false;
         self.answer_visible(out);
         self.settle(out);
+    }
+
+    /// Takes a time that the cluster is known to have reached, if that is all that commits wait for.
+    /// Returns true if so.
+    pub(crate) fn time_reached(&mut self, ts: Timestamp, out: &mut Vec<Output>) -> bool {
+        let is_enough = |it: &&Leading| it.awaited_time().is_some_and(|awaited| awaited <= ts);
+        let Some(leading) = self.leading.as_ref().filter(is_enough) else { return false };
+        leading.set_time(ts);
+        self.answer_visible(out);
+        self.settle(out);
+        true
     }
 
     /// Has a request wait for a fresh timestamp.
@@ -337,13 +349,13 @@ impl Replica {
     /// Answers the questions for which it is certain that this replica leads.
     pub(super) fn answer_questions(&mut self) {
         let Some(teller) = self.leading.as_ref().and_then(|it| it.teller.as_ref()) else { return };
-        let Time { questions, answers, .. } = &mut self.time;
+        let (Time { questions, answers, .. }, wall_ms) = (&mut self.time, self.wall_ms);
         questions.retain(|question| {
             let is_sure = question.read.is_none();
             // Not before the ceiling allows it: what is visible here must be so at the next leader.
-            let ts = is_sure.then(|| teller.tell_sure(question.at_least)).flatten();
-            answers.extend(ts.map(|ts| Answer { to: question.from, id: question.id, ts }));
-            ts.is_none()
+            let time = is_sure.then(|| teller.tell_sure(question.at_least, wall_ms)).flatten();
+            answers.extend(time.map(|time| Answer { to: question.from, id: question.id, time }));
+            time.is_none()
         });
     }
 

@@ -15,5 +15,6 @@ mod several;
 mod shard;
 mod snapshots;
 mod stage;
+mod time;
 mod waits;
 mod watermark;

@@ -79,6 +79,18 @@ pub(crate) const ROUNDS: [fn(Vec<Commit>) -> Request; 2] =
     [Request::CommitAll, Request::CommitAtOnce];
 
 #[test]
+fn commits_are_counted_by_their_rounds() {
+    let mut nodes = two_groups(8);
+    let at = nodes.elect();
+    for (nonce, rounds) in (1..).zip([ROUNDS[1], ROUNDS[0], ROUNDS[1]]) {
+        let parts = both(&mut nodes, nonce, "1");
+        assert!(matches!(nodes.call(at, &rounds(parts)), Some(Response::Committed { .. })));
+        nodes.run(50);
+    }
+    assert_eq!(nodes.stage.node(at).unwrap().node().commit_rounds(), [2, 1]);
+}
+
+#[test]
 fn a_first_attempt_is_answered_before_anything_is_written() {
     for (rounds, is_written) in ROUNDS.into_iter().zip([true, false]) {
         let mut nodes = two_groups(8);

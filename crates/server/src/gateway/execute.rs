@@ -32,7 +32,7 @@ use super::several::{Admitted, engine_key, label};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
 use crate::observe::Operation;
-use crate::service::{Answer, Answered, Call, Needs, answer_lost, txn_id as named};
+use crate::service::{Answer, Answered, Call, Needs, answer_lost, is_blind, txn_id as named};
 
 /// The state of the steps.
 struct Steps<'g> {
@@ -82,7 +82,11 @@ impl Gateway {
             self.admit(head, Operation::Execute, Needs::New, asked)?;
         call.label.clone_from(&asked.label);
         call.items = asked.operations.len() as u64;
-        let read_ts = self.now(head).await?;
+        let read_ts = match asked.id.filter(|_| asked.operations.iter().all(is_blind)) {
+            // The shard with its record asks for the time.
+            Some(id) => Timestamp::from_raw(id.start),
+            None => self.now(head).await?,
+        };
         let (executed, reads, writes) = self.steps(head, &asked.operations, read_ts).await?;
         if writes.is_empty() || executed.failed_check.is_some() {
             // If it has committed before, it may have met its own writes.

@@ -389,6 +389,12 @@ impl Gateway {
     /// Returns a timestamp at which everything is visible that was acknowledged before, on any
     /// shard.
     async fn now(&self, head: &Head) -> Answered<Timestamp> {
+        let (tell, told) = oneshot::channel();
+        // The caller may have stopped waiting.
+        self.node.time(move |ts| _ = tell.send(ts));
+        if let Ok(Some(ts)) = told.await {
+            return Ok(ts);
+        }
         let begun = self.ask_first(head, v1::BeginRequest::default()).await?;
         Ok(Timestamp::from_raw(begun.into_inner().read_ts))
     }

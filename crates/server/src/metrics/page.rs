@@ -167,6 +167,11 @@ fn transactions(page: &mut Page, shown: &Shown<'_>) {
     .is(transactions.conflicts);
     page.counter("holm_transactions_deadlocks_total", "Transactions ended to break a deadlock.")
         .is(transactions.deadlocks);
+    let what = "Transactions in several shards that this node has committed, by their rounds.";
+    let mut wide = page.counter("holm_transactions_across_shards_total", what);
+    for (rounds, count) in ["one", "more"].iter().zip(&shown.metrics.commit_rounds) {
+        wide.with(format_args!("rounds=\"{rounds}\""), count.load(Ordering::Relaxed));
+    }
     page.gauge("holm_transactions_open", "Transactions that hold locks or old versions.")
         .is(shown.status.open_transactions);
 }

@@ -403,6 +403,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             move || {
                 let host = host.upgrade()?;
                 let (route, node) = (route.upgrade()?, node.upgrade()?);
+                observer.metrics.set_commit_rounds(node.status().commit_rounds);
                 if let Some(service) = route.service() {
                     return Some((service.db.stats(), service.report()));
                 }

@@ -1,0 +1,32 @@
+//! The time of the cluster, which a commit has to reach before it is acknowledged.
+
+use base::Timestamp;
+use cluster::{Request, Response};
+
+use crate::several::{SECOND, both, leader_of, two_groups};
+
+#[test]
+fn a_commit_asks_for_no_time_that_the_cluster_is_known_to_have_reached() {
+    let mut nodes = two_groups(3);
+    let first = nodes.elect();
+    let second = nodes.others(first)[0];
+    let before = leader_of(&mut nodes, SECOND);
+    nodes.run(50);
+    nodes.call_group(before, SECOND, &Request::Transfer(second));
+    while leader_of(&mut nodes, SECOND) != second {
+        nodes.step();
+    }
+    // Only later transactions than the split have their records in the second group.
+    let earlier = both(&mut nodes, 1, "0").remove(0);
+    nodes.call(first, &Request::Commit(earlier));
+    let mut commit = both(&mut nodes, 2, "1").remove(1);
+    commit.anchor = Some(commit.writes[0].0.clone());
+    let get = Request::Get { read_ts: commit.read_ts, key: commit.points[0].clone() };
+    assert_eq!(nodes.call_group(second, SECOND, &get), Some(Response::Value(None)));
+    let reached = Timestamp::from_raw(commit.read_ts.raw() + 128);
+    nodes.stage.node_mut(second).unwrap().node_mut().learn_time(reached);
+    // Both groups keep a majority, and no question for the time arrives.
+    nodes.stage.cut(second, first);
+    let answer = nodes.call_group(second, SECOND, &Request::Commit(commit));
+    assert!(matches!(answer, Some(Response::Committed { ts }) if ts <= reached), "{answer:?}");
+}
