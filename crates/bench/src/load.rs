@@ -71,8 +71,9 @@ pub struct Load {
 
     /// Operations to run, comma-separated: `put`, `get`, `txn-N` (one transaction that writes N
     /// keys), `append` (new keys, each behind the last one), `append-N` (the same in a keyspace
-    /// that is hashed into N buckets), `transfer` (from one of two accounts to the other), and
-    /// `ycsb-a` to `ycsb-f`.
+    /// that is hashed into N buckets), `transfer` (from one of two accounts to the other),
+    /// `ycsb-a` to `ycsb-f`, and `ycsb-a-N` (N operations of the mix a, b, e or f in each
+    /// transaction).
     #[arg(long, value_delimiter = ',', default_value = "put,get")]
     work: Vec<Work>,
 
@@ -147,6 +148,8 @@ pub(crate) enum Work {
     Transfer,
     /// One of YCSB's mixes, by its letter.
     Ycsb(char),
+    /// So many operations of such a mix in each transaction.
+    YcsbTxn(char, u32),
 }
 
 impl FromStr for Work {
@@ -167,6 +170,14 @@ impl FromStr for Work {
                 Ok(keys @ 1..=1000) => Ok(Work::Txn(keys)),
                 _ => Err(format!("{word:?}: a transaction here writes 1 to 1000 keys")),
             },
+            Some(("ycsb", rest)) if let Some((letter, count)) = rest.split_once('-') => {
+                match (letter.parse(), count.parse()) {
+                    (Ok(letter @ ('a' | 'b' | 'e' | 'f')), Ok(count @ 1..=1000)) => {
+                        Ok(Work::YcsbTxn(letter, count))
+                    }
+                    _ => Err(format!("{word:?}: it takes a, b, e or f, and 1 to 1000 operations")),
+                }
+            }
             Some(("ycsb", letter)) if letter.len() == 1 && "abcdef".contains(letter) => {
                 Ok(Work::Ycsb(letter.chars().next().unwrap_or('a')))
             }
@@ -192,6 +203,7 @@ impl std::fmt::Display for Work {
             Work::Append(buckets) => write!(f, "append-{buckets}"),
             Work::Transfer => f.write_str("transfer"),
             Work::Ycsb(letter) => write!(f, "ycsb-{letter}"),
+            Work::YcsbTxn(letter, count) => write!(f, "ycsb-{letter}-{count}"),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tls::NodeCerts;
 
+use super::embedded::Step;
 use super::sql::Sql;
 use super::{embedded, etcd, holm, mysql, postgres, redis};
 use crate::store::Result;
@@ -63,6 +64,8 @@ pub(crate) enum Connection {
 /// What databases with SQL are for here.
 const ONLY_TRANSFERS: &str = "with SQL there are only transfers";
 
+const ONLY_HOLM: &str = "this work is for Holm without TLS";
+
 impl Connection {
     /// Connects to a server. With `buckets`, keys are those of a keyspace that is hashed into so
     /// many.
@@ -86,6 +89,24 @@ impl Connection {
             }
             Address::Mysql(host) => Connection::Mysql(mysql::Connection::open(host).await?),
         })
+    }
+
+    /// Connects through the client library, which has whole transactions.
+    pub(crate) async fn open_library(address: &Address) -> Result<Connection> {
+        let url = match address {
+            Address::Holm(host) => format!("holm://{host}"),
+            Address::Directory(path) => path.to_string_lossy().into_owned(),
+            _ => return Err(ONLY_HOLM.into()),
+        };
+        Ok(Connection::Embedded(embedded::Connection::open(&url).await?))
+    }
+
+    /// Runs a transaction that writes this value, again after each conflict.
+    pub(crate) async fn transact(&mut self, steps: &[Step], value: &[u8]) -> Result<()> {
+        match self {
+            Connection::Embedded(embedded) => embedded.transact(steps, value).await,
+            _ => Err(ONLY_HOLM.into()),
+        }
     }
 
     /// Returns the number of connections for this many clients, if it is fixed: one for each client
@@ -200,6 +221,10 @@ mod tests {
             connection.change(b"b", b"4").await.unwrap();
             assert_eq!(connection.get(b"b").await.unwrap().unwrap(), "4");
             assert_eq!(connection.scan(b"b", 10).await.unwrap(), 2);
+            let key = crate::records::key(7);
+            let steps = [Step::Get(key), Step::Scan(key, 3), Step::Put(key)];
+            connection.transact(&steps, b"5").await.unwrap();
+            assert_eq!(connection.get(&key).await.unwrap().unwrap(), "5");
         });
         drop(runtime);
         std::fs::remove_dir_all(directory).unwrap();

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::Work;
 use super::adaptor::{Address, Connection};
 use super::drive::{Operate, PATIENCE, Plan, UNANSWERED};
+use super::embedded::Step;
 use crate::random::{Random, Zipfian};
 use crate::records::{KEY_BYTES, Values, key, ordered_key};
 use crate::store::Result;
@@ -40,7 +41,10 @@ impl Client {
         let count = Connection::needed(address, plan.clients).unwrap_or(plan.connections);
         let mut connections = Vec::new();
         for _ in 0..count {
-            connections.push(in_time(Connection::open(address, plan.work.buckets())).await?);
+            connections.push(match plan.work {
+                Work::YcsbTxn(..) => in_time(Connection::open_library(address)).await?,
+                work => in_time(Connection::open(address, work.buckets())).await?,
+            });
         }
         // One pool for all clients, because filling a pool takes longer than many operations.
         let values = Values::new(plan.seed, plan.value_bytes, 0.0);
@@ -122,8 +126,12 @@ impl Operate for Client {
                 let to = (from + 1 + random.below(records.count - 1)) % records.count;
                 connection.transfer(from, to).await
             }
+            Work::YcsbTxn(letter, count) => {
+                let steps = (0..count).flat_map(|_| records.steps(letter, random));
+                connection.transact(&steps.collect::<Vec<_>>(), values.next()).await
+            }
             Work::Ycsb(letter) => {
-                let writes = random.unit() < if "af".contains(letter) { 0.5 } else { 0.05 };
+                let writes = is_write(letter, random);
                 let known = records.zipfian.rank(random);
                 match (letter, writes) {
                     ('a' | 'b', true) => connection.put(&key(known), values.next()).await,
@@ -144,6 +152,24 @@ impl Operate for Client {
                     _ => found(connection, &key(known)).await,
                 }
             }
+        }
+    }
+}
+
+fn is_write(letter: char, random: &mut Random) -> bool {
+    random.unit() < if "af".contains(letter) { 0.5 } else { 0.05 }
+}
+
+impl Records {
+    /// Returns an operation of a mix, as steps of a transaction.
+    fn steps(&self, letter: char, random: &mut Random) -> Vec<Step> {
+        let known = key(self.zipfian.rank(random));
+        match (letter, is_write(letter, random)) {
+            ('e', true) => vec![Step::Put(key(self.next.fetch_add(1, Ordering::Relaxed)))],
+            ('e', false) => vec![Step::Scan(known, 1 + random.below(100) as usize)],
+            ('f', true) => vec![Step::Get(known), Step::Put(known)],
+            (_, true) => vec![Step::Put(known)],
+            (_, false) => vec![Step::Get(known)],
         }
     }
 }

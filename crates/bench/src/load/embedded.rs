@@ -5,14 +5,24 @@ use bytes::Bytes;
 use holm_client::{Database, Keyspace};
 
 use super::holm::{account, balance_of};
+use crate::records::KEY_BYTES;
 use crate::store::Result;
 
-/// An open directory. Clients share it.
+/// An open database. Clients share it.
 #[derive(Clone)]
 pub(crate) struct Connection {
     db: Database,
     keyspace: Keyspace,
 }
+
+/// An operation of a transaction.
+pub(crate) enum Step {
+    Get(Key),
+    Put(Key),
+    Scan(Key, usize),
+}
+
+type Key = [u8; KEY_BYTES];
 
 impl Connection {
     pub(crate) async fn open(directory: &str) -> Result<Connection> {
@@ -56,6 +66,26 @@ impl Connection {
                 let key = account(id);
                 let balance = balance_of(txn.get(&self.keyspace, &key).await?.as_deref())?;
                 txn.put(&self.keyspace, &key, (balance + added).to_string())?;
+            }
+            match txn.commit().await {
+                Err(holm::Error::Conflict(_)) => {}
+                done => return Ok(done.map(|_| ())?),
+            }
+        }
+    }
+
+    /// Runs a transaction, again after each conflict.
+    pub(crate) async fn transact(&self, steps: &[Step], value: &[u8]) -> Result<()> {
+        loop {
+            let mut txn = self.db.begin();
+            for step in steps {
+                match step {
+                    Step::Get(key) => _ = txn.get(&self.keyspace, key).await?,
+                    Step::Put(key) => txn.put(&self.keyspace, key, value)?,
+                    Step::Scan(from, limit) => {
+                        txn.scan(&self.keyspace, &from[..]..).limit(*limit).collect().await?;
+                    }
+                }
             }
             match txn.commit().await {
                 Err(holm::Error::Conflict(_)) => {}
