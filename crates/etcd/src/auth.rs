@@ -48,7 +48,7 @@ impl Api {
         let accounts = match self.store.known_accounts(head.accounts) {
             Some(known) => known,
             None => {
-                let now = self.store.now(false).await.map_err(|error| failed(&error))?;
+                let now = self.store.db.snapshot().await.map_err(|error| failed(&error))?;
                 self.store.accounts(&now).await.map_err(|error| failed(&error))?
             }
         };
@@ -61,7 +61,7 @@ impl Api {
 
     async fn look(&self, caller: &Caller) -> Result<Looked, Status> {
         let look = async {
-            let now = self.store.now(false).await?;
+            let now = self.store.db.snapshot().await?;
             Ok((self.store.head(&now).await?, self.store.accounts(&now).await?))
         };
         let (head, accounts) = look.await.map_err(|error: holm_client::Error| failed(&error))?;

@@ -90,6 +90,10 @@ impl Contact {
         self.period.subscribe()
     }
 
+    pub(crate) fn is_lost(&self) -> bool {
+        *self.is_lost.borrow()
+    }
+
     /// Returns a future that is ready when contact is lost, if the request requires a leader.
     pub(crate) fn lost_for<M>(&self, request: &Request<M>) -> impl Future<Output = ()> + use<M> {
         let is_required = request.metadata().get("hasleader").is_some_and(|it| it == "true");

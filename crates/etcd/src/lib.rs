@@ -60,6 +60,7 @@ mod row;
 mod services;
 mod snapshot;
 mod span;
+mod stale;
 mod store;
 mod turn;
 mod validate;
@@ -69,6 +70,7 @@ mod writer;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use holm_client::{Admin, Database};
 use tls::NodeCerts;
 use tokio::net::TcpListener;
@@ -119,6 +121,19 @@ pub struct Server {
     /// Returns its own number in the cluster; 0 while it is in none. `admin` would tell that of the
     /// leader.
     pub node: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Opens its own copy of some keyspaces, given by name and number.
+    pub own_copy: Arc<OpenCopy>,
+}
+
+/// Returns the copy that a node has of some keyspaces, if it has one.
+pub type OpenCopy = dyn Fn(Vec<(String, u32)>) -> BoxFuture<'static, Option<OwnCopy>> + Send + Sync;
+
+/// The last state that a node has, whether or not it reaches a leader.
+pub struct OwnCopy {
+    /// Reads it.
+    pub db: Database,
+    /// Returns true if everything that was read so far was right.
+    pub is_whole: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// What a server of this API may use.

@@ -70,11 +70,11 @@ pub(crate) struct Parts {
     pub(crate) writer: Writer,
     pub(crate) feed: Feed,
     leases: Leases,
-    contact: Contact,
+    pub(crate) contact: Contact,
     /// The id of this node; zero until it is one of a cluster.
     node: AtomicU64,
     cluster_id: u64,
-    server: Option<Server>,
+    pub(crate) server: Option<Server>,
 }
 
 impl Api {
@@ -89,7 +89,7 @@ impl Api {
         let read_from = store.clone();
         let contact = Contact::start(move || {
             let store = read_from.clone();
-            async move { async { store.head(&store.now(false).await?).await }.await.is_ok() }
+            async move { async { store.head(&store.db.snapshot().await?).await }.await.is_ok() }
         });
         leases.start(store.clone(), renewals, writer.clone(), &contact);
         tokio::spawn(feed.clone().follow(store.clone(), changes));
@@ -142,7 +142,7 @@ impl Api {
 
     /// Returns the newest revision.
     pub(crate) async fn head(&self) -> std::result::Result<Head, Status> {
-        let head = async { self.store.head(&self.store.now(false).await?).await };
+        let head = async { self.store.head(&self.store.db.snapshot().await?).await };
         head.await.map_err(|error| failed(&error))
     }
 
@@ -152,14 +152,17 @@ impl Api {
         caller: &Caller,
         request: &pb::RangeRequest,
     ) -> std::result::Result<pb::RangeResponse, Status> {
+        if request.serializable {
+            return self.read_any(caller, request).await;
+        }
         let keys = [(Right::Read, Span::new(&request.key, &request.range_end))];
-        if request.range_end.is_empty() && request.revision <= 0 && !request.serializable {
+        if request.range_end.is_empty() && request.revision <= 0 {
             let looked_up = self.store.look_up(request).await;
             let (head, response) = looked_up.map_err(|error| failed(&error))?;
             self.admit(caller, head, &keys).await?;
             return Ok(response);
         }
-        let (now, head) = self.now(caller, &keys, request.serializable).await?;
+        let (now, head) = self.now(caller, &keys).await?;
         self.store.range(&now, head, request).await
     }
 
@@ -171,26 +174,37 @@ impl Api {
     ) -> std::result::Result<pb::TxnResponse, Status> {
         let mut keys = Vec::new();
         each_need_of_txn(request, &mut |right, span| keys.push((right, span)));
-        let (now, head) = self.now(caller, &keys, false).await?;
+        let (now, head) = self.now(caller, &keys).await?;
         let response = self.store.view(&now, head, request).await?;
         Ok(pb::TxnResponse { header: Some(self.header(head.revision)), ..response })
     }
 
-    /// Returns the newest state, or a recent one, if a caller may read these keys in it.
+    /// Returns the newest state, if a caller may read these keys in it.
     async fn now(
         &self,
         caller: &Caller,
         keys: &[(Right, Span)],
-        may_be_old: bool,
     ) -> std::result::Result<(Snapshot, Head), Status> {
-        let now = self.store.now(may_be_old).await.map_err(|error| failed(&error))?;
-        let head = self.store.head(&now).await.map_err(|error| failed(&error))?;
+        let now = self.store.db.snapshot().await.map_err(|error| failed(&error))?;
+        let head = self.admit_in(&self.store, &now, caller, keys).await?;
+        Ok((now, head))
+    }
+
+    /// Returns the head of a state, if a caller may read these keys in it.
+    pub(crate) async fn admit_in(
+        &self,
+        store: &Store,
+        state: &Snapshot,
+        caller: &Caller,
+        keys: &[(Right, Span)],
+    ) -> std::result::Result<Head, Status> {
+        let head = store.head(state).await.map_err(|error| failed(&error))?;
         if head.guarded {
             // From the same state, which may be the only one at hand.
-            self.store.accounts(&now).await.map_err(|error| failed(&error))?;
+            store.accounts(state).await.map_err(|error| failed(&error))?;
         }
         self.admit(caller, head, keys).await?;
-        Ok((now, head))
+        Ok(head)
     }
 
     /// Returns the bytes that the database takes on disk, if there is a server to ask.
@@ -202,7 +216,7 @@ impl Api {
 
     /// Returns the members, and the id of the one that leads.
     async fn members(&self) -> std::result::Result<(Vec<pb::Member>, u64), Status> {
-        let nodes = async { self.store.nodes(&self.store.now(false).await?).await };
+        let nodes = async { self.store.nodes(&self.store.db.snapshot().await?).await };
         let mut nodes = nodes.await.map_err(|error| failed(&error))?;
         let mut leader = 0;
         if let Some(Server { admin, .. }) = &self.server
@@ -422,7 +436,7 @@ impl pb::lease_server::Lease for Api {
         let caller = Caller::of(&request);
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let look = async {
-            let now = self.store.now(false).await?;
+            let now = self.store.db.snapshot().await?;
             let lease = self.store.lease(&now, id).await?;
             let keys = match lease.is_some() && keys {
                 true => self.store.keys_of(&now, id).await?,
@@ -443,7 +457,7 @@ impl pb::lease_server::Lease for Api {
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Answer<pb::LeaseLeasesResponse> {
         let caller = Caller::of(&request);
-        let (now, head) = self.now(&caller, &[], false).await?;
+        let (now, head) = self.now(&caller, &[]).await?;
         let leases = self.store.leases(&now).await.map_err(|error| failed(&error))?;
         if self.admit(&caller, head, &everything(Right::Read)).await.is_err() {
             for (id, _) in &leases {
@@ -486,7 +500,7 @@ impl pb::cluster_server::Cluster for Api {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Answer<pb::MemberListResponse> {
-        self.now(&Caller::of(&request), &[], false).await?;
+        self.now(&Caller::of(&request), &[]).await?;
         let (header, (members, _)) = (Some(self.header(0)), self.members().await?);
         Ok(Response::new(pb::MemberListResponse { header, members }))
     }
@@ -507,13 +521,13 @@ impl pb::maintenance_server::Maintenance for Api {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
         let only_asks = request.get_ref().action() == pb::alarm_request::AlarmAction::Get;
         let needs = if only_asks { &[][..] } else { &everything(Right::Write) };
-        let (_, head) = self.now(&Caller::of(&request), needs, false).await?;
+        let (_, head) = self.now(&Caller::of(&request), needs).await?;
         let header = Some(self.header(head.revision));
         Ok(Response::new(pb::AlarmResponse { header, alarms: Vec::new() }))
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
-        let (_, head) = self.now(&Caller::of(&request), &[], false).await?;
+        let (_, head) = self.now(&Caller::of(&request), &[]).await?;
         let header = self.header(head.revision);
         let index = header.revision.max(0) as u64;
         let size = self.size().await? as i64;

@@ -3,6 +3,8 @@
 //! A file has the rows of one moment, without earlier ones: as if everything before had been
 //! compacted. Users and roles are not in it, because their passwords are hashed differently.
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
 use holm_client::Result;
 use prost::Message;
@@ -21,6 +23,9 @@ use crate::store::read;
 
 /// Bytes of a message, at least, apart from the last ones.
 const MESSAGE_BYTES: usize = 256 << 10;
+
+/// Time for which a client may take nothing. The database keeps all old versions meanwhile.
+const STALLED: Duration = Duration::from_secs(60);
 
 /// A lease, as the file has it.
 #[derive(Clone, PartialEq, Message)]
@@ -49,13 +54,15 @@ type Sender = mpsc::Sender<std::result::Result<SnapshotResponse, Status>>;
 /// Sends the file.
 pub(crate) async fn send(api: Api, out: Sender) {
     let failure = match send_all(&api, &out).await {
-        Ok(()) => return,
+        Ok(true) => return,
+        Ok(false) => Status::deadline_exceeded("the snapshot was not read for a minute: ask again"),
         Err(error) => failed(&error),
     };
     let _ = out.send(Err(failure)).await;
 }
 
-async fn send_all(api: &Api, out: &Sender) -> Result<()> {
+/// Returns false if the client has stopped reading.
+async fn send_all(api: &Api, out: &Sender) -> Result<bool> {
     let store = &api.store;
     let now = store.db.snapshot().await?;
     let revision = store.head(&now).await?.revision;
@@ -108,7 +115,9 @@ async fn send_all(api: &Api, out: &Sender) -> Result<()> {
     let plan = Plan::new(planned.collect());
     let mut file =
         Sending { out, digest: Context::new(&SHA256), left: plan.bytes(), part: Vec::new() };
-    file.push(&plan.head()).await;
+    if !file.push(&plan.head()).await {
+        return Ok(false);
+    }
     for part in plan.parts() {
         let page = match part {
             Part::Page(page) => page,
@@ -127,13 +136,11 @@ async fn send_all(api: &Api, out: &Sender) -> Result<()> {
                 plan.leaf(&leaf, &rows.map(|(_, value)| value).collect::<Vec<_>>())
             }
         };
-        file.push(&page).await;
-        if out.is_closed() {
-            return Ok(());
+        if !file.push(&page).await {
+            return Ok(false);
         }
     }
-    file.end().await;
-    Ok(())
+    Ok(file.end().await)
 }
 
 /// A file on its way to the client.
@@ -144,27 +151,50 @@ struct Sending<'s> {
     part: Vec<u8>,
 }
 
+/// Each call returns false if the client is gone, or takes nothing any more.
 impl Sending<'_> {
-    async fn push(&mut self, bytes: &[u8]) {
+    async fn push(&mut self, bytes: &[u8]) -> bool {
         self.digest.update(bytes);
         self.part.extend_from_slice(bytes);
-        if self.part.len() >= MESSAGE_BYTES {
-            self.send_part().await;
-        }
+        self.part.len() < MESSAGE_BYTES || self.send_part().await
     }
 
-    async fn send_part(&mut self) {
+    async fn send_part(&mut self) -> bool {
         let blob = std::mem::take(&mut self.part);
         self.left -= blob.len() as u64;
         let message = SnapshotResponse { remaining_bytes: self.left, blob, ..Default::default() };
-        // Fails only if the client is gone.
-        let _ = self.out.send(Ok(message)).await;
+        self.out.send_timeout(Ok(message), STALLED).await.is_ok()
     }
 
     /// Sends the rest, and the checksum of all.
-    async fn end(mut self) {
-        self.send_part().await;
-        let blob = self.digest.finish().as_ref().to_vec();
-        let _ = self.out.send(Ok(SnapshotResponse { blob, ..Default::default() })).await;
+    async fn end(mut self) -> bool {
+        let blob = self.digest.clone().finish().as_ref().to_vec();
+        let last = SnapshotResponse { blob, ..Default::default() };
+        self.send_part().await && self.out.send_timeout(Ok(last), STALLED).await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holm_client::Database;
+
+    use super::*;
+    use crate::Member;
+
+    #[tokio::test]
+    async fn a_client_that_stops_reading_loses_its_snapshot_and_is_told() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let (name, url) = ("holm-1".to_string(), "http://a:2379".to_string());
+        let member = Member { id: 1, name, peer: url.clone(), client: url };
+        let api = Api::open(db, member, None).await.unwrap();
+        tokio::time::pause();
+        // The file fits, and its checksum does not.
+        let (out, mut stream) = mpsc::channel(1);
+        tokio::spawn(send(api, out));
+        tokio::time::sleep(2 * STALLED).await;
+        assert!(stream.recv().await.unwrap().is_ok());
+        let refusal = stream.recv().await.unwrap().unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::DeadlineExceeded);
     }
 }

@@ -1,7 +1,6 @@
 //! The keyspaces, and the rows that tell where the revisions are.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
@@ -19,9 +18,6 @@ const HOLD: &str = "etcd";
 
 /// The key of the newest revision, before those of all transactions.
 pub(crate) const HEAD: u64 = 0;
-
-/// How old a state may be that a client asks for without a quorum.
-const STALE: Duration = Duration::from_secs(1);
 
 /// Accounts, with the number of changes that have led to them.
 type KnownAccounts = Option<(i64, Arc<Accounts>)>;
@@ -44,7 +40,15 @@ pub(crate) struct Store {
 impl Store {
     /// Opens the keyspaces, and makes them the first time.
     pub(crate) async fn open(db: Database) -> Result<Store> {
-        let store = Store {
+        let store = Store::of(db).await?;
+        if !store.db.holds().await?.iter().any(|hold| *hold.name == *HOLD) {
+            store.keep_from(store.db.now().await?).await?;
+        }
+        Ok(store)
+    }
+
+    async fn of(db: Database) -> Result<Store> {
+        Ok(Store {
             rows: db.keyspace("etcd").await?,
             revisions: db.keyspace("etcd-revisions").await?,
             leases: db.keyspace("etcd-leases").await?,
@@ -54,28 +58,24 @@ impl Store {
             known: Arc::default(),
             pages: Arc::default(),
             db,
-        };
-        if !store.db.holds().await?.iter().any(|hold| *hold.name == *HOLD) {
-            store.keep_from(store.db.now().await?).await?;
-        }
-        Ok(store)
+        })
+    }
+
+    /// Returns the names and numbers of the keyspaces.
+    pub(crate) fn keyspaces(&self) -> Vec<(String, u32)> {
+        let Store { rows, revisions, leases, attached, members, accounts, .. } = self;
+        let all = [rows, revisions, leases, attached, members, accounts];
+        all.map(|keyspace| (keyspace.name().to_string(), keyspace.number())).into()
+    }
+
+    /// Returns the store in a copy of these keyspaces.
+    pub(crate) async fn in_copy(&self, copy: Database) -> Result<Store> {
+        Ok(Store { known: self.known.clone(), ..Store::of(copy).await? })
     }
 
     /// Keeps the past from a moment on, and gives up what was before.
     pub(crate) async fn keep_from(&self, moment: Timestamp) -> Result<()> {
         self.db.hold(HOLD, moment, None).await
-    }
-
-    /// Returns the newest state. If the client allows an older one, and the newest cannot be found
-    /// out in that time, it is a second old.
-    pub(crate) async fn now(&self, may_be_old: bool) -> Result<Snapshot> {
-        if !may_be_old {
-            return self.db.snapshot().await;
-        }
-        match tokio::time::timeout(STALE, self.db.snapshot()).await {
-            Ok(Ok(now)) => Ok(now),
-            _ => self.db.recent(STALE).await,
-        }
     }
 
     pub(crate) async fn head(&self, at: &Snapshot) -> Result<Head> {

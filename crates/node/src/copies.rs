@@ -130,6 +130,26 @@ impl Node {
         })));
     }
 
+    /// Asks for this node's copy of the shard that has all of some keys: its keys, the timestamp of
+    /// its last commit, and its rows. `answer` gets `None` if there is none, or a transaction over
+    /// several shards is undecided there. It is called on any thread, and must not block.
+    pub fn last_copy(
+        &self,
+        keys: Vec<KeyRange>,
+        answer: impl FnOnce(Option<(KeyRange, Timestamp, RowCopy)>) + Send + 'static,
+    ) {
+        let find = move |node: &mut cluster::Node| {
+            let mut replicas = node.groups().filter_map(|it| Some((it, node.replica(it)?)));
+            let (group, replica) =
+                replicas.find(|(_, it)| keys.iter().all(|keys| it.keys().covers(keys)))?;
+            let (all, ts) = (replica.keys().clone(), replica.last_timestamp());
+            let place = (group, replica.epoch());
+            drop(replicas);
+            Some((all, ts, node.copy_at(place, &keys, ts)?))
+        };
+        self.shared.mailbox.put(Event::Look(Box::new(move |node| answer(find(node)))));
+    }
+
     /// Asks for the entry with which the rows of a shard at a timestamp are complete. `answer` gets
     /// `None` unless this node leads the shard, and [`Node::newest`] has told that timestamp or a
     /// later one. It is called on any thread, and must not block.

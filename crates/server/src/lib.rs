@@ -39,6 +39,7 @@ mod deadlocks;
 mod gateway;
 mod host;
 mod http_call;
+mod last_state;
 mod local;
 mod message;
 mod route;
@@ -68,6 +69,7 @@ mod system;
 mod telemetry;
 
 pub use ::node::{CommitMode, ReadMode, RecoveryPlan};
+pub use last_state::LastState;
 pub use local::LocalCalls;
 pub use logging::{LogFormat, take_stderr, write_last_line};
 pub use observe::{Finished, Observe, Operation, Phases};

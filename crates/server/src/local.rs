@@ -31,6 +31,7 @@ use crate::calls::answer;
 use crate::connection::Phase;
 use crate::host::Host;
 use crate::http_call::panicked;
+use crate::last_state::{Copies, LastState};
 use crate::route::{Route, Served, elsewhere};
 use crate::server::Running;
 use crate::service::{Service, going_down};
@@ -52,6 +53,7 @@ struct Target {
     route: Weak<Route>,
     phase: watch::Receiver<Phase>,
     node: u64,
+    copies: Option<Copies>,
 }
 
 /// A call that has arrived.
@@ -67,10 +69,19 @@ impl LocalCalls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
     }
 
+    /// Returns the last state that this node has of some keyspaces, given by name and number. `None`
+    /// if it is in no cluster, has no copy of one shard with all of them, or calls need a user.
+    pub async fn last_state(&self, keyspaces: &[(String, u32)]) -> Option<LastState> {
+        self.enter()?;
+        let copies = self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.copies.clone();
+        copies?.last_state(keyspaces).await
+    }
+
     /// Leads to a server from now on, which is the node with this number, or none.
-    pub(crate) fn lead_to(&self, running: &Running, node: Option<NodeId>) {
+    pub(crate) fn lead_to(&self, running: &Running, node: Option<(NodeId, Copies)>) {
         let (host, route, phase) = (running.host(), running.route(), running.phase());
-        let target = Target { host, route, phase, node: node.map_or(0, |node| node.0) };
+        let (node, copies) = node.unzip();
+        let target = Target { host, route, phase, node: node.map_or(0, |node| node.0), copies };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
     }
 

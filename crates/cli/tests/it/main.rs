@@ -12,6 +12,7 @@ mod brought;
 mod cluster;
 mod copies;
 mod crash;
+mod etcd;
 mod exit_codes;
 mod files;
 mod hashed;

@@ -27,6 +27,7 @@ use crate::cluster::{
 };
 use crate::connection::TakeNode;
 use crate::identity::LOOK_EVERY;
+use crate::last_state::Copies;
 use crate::local::LocalCalls;
 use crate::observe::Observe;
 use crate::route::{Leader, Served};
@@ -395,7 +396,9 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         tokio::spawn(split_the_large(running.route(), Arc::downgrade(node), limits, directory));
         tokio::spawn(merge_the_small(running.route(), Arc::downgrade(node), limits));
         self.console.show(running.calls());
-        self.local.lead_to(running, Some(node.id()));
+        let (options, environment) = (self.shard_options(), self.environment.clone());
+        let copies = Copies { node: Arc::downgrade(node), options, environment };
+        self.local.lead_to(running, Some((node.id(), copies)));
         let (route, node) = (running.route(), Arc::downgrade(node));
         let (directory, observer) = (self.config.db.clone(), self.telemetry.clone());
         self.figures.show({

@@ -129,9 +129,18 @@ async fn attempt(
         })
     });
     let limits = etcd::Limits { connections: server::more_connections_max() };
-    let own = calls.clone();
-    let server = etcd::Server { admin, node: Arc::new(move || own.node()) };
+    let (own, copies) = (calls.clone(), calls.clone());
+    let server = etcd::Server {
+        admin,
+        node: Arc::new(move || own.node()),
+        own_copy: Arc::new(move |keyspaces| Box::pin(own_copy(copies.clone(), keyspaces))),
+    };
     let served = etcd::serve(port, db, member, certs, Some(server), limits).await;
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
+}
+
+async fn own_copy(calls: LocalCalls, keyspaces: Vec<(String, u32)>) -> Option<etcd::OwnCopy> {
+    let last = calls.last_state(&keyspaces).await?;
+    Some(etcd::OwnCopy { db: last.db.clone().into(), is_whole: Box::new(move || last.is_whole()) })
 }

@@ -1,0 +1,48 @@
+//! The API of etcd on a node of a cluster of real processes, through its JSON gateway.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use serde_json::{Value, json};
+
+use crate::bed::Bed;
+use crate::cluster::{three_in, wait_for};
+
+fn post(address: &str, path: &str, body: &Value) -> Value {
+    let (mut stream, body) = (TcpStream::connect(address).unwrap(), body.to_string());
+    let head = format!("host: a\r\nconnection: close\r\ncontent-length: {}", body.len());
+    write!(stream, "POST /v3/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let (_, text) = answer.split_once("\r\n\r\n").unwrap();
+    serde_json::from_str(text).unwrap_or_else(|_| panic!("{answer}"))
+}
+
+#[test]
+fn a_node_without_a_quorum_answers_serializable_reads_under_its_own_id() {
+    for splits in [&[][..], &["h", "q"]] {
+        let bed = Bed::new();
+        let [first, second, mut third] =
+            three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
+        let url = third.log_to("etcd")["address"].as_str().unwrap().to_string();
+        let address = url.strip_prefix("http://").unwrap();
+        // "a" and "1".
+        post(address, "kv/put", &json!({"key": "YQ==", "value": "MQ=="}));
+        for key in splits {
+            bed.ok(&["--db", &first.url(), "put", key, "0"]);
+            bed.ok(&["--db", &first.url(), "cluster", "split", key]);
+        }
+        let listed = wait_for(|| {
+            let listed = post(address, "cluster/member/list", &json!({}));
+            if listed["members"][0]["name"] == "holm-3" { Ok(listed) } else { Err(listed) }
+        });
+        // This put needs the third node, which learns with it that the first one is committed.
+        drop(second);
+        post(address, "kv/put", &json!({"key": "Yw==", "value": "MQ=="}));
+        drop(first);
+        let range = json!({"key": "YQ==", "range_end": "Yg==", "serializable": true});
+        let found = post(address, "kv/range", &range);
+        assert_eq!(found["kvs"][0]["value"], "MQ==", "{found}");
+        assert_eq!(found["header"]["member_id"], listed["members"][0]["ID"]);
+    }
+}
