@@ -3,16 +3,18 @@
 
 use std::sync::Arc;
 
+use holm_client::Snapshot;
 use tonic::{Request, Response, Status};
 
 use crate::accounts::{Accounts, Change, Permission, Right};
-use crate::login::{Caller, hash_password, log_in};
+use crate::login::{Caller, Client, hash_password, log_in};
 use crate::proto::authpb;
 use crate::proto::etcdserverpb::{self as pb, ResponseHeader};
 use crate::refusal::{self, failed};
 use crate::row::Head;
 use crate::services::Api;
 use crate::span::Span;
+use crate::store::Store;
 use crate::turn::{Ask, Reply};
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -30,6 +32,33 @@ impl Looked {
     /// Refuses callers that may not see everything.
     fn whole(self) -> Result<Looked, Status> {
         if self.user.is_some() { Err(refusal::DENIED.into()) } else { Ok(self) }
+    }
+}
+
+fn permit(client: &Client, accounts: &Accounts, keys: &[(Right, Span)]) -> Result<(), Status> {
+    let user = client.user(accounts)?;
+    match keys.iter().all(|(right, keys)| accounts.permits(user, *right, keys)) {
+        true => Ok(()),
+        false => Err(refusal::DENIED.into()),
+    }
+}
+
+impl Store {
+    /// Returns the head of a state, if the accounts of that state let a caller read these keys.
+    pub(crate) async fn admit_in(
+        &self,
+        state: &Snapshot,
+        caller: &Caller,
+        keys: &[(Right, Span)],
+    ) -> Result<Head, Status> {
+        let head = self.head(state).await.map_err(|error| failed(&error))?;
+        if let Caller::Client(client) = caller
+            && head.guarded
+        {
+            let accounts = self.accounts(state).await.map_err(|error| failed(&error))?;
+            permit(client, &accounts, keys)?;
+        }
+        Ok(head)
     }
 }
 
@@ -52,11 +81,7 @@ impl Api {
                 self.store.accounts(&now).await.map_err(|error| failed(&error))?
             }
         };
-        let user = client.user(&accounts)?;
-        match keys.iter().all(|(right, keys)| accounts.permits(user, *right, keys)) {
-            true => Ok(()),
-            false => Err(refusal::DENIED.into()),
-        }
+        permit(client, &accounts, keys)
     }
 
     async fn look(&self, caller: &Caller) -> Result<Looked, Status> {

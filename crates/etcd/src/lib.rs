@@ -132,6 +132,8 @@ pub type OpenCopy = dyn Fn(Vec<(String, u32)>) -> BoxFuture<'static, Option<OwnC
 pub struct OwnCopy {
     /// Reads it.
     pub db: Database,
+    /// The timestamp to read at.
+    pub ts: base::Timestamp,
     /// Returns true if everything that was read so far was right.
     pub is_whole: Box<dyn Fn() -> bool + Send + Sync>,
 }

@@ -186,25 +186,8 @@ impl Api {
         keys: &[(Right, Span)],
     ) -> std::result::Result<(Snapshot, Head), Status> {
         let now = self.store.db.snapshot().await.map_err(|error| failed(&error))?;
-        let head = self.admit_in(&self.store, &now, caller, keys).await?;
+        let head = self.store.admit_in(&now, caller, keys).await?;
         Ok((now, head))
-    }
-
-    /// Returns the head of a state, if a caller may read these keys in it.
-    pub(crate) async fn admit_in(
-        &self,
-        store: &Store,
-        state: &Snapshot,
-        caller: &Caller,
-        keys: &[(Right, Span)],
-    ) -> std::result::Result<Head, Status> {
-        let head = store.head(state).await.map_err(|error| failed(&error))?;
-        if head.guarded {
-            // From the same state, which may be the only one at hand.
-            store.accounts(state).await.map_err(|error| failed(&error))?;
-        }
-        self.admit(caller, head, keys).await?;
-        Ok(head)
     }
 
     /// Returns the bytes that the database takes on disk, if there is a server to ask.

@@ -48,8 +48,9 @@ impl Api {
     async fn read_own(&self, caller: &Caller, request: &RangeRequest) -> Result<Option<Answer>> {
         let Some(server) = &self.server else { return Ok(None) };
         let Some(copy) = (server.own_copy)(self.store.keyspaces()).await else { return Ok(None) };
-        let store = self.store.in_copy(copy.db).await?;
-        let answer = self.read_in(&store, &store.db.snapshot().await?, caller, request).await;
+        // With accounts of its own, because they may be old, or torn.
+        let store = Store::of(copy.db).await?;
+        let answer = self.read_in(&store, &store.db.at(copy.ts).await?, caller, request).await;
         Ok((copy.is_whole)().then_some(answer))
     }
 
@@ -61,7 +62,7 @@ impl Api {
         request: &RangeRequest,
     ) -> Answer {
         let keys = [(Right::Read, Span::new(&request.key, &request.range_end))];
-        let head = self.admit_in(store, state, caller, &keys).await?;
+        let head = store.admit_in(state, caller, &keys).await?;
         store.range(state, head, request).await
     }
 }

@@ -47,7 +47,8 @@ impl Store {
         Ok(store)
     }
 
-    async fn of(db: Database) -> Result<Store> {
+    /// Finds the keyspaces, or makes them.
+    pub(crate) async fn of(db: Database) -> Result<Store> {
         Ok(Store {
             rows: db.keyspace("etcd").await?,
             revisions: db.keyspace("etcd-revisions").await?,
@@ -66,11 +67,6 @@ impl Store {
         let Store { rows, revisions, leases, attached, members, accounts, .. } = self;
         let all = [rows, revisions, leases, attached, members, accounts];
         all.map(|keyspace| (keyspace.name().to_string(), keyspace.number())).into()
-    }
-
-    /// Returns the store in a copy of these keyspaces.
-    pub(crate) async fn in_copy(&self, copy: Database) -> Result<Store> {
-        Ok(Store { known: self.known.clone(), ..Store::of(copy).await? })
     }
 
     /// Keeps the past from a moment on, and gives up what was before.

@@ -3,7 +3,7 @@
 
 use std::sync::Weak;
 
-use base::{KeyRange, KeyspaceId};
+use base::{KeyRange, KeyspaceId, Timestamp};
 use holm::{Db, Environment, Options};
 use node::{Node, RowCopy};
 use tokio::sync::oneshot;
@@ -12,6 +12,8 @@ use tokio::sync::oneshot;
 pub struct LastState {
     /// Has the keyspaces that were asked for. It takes no writes.
     pub db: Db,
+    /// The timestamp of the state. Later ones may not be whole.
+    pub ts: Timestamp,
     rows: RowCopy,
 }
 
@@ -43,6 +45,6 @@ impl Copies {
         shard.pass(ts);
         let db = Db::of_shard(shard, self.options, self.environment);
         keyspaces.iter().for_each(|(name, id)| db.learn_keyspace(name, *id));
-        Some(LastState { db, rows })
+        Some(LastState { db, ts, rows })
     }
 }

@@ -142,5 +142,6 @@ async fn attempt(
 
 async fn own_copy(calls: LocalCalls, keyspaces: Vec<(String, u32)>) -> Option<etcd::OwnCopy> {
     let last = calls.last_state(&keyspaces).await?;
-    Some(etcd::OwnCopy { db: last.db.clone().into(), is_whole: Box::new(move || last.is_whole()) })
+    let (db, ts) = (last.db.clone().into(), last.ts);
+    Some(etcd::OwnCopy { db, ts, is_whole: Box::new(move || last.is_whole()) })
 }
