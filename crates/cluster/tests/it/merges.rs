@@ -11,6 +11,7 @@ use raft::ReplicaId;
 use crate::stage::{ELECTION_TICKS, Group, TICK_MICROS, options};
 
 const SECOND: u64 = FIRST_GROUP + 1;
+const THIRD: u64 = SECOND + 1;
 
 fn key(name: &str) -> Bytes {
     Bytes::from(KeyspaceId(1).encode(name.as_bytes()))
@@ -36,6 +37,16 @@ fn two_groups(seed: u64) -> Group {
     }
     split(&mut nodes, SECOND);
     nodes
+}
+
+/// Returns the same with a third group from "t" on, and the node that leads all of them.
+fn three_groups(seed: u64) -> (Group, ReplicaId) {
+    let mut nodes = two_groups(seed);
+    let at = nodes.elect();
+    let split = Request::Split { group: THIRD, at: key("t") };
+    assert_eq!(nodes.call_group(at, SECOND, &split), Some(Response::Done));
+    until(&mut nodes, |nodes| leader_of(nodes, THIRD) == Some(at));
+    (nodes, at)
 }
 
 fn split(nodes: &mut Group, group: u64) {
@@ -307,4 +318,41 @@ fn a_group_is_absorbed_only_when_its_leader_has_it_on_disk() {
         until(&mut nodes, |nodes| is_merged(nodes) || is_split(nodes));
         nodes.compare_states();
     }
+}
+
+/// The left group may have been asked before, by another leader, and may have absorbed it.
+#[test]
+fn a_frozen_group_waits_for_the_left_one_however_long_that_takes() {
+    let (mut nodes, at) = three_groups(1);
+    let left = nodes.others(at)[0];
+    nodes.run(50);
+    let alone = Request::Change { voters: vec![left], learners: nodes.others(left) };
+    assert_eq!(nodes.call_group(at, SECOND, &alone), Some(Response::Done));
+    nodes.run(300);
+    nodes.ask(at, &Request::Merge { at: key("t") });
+    nodes.isolate(left);
+    until(&mut nodes, |nodes| leader_of(nodes, THIRD).is_none());
+    let last = |nodes: &Group| replica(nodes, at, THIRD).unwrap().raft().last();
+    let frozen = last(&nodes);
+    nodes.run(10 * ELECTION_TICKS);
+    assert_eq!(last(&nodes), frozen, "it has gone on by itself");
+    nodes.stage.join();
+    until(&mut nodes, |nodes| leader_of(nodes, THIRD).is_some());
+}
+
+#[test]
+fn what_was_read_while_a_group_was_being_frozen_stays_as_it_was() {
+    let (mut nodes, at) = three_groups(2);
+    put(&mut nodes, 1, "a");
+    let mut commit = crate::several::both(&mut nodes, 2, "late").remove(1);
+    commit.anchor = Some(key("z"));
+    // Only the first group knows of these timestamps.
+    (3..20).for_each(|nonce| put(&mut nodes, nonce, "a"));
+    let Some(Response::Begun { read_ts }) = nodes.call(at, &Request::Begin) else { panic!() };
+    nodes.ask(at, &Request::Merge { at: key("t") });
+    let read = nodes.call_group(at, THIRD, &Request::Get { read_ts, key: key("z") });
+    assert_eq!(read, Some(Response::Value(None)));
+    until(&mut nodes, |nodes| replica(nodes, at, THIRD).is_none());
+    let answer = nodes.call_group(at, SECOND, &Request::Commit(commit));
+    assert!(matches!(answer, Some(Response::Committed { ts }) if ts > read_ts), "{answer:?}");
 }

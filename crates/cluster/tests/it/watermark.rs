@@ -1,7 +1,7 @@
 //! Transactions over several groups while the watermark rises. The model of the protocol
 //! (`holm_sim::commit_model::promises`) found the first two faults.
 
-use cluster::{Commit, FIRST_GROUP, Refusal, Replica, Request, Response};
+use cluster::{Commit, FIRST_GROUP, Outcome, Refusal, Replica, Request, Response};
 use raft::ReplicaId;
 
 use crate::several::{ROUNDS, SECOND, both, leader_of, two_groups};
@@ -35,6 +35,30 @@ fn a_name_has_expired_only_once_the_log_of_its_group_says_so() {
     let answer = nodes.call_group(leader, SECOND, &status);
     assert!(matches!(answer, Some(Response::Refused(Refusal::TooOld { .. }))), "{answer:?}");
     assert!(second(&nodes, leader).gc_timestamp() > txn.start);
+}
+
+/// The other group would take "too old" for an abort.
+#[test]
+fn an_outcome_does_not_expire_before_all_groups_know_it() {
+    let mut nodes = two_groups(3);
+    let first = nodes.elect();
+    let away = nodes.others(first)[0];
+    nodes.run(50);
+    let alone = Request::Change { voters: vec![away], learners: nodes.others(away) };
+    assert_eq!(nodes.call_group(first, SECOND, &alone), Some(Response::Done));
+    nodes.run(300);
+    let mut parts = both(&mut nodes, 1, "1");
+    let promised = nodes.call_group(away, SECOND, &Request::Promise(parts[1].clone()));
+    let Some(Response::Promised { since }) = promised else { panic!("{promised:?}") };
+    nodes.isolate(away);
+    let promised = parts[1].points.clone();
+    let commit = Commit { after: since, promised, ..parts.remove(0) };
+    let (txn, anchor) = (commit.txn, commit.anchor.clone());
+    let committed = nodes.call(first, &Request::Commit(commit));
+    let Some(Response::Committed { ts }) = committed else { panic!("{committed:?}") };
+    collect(&mut nodes, 2);
+    let answer = nodes.call(first, &Request::Status { txn, anchor, abort_if_absent: true });
+    assert_eq!(answer, Some(Response::Ended(Some(Outcome::Committed(ts)))));
 }
 
 /// "Too old" has the client send the transaction under a new name, so it was applied twice.
