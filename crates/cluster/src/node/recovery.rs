@@ -31,7 +31,7 @@ impl Node {
         let seen = copies.values().map(|copy| copy.complete_until);
         let issued = self.replicas.values().map(Replica::newest_known);
         let clock = Timestamp::from_parts(self.wall_ms, 0);
-        let time = seen.chain(issued).chain([clock]).max().unwrap_or_default();
+        let time = seen.chain(issued).chain([clock, self.time.reached]).max().unwrap_or_default();
         let (node, gone, names) = (self.options.id, self.gone.clone(), self.names());
         let keyspaces = self.keyspaces()?;
         self.touched.clear();

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use base::codec::{Reader, put_varint};
 use bytes::Bytes;
-use raft::{ReplicaId, Term, Ticks};
+use raft::{ReplicaId, Ticks};
 
 use super::{Node, Output};
 use crate::options::FIRST_GROUP;
@@ -49,9 +49,10 @@ pub(super) struct Questions {
     open: Option<Open>,
     /// Begins at a random number, so that no answer to an earlier process is taken for one to this.
     next: u64,
-    /// The time that the cluster has reached, and the term of the first group in which that was
-    /// heard. It counts in that term only, because a recovery may lose what a leader has told.
-    reached: (Term, Timestamp),
+    /// The time that the cluster has reached, and until when that is relied on. Not for long,
+    /// because a node that a recovery gives up has to stop acknowledging commits.
+    pub(super) reached: Timestamp,
+    reached_until: Ticks,
 }
 
 struct Open {
@@ -67,7 +68,8 @@ impl Questions {
             wanting: BTreeSet::new(),
             open: None,
             next: seed >> 1,
-            reached: Default::default(),
+            reached: Timestamp::ZERO,
+            reached_until: Ticks(0),
         }
     }
 }
@@ -76,9 +78,9 @@ impl Node {
     /// Sends the question of the groups that want the time, and the answers of the first group.
     /// Returns true if an answer has come from this very node.
     pub(super) fn keep_time(&mut self, out: &mut Vec<Output>) -> bool {
-        let (term, reached) = self.time.reached;
+        let reached = self.time.reached;
         let mut is_answered = false;
-        if self.replica(FIRST_GROUP).is_some_and(|first| first.term() == term) {
+        if self.now < self.time.reached_until {
             for group in &self.touched {
                 let replica = self.replicas.get_mut(group);
                 is_answered |= replica.is_some_and(|replica| replica.time_reached(reached, out));
@@ -159,8 +161,10 @@ impl Node {
 
     /// Takes a time that the cluster has reached, from an answer that another thread has got.
     pub fn learn_time(&mut self, reached: Timestamp) {
-        let Some(term) = self.replica(FIRST_GROUP).map(Replica::term) else { return };
-        self.time.reached = self.time.reached.max((term, reached));
+        if reached > self.time.reached {
+            self.time.reached = reached;
+            self.time.reached_until = self.now.after(self.options.raft.election_timeout_ticks);
+        }
     }
 
     fn time_came(&mut self, id: u64, time: ToldTime, out: &mut Vec<Output>) {
