@@ -24,6 +24,8 @@ use storage::wal::{Lsn, Record, RecordKind};
 pub(crate) struct GroupLog {
     /// The replica that has written it; none in the logs of older programs.
     pub(crate) replica: Option<ReplicaId>,
+    /// The position of the first record that names it.
+    named_at: Lsn,
     pub(crate) hard_state: Option<HardState>,
     /// The position of its record.
     pub(crate) hard_state_at: Lsn,
@@ -51,7 +53,9 @@ impl GroupLog {
                 {
                     *self = GroupLog::default();
                 }
-                self.replica = replica.or(self.replica);
+                if self.replica.is_none() {
+                    (self.replica, self.named_at) = (replica, at);
+                }
                 self.hard_state = Some(HardState { term, vote });
                 self.hard_state_at = at;
                 self.commit = self.commit.max(index);
@@ -71,6 +75,16 @@ impl GroupLog {
             }
         }
         Ok(())
+    }
+
+    /// Drops the entries if all of them lie before the first record that names the replica. For a
+    /// replica without a state, after an earlier one: they are of that one, whose hard state was
+    /// released before them.
+    pub(crate) fn forget_earlier_replica(&mut self) {
+        let is_earlier = |(_, at): &(Entry, Lsn)| *at < self.named_at;
+        if self.entries.back().is_some_and(is_earlier) && !cfg!(mutant = "inherits_entries") {
+            self.entries.clear();
+        }
     }
 
     fn push(&mut self, entry: Entry, at: Lsn) -> Result<(), String> {
@@ -129,6 +143,27 @@ mod tests {
             log.entries.iter().map(|(entry, _)| format!("{}:{}", entry.index, entry.term));
         let term = log.hard_state.map_or(0, |hard_state| hard_state.term.0);
         Ok(format!("{} term {term}", entries.collect::<Vec<_>>().join(" ")))
+    }
+
+    #[test]
+    fn a_blank_replica_has_no_entries_of_the_one_before() {
+        let left = |kinds: [RecordKind; 2]| {
+            let mut log = GroupLog::default();
+            for (at, kind) in (1..).zip(kinds) {
+                let payload = match kind {
+                    RecordKind::Entry => encode_entry(&Payload::Empty),
+                    _ => encode_vote(&HardState::default(), ReplicaId(7)),
+                };
+                let (lsn, synced, timestamp) = (Lsn(at), Lsn(0), Timestamp::ZERO);
+                let (group, term, index, payload) = (3, 1, 4, &payload[..]);
+                log.take(&Record { lsn, kind, group, term, index, synced, timestamp, payload })
+                    .unwrap();
+            }
+            log.forget_earlier_replica();
+            log.entries.len()
+        };
+        assert_eq!(left([RecordKind::Entry, RecordKind::HardState]), 0);
+        assert_eq!(left([RecordKind::HardState, RecordKind::Entry]), 1);
     }
 
     #[test]

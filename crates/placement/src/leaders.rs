@@ -117,12 +117,8 @@ pub(crate) fn leaders_to_move<'r>(
     let mut moves = Vec::new();
     while moves.len() < GIVEN_AT_ONCE {
         let heirs = replicas.iter().filter_map(|(group, replica)| {
-            let is_excluded = |to| {
-                is_drained(to)
-                    || !is_drained(own)
-                        && layout.would_overload(*group, to)
-                        && !cfg!(mutant = "leads_to_and_fro")
-            };
+            let is_excluded =
+                |to| is_drained(to) || !is_drained(own) && layout.would_overload(*group, to);
             let (node, others) = heir(replica, &led, ready, is_excluded)?;
             let work = layout.shards.get(group).map_or(0, |shard| shard.processors());
             let to = NodeId(node_of(node).0);

@@ -342,8 +342,11 @@ impl Placement {
         let is_usable = |node: NodeId| {
             self.layout.nodes.get(&node).is_some_and(|node| node.is_up && !node.is_drained)
         };
-        let is_possible = plan.is_alive(voters)
-            && (plan.new_nodes().all(is_usable) || cfg!(mutant = "keeps_void_plans"));
+        // Also those that have lost their vote since the plan was made.
+        let awaited = plan.nodes.iter().copied().filter(|node| !voters.contains(node));
+        let are_usable = awaited.chain(plan.new_nodes()).all(is_usable);
+        let is_possible =
+            plan.is_alive(voters) && (are_usable || cfg!(mutant = "keeps_void_plans"));
         Some(plan).filter(|_| is_possible)
     }
 
@@ -443,4 +446,24 @@ fn next_members(
             || others.any(|it| is_it(it.id) && it.matched >= enough && !it.gets_snapshot)
     };
     wanted.iter().all(has_data).then(|| [ids(wanted), ids(standing_by)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_is_void_once_it_waits_for_a_node_that_is_gone() {
+        let ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let mut placement = Placement::new(NodeId(2), "", 3, 1);
+        let up = |node| (NodeId(node), Candidate { is_up: true, ..Candidate::default() });
+        placement.layout.nodes = (2..=5).map(up).collect();
+        let is_kept = |was: &[u64], nodes: &[u64], voters: &[u64]| {
+            let plan = Plan { was: ids(was), nodes: ids(nodes), why: Reason::Load };
+            placement.still(plan, &ids(voters)).is_some()
+        };
+        assert!(is_kept(&[1, 2, 3], &[1, 2, 4], &[1, 2, 3]), "it has its vote already");
+        assert!(!is_kept(&[2, 3, 4], &[1, 2, 3], &[2, 3, 4]));
+        assert!(!is_kept(&[1, 2, 3], &[1, 2, 4], &[2, 3]), "it has lost its vote");
+    }
 }

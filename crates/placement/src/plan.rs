@@ -178,8 +178,7 @@ impl Layout {
         let mut nodes = self.spread(group, Vec::new(), has_data.filter(stays).collect());
         let mut is_stuck = None;
         if nodes.len() < self.copies {
-            let (targets, has_busy) = self.targets(&[voters, &nodes].concat());
-            nodes = self.spread(group, nodes, targets);
+            let has_busy = self.fill(group, voters, &mut nodes);
             // A drained node keeps its copy until another one can take it.
             let drained = voters.iter().filter(|node| self.nodes.contains_key(node));
             let drained: Vec<_> = drained.filter(|node| !stays(node)).copied().collect();
@@ -204,6 +203,19 @@ impl Layout {
             () => Reason::First,
         };
         Next::Go(Plan { was: voters.to_vec(), nodes, why })
+    }
+
+    /// Adds nodes without a copy until there are enough, or no others. Returns true if busy ones
+    /// were left out.
+    fn fill(&self, group: u64, voters: &[NodeId], nodes: &mut Vec<NodeId>) -> bool {
+        loop {
+            // The emptiest ones may be fewer than are needed.
+            let (targets, has_busy) = self.targets(&[voters, nodes].concat());
+            if targets.is_empty() || nodes.len() >= self.copies {
+                return has_busy;
+            }
+            *nodes = self.spread(group, std::mem::take(nodes), targets);
+        }
     }
 
     /// Moves a copy to a zone that has none.

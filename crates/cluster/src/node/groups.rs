@@ -200,8 +200,11 @@ impl Node {
 
     /// Makes the replicas of the groups that are only in the log: they wait for a snapshot.
     pub(super) fn open_blanks(&mut self, logs: BTreeMap<u64, GroupLog>) -> Result<(), String> {
-        for (group, log) in logs {
+        for (group, mut log) in logs {
             let had = self.gone.get(&group).copied().unwrap_or_default();
+            if had > ReplicaId(0) {
+                log.forget_earlier_replica();
+            }
             let Some(id) = log.replica.filter(|_| log.entries.is_empty() && group != FIRST_GROUP)
             else {
                 // The record that names the replica may be released already.
@@ -218,12 +221,12 @@ impl Node {
         Ok(())
     }
 
-    /// Has a replica that hears no leader ask the node that is said to lead its group, whether it
-    /// still is a member. It is erased if it is not.
+    /// Has a replica ask the node that is said to lead its group whether it still is a member. It is
+    /// erased if it is not.
     pub fn ask_if_removed(&mut self, group: u64, leader: ReplicaId) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.set_time(self.now, self.wall_ms);
-        if group != FIRST_GROUP && replica.doubt(leader) {
+        let is_asked = group != FIRST_GROUP && !cfg!(mutant = "asks_only_old_members");
+        if let Some(replica) = self.replicas.get_mut(&group).filter(|_| is_asked) {
+            replica.doubt(leader);
             self.agenda.stir(group);
         }
     }

@@ -56,7 +56,8 @@ impl Replica {
         // yet. What the first one has issued above the ceiling was never proposed, and the next
         // leader may not know of it.
         let goes_on = self.group == FIRST_GROUP || cfg!(mutant = "shows_what_is_ahead");
-        self.leads_on = issued.filter(|ts| goes_on && *ts <= self.state.ceiling);
+        let forgets_reads = cfg!(mutant = "merges_without_fence");
+        self.leads_on = issued.filter(|ts| goes_on && *ts <= self.state.ceiling || forgets_reads);
     }
 
     /// Goes on after a split or a merge, when the node has made or ended the other replica.
@@ -172,13 +173,9 @@ impl Replica {
         is_silent.then(|| self.heard_at.after(patience))
     }
 
-    /// Has the next tick ask a node whether this replica was removed, unless it hears a leader.
-    pub(crate) fn doubt(&mut self, node: ReplicaId) -> bool {
-        let patience = PATIENCE * self.options.raft.election_timeout_ticks;
-        let is_alone = self.raft.leader().is_none() || self.heard_at.after(patience) <= self.now;
-        let asks = is_alone && !cfg!(mutant = "asks_only_old_members");
-        self.asks_node = asks.then_some(node);
-        asks
+    /// Has the next tick ask a node whether this replica was removed.
+    pub(crate) fn doubt(&mut self, node: ReplicaId) {
+        self.asks_node = Some(node);
     }
 
     /// Sends a message that changes nothing to all members; one that knows better answers.

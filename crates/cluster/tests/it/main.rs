@@ -10,6 +10,7 @@ mod recovery;
 
 mod merges;
 mod pieces;
+mod removed;
 mod scripts;
 mod several;
 mod shard;

@@ -290,6 +290,18 @@ fn few_sets_of_nodes_have_a_shard() {
     assert!(world.sets() < 100, "{}", world.sets());
 }
 
+/// As after a recovery. It got none, because only one node was among the emptiest.
+#[test]
+fn a_shard_that_lacks_two_copies_gets_them_from_nodes_with_different_loads() {
+    let nodes = (1..=5).map(|node| (NodeId(node), up(""))).collect();
+    let mut layout = Layout { copies: 3, nodes, shards: BTreeMap::new() };
+    for group in 4..20 {
+        layout.shards.insert(group, Placed { voters: ids(&[2, 3, 4]), ..placed() });
+    }
+    let Next::Go(plan) = layout.next(3, &ids(&[1]), &[]) else { panic!("it stays alone") };
+    assert_eq!((plan.nodes.len(), plan.nodes.contains(&NodeId(5))), (3, true));
+}
+
 #[test]
 fn few_sets_of_nodes_have_a_shard_after_growth_by_splits() {
     let mut world = World::new(30, 1);

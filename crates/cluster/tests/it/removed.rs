@@ -1,0 +1,79 @@
+//! Replicas that their groups have left behind, and that no member that they know can tell so.
+
+use cluster::{Replica, Request, Response, VERSION};
+use raft::ReplicaId;
+
+use crate::several::{SECOND, key, leader_of};
+use crate::stage::{ELECTION_TICKS, Group, options};
+
+fn ids(nodes: &[u64]) -> Vec<ReplicaId> {
+    nodes.iter().copied().map(ReplicaId).collect()
+}
+
+/// Returns five nodes, of which the first three have the second group.
+fn five() -> Group {
+    let mut nodes = Group::new(5, 1, options());
+    let leader = nodes.elect();
+    while nodes.replica(leader).map(Replica::version) != Some(VERSION) {
+        nodes.step();
+    }
+    let split = Request::Split { group: SECOND, at: key("m") };
+    assert_eq!(nodes.call(leader, &split), Some(Response::Done));
+    change(&mut nodes, &[1, 2, 3], &[]);
+    nodes
+}
+
+fn change(nodes: &mut Group, voters: &[u64], learners: &[u64]) {
+    nodes.run(5 * ELECTION_TICKS);
+    let leader = leader_of(nodes, SECOND);
+    let change = Request::Change { voters: ids(voters), learners: ids(learners) };
+    assert_eq!(nodes.call_group(leader, SECOND, &change), Some(Response::Done));
+    nodes.run(15 * ELECTION_TICKS);
+}
+
+fn has(nodes: &Group, node: u64) -> bool {
+    nodes.stage.node(ReplicaId(node)).unwrap().node().replica(SECOND).is_some()
+}
+
+/// Has a node ask the leader, as its placement does.
+fn ask(nodes: &mut Group, node: u64) {
+    let leader = leader_of(nodes, SECOND);
+    nodes.stage.node_mut(ReplicaId(node)).unwrap().node_mut().ask_if_removed(SECOND, leader);
+    nodes.stage.tick(ReplicaId(node));
+    nodes.run(ELECTION_TICKS);
+}
+
+#[test]
+fn a_replica_is_erased_although_all_members_that_it_knows_have_left() {
+    let mut nodes = five();
+    ask(&mut nodes, 1);
+    assert!(has(&nodes, 1), "it is a member");
+    nodes.isolate(ReplicaId(1));
+    change(&mut nodes, &[2, 3], &[4, 5]);
+    change(&mut nodes, &[4, 5], &[]);
+    nodes.stage.join();
+    nodes.run(15 * ELECTION_TICKS);
+    assert_eq!([1, 2, 3].map(|node| has(&nodes, node)), [true, false, false]);
+    ask(&mut nodes, 1);
+    assert!(!has(&nodes, 1));
+}
+
+#[test]
+fn a_replica_whose_admission_was_lost_is_erased_and_its_node_can_come_back() {
+    let mut nodes = five();
+    let (old, new) = (leader_of(&mut nodes, SECOND), ReplicaId(4));
+    for other in ids(&[1, 2, 3]).into_iter().filter(|id| *id != old) {
+        nodes.stage.cut(old, other);
+    }
+    let add = Request::Change { voters: ids(&[1, 2, 3]), learners: vec![new] };
+    assert_eq!(nodes.call_group(old, SECOND, &add), Some(Response::Done));
+    nodes.run(10 * ELECTION_TICKS);
+    nodes.stage.join();
+    nodes.run(ELECTION_TICKS);
+    assert!(has(&nodes, 4));
+    // The first question retires its id.
+    (0..2).for_each(|_| ask(&mut nodes, 4));
+    assert!(!has(&nodes, 4));
+    change(&mut nodes, &[1, 2, 3], &[4]);
+    assert!(has(&nodes, 4));
+}
