@@ -55,17 +55,22 @@ fn rights_hold_at_every_node_and_in_every_shard() {
             let grant = Grant { right: right.into(), keyspace: "default".into(), prefix };
             admin.grant("ada", grant).await.unwrap();
         }
+        // The rights reach each node within a moment. A client may go to any of them later.
+        for node in &nodes {
+            wait_for(|| {
+                let said = by(&bed, "ada", node, "put z2 0");
+                if said.code == 0 { Ok(()) } else { Err(said.err.into()) }
+            });
+        }
         for url in &urls {
             let db = Options::new().user("ada", PASSWORD).open(url).await.unwrap();
             let keys = db.keyspace("default").await.unwrap();
-            // The rights reach each node within a moment, and the keys are in both shards.
+            // The keys are in both shards.
             let both = async |second: &str| {
                 let batch = Batch::new().put(&keys, "a2", url).put(&keys, second, url);
                 db.execute(batch).await.map(drop)
             };
-            while let Err(error) = both("z2").await {
-                assert!(matches!(error, Error::Denied(_)), "{error}");
-            }
+            both("z2").await.unwrap();
             let refused = both("b").await.unwrap_err();
             assert!(refused.to_string().contains("may not write default/b"), "{refused}");
             let mut txn = db.begin();
