@@ -418,7 +418,8 @@ fn sorted(ids: &[ReplicaId]) -> Vec<NodeId> {
 }
 
 /// Returns the next voters and learners of a group on its way to other nodes; `None` if it is
-/// there, or has to wait. A replica that lacks more than [`LAG_MAX`] entries learns before it votes.
+/// there, or has to wait. A replica that lacks more than [`LAG_MAX`] entries learns before it
+/// votes.
 fn next_members(
     replica: &Replica,
     wanted: &[NodeId],

@@ -69,8 +69,9 @@ impl LocalCalls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
     }
 
-    /// Returns the last state that this node has of some keyspaces, given by name and number. `None`
-    /// if it is in no cluster, has no copy of one shard with all of them, or calls need a user.
+    /// Returns the last state that this node has of some keyspaces, given by name and number.
+    /// `None` if it is in no cluster, has no copy of one shard with all of them, or calls need a
+    /// user.
     pub async fn last_state(&self, keyspaces: &[(String, u32)]) -> Option<LastState> {
         self.enter()?;
         let copies = self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.copies.clone();

@@ -221,8 +221,8 @@ impl Node {
         Ok(())
     }
 
-    /// Has a replica ask the node that is said to lead its group whether it still is a member. It is
-    /// erased if it is not.
+    /// Has a replica ask the node that is said to lead its group whether it still is a member. It
+    /// is erased if it is not.
     pub fn ask_if_removed(&mut self, group: u64, leader: ReplicaId) {
         let is_asked = group != FIRST_GROUP && !cfg!(mutant = "asks_only_old_members");
         if let Some(replica) = self.replicas.get_mut(&group).filter(|_| is_asked) {

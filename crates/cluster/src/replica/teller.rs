@@ -25,8 +25,8 @@ use transaction::Shard;
 
 use super::leader_log::LeaderLog;
 
-/// Number of timestamps that pass with an answer: more than a shard gives to commits before its node
-/// has the next one. At 100,000 answers a second they are a twentieth of all.
+/// Number of timestamps that pass with an answer: more than a shard gives to commits before its
+/// node has the next one. At 100,000 answers a second they are a twentieth of all.
 const RESERVED: u64 = 128;
 
 /// An answer to a question for the time.

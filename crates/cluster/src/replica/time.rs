@@ -181,8 +181,8 @@ impl Replica {
         self.settle(out);
     }
 
-    /// Takes a time that the cluster is known to have reached, if that is all that commits wait for.
-    /// Returns true if so.
+    /// Takes a time that the cluster is known to have reached, if that is all that commits wait
+    /// for. Returns true if so.
     pub(crate) fn time_reached(&mut self, ts: Timestamp, out: &mut Vec<Output>) -> bool {
         let is_enough = |it: &&Leading| it.awaited_time().is_some_and(|awaited| awaited <= ts);
         let Some(leading) = self.leading.as_ref().filter(is_enough) else { return false };
