@@ -35,7 +35,7 @@
 //! # Reading order
 //! * [`node`]: the trait that a node implements
 //! * [`request`], [`client`]: the requests, and the client API for them
-//! * `run`: the event loop, built on `machine` and `network`
+//! * `run`: the event loop, built on `processes`, `machine` and `network`
 //! * `chaos`: the faults
 //! * `placed`: worlds whose nodes place their groups themselves
 //! * [`judge`]: checks the invariants after each step
@@ -60,6 +60,7 @@ pub(crate) mod network;
 mod outcome;
 mod owners;
 mod placed;
+mod processes;
 pub(crate) mod queue;
 mod run;
 mod setup;
