@@ -77,9 +77,9 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Drops the entries if all of them lie before the first record that names the replica. For a
-    /// replica without a state, after an earlier one: they are of that one, whose hard state was
-    /// released before them.
+    /// Drops the entries of an erased replica, when the next one on this node has no state yet. The
+    /// hard state that named the erased one may be released while its entries are still in the log.
+    /// They all lie before the first record that names the new one.
     pub(crate) fn forget_earlier_replica(&mut self) {
         let is_earlier = |(_, at): &(Entry, Lsn)| *at < self.named_at;
         if self.entries.back().is_some_and(is_earlier) && !cfg!(mutant = "inherits_entries") {

@@ -122,14 +122,15 @@ pub struct Server {
     /// leader.
     pub node: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Opens its own copy of some keyspaces, given by name and number.
-    pub own_copy: Arc<OpenCopy>,
+    pub last_state: Arc<OpenLastState>,
 }
 
 /// Returns the copy that a node has of some keyspaces, if it has one.
-pub type OpenCopy = dyn Fn(Vec<(String, u32)>) -> BoxFuture<'static, Option<OwnCopy>> + Send + Sync;
+pub type OpenLastState =
+    dyn Fn(Vec<(String, u32)>) -> BoxFuture<'static, Option<LastState>> + Send + Sync;
 
 /// The last state that a node has, whether or not it reaches a leader.
-pub struct OwnCopy {
+pub struct LastState {
     /// Reads it.
     pub db: Database,
     /// The timestamp to read at.

@@ -47,7 +47,7 @@ impl Api {
     /// Answers from this node's copy; `None` if it has none.
     async fn read_own(&self, caller: &Caller, request: &RangeRequest) -> Result<Option<Answer>> {
         let Some(server) = &self.server else { return Ok(None) };
-        let Some(copy) = (server.own_copy)(self.store.keyspaces()).await else { return Ok(None) };
+        let Some(copy) = (server.last_state)(self.store.keyspaces()).await else { return Ok(None) };
         // With accounts of its own, because they may be old, or torn.
         let store = Store::of(copy.db).await?;
         let answer = self.read_in(&store, &store.db.at(copy.ts).await?, caller, request).await;

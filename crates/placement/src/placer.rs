@@ -28,7 +28,7 @@ const HANDED_OVER_MS: u64 = 60_000;
 const ANNOUNCE_MS: u64 = 1000;
 
 /// Interval at which replicas without a vote ask whether they were removed.
-const DOUBT_MS: u64 = 10_000;
+const ASK_REMOVED_MS: u64 = 10_000;
 
 /// With more shards the regular work for them is done less often, so that it takes no larger part
 /// of the time: with a thousand, twice a second.
@@ -66,7 +66,7 @@ pub struct Placer {
     balanced_at: Ticks,
     /// When the regular work is due.
     due_at: Ticks,
-    doubted_at: Ticks,
+    asked_removed_at: Ticks,
 }
 
 impl Placer {
@@ -80,7 +80,7 @@ impl Placer {
             announced_at: Ticks(0),
             balanced_at: Ticks(0),
             due_at: Ticks(0),
-            doubted_at: Ticks(0),
+            asked_removed_at: Ticks(0),
         }
     }
 
@@ -154,10 +154,10 @@ impl Placer {
         let pause_ms = (self.own.len() as u64 / SHARDS_PER_MS).min(ANNOUNCE_MS);
         self.due_at = now.after(placement.ticks(pause_ms));
         // Where each node has each shard, those without a vote stand by.
-        let is_due = now >= self.doubted_at.after(placement.ticks(DOUBT_MS));
+        let is_due = now >= self.asked_removed_at.after(placement.ticks(ASK_REMOVED_MS));
         if is_due && !placement.layout().is_everywhere() {
-            self.doubted_at = now;
-            self.doubt(node);
+            self.asked_removed_at = now;
+            self.ask_if_removed(node);
         }
         let has_changed = self.look_at_voters(node, now);
         self.announced.is_new |= has_changed;
@@ -206,7 +206,7 @@ impl Placer {
     }
 
     /// Finds the replicas whose shards have moved on while this node was away.
-    fn doubt(&self, node: &mut Node) {
+    fn ask_if_removed(&self, node: &mut Node) {
         let own = NodeId(node.id().0);
         for group in self.own.iter().map(|view| view.group) {
             if let Some(leader) = self.announced.leader_without(group, own) {

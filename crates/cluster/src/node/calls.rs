@@ -13,7 +13,6 @@
 //! Messages have the number [`CALLS`] in place of a group, and [`crate::codec`] has their contents.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Included, Unbounded};
 
 use base::Timestamp;
 use base::codec::{Reader, put_bytes, put_varint};
@@ -70,8 +69,6 @@ pub(super) struct Calls {
     is_used: bool,
     /// The first keys of all groups, in order, and the nodes that lead them, as the driver knows.
     leaders: Vec<(Bytes, ReplicaId)>,
-    /// Groups of this node by their first keys, as they were when a request found them.
-    found: BTreeMap<Bytes, u64>,
 }
 
 struct Open {
@@ -215,7 +212,7 @@ impl Node {
 
     /// Returns the group for a request about a key, if this node has a replica of it: the one with
     /// the key, or before the key if the one that begins there may be absorbed.
-    fn group_for(&mut self, key: &[u8], request: &Request) -> Option<u64> {
+    fn group_for(&self, key: &[u8], request: &Request) -> Option<u64> {
         let is_it = |replica: &Replica| {
             let keys = replica.keys();
             match request {
@@ -226,18 +223,7 @@ impl Node {
                 _ => keys.contains(key),
             }
         };
-        let found = &mut self.calls.found;
-        let last = found.range::<[u8], _>((Unbounded, Included(key))).next_back();
-        if let Some((start, group)) = last {
-            match self.replicas.get(group) {
-                Some(replica) if is_it(replica) => return Some(*group),
-                Some(replica) if replica.keys().start == start => {}
-                _ => _ = found.remove(&start.clone()),
-            }
-        }
-        let (group, replica) = self.replicas.iter().find(|(_, replica)| is_it(replica))?;
-        found.insert(replica.keys().start.clone(), *group);
-        Some(*group)
+        self.replicas.iter().find(|(_, replica)| is_it(replica)).map(|(group, _)| *group)
     }
 
     /// Returns one node after the other.

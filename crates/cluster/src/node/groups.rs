@@ -226,7 +226,7 @@ impl Node {
     pub fn ask_if_removed(&mut self, group: u64, leader: ReplicaId) {
         let is_asked = group != FIRST_GROUP && !cfg!(mutant = "asks_only_old_members");
         if let Some(replica) = self.replicas.get_mut(&group).filter(|_| is_asked) {
-            replica.doubt(leader);
+            replica.ask_at_next_tick(leader);
             self.agenda.stir(group);
         }
     }

@@ -13,8 +13,8 @@
 //! What arrives while a question is under way waits for the next one: the answer to the first may
 //! be older than a commit that was acknowledged meanwhile.
 //!
-//! An answer also says by how many timestamps the time has gone on since. Older programs neither
-//! send nor read that number.
+//! An answer also has the number of timestamps reserved after its own ([`Teller`]). Older programs
+//! neither send nor read that number.
 //!
 //! The messages are sent under the number [`TIME`], which no group has. A lost one is sent again.
 

@@ -146,8 +146,8 @@ impl Replica {
         if was_removed {
             self.send(message.from, Body::Removed, out);
         }
-        // An earlier leader has admitted it in an entry that was lost. Its id could be given again,
-        // so it is not told to end before that is ruled out.
+        // The entry that added the sender was lost, so its id could still be given out. Retire the
+        // id now; the sender's next question is then answered with "Removed".
         let is_stray = matches!(message.body, Body::Stale)
             && message.from > config.highest_id
             && !cfg!(mutant = "keeps_strays");
@@ -174,14 +174,15 @@ impl Replica {
     }
 
     /// Has the next tick ask a node whether this replica was removed.
-    pub(crate) fn doubt(&mut self, node: ReplicaId) {
+    pub(crate) fn ask_at_next_tick(&mut self, node: ReplicaId) {
         self.asks_node = Some(node);
     }
 
     /// Sends a message that changes nothing to all members; one that knows better answers.
     pub(super) fn ask_if_removed(&mut self, out: &mut Vec<Output>) {
         if let Some(node) = self.asks_node.take() {
-            // No replica there has a lower id, so none takes this for the news of a later one.
+            // The id of its replica is unknown. That of the node is the lowest possible; a
+            // higher one than the real id would make the receiver end itself.
             self.send(node, Body::Stale, out);
         }
         if self.asks_at().is_some_and(|at| at <= self.now) {

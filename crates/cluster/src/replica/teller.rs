@@ -9,8 +9,8 @@
 //! Each commit in a cluster of several groups asks for the time, and all ask the same leader. So an
 //! answer is worth a way without the replica's thread.
 //!
-//! With each answer the time goes on by [`RESERVED`] timestamps, and the answer says so. Commits
-//! that get one of those need not tell the leader of it before they are acknowledged.
+//! Each answer also advances the time by [`RESERVED`] timestamps. A commit that gets one of those
+//! can be acknowledged without a second question, because the time has reached it already.
 //!
 //! # Invariants
 //! * What was told is at or below the applied ceiling, where the next leader starts.
@@ -25,8 +25,8 @@ use transaction::Shard;
 
 use super::leader_log::LeaderLog;
 
-/// Number of timestamps that pass with an answer: more than a shard gives to commits before its
-/// node has the next one. At 100,000 answers a second they are a twentieth of all.
+/// Timestamps reserved with each answer: more than a shard uses between two answers. 100,000
+/// answers a second use a twentieth of the timestamps that a second has.
 const RESERVED: u64 = 128;
 
 /// An answer to a question for the time.

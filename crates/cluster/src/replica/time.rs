@@ -14,8 +14,9 @@
 //!
 //! So if one transaction is acknowledged before another begins, on whatever shards, the second one
 //! gets a later timestamp. Two questions are all that this takes, and neither waits for the log:
-//! the second one is on its way while the entry is replicated. It is left out if an answer to this
-//! node has said that the time has reached the commit, which is usual ([`super::teller`]).
+//! the second one is on its way while the entry is replicated. A transaction that began with a
+//! fresh timestamp needs the second one only, and a commit with a reserved timestamp does not need
+//! that ([`super::teller`]).
 //!
 //! While there is one group, none of this happens.
 //!
@@ -181,8 +182,8 @@ impl Replica {
         self.settle(out);
     }
 
-    /// Takes a time that the cluster is known to have reached, if that is all that commits wait
-    /// for. Returns true if so.
+    /// Confirms the commits that wait for the time, if the cluster has reached all of them with
+    /// `ts`. Returns true if it did.
     pub(crate) fn time_reached(&mut self, ts: Timestamp, out: &mut Vec<Output>) -> bool {
         let is_enough = |it: &&Leading| it.awaited_time().is_some_and(|awaited| awaited <= ts);
         let Some(leading) = self.leading.as_ref().filter(is_enough) else { return false };

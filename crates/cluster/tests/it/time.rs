@@ -4,9 +4,21 @@ use base::Timestamp;
 use cluster::{Request, Response};
 
 use crate::several::{SECOND, both, leader_of, two_groups};
+use crate::stage::ELECTION_TICKS;
 
 #[test]
-fn a_commit_asks_for_no_time_that_the_cluster_is_known_to_have_reached() {
+fn a_commit_needs_no_question_for_a_time_that_was_just_heard() {
+    assert!(is_acknowledged_after(0));
+}
+
+/// A recovery may have given this node up since.
+#[test]
+fn a_time_that_was_heard_long_ago_confirms_nothing() {
+    assert!(!is_acknowledged_after(2 * ELECTION_TICKS));
+}
+
+/// Has a leader commit that cannot ask for the time, some ticks after it has heard it.
+fn is_acknowledged_after(ticks: u64) -> bool {
     let mut nodes = two_groups(3);
     let first = nodes.elect();
     let second = nodes.others(first)[0];
@@ -25,8 +37,11 @@ fn a_commit_asks_for_no_time_that_the_cluster_is_known_to_have_reached() {
     assert_eq!(nodes.call_group(second, SECOND, &get), Some(Response::Value(None)));
     let reached = Timestamp::from_raw(commit.read_ts.raw() + 128);
     nodes.stage.node_mut(second).unwrap().node_mut().learn_time(reached);
+    nodes.run(ticks);
     // Both groups keep a majority, and no question for the time arrives.
     nodes.stage.cut(second, first);
     let answer = nodes.call_group(second, SECOND, &Request::Commit(commit));
-    assert!(matches!(answer, Some(Response::Committed { ts }) if ts <= reached), "{answer:?}");
+    let Some(Response::Committed { ts }) = answer else { return false };
+    assert!(ts <= reached);
+    true
 }

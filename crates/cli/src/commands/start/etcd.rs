@@ -133,15 +133,15 @@ async fn attempt(
     let server = etcd::Server {
         admin,
         node: Arc::new(move || own.node()),
-        own_copy: Arc::new(move |keyspaces| Box::pin(own_copy(copies.clone(), keyspaces))),
+        last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
     let served = etcd::serve(port, db, member, certs, Some(server), limits).await;
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
 }
 
-async fn own_copy(calls: LocalCalls, keyspaces: Vec<(String, u32)>) -> Option<etcd::OwnCopy> {
+async fn last_state(calls: LocalCalls, keyspaces: Vec<(String, u32)>) -> Option<etcd::LastState> {
     let last = calls.last_state(&keyspaces).await?;
     let (db, ts) = (last.db.clone().into(), last.ts);
-    Some(etcd::OwnCopy { db, ts, is_whole: Box::new(move || last.is_whole()) })
+    Some(etcd::LastState { db, ts, is_whole: Box::new(move || last.is_whole()) })
 }
