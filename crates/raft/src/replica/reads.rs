@@ -84,16 +84,20 @@ impl Raft {
                 out.push(Output::ReadOk { id: read.id, index: read.index });
                 self.leading.reads.pop_front();
             }
-            // One round at a time for reads: reads that arrive meanwhile share the next one.
-            let is_idle = reached == self.leading.round;
-            let waits = self.leading.reads.back().is_some_and(|r| r.round > self.leading.round);
-            if !(is_idle && waits) {
+            // One round at a time for reads: reads that arrive meanwhile share the next one. They
+            // wait for no other round, whose answers may be in no hurry.
+            if self.leading.reads.front().is_none_or(|first| first.round <= self.leading.round) {
                 return;
             }
             // The others need no further heartbeats for it, if there are only reads.
             let is_quiet = self.rests_at_once() && self.is_at_rest();
             self.broadcast_heartbeat(is_quiet, out);
         }
+    }
+
+    /// Returns true if reads wait for a round of heartbeats.
+    pub fn has_reads(&self) -> bool {
+        !self.leading.reads.is_empty()
     }
 
     fn has_lease(&self) -> bool {
