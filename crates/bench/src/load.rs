@@ -224,6 +224,15 @@ impl Load {
             let (least, most) = (RATES.start(), RATES.end());
             return Err(format!("--rate {rate}: it takes {least} to {most} a second").into());
         }
+        if let Some(at) =
+            (1..self.start.len()).find(|at| self.start[..*at].contains(&self.start[*at]))
+        {
+            return Err(format!(
+                "server {} of --start is one of those before it: name each once",
+                at + 1
+            )
+            .into());
+        }
         // One thread, because the rest of the machine is for the server.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut servers: Vec<Server> = Vec::new();
@@ -340,7 +349,7 @@ impl Load {
 
 /// Measures one cell. Meanwhile, a terminal shows the progress.
 async fn measure(server: &Server, plan: &Plan, name: &str) -> Result<Figures> {
-    let clients = Client::open_all(&server.address, plan).await?;
+    let clients = Client::open_all(&server.address, &server.leaders, plan).await?;
     let watches = Watches::open(&server.address, plan).await?;
     let is_terminal = stderr().is_terminal();
     let place = name.to_owned();

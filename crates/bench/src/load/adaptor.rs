@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tls::NodeCerts;
 
 use super::embedded::Step;
+use super::holm::Leaders;
 use super::sql::Sql;
 use super::{embedded, etcd, holm, mysql, postgres, redis};
 use crate::store::Result;
@@ -69,14 +70,20 @@ const ONLY_HOLM: &str = "this work is for Holm without TLS";
 impl Connection {
     /// Connects to a server. With `buckets`, keys are those of a keyspace that is hashed into so
     /// many.
-    pub(crate) async fn open(address: &Address, buckets: u32) -> Result<Connection> {
+    pub(crate) async fn open(
+        address: &Address,
+        buckets: u32,
+        leaders: &Leaders,
+    ) -> Result<Connection> {
         Ok(match address {
-            Address::Holm(host) => {
-                Connection::Holm(holm::Connection::open(host, None, buckets).await?)
-            }
+            Address::Holm(host) => Connection::Holm(
+                holm::Connection::open(host, None, buckets, leaders.clone()).await?,
+            ),
             Address::Encrypted(host, certs) => {
                 let certs = Some(Arc::new(NodeCerts::open(certs)?));
-                Connection::Holm(holm::Connection::open(host, certs, buckets).await?)
+                Connection::Holm(
+                    holm::Connection::open(host, certs, buckets, leaders.clone()).await?,
+                )
             }
             _ if buckets > 0 => return Err("only a server of Holm has hashed keyspaces".into()),
             Address::Directory(path) => {
@@ -215,7 +222,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let address = Address::Directory(directory.clone());
-            let mut connection = Connection::open(&address, 0).await.unwrap();
+            let mut connection = Connection::open(&address, 0, &Leaders::default()).await.unwrap();
             connection.put(b"a", b"1").await.unwrap();
             connection.put_all(&[(b"b", b"2"), (b"c", b"3")]).await.unwrap();
             connection.change(b"b", b"4").await.unwrap();

@@ -10,6 +10,7 @@ use super::Work;
 use super::adaptor::{Address, Connection};
 use super::drive::{Operate, PATIENCE, Plan, UNANSWERED};
 use super::embedded::Step;
+use super::holm::Leaders;
 use crate::random::{Random, Zipfian};
 use crate::records::{KEY_BYTES, Values, key, ordered_key};
 use crate::store::Result;
@@ -37,13 +38,17 @@ pub(crate) struct Client {
 
 impl Client {
     /// Connects all clients of a cell and loads the records.
-    pub(crate) async fn open_all(address: &Address, plan: &Plan) -> Result<Vec<Client>> {
+    pub(crate) async fn open_all(
+        address: &Address,
+        leaders: &Leaders,
+        plan: &Plan,
+    ) -> Result<Vec<Client>> {
         let count = Connection::needed(address, plan.clients).unwrap_or(plan.connections);
         let mut connections = Vec::new();
         for _ in 0..count {
             connections.push(match plan.work {
                 Work::YcsbTxn(..) => in_time(Connection::open_library(address)).await?,
-                work => in_time(Connection::open(address, work.buckets())).await?,
+                work => in_time(Connection::open(address, work.buckets(), leaders)).await?,
             });
         }
         // One pool for all clients, because filling a pool takes longer than many operations.

@@ -43,15 +43,25 @@ pub(crate) struct Connection {
     shared: Arc<Shared>,
 }
 
+/// The addresses of the nodes that lead shards. All connections to a cluster share them, as the
+/// tasks of a program do, and keep them from one cell to the next.
+pub(crate) type Leaders = Arc<Shards<Arc<str>>>;
+
 struct Shared {
     keyspace: String,
-    /// Where the shards are that other nodes lead.
-    shards: Shards<Calls>,
-    /// The streams to other nodes.
-    others: Mutex<HashMap<String, Calls>>,
+    leaders: Leaders,
+    /// The streams to nodes, by their addresses.
+    streams: Mutex<HashMap<Arc<str>, Calls>>,
     nonce: AtomicU64,
     /// The newest timestamp seen.
     now: AtomicU64,
+}
+
+/// Otherwise the connections of all cells would stay open.
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.streams.get_mut().values().for_each(Calls::end);
+    }
 }
 
 impl Connection {
@@ -59,6 +69,7 @@ impl Connection {
         host: &str,
         certs: Option<Arc<NodeCerts>>,
         buckets: u32,
+        leaders: Leaders,
     ) -> Result<Connection> {
         let mut http = Http::open(host, certs.as_deref()).await?;
         let hello = v1::HelloRequest { client: "holm-bench".into() };
@@ -67,15 +78,15 @@ impl Connection {
         let name = keyspace.clone();
         let opened = v1::OpenKeyspaceRequest { name, create: true, buckets, tiered: false };
         let opened = http.call::<v1::Keyspace>(path!("OpenKeyspace"), &opened).await??;
-        let shards = Shards::default();
         if let Some(id) = identifier(&opened) {
-            shards.name(&keyspace, id);
+            leaders.name(&keyspace, id);
         }
         use std::hash::{BuildHasher, RandomState};
         let home = RandomState::new().hash_one(host);
         let calls = http.open_calls(path!("Calls")).await?;
         let (nonce, now) = (AtomicU64::new(0), AtomicU64::new(now));
-        let shared = Shared { keyspace, shards, others: Mutex::default(), nonce, now };
+        let streams = Mutex::new(HashMap::from([(host.into(), calls.clone())]));
+        let shared = Shared { keyspace, leaders, streams, nonce, now };
         Ok(Connection { http, calls, home, certs, shared: Arc::new(shared) })
     }
 
@@ -89,7 +100,10 @@ impl Connection {
         if !request.is_small() {
             return self.http.call(Q::PATH, &request).await;
         }
-        let mut near = self.shared.shards.near(&self.shared.keyspace, key);
+        let mut near = match self.shared.leaders.near(&self.shared.keyspace, key) {
+            Some(leader) => Some(self.stream_to(leader).await?),
+            None => None,
+        };
         let mut call = request.into_call();
         let mut attempts = 0;
         loop {
@@ -97,8 +111,8 @@ impl Connection {
             let mut asked = calls.ask(call.clone()).ok_or("the connection is closed")?;
             let answer = (&mut asked).await.ok_or("the connection broke")?;
             for shard in asked.take_shards() {
-                let node = self.other(&shard.leader).await?;
-                self.shared.shards.learn(shard, node);
+                let leader = shard.leader.as_str().into();
+                self.shared.leaders.learn(shard, leader);
             }
             let status = match answer {
                 Answer::Failure(failure) => from_failure(failure),
@@ -121,15 +135,15 @@ impl Connection {
         }
     }
 
-    /// Returns the stream to another node, which is opened on first use.
-    async fn other(&self, host: &str) -> Result<Calls> {
-        let mut others = self.shared.others.lock().await;
-        if let Some(known) = others.get(host) {
+    /// Returns the stream to a node, which is opened on first use.
+    async fn stream_to(&self, host: Arc<str>) -> Result<Calls> {
+        let mut streams = self.shared.streams.lock().await;
+        if let Some(known) = streams.get(&host) {
             return Ok(known.clone());
         }
-        let http = Http::open(host, self.certs.as_deref()).await;
+        let http = Http::open(&host, self.certs.as_deref()).await;
         let calls = http?.open_calls(path!("Calls")).await?;
-        others.insert(host.to_string(), calls.clone());
+        streams.insert(host, calls.clone());
         Ok(calls)
     }
 

@@ -103,7 +103,7 @@ impl Http {
         Ok((sending, Answers::of(answer).await?))
     }
 
-    /// Opens a stream of many small calls, which ends with the connection.
+    /// Opens a stream of many small calls, which ends with the connection or with [`Calls::end`].
     pub(crate) async fn open_calls(&mut self, path: &'static str) -> Result<Calls> {
         let (answer, mut sending) = self.begin(path).await?;
         let mut answers = Answers::of(answer).await?;
@@ -113,6 +113,8 @@ impl Http {
             while let Some(request) = poll_fn(|cx| asked.poll_next_request(cx)).await
                 && sending.send_data(frame(&request), false).is_ok()
             {}
+            // The server ends its side then. If it has gone, there is nothing to end.
+            let _ = sending.send_data(Bytes::new(), true);
         });
         tokio::spawn(async move {
             while let Ok(Some(response)) = answers.next().await {

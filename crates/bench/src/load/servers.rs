@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 
 use super::adaptor::Address;
+use super::holm::Leaders;
 use crate::store::Result;
 
 /// Maximum time until a server listens.
@@ -92,6 +93,7 @@ pub(crate) struct Usage {
 /// A server to measure.
 pub(crate) struct Server {
     pub(crate) address: Address,
+    pub(crate) leaders: Leaders,
     name: String,
     /// The processes started by this run, and their folder.
     started: Option<(Vec<Child>, PathBuf)>,
@@ -108,7 +110,7 @@ impl Server {
             Address::Mysql(host) => format!("mysql://{host}"),
             Address::Directory(path) => path.display().to_string(),
         };
-        Server { address, name, started: None }
+        Server { address, leaders: Leaders::default(), name, started: None }
     }
 
     /// Starts a server and waits until it responds.
@@ -148,7 +150,8 @@ impl Server {
             Kind::Etcd => Address::Etcd(hosts[0].clone()),
             Kind::Redis => Address::Redis(hosts[0].clone()),
         };
-        let mut server = Server { address, name, started: Some((Vec::new(), data.clone())) };
+        let started = Some((Vec::new(), data.clone()));
+        let mut server = Server { address, leaders: Leaders::default(), name, started };
         for node in 0..nodes {
             let mut command = command(kind, &data, node, &hosts, &others)?;
             if let Some(host) = of_api.get(node) {
