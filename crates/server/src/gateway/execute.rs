@@ -102,7 +102,7 @@ impl Gateway {
             is_blind: reads.is_empty(),
             is_first: asked.is_first,
             label: label(asked.label),
-            anchor,
+            anchor: anchor.clone(),
             reads,
             writes,
         };
@@ -113,7 +113,7 @@ impl Gateway {
         match ts <= read_ts {
             // It had committed before.
             true => self.answer_again(head, &asked.operations, ts, call).await,
-            false => executed.end(ts, call),
+            false => Ok(self.point_to(anchor, executed.end(ts, call)?)),
         }
     }
 

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use base::{KeyRange, KeyspaceId};
 use holm::Error;
 use protocol::error::to_status;
+use protocol::v1::LedShard;
+use tonic::Response;
 
 use super::{Led, OwnCopy};
 use crate::route::{Leader, no_leader};
@@ -23,6 +25,19 @@ pub(crate) struct Shard {
     pub(crate) at: At,
     /// This node's copy, if another one leads.
     pub(crate) copy: Option<Arc<OwnCopy>>,
+}
+
+impl Shard {
+    /// Says in an answer where calls about this shard are better sent, if another node leads it.
+    pub(super) fn tell_leader<A>(&self, answer: &mut Response<A>) {
+        if let At::There(leader) = &self.at {
+            answer.extensions_mut().insert(LedShard {
+                start: self.keys.start.clone(),
+                end: self.keys.end.clone(),
+                leader: leader.address().to_string(),
+            });
+        }
+    }
 }
 
 /// The leader of a shard.

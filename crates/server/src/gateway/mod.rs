@@ -305,11 +305,7 @@ impl Gateway {
             At::There(leader) if !head.was_forwarded() => {
                 let answered = M::there(leader, head, message).await;
                 let mut answer = answered.map_err(|status| leader.explain(&status))?;
-                answer.extensions_mut().insert(v1::LedShard {
-                    start: shard.keys.start.clone(),
-                    end: shard.keys.end.clone(),
-                    leader: leader.address().to_string(),
-                });
+                shard.tell_leader(&mut answer);
                 Ok(answer)
             }
             At::There(_) => Err(no_leader("another node leads the shard now: ask again".into())),

@@ -71,11 +71,23 @@ impl Gateway {
         let Admitted { message: asked, mut call } =
             self.admit(head, Operation::Commit, Needs::Old, asked)?;
         call.label.clone_from(&asked.label);
-        let commit = self.gather(asked, anchor, &mut call).await?;
-        match self.drive(commit, shards).await? {
-            Ok(ts) => call.end(Ok(v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 })),
-            Err(error) => call.end(Err(error)),
+        let commit = self.gather(asked, anchor.clone(), &mut call).await?;
+        let committed = self.drive(commit, shards).await?;
+        let answer = committed.map(|ts| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 });
+        Ok(self.point_to(anchor, call.end(answer)?))
+    }
+
+    /// Says in an answer who leads the shard with an anchor. That node drives such a transaction
+    /// with three messages less.
+    pub(super) fn point_to<A>(
+        &self,
+        anchor: Option<Bytes>,
+        mut answer: Response<A>,
+    ) -> Response<A> {
+        if let Some(Ok(shard)) = anchor.map(|anchor| self.find(&anchor)) {
+            shard.tell_leader(&mut answer);
         }
+        answer
     }
 
     /// Has the nodes commit a transaction. Returns its timestamp, or why it never will commit.
