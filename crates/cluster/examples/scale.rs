@@ -279,7 +279,7 @@ impl World {
         }
         for output in out {
             match output {
-                Output::Send { group, to, bytes } => {
+                Output::Send { group, to, bytes, .. } => {
                     self.hosts[at].messages += 1;
                     let from = ReplicaId(at as u64 + 1);
                     let message = Input::Message { group, from, bytes };

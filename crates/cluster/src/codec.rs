@@ -272,7 +272,14 @@ pub(crate) fn decode_commit(bytes: &Bytes) -> Result<Commit> {
     decoder.end(commit)
 }
 
-fn put_txn(out: &mut Vec<u8>, txn: &TxnId) {
+/// Decodes the name of a transaction.
+pub(crate) fn decode_txn(bytes: &Bytes) -> Result<TxnId> {
+    let mut decoder = Decoder { all: bytes, reader: Reader::new(bytes) };
+    let txn = decoder.txn()?;
+    decoder.end(txn)
+}
+
+pub(crate) fn put_txn(out: &mut Vec<u8>, txn: &TxnId) {
     put_varint(out, txn.start.raw());
     put_varint(out, txn.home);
     put_varint(out, txn.nonce);

@@ -65,11 +65,14 @@ pub struct NodeOptions {
     pub version_max: u64,
     /// Interval at which it compares the replicas of the groups that it leads; zero: never.
     pub compare_ticks: u64,
+    /// Maximum time for which the end of a transaction in several groups waits for other entries,
+    /// if nothing waits for it.
+    pub postpone_ticks: u64,
 }
 
 impl From<ReplicaOptions> for NodeOptions {
     fn from(replicas: ReplicaOptions) -> NodeOptions {
-        NodeOptions { replicas, version_max: VERSION, compare_ticks: 0 }
+        NodeOptions { replicas, version_max: VERSION, compare_ticks: 0, postpone_ticks: 0 }
     }
 }
 

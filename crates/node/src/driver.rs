@@ -50,9 +50,6 @@ const FLUSH_PAUSE_TICKS: u64 = 1000;
 /// Maximum sleep of the thread.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 
-/// Pause before a message is sent again that did not fit into the queue of its connection.
-const UNSENT_PAUSE: Duration = Duration::from_millis(1);
-
 pub(crate) struct Driver {
     shared: Arc<Shared>,
     options: Options,
@@ -163,7 +160,7 @@ impl Driver {
             if let Some(read) = self.node.begin_digest() {
                 self.disk.digest(read);
             }
-            let has_unsent = self.carry_out();
+            self.carry_out(now);
             if let Some(failed) = self.failure() {
                 return Some(failed);
             }
@@ -179,9 +176,12 @@ impl Driver {
                 self.look(now);
             }
             if shared.mailbox.is_over() {
+                self.outgoing.hurry();
+                self.outgoing.flush(now);
                 return None;
             }
-            thread::park_timeout(self.time_to_sleep(has_unsent, now));
+            let unsent = self.outgoing.flush(now);
+            thread::park_timeout(self.time_to_sleep(unsent, now));
         }
     }
 
@@ -194,16 +194,13 @@ impl Driver {
         Some(Failed { what, cause })
     }
 
-    fn time_to_sleep(&self, has_unsent: bool, looked_at: Ticks) -> Duration {
+    fn time_to_sleep(&self, unsent: Option<Ticks>, looked_at: Ticks) -> Duration {
         if !(self.inputs.is_empty() && self.out.is_empty()) {
             return Duration::ZERO;
         }
-        if has_unsent {
-            return UNSENT_PAUSE;
-        }
         let now = self.shared.now();
         let chunk = Some(self.chunks.after).filter(|after| *after > looked_at);
-        let due = [self.node.next_deadline(), self.presence.next_deadline(), chunk];
+        let due = [self.node.next_deadline(), self.presence.next_deadline(), chunk, unsent];
         let due = due.into_iter().flatten().min();
         let due = due.map(|due| due.0.saturating_sub(now.0));
         let due = due.map_or(SLEEP_MAX, Duration::from_millis);
@@ -291,6 +288,8 @@ impl Driver {
             Event::Look(look) => {
                 self.step(now);
                 look(&mut self.node);
+                // A read at another node may be about to wait for the news of a commit.
+                self.outgoing.hurry();
             }
             Event::GivenUp(what) => self.is_over = Some(what),
             Event::Join { place, version, answer } => self.join(place, version, answer, now),
@@ -316,14 +315,13 @@ impl Driver {
         self.requests
     }
 
-    /// Carries out the outputs of the replica; returns true if the network has not taken all of
-    /// them.
-    fn carry_out(&mut self) -> bool {
+    /// Carries out the outputs of the replica.
+    fn carry_out(&mut self, now: Ticks) {
         let mut ticket = None;
         for output in self.out.drain(..) {
             match output {
-                Output::Send { group, to, bytes } => {
-                    self.outgoing.send(NodeId(to.0), group, bytes);
+                Output::Send { group, to, bytes, may_wait } => {
+                    self.outgoing.add(NodeId(to.0), group, bytes, may_wait);
                 }
                 Output::Disk { ticket: due } => ticket = ticket.max(Some(due)),
                 Output::Reply { id, response } => {
@@ -335,13 +333,12 @@ impl Driver {
                 Output::Difference(found) => differences::log(&found),
             }
         }
-        let has_unsent = self.outgoing.flush();
+        self.outgoing.flush(now);
         if let Some(ticket) = ticket
             && let Some(write) = self.node.log_work(ticket)
         {
             self.disk.write_log(ticket, write);
         }
-        has_unsent
     }
 
     /// Gives the disk threads the work that makes room for later writes.

@@ -14,7 +14,7 @@ use raft::{LEARNERS_MAX, ReplicaId, VOTERS_MAX};
 use crate::link::Link;
 use crate::mailbox::Event;
 use crate::shared::Shared;
-use crate::wire::{Frame, Hello, Parts, VERSION};
+use crate::wire::{Frame, Hello, Parts, VERSION, has_frame};
 
 /// Maximum number of connections. A cluster has half as many nodes, with one each; some old ones
 /// may remain.
@@ -138,12 +138,16 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
     answer(link, &Frame::Welcome { node, addresses, version: VERSION })?;
     shared.mailbox.put(Event::Near { node: from, version: hello.version });
     let mut reader = BufReader::with_capacity(READ_BYTES, link);
-    let mut parts = Parts::default();
+    let (mut parts, mut arrived) = (Parts::default(), Vec::new());
     while let Some(frame) = Frame::read(&mut reader)? {
         if let Some((group, bytes)) = parts.take(frame)?
             && !(group == TIME && shared.hear_of_time(from, &bytes))
         {
-            shared.mailbox.put(Event::Message { group, from: ReplicaId(from.0), bytes });
+            arrived.push(Event::Message { group, from: ReplicaId(from.0), bytes });
+        }
+        // What has come together is handled in one step, and written to the log in one write.
+        if !arrived.is_empty() && !has_frame(reader.buffer()) {
+            shared.mailbox.put_all(arrived.drain(..));
         }
     }
     Ok(())

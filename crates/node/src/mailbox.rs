@@ -74,9 +74,14 @@ impl Mailbox {
     }
 
     pub(crate) fn put(&self, event: Event) {
+        self.put_all([event]);
+    }
+
+    /// Adds events that are handled in one step.
+    pub(crate) fn put_all(&self, events: impl IntoIterator<Item = Event>) {
         let mut queue = self.queue();
         if !queue.is_closed {
-            queue.events.push(event);
+            queue.events.extend(events);
             drop(queue);
             self.wake();
         }

@@ -5,6 +5,9 @@
 //!   a thread for each    connect, introduce itself ──► wait until the connection ends ──► again
 //! ```
 //!
+//! Messages for which nothing waits, such as the news of a commit, go with the next one to the same
+//! node: so they cost no packet, and wake no thread there. All stay in order.
+//!
 //! The replica's thread never waits for a node. Messages that the network does not take at once
 //! stay here, up to a limit. Beyond it, and while there is no connection, messages are lost, which
 //! the protocol between replicas allows for.
@@ -18,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::PIECES;
 use placement::NodeId;
+use raft::Ticks;
 use tls::NodeCerts;
 
 use crate::link::{BEGIN_TIME, JOIN_ANSWER_TIME, Link};
@@ -29,6 +33,13 @@ use crate::wire::{Frame, PREFACE};
 /// Pauses between attempts to connect: the first, and the longest.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum time for which messages, and ends of transactions, wait for others to go with if nothing
+/// waits for them. A client that commits again and again is back sooner.
+pub(crate) const WAIT_TICKS: u64 = 5;
+
+/// Pause before bytes are sent again that did not fit into the queue of their connection.
+const FULL_TICKS: u64 = 1;
 
 /// The connections to the other nodes, as the replica's thread keeps them.
 pub(crate) struct Outgoing {
@@ -50,11 +61,47 @@ pub(crate) struct Peer {
 struct Connected {
     link: Option<Link>,
     unsent: Unsent,
+    due: Due,
     /// Why there is no connection.
     failure: Option<String>,
     /// Set when an attempt to connect is worth making at once.
     is_near: bool,
     is_over: bool,
+}
+
+/// When the unsent messages for a node are sent.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Due {
+    /// There are none.
+    #[default]
+    Never,
+    /// All of them may wait; until when, once that is known.
+    Later(Option<Ticks>),
+    Now,
+}
+
+impl Due {
+    fn add(&mut self, may_wait: bool) {
+        match (*self, may_wait) {
+            (_, false) => *self = Due::Now,
+            (Due::Never, true) => *self = Due::Later(None),
+            (Due::Later(_) | Due::Now, true) => {}
+        }
+    }
+
+    fn hurry(&mut self) {
+        if *self != Due::Never {
+            *self = Due::Now;
+        }
+    }
+
+    fn at(&mut self, now: Ticks) -> Option<Ticks> {
+        match self {
+            Due::Never => None,
+            Due::Later(until) => Some(*until.get_or_insert(now.after(WAIT_TICKS))),
+            Due::Now => Some(now),
+        }
+    }
 }
 
 impl Outgoing {
@@ -89,16 +136,25 @@ impl Outgoing {
 
     /// Adds a message for a replica of a node to the unsent ones.
     pub(crate) fn send(&self, node: NodeId, group: u64, bytes: Bytes) {
+        self.add(node, group, bytes, false);
+    }
+
+    /// The same for one that perhaps may wait for others.
+    pub(crate) fn add(&self, node: NodeId, group: u64, bytes: Bytes, may_wait: bool) {
         if let Some(peer) = self.shared.peers.read().get(&node) {
-            peer.lock().add(group, bytes);
+            peer.lock().add(group, bytes, may_wait);
         }
     }
 
-    /// Sends as much as the network takes; returns true if something is left.
-    pub(crate) fn flush(&self) -> bool {
+    /// Ends the wait of all messages.
+    pub(crate) fn hurry(&self) {
+        self.shared.peers.read().values().for_each(|peer| peer.lock().due.hurry());
+    }
+
+    /// Sends what is due, as much as the network takes. Returns when more is due.
+    pub(crate) fn flush(&self, now: Ticks) -> Option<Ticks> {
         let peers = self.shared.peers.read();
-        let left = peers.values().map(|peer| peer.lock().flush());
-        left.fold(false, |any, is_left| any | is_left)
+        peers.values().filter_map(|peer| peer.lock().flush_if_due(now)).min()
     }
 
     /// Records that a node has connected to this one: an attempt to connect to it may succeed now.
@@ -133,24 +189,35 @@ impl Peers {
     pub(crate) fn send_now(&self, node: NodeId, group: u64, bytes: Bytes) -> bool {
         self.read().get(&node).is_some_and(|peer| {
             let mut state = peer.lock();
-            state.add(group, bytes);
+            state.add(group, bytes, false);
             state.flush()
         })
     }
 }
 
 impl Connected {
-    fn add(&mut self, group: u64, bytes: Bytes) {
+    fn add(&mut self, group: u64, bytes: Bytes, may_wait: bool) {
         if self.link.is_some() {
+            self.due.add(may_wait);
             self.unsent.add(group, bytes);
+        }
+    }
+
+    /// Returns when to try again, if something is left.
+    fn flush_if_due(&mut self, now: Ticks) -> Option<Ticks> {
+        match self.due.at(now)? {
+            later if later > now => Some(later),
+            _ => self.flush().then(|| now.after(FULL_TICKS)),
         }
     }
 
     /// Sends what the network takes at once; returns true if something is left.
     fn flush(&mut self) -> bool {
-        let Connected { link: Some(link), unsent, .. } = self else { return false };
         // The thread that waits for the end of the connection gets the error, too.
-        unsent.send(link).is_ok_and(|is_all| !is_all)
+        let is_all = self.link.as_mut().and_then(|link| self.unsent.send(link).ok());
+        let is_left = is_all == Some(false);
+        self.due = if is_left { Due::Now } else { Due::Never };
+        is_left
     }
 }
 
@@ -280,4 +347,25 @@ pub(crate) fn introduce(
         return answer.map(|answer| Some((link, answer))).ok_or_else(none);
     }
     Err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_wait_for_one_that_cannot_and_never_for_long() {
+        let mut due = Due::default();
+        due.hurry();
+        assert_eq!(due.at(Ticks(10)), None);
+        due.add(true);
+        assert_eq!(due.at(Ticks(10)), Some(Ticks(10 + WAIT_TICKS)));
+        due.add(true);
+        assert_eq!(due.at(Ticks(12)), Some(Ticks(10 + WAIT_TICKS)), "the first one counts");
+        let mut hurried = due;
+        hurried.hurry();
+        due.add(false);
+        due.add(true);
+        assert_eq!([due.at(Ticks(12)), hurried.at(Ticks(12))], [Some(Ticks(12)); 2]);
+    }
 }

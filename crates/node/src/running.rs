@@ -28,6 +28,7 @@ use crate::incoming::Incoming;
 use crate::join::{Listening, replica_options};
 use crate::link::Link;
 use crate::mailbox::Event;
+use crate::outgoing::WAIT_TICKS;
 use crate::shared::Shared;
 use crate::status::Status;
 
@@ -204,7 +205,8 @@ impl Node {
             placement,
         );
         let compare_ticks = options.compare_every.as_millis() as u64;
-        let node_options = NodeOptions { compare_ticks, ..replica_options.into() };
+        let node_options =
+            NodeOptions { compare_ticks, postpone_ticks: WAIT_TICKS, ..replica_options.into() };
         let replicas = cluster::Node::open(disk.clone(), directory, node_options, shared.now())?;
         let (started, on_leadership) = (shared.clone(), options.on_leadership.clone());
         let engine = replicas.engine().clone();

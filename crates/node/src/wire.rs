@@ -260,6 +260,11 @@ impl Frame {
     }
 }
 
+/// Returns true if some bytes begin with a whole frame.
+pub(crate) fn has_frame(bytes: &[u8]) -> bool {
+    Reader::new(bytes).u32().is_ok_and(|len| bytes.len() >= HEAD_BYTES + len as usize)
+}
+
 /// Joins the parts of long messages that arrive on one connection.
 #[derive(Default)]
 pub(crate) struct Parts(Vec<u8>);

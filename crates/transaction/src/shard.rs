@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::locks::{Deadlock, Interrupt, Locking, Locks, TransactionId};
 use crate::log::{Appended, CommitLog};
 use crate::options::TransactionOptions;
 use crate::record::{Outcome, TxnId};
-use crate::sequencer::{Commit, Placed, Promise, Request, Sequencer};
+use crate::sequencer::{Commit, Part, Placed, Promise, Request, Sequencer};
 use crate::snapshot::ReadSnapshot;
 use crate::transaction::{PendingCommit, Transaction};
 use crate::watch::Watch;
@@ -165,9 +165,10 @@ impl Shard {
         self.sequencer.hidden_write(&self.log.records().key(id, anchor)).is_some()
     }
 
-    /// Takes over the promises of an earlier leader, before the first transaction.
-    pub fn adopt(&self, promises: impl Iterator<Item = Promise>) {
-        self.sequencer.adopt(promises);
+    /// Takes over the promises of an earlier leader, before the first transaction. `driver` is
+    /// woken when [`Shard::take_wanted`] has something new.
+    pub fn adopt(&self, promises: impl Iterator<Item = Promise>, driver: &Waker) {
+        self.sequencer.adopt(promises, driver);
     }
 
     /// Ends the promise of a transaction, which has committed at the timestamp `at`, or not at all.
@@ -208,6 +209,22 @@ impl Shard {
     /// Returns the transactions that are to be decided at once, each of them once.
     pub fn take_hurried(&self) -> Vec<TxnId> {
         self.sequencer.take_hurried()
+    }
+
+    /// Records that something waits for the ends of some promises, other than in a call of this
+    /// shard.
+    pub fn want_ends(&self, is_it: impl Fn(&Promise) -> bool) {
+        self.sequencer.want_ends(is_it);
+    }
+
+    /// Returns the promised parts for whose ends something waits, each of them once.
+    pub fn take_wanted(&self) -> Vec<Arc<Part>> {
+        self.sequencer.take_wanted()
+    }
+
+    /// Returns true if a transaction has a promise here for whose end nothing waits.
+    pub fn can_end_later(&self, txn: &TxnId) -> bool {
+        self.sequencer.can_end_later(txn)
     }
 
     /// Returns true if a transaction has promised its part here, with the record of its outcome.

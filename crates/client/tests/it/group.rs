@@ -118,7 +118,7 @@ fn run(
             assert_eq!(nodes[at].failure(), None);
             for output in outputs.drain(..) {
                 match output {
-                    Output::Send { group, to, bytes } => {
+                    Output::Send { group, to, bytes, .. } => {
                         let message = Input::Message { group, from: nodes[at].id(), bytes };
                         inputs.push_back((to.0 as usize - 1, message));
                     }

@@ -28,6 +28,9 @@ pub(super) struct Agenda {
     /// The same, the earliest first.
     in_order: BTreeSet<(Ticks, u64)>,
     stirred: Arc<Mutex<Vec<u64>>>,
+    /// Groups whose timeouts have ended, and when they were last looked at.
+    rested: BTreeSet<u64>,
+    looked_at: Ticks,
 }
 
 /// Asks for a step of one group.
@@ -64,12 +67,25 @@ impl Agenda {
     pub(super) fn set(&mut self, group: u64, timeout: Option<Ticks>) {
         let before = match timeout {
             Some(at) => self.timeouts.insert(group, at),
-            None => self.timeouts.remove(&group),
+            None => {
+                self.rested.insert(group);
+                self.timeouts.remove(&group)
+            }
         };
         if before != timeout {
             before.map(|at| self.in_order.remove(&(at, group)));
             self.in_order.extend(timeout.map(|at| (at, group)));
         }
+    }
+
+    /// Returns the groups that have fallen idle and still are, once in an interval.
+    pub(super) fn take_idle(&mut self, now: Ticks, interval_ticks: u64) -> Vec<u64> {
+        if now < self.looked_at.after(interval_ticks) {
+            return Vec::new();
+        }
+        self.looked_at = now;
+        let rested = std::mem::take(&mut self.rested).into_iter();
+        rested.filter(|group| !self.timeouts.contains_key(group)).collect()
     }
 
     /// Returns the next timeout of a group.
@@ -113,5 +129,14 @@ mod tests {
         agenda.stir(3);
         assert_eq!(agenda.take_due(Ticks(30)), [3, 7]);
         assert_eq!((agenda.take_due(Ticks(30)), agenda.next()), (vec![3], Some(Ticks(30))));
+    }
+
+    #[test]
+    fn a_group_that_has_fallen_idle_is_returned_once_and_not_at_once() {
+        let mut agenda = Agenda::default();
+        [3, 4].into_iter().for_each(|group| agenda.set(group, None));
+        agenda.set(4, Some(Ticks(500)));
+        let idle = [99, 100, 200].map(|now| agenda.take_idle(Ticks(now), 100));
+        assert_eq!(idle, [vec![], vec![3], vec![]]);
     }
 }

@@ -7,6 +7,7 @@
 //!      answer ◄────────────── "not leader, but 3": there ◄─────────────────────────────┘
 //!
 //!   message   | 1 | id | key, with its length | request |      | 2 | id | response |
+//!             | 3 | 0 | key, with its length | transaction |   a reminder ([`super::ends`])
 //! ```
 //!
 //! A request that gets no answer is sent again. So only those are sent that may arrive twice.
@@ -20,10 +21,11 @@ use bytes::Bytes;
 use raft::{ReplicaId, Ticks};
 
 use super::{Node, Output};
-use crate::codec::{decode_request, decode_response, encode_request, encode_response};
+use crate::codec::{
+    decode_request, decode_response, decode_txn, encode_request, encode_response, put_txn,
+};
 use crate::ids::node_of;
 use crate::options::FIRST_GROUP;
-use crate::replica::Replica;
 use crate::request::{Request, Response};
 use crate::state::TxnId;
 
@@ -32,6 +34,7 @@ pub const CALLS: u64 = u64::MAX;
 
 const ASK: u8 = 1;
 const ANSWER: u8 = 2;
+const REMINDER: u8 = 3;
 
 /// Marks the ids of requests that the node itself has given to its replicas, for another node and
 /// for itself.
@@ -166,11 +169,7 @@ impl Node {
         let here = self.group_for(&open.key, &open.request);
         // The replica here may not know yet that the leader is gone.
         let is_trusted = !open.tries.is_multiple_of(3);
-        // If the group has moved away, the replica here knows no leader.
-        let leader = || {
-            let leader = here.and_then(|group| self.replica(group)?.leader());
-            leader.map(node_of).or_else(|| self.calls.told_leader(&open.key, &open.request))
-        };
+        let leader = || self.leader_for(here, &open.key, &open.request);
         let known = open.to.take().or_else(|| leader().filter(|_| is_trusted));
         let to = known.unwrap_or_else(|| self.any_node(open.tries));
         if to == self.options.id {
@@ -183,7 +182,36 @@ impl Node {
         put_bytes(&mut bytes, &open.key);
         bytes.extend_from_slice(&encode_request(&open.request));
         self.calls.open.insert(id, open);
-        out.push(Output::Send { group: CALLS, to, bytes: bytes.into() });
+        out.push(Output::send(CALLS, to, bytes.into()));
+    }
+
+    /// Returns the node that leads the group for a request, which is `here` if this node has it.
+    fn leader_for(&self, here: Option<u64>, key: &[u8], request: &Request) -> Option<ReplicaId> {
+        // If the group has moved away, the replica here knows no leader.
+        let leader = here.and_then(|group| self.replica(group)?.leader());
+        leader.map(node_of).or_else(|| self.calls.told_leader(key, request))
+    }
+
+    /// Tells the leader of the group with a key that something waits for the end of a transaction.
+    /// This is sent once, and has no answer.
+    pub(super) fn remind(&mut self, key: &[u8], txn: TxnId, out: &mut Vec<Output>) {
+        let here = self.group_for(key, &Request::Begin);
+        match self.leader_for(here, key, &Request::Begin) {
+            Some(to) if to != self.options.id => {
+                let mut bytes = vec![REMINDER, 0];
+                put_bytes(&mut bytes, key);
+                put_txn(&mut bytes, &txn);
+                out.push(Output::send(CALLS, to, bytes.into()));
+            }
+            _ => self.take_reminder(key, txn),
+        }
+    }
+
+    fn take_reminder(&mut self, key: &[u8], txn: TxnId) {
+        let group = self.group_for(key, &Request::Begin);
+        if let Some(replica) = group.and_then(|group| self.touch(group)) {
+            replica.want_end(&txn);
+        }
     }
 
     /// Takes the first keys of all groups of the cluster, in order, and the nodes that lead them.
@@ -199,6 +227,13 @@ impl Node {
         {
             return out.push(Output::Reply { id, response: Response::Refused(refusal) });
         }
+        match self.can_postpone(group, &request) {
+            true => self.postpone_end(group, id, request),
+            false => self.ask_now(group, id, request, out),
+        }
+    }
+
+    pub(super) fn ask_now(&mut self, group: u64, id: u64, request: Request, out: &mut Vec<Output>) {
         match self.touch(group) {
             Some(replica) => replica.request(id, request, out),
             None => out.push(Output::Reply { id, response: Response::NotLeader { hint: None } }),
@@ -213,17 +248,11 @@ impl Node {
     /// Returns the group for a request about a key, if this node has a replica of it: the one with
     /// the key, or before the key if the one that begins there may be absorbed.
     fn group_for(&self, key: &[u8], request: &Request) -> Option<u64> {
-        let is_it = |replica: &Replica| {
-            let keys = replica.keys();
-            match request {
-                Request::Absorb { .. } if keys.start == key => false,
-                Request::Absorb { .. } => {
-                    keys.end.as_ref().is_some_and(|end| end == key) || keys.contains(key)
-                }
-                _ => keys.contains(key),
-            }
-        };
-        self.replicas.iter().find(|(_, replica)| is_it(replica)).map(|(group, _)| *group)
+        let is_before = matches!(request, Request::Absorb { .. });
+        let (group, replica) =
+            self.replicas.last_with(|start| if is_before { start < key } else { start <= key })?;
+        let keys = replica.keys();
+        (keys.contains(key) || is_before && keys.end.as_deref() == Some(key)).then_some(group)
     }
 
     /// Returns one node after the other.
@@ -258,6 +287,13 @@ impl Node {
             ANSWER => {
                 if let Ok(response) = decode_response(&bytes.slice_ref(reader.rest())) {
                     self.called(id, response, out);
+                }
+            }
+            REMINDER => {
+                if let Ok(key) = reader.bytes()
+                    && let Ok(txn) = decode_txn(&bytes.slice_ref(reader.rest()))
+                {
+                    self.take_reminder(key, txn);
                 }
             }
             _ => out.push(Output::Trace(format!("node {from} asks for something unknown"))),
@@ -341,5 +377,7 @@ fn answer_call(to: ReplicaId, id: u64, response: &Response, out: &mut Vec<Output
     let mut bytes = vec![ANSWER];
     put_varint(&mut bytes, id);
     bytes.extend_from_slice(&encode_response(response));
-    out.push(Output::Send { group: CALLS, to, bytes: bytes.into() });
+    // That is the answer to the end of a promise, which only lets a transaction be forgotten.
+    let may_wait = *response == Response::Done;
+    out.push(Output::Send { group: CALLS, to, bytes: bytes.into(), may_wait });
 }

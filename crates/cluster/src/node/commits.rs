@@ -121,7 +121,7 @@ impl Commits {
 }
 
 /// Returns a key of the group with the record that has an anchor, or none.
-fn record_key(anchor: Option<&Bytes>) -> Bytes {
+pub(super) fn record_key(anchor: Option<&Bytes>) -> Bytes {
     anchor.cloned().unwrap_or_else(|| key::all_data().start)
 }
 

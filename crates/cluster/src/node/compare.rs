@@ -210,7 +210,7 @@ impl Node {
     fn ask(&mut self, open: Open, out: &mut Vec<Output>) {
         let bytes = encode_question(open.question, &open.part);
         for (to, _) in open.digests.iter().filter(|(_, digest)| digest.is_none()) {
-            out.push(Output::Send { group: TIME, to: *to, bytes: bytes.clone() });
+            out.push(Output::send(TIME, *to, bytes.clone()));
         }
         let again = self.now.after(REPEAT_TIMEOUTS * self.options.raft.election_timeout_ticks);
         self.comparison.due = Some(again.min(open.until));
@@ -328,7 +328,7 @@ impl Node {
             Some(to) => {
                 let node = node.map_or(0, |node| node.0);
                 let bytes = encode_numbers(DIFFERS, &[node, group]);
-                out.push(Output::Send { group: TIME, to, bytes });
+                out.push(Output::send(TIME, to, bytes));
             }
             None => {}
         }
@@ -406,7 +406,7 @@ impl Node {
                 let mut bytes = vec![DIGEST];
                 put_varint(&mut bytes, read.question);
                 put_u64(&mut bytes, digest.hash);
-                out.push(Output::Send { group: TIME, to: read.to, bytes: Bytes::from(bytes) });
+                out.push(Output::send(TIME, read.to, Bytes::from(bytes)));
             }
             Err(error) => {
                 self.look_for_damage(&error);
@@ -512,7 +512,7 @@ impl Node {
             self.leave(group);
         } else {
             let bytes = encode_numbers(LEAVE, &[group]);
-            out.push(Output::Send { group: TIME, to: node, bytes });
+            out.push(Output::send(TIME, node, bytes));
         }
     }
 

@@ -172,6 +172,7 @@ impl Node {
                 if let Some(replica) = self.touch(group) {
                     replica.adopt(state, out);
                 }
+                self.replicas.forget_order();
                 Ok(())
             }
             Some(id) if id > had && known.is_none_or(|known| known == id) => {

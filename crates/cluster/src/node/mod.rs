@@ -51,7 +51,9 @@ mod clearing;
 mod commits;
 mod compare;
 mod copies;
+mod ends;
 mod groups;
+mod io;
 mod merges;
 mod open;
 mod recovery;
@@ -64,7 +66,6 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use base::Timestamp;
-use bytes::Bytes;
 use raft::{ReplicaId, Ticks};
 use storage::{Engine, LogWrite};
 
@@ -78,6 +79,8 @@ pub use self::clearing::TableWrite;
 use self::commits::{Commits, Rounds};
 use self::compare::Comparison;
 pub use self::compare::{Difference, DigestRead};
+use self::ends::Ends;
+pub use self::io::{Input, Output};
 use self::replicas::Replicas;
 use self::time::Questions;
 pub use self::time::{TIME, ask_time, told_time};
@@ -86,72 +89,9 @@ use crate::refusal::Refusal;
 use crate::replica::{LeaseClock, Replica, Teller};
 use crate::request::{Request, Response};
 
-/// An input of a node.
-#[derive(Debug, Clone)]
-pub enum Input {
-    /// Time has passed, or transactions on a leader's shard need a step.
-    Timer,
-    /// A message arrived from the replica of another node.
-    Message {
-        /// The group, or [`TIME`] or [`CALLS`].
-        group: u64,
-        /// The node that has sent it, as the network knows it.
-        from: ReplicaId,
-        /// The message, which may be any bytes.
-        bytes: Bytes,
-    },
-    /// The work of a ticket was done, or has failed.
-    DiskDone {
-        /// The ticket.
-        ticket: u64,
-        /// The result. If the work was not done yet, the node does it now.
-        result: Result<(), String>,
-    },
-    /// A request to a group.
-    Request {
-        /// The group.
-        group: u64,
-        /// Returned with the answer.
-        id: u64,
-        /// The request.
-        request: Request,
-    },
-    /// The node of a group's leader seems to be down: a quiet group restarts its timeouts.
-    Wake {
-        /// The group.
-        group: u64,
-    },
-}
-
-/// An action for the driver.
-#[derive(Debug, Clone)]
-pub enum Output {
-    /// Send this message. It may get lost.
-    Send {
-        /// The group, or [`TIME`] or [`CALLS`].
-        group: u64,
-        /// The node that gets it.
-        to: ReplicaId,
-        /// The message.
-        bytes: Bytes,
-    },
-    /// Make the log durable: [`Node::log_work`] has the work. Then send [`Input::DiskDone`].
-    Disk {
-        /// Identifies the write. Later ones include earlier ones.
-        ticket: u64,
-    },
-    /// The answer to a request.
-    Reply {
-        /// The id of the request.
-        id: u64,
-        /// The answer.
-        response: Response,
-    },
-    /// An event for the trace, which people read.
-    Trace(String),
-    /// Replicas of a group differ.
-    Difference(Difference),
-}
+/// Election timeouts after which idle replicas give the memory of their buffers back. Most groups
+/// fall idle after each commit, and would allocate it all again for the next one.
+const IDLE_TIMEOUTS: u64 = 4;
 
 /// A write that was handed over and may not be durable yet.
 struct PendingWrite {
@@ -175,6 +115,7 @@ pub struct Node {
     time: Questions,
     calls: Calls,
     commits: Commits,
+    ends: Ends,
     comparison: Comparison,
     waker: Waker,
     clock: Option<LeaseClock>,
@@ -316,6 +257,10 @@ impl Node {
         }
         self.repeat_calls(out);
         self.give_commits_up(out);
+        let interval = IDLE_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        for group in self.agenda.take_idle(self.now, interval) {
+            self.replicas.get_mut(&group).into_iter().for_each(Replica::release_buffers);
+        }
     }
 
     /// Gives an input to all replicas.
@@ -337,7 +282,8 @@ impl Node {
                 || self.keep_time(out)
                 || self.serve_calls(out)
                 || self.follow_promises(out)
-                || self.follow_merges(out))
+                || self.follow_merges(out)
+                || self.follow_ends(out))
         {}
         self.write_log(out);
         self.collect();
@@ -357,11 +303,10 @@ impl Node {
                 self.has_news = true;
                 continue;
             };
-            let deadline = replica.next_deadline();
-            self.agenda.set(*group, deadline);
-            self.has_news |= replica.has_news();
-            if deadline.is_none() {
-                replica.release_buffers();
+            self.agenda.set(*group, replica.next_deadline());
+            if replica.has_news() {
+                self.has_news = true;
+                self.replicas.forget_order();
             }
         }
     }
@@ -523,6 +468,7 @@ impl Node {
             self.time_deadline(),
             self.calls.next_deadline(),
             self.commits.next_deadline(),
+            self.ends.next_deadline(),
             self.compare_deadline(),
         ];
         own.into_iter().flatten().min()
@@ -594,6 +540,7 @@ impl Node {
         for (group, replica) in self.replicas.iter() {
             assert_eq!(self.agenda.timeout(*group), replica.next_deadline(), "group {group}");
         }
+        self.replicas.check_order();
         let tickets = self.writes.iter().map(|write| write.ticket);
         assert!(tickets.is_sorted(), "writes are in order");
         let mut keys: Vec<_> = self.replicas.values().map(Replica::keys).collect();

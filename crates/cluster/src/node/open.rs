@@ -28,6 +28,7 @@ use super::agenda::Agenda;
 use super::calls::Calls;
 use super::commits::Commits;
 use super::compare::Comparison;
+use super::ends::Ends;
 use super::replicas::Replicas;
 use super::time::Questions;
 use crate::error::Error;
@@ -49,7 +50,8 @@ impl Node {
         options: impl Into<NodeOptions>,
         now: Ticks,
     ) -> Result<Node, Error> {
-        let NodeOptions { replicas: options, version_max, compare_ticks } = options.into();
+        let NodeOptions { replicas: options, version_max, compare_ticks, postpone_ticks } =
+            options.into();
         if options.id == ReplicaId(0) {
             return Err(Error::Invalid("a replica cannot have the id 0".into()));
         }
@@ -76,6 +78,7 @@ impl Node {
             time: Questions::new(options.seed),
             calls: Calls::new(options.seed),
             commits: Commits::default(),
+            ends: Ends::new(postpone_ticks),
             comparison: Comparison::new(options.seed, compare_ticks, now),
             waker: Waker::noop().clone(),
             clock: None,

@@ -152,6 +152,7 @@ impl Node {
         if let Some(replica) = self.touch(group) {
             replica.was_installed(id, state, out);
         }
+        self.replicas.forget_order();
     }
 
     /// Makes the replica ask for another snapshot later.

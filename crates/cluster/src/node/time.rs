@@ -107,7 +107,7 @@ impl Node {
                 is_answered = true;
             } else {
                 let bytes = encode_answer(answer.id, answer.time);
-                out.push(Output::Send { group: TIME, to: answer.to, bytes });
+                out.push(Output::send(TIME, answer.to, bytes));
             }
         }
         is_answered
@@ -136,11 +136,7 @@ impl Node {
                 }
             }
             Some(to) => {
-                out.push(Output::Send {
-                    group: TIME,
-                    to,
-                    bytes: encode(QUESTION, id, at_least).into(),
-                });
+                out.push(Output::send(TIME, to, encode(QUESTION, id, at_least).into()));
             }
             None => {}
         }

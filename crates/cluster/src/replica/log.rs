@@ -33,6 +33,13 @@ pub(super) struct Write {
     pub(super) overtaken_at: Option<Ticks>,
 }
 
+impl Write {
+    /// Returns true until the end of the step that has appended it.
+    pub(super) fn is_new(&self) -> bool {
+        self.ticket.is_none()
+    }
+}
+
 impl Replica {
     /// Appends a write of the protocol to the log.
     pub(super) fn append(&mut self, output: raft::Output) {
@@ -104,8 +111,13 @@ impl Replica {
     /// Adds everything appended since the last call to a write of the node; false if there is
     /// nothing.
     pub(crate) fn hand_over(&mut self, ticket: u64) -> bool {
-        let new = self.writes.iter_mut().rev().take_while(|write| write.ticket.is_none());
+        let new = self.writes.iter_mut().rev().take_while(|write| write.is_new());
         new.map(|write| write.ticket = Some(ticket)).count() > 0
+    }
+
+    /// Returns true if it leads, and has appended something in this step.
+    pub(crate) fn has_just_proposed(&self) -> bool {
+        self.leading.is_some() && self.writes.back().is_some_and(Write::is_new)
     }
 
     /// Records that a write of the node is durable, with all before it.

@@ -61,7 +61,9 @@ use std::task::Waker;
 
 use base::Timestamp;
 use bytes::Bytes;
-use raft::{HardState, LogIndex, Raft, Recovered, ReplicaId, Role, SnapshotMeta, Term, Ticks};
+use raft::{
+    Body, HardState, LogIndex, Raft, Recovered, ReplicaId, Role, SnapshotMeta, Term, Ticks,
+};
 use storage::Engine;
 use storage::wal::Lsn;
 
@@ -374,12 +376,18 @@ impl Replica {
     /// Handles a message of another node.
     pub(crate) fn receive(&mut self, from: ReplicaId, bytes: &Bytes, out: &mut Vec<Output>) {
         self.heard_at = self.now;
+        let (before, commit) = (out.len(), self.raft.commit_index());
+        let mut is_bare = false;
         match raft::codec::decode_message(bytes) {
             Ok(message) if self.is_about_removal(&message, out) => {}
             Ok(message) if self.lacks_room_for(&message, bytes.len()) => {
                 out.push(Output::Trace("the disk is full: entries are not taken".into()));
             }
             Ok(message) if node_of(message.from) == from => {
+                is_bare = match &message.body {
+                    Body::Append { entries, .. } => entries.is_empty(),
+                    body => matches!(body, Body::Heartbeat { .. }),
+                };
                 self.raft_step(raft::Input::Message(message))
             }
             Ok(message) => {
@@ -389,7 +397,14 @@ impl Replica {
             // The frame was damaged on its way, or is from a newer program: it counts as lost.
             Err(error) => out.push(Output::Trace(format!("from replica {from}: {error}"))),
         }
+        let is_news = is_bare && self.raft.commit_index() > commit;
         self.settle(out);
+        // The leader does not wait for the answer to the news of a commit.
+        for output in out[before..].iter_mut().filter(|_| is_news) {
+            if let Output::Send { may_wait, .. } = output {
+                *may_wait = true;
+            }
+        }
     }
 
     /// Handles a request.
@@ -527,7 +542,12 @@ impl Replica {
         let mut bytes = Vec::with_capacity(MESSAGE_BYTES);
         raft::codec::encode_message(message, &mut bytes);
         let (group, to) = (self.group, node_of(message.to));
-        out.push(Output::Send { group, to, bytes: Bytes::from(bytes) });
+        let may_wait = match &message.body {
+            Body::Append { entries, .. } => entries.is_empty(),
+            Body::Heartbeat { is_quiet, .. } => *is_quiet && !self.raft.has_reads(),
+            _ => false,
+        };
+        out.push(Output::Send { group, to, bytes: Bytes::from(bytes), may_wait });
     }
 
     fn role_changed(&mut self, role: Role, term: Term, out: &mut Vec<Output>) {

@@ -85,17 +85,17 @@ const PATIENCE_MAX: u64 = 8;
 /// Number of finished transactions that are forgotten together, without waiting for more.
 const FINISHED_MAX: usize = 64;
 
+/// Election timeouts after which fewer are forgotten, if the group has no other entry meanwhile.
+const FINISHED_TIMEOUTS: u64 = 4;
+
 impl Replica {
     /// Gives the shard of a new leader the promises of earlier ones.
     pub(super) fn take_promises_over(&mut self, shard: &Shard) {
         let is_kept = |_: &&(Timestamp, Arc<Commit>)| !cfg!(mutant = "forgets_promises");
-        shard.adopt(
-            self.state
-                .promises
-                .values()
-                .filter(is_kept)
-                .map(|(since, part)| Promise { since: *since, part: Arc::new(part_of(part)) }),
-        );
+        let kept = self.state.promises.values().filter(is_kept);
+        let promises =
+            kept.map(|(since, part)| Promise { since: *since, part: Arc::new(part_of(part)) });
+        shard.adopt(promises, &self.waker);
         self.known = Known::default();
     }
 
@@ -170,6 +170,17 @@ impl Replica {
             Some(_) => self.end_promise(shard, txn, outcome),
             None => Ok(Response::Done.into()),
         }
+    }
+
+    /// Records that something waits for the end of a transaction.
+    pub(crate) fn want_end(&self, txn: &TxnId) {
+        self.shard().iter().for_each(|shard| shard.want_ends(|promise| promise.part.txn == *txn));
+    }
+
+    /// Returns the promised parts for whose ends something waits, each of them once.
+    pub(crate) fn take_wanted(&self) -> Vec<Arc<Part>> {
+        let shard = self.shard().filter(|shard| shard.has_promises());
+        shard.map(|shard| shard.take_wanted()).unwrap_or_default()
     }
 
     /// Records that a refusal is in the state.
@@ -253,13 +264,13 @@ impl Replica {
     pub(super) fn overdue_at(&self) -> Option<Ticks> {
         let first = self.known.promises.values().min().map(|first| first.after(self.patience()));
         let is_waiting = !self.known.finished.is_empty();
-        let forgets = is_waiting.then(|| self.known.finished_since.after(self.collects_for()));
+        let forgets = is_waiting.then(|| self.forgets_at(FINISHED_TIMEOUTS));
         first.into_iter().chain(forgets).min().filter(|_| self.leading.is_some())
     }
 
-    /// Returns for how long finished transactions are collected, to be forgotten together.
-    fn collects_for(&self) -> u64 {
-        self.options.raft.heartbeat_ticks
+    /// Returns when the first of the finished transactions has waited for some election timeouts.
+    fn forgets_at(&self, timeouts: u64) -> Ticks {
+        self.known.finished_since.after(timeouts * self.options.raft.election_timeout_ticks)
     }
 
     /// Records that a transaction has parts in other groups, if its record says so.
@@ -310,7 +321,9 @@ impl Replica {
     /// Has the group forget the transactions whose parts have all ended.
     pub(super) fn finish_transactions(&mut self) {
         let known = &self.known;
-        let is_due = known.finished_since.after(self.collects_for()) <= self.now;
+        // An entry that is written and sent alone costs several times as much as one beside others.
+        let timeouts = if self.has_just_proposed() { 1 } else { FINISHED_TIMEOUTS };
+        let is_due = self.forgets_at(timeouts) <= self.now;
         if known.finished.is_empty() || !is_due && known.finished.len() < FINISHED_MAX {
             return;
         }

@@ -160,6 +160,9 @@ impl Replica {
             return out.push(Output::Reply { id, response: Response::Refused(refusal) });
         }
         if self.is_undecided(&request, read_ts) {
+            if let (Some(shard), Some(keys)) = (self.shard(), keys_of(&request)) {
+                shard.want_ends(|promise| promise.may_write(std::slice::from_ref(&keys), read_ts));
+            }
             let until = self.now.after(self.options.raft.election_timeout_ticks);
             return self.reads.timed.push((until, read_ts, id, request));
         }
@@ -177,11 +180,7 @@ impl Replica {
     /// Returns true if a transaction may turn out to have written before `read_ts` what the request
     /// reads.
     fn is_undecided(&self, request: &Request, read_ts: Timestamp) -> bool {
-        match request {
-            Request::Get { key, .. } => self.is_unsettled(&KeyRange::point(key), read_ts),
-            Request::Scan { range, .. } => self.is_unsettled(range, read_ts),
-            _ => false,
-        }
+        keys_of(request).is_some_and(|keys| self.is_unsettled(&keys, read_ts))
     }
 
     fn read(&self, read_ts: Timestamp, request: &Request) -> storage::Result<Response> {
@@ -225,5 +224,14 @@ impl Replica {
             }
             _ => Ok(Response::Refused(Refusal::Unsupported)),
         }
+    }
+}
+
+/// Returns the keys that a request reads.
+fn keys_of(request: &Request) -> Option<KeyRange> {
+    match request {
+        Request::Get { key, .. } => Some(KeyRange::point(key)),
+        Request::Scan { range, .. } => Some(range.clone()),
+        _ => None,
     }
 }

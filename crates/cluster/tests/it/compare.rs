@@ -1,79 +1,26 @@
 //! Replicas are compared, and a node with a wrong one is taken out.
 
-use std::collections::VecDeque;
-use std::path::Path;
-use std::sync::Arc;
-
 use base::KeyspaceId;
-use cluster::{Difference, FIRST_GROUP, Input, Node, NodeOptions, Output, ReplicaOptions, Request};
-use env::SimDisk;
-use raft::{ReplicaId, Ticks};
+use cluster::{Difference, FIRST_GROUP, Input, NodeOptions, Request};
+use raft::ReplicaId;
 use storage::Value;
 use transaction::record;
 
+use crate::calm::Nodes;
 use crate::crashes::blind;
 
 /// Interval of the comparisons. All nodes together need a part of a second for one.
 const EVERY: u64 = 960_000;
 
-/// Nodes on a network without faults.
-struct Nodes {
-    nodes: Vec<Node>,
-    now: u64,
-    found: Vec<Difference>,
-}
-
 impl Nodes {
     fn new(count: u64) -> Nodes {
-        let members: Vec<u64> = (1..=count).collect();
-        let open = |id: &u64| {
-            let options = ReplicaOptions::small(ReplicaId(*id), &members, *id);
-            let options = NodeOptions { compare_ticks: EVERY, ..options.into() };
-            Node::open(Arc::new(SimDisk::new()), Path::new("node"), options, Ticks(0)).unwrap()
-        };
         let mut nodes =
-            Nodes { nodes: members.iter().map(open).collect(), now: 0, found: Vec::new() };
-        nodes.run(10_000);
+            Nodes::open(count, |options| NodeOptions { compare_ticks: EVERY, ..options });
         // Two memtables and some tables, in several parts.
         for number in 0..400 {
             nodes.put(number, &[7; 300]);
         }
         nodes
-    }
-
-    fn run(&mut self, ticks: u64) {
-        let until = self.now + ticks;
-        while self.now < until {
-            self.now += 50;
-            self.give((0..self.nodes.len()).map(|at| (at, Input::Timer)).collect());
-        }
-    }
-
-    fn give(&mut self, mut inputs: VecDeque<(usize, Input)>) {
-        let mut out = Vec::new();
-        while let Some((at, input)) = inputs.pop_front() {
-            self.nodes[at].step(Ticks(self.now), input, &mut out);
-            for output in out.drain(..) {
-                match output {
-                    Output::Send { group, to, bytes } => {
-                        let message = Input::Message { group, from: self.nodes[at].id(), bytes };
-                        inputs.push_back((to.0 as usize - 1, message));
-                    }
-                    Output::Disk { ticket } => {
-                        inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));
-                    }
-                    Output::Difference(found) => self.found.push(found),
-                    Output::Reply { .. } | Output::Trace(_) => {}
-                }
-            }
-        }
-    }
-
-    fn leader(&self) -> usize {
-        let leads = |node: &Node| {
-            node.failure().is_none() && node.replica(FIRST_GROUP).unwrap().shard().is_some()
-        };
-        self.nodes.iter().position(leads).expect("a node leads")
     }
 
     fn put(&mut self, number: u64, value: &[u8]) {

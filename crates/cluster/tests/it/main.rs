@@ -3,11 +3,13 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the helpers of tests are tests")]
 
 mod bad_disk;
+mod calm;
 mod compare;
 mod copies;
 mod crashes;
 mod recovery;
 
+mod ends;
 mod merges;
 mod pieces;
 mod removed;

@@ -99,7 +99,7 @@ impl Nodes {
         while !out.is_empty() {
             for output in std::mem::take(&mut out) {
                 match output {
-                    Output::Send { group, to, bytes } => {
+                    Output::Send { group, to, bytes, .. } => {
                         self.wire.push_back((group, ReplicaId(id), to, bytes));
                     }
                     Output::Disk { ticket } => {

@@ -50,7 +50,7 @@ impl Group {
         let is_away = |at: usize| self.late_are_away && LATE.contains(&at);
         for output in out {
             match output {
-                Output::Send { group, to, bytes } => {
+                Output::Send { group, to, bytes, .. } => {
                     let to = to.0 as usize - 1;
                     if !is_away(at) && !is_away(to) {
                         let from = self.nodes[at].id();

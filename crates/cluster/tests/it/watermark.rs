@@ -80,7 +80,8 @@ fn a_commit_whose_answer_was_lost_is_not_refused_as_too_old() {
         nodes.step();
     }
     nodes.stage.cut(leaders[1], driver);
-    nodes.run(50);
+    // Until the group has forgotten that the transaction was unfinished.
+    nodes.run(450);
     collect(&mut nodes, 3);
     nodes.stage.join();
     nodes.run(500);

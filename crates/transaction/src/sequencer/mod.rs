@@ -331,6 +331,7 @@ impl Sequencer {
             }
         }
         if let Some(by) = order.promises.blocker(request.footprint) {
+            order.promises.want_of(&by);
             // After a failure no promise ends, so nothing may wait for that.
             return if order.failed { Err(log_failed()) } else { Ok(Placed::Blocked(by)) };
         }

@@ -89,7 +89,7 @@ pub struct Promise {
 
 impl Promise {
     /// Returns true if the transaction may write a key of these ranges at or below a timestamp.
-    fn may_write(&self, ranges: &[KeyRange], ts: Timestamp) -> bool {
+    pub fn may_write(&self, ranges: &[KeyRange], ts: Timestamp) -> bool {
         self.since <= ts && ranges.iter().any(|range| self.part.writes.key_in(range).is_some())
     }
 
@@ -122,6 +122,8 @@ pub(super) struct Promises {
     waiting: Vec<Waker>,
     /// True if an awaited promise has ended.
     has_woken: bool,
+    /// Woken when the end of a promise is first wanted.
+    driver: Option<Waker>,
 }
 
 struct Open {
@@ -131,6 +133,16 @@ struct Open {
     urgency: Urgency,
     /// A commit in this shard alone waits for its end.
     is_awaited: bool,
+    demand: Demand,
+}
+
+/// Whether anything waits for the end of a promise. Until then, that end is in no hurry.
+#[derive(PartialEq, Eq)]
+enum Demand {
+    None,
+    New,
+    /// The caller of [`Sequencer::take_wanted`] knows.
+    Taken,
 }
 
 /// Whether the transaction of a promise is to be decided without the node that drives it.
@@ -158,7 +170,25 @@ impl Promises {
             is_ending: false,
             urgency: Urgency::Usual,
             is_awaited: false,
+            demand: Demand::None,
         });
+    }
+
+    /// Records that something waits for the ends of some promises. Returns false if there are none.
+    fn want(&mut self, is_it: impl Fn(&Promise) -> bool) -> bool {
+        let mut is_any = false;
+        for open in self.open.iter_mut().filter(|open| is_it(&open.promise)) {
+            is_any = true;
+            if open.demand == Demand::None && !open.is_ending {
+                open.demand = Demand::New;
+                self.driver.iter().for_each(Waker::wake_by_ref);
+            }
+        }
+        is_any
+    }
+
+    pub(super) fn want_of(&mut self, txn: &TxnId) -> bool {
+        self.want(|promise| promise.part.txn == *txn)
     }
 
     /// Returns a transaction whose promise another one has to wait for. That may be its own, from
@@ -208,9 +238,11 @@ impl Order {
 }
 
 impl Sequencer {
-    /// Takes over promises of an earlier leader of the shard, before the first commit.
-    pub(crate) fn adopt(&self, promises: impl Iterator<Item = Promise>) {
+    /// Takes over promises of an earlier leader of the shard, before the first commit. `driver` is
+    /// woken when [`Sequencer::take_wanted`] has something new.
+    pub(crate) fn adopt(&self, promises: impl Iterator<Item = Promise>, driver: &Waker) {
         let mut order = lock(&self.order);
+        order.promises.driver = Some(driver.clone());
         promises.for_each(|promise| order.promises.add(promise));
         self.promised.store(order.promises.len(), Ordering::SeqCst);
     }
@@ -322,7 +354,9 @@ impl Sequencer {
 
     /// Marks the promise of a transaction that is to be decided at once.
     pub(crate) fn hurry(&self, txn: &TxnId) {
-        for open in &mut lock(&self.order).promises.open {
+        let promises = &mut lock(&self.order).promises;
+        promises.want_of(txn);
+        for open in &mut promises.open {
             if open.promise.part.txn == *txn && open.urgency == Urgency::Usual {
                 open.urgency = Urgency::Hurried;
             }
@@ -340,6 +374,34 @@ impl Sequencer {
             }
         }
         hurried
+    }
+
+    /// Records that something waits for the ends of some promises.
+    pub(crate) fn want_ends(&self, is_it: impl Fn(&Promise) -> bool) {
+        lock(&self.order).promises.want(is_it);
+    }
+
+    /// Returns the parts for whose ends something waits, each once. Watches wait for all of them.
+    pub(crate) fn take_wanted(&self) -> Vec<Arc<Part>> {
+        let mut order = lock(&self.order);
+        let is_watched = !order.watches.is_empty();
+        let is_new = |open: &&mut Open| match open.demand {
+            Demand::None => is_watched,
+            Demand::New => true,
+            Demand::Taken => false,
+        };
+        let take = |open: &mut Open| {
+            open.demand = Demand::Taken;
+            open.promise.part.clone()
+        };
+        order.promises.open.iter_mut().filter(is_new).map(take).collect()
+    }
+
+    /// Returns true if a transaction has a promise here for whose end nothing waits.
+    pub(crate) fn can_end_later(&self, txn: &TxnId) -> bool {
+        let is_calm = |open: &Open| open.demand == Demand::None && !open.is_ending;
+        let order = lock(&self.order);
+        order.promises.open.iter().any(|open| open.promise.part.txn == *txn && is_calm(open))
     }
 
     /// Returns true if there is a promise.
@@ -362,7 +424,7 @@ impl Sequencer {
             return Poll::Ready(Ok(()));
         }
         let mut order = lock(&self.order);
-        if !order.promises.open.iter().any(|open| open.promise.may_write(ranges, ts)) {
+        if !order.promises.want(|promise| promise.may_write(ranges, ts)) {
             return Poll::Ready(Ok(()));
         }
         if order.failed {
@@ -381,7 +443,7 @@ impl Sequencer {
             return Ok(());
         }
         let mut order = lock(&self.order);
-        while order.promises.open.iter().any(|open| open.promise.may_write(ranges, ts)) {
+        while order.promises.want(|promise| promise.may_write(ranges, ts)) {
             if order.failed {
                 return Err(log_failed());
             }
@@ -396,7 +458,7 @@ impl Sequencer {
     /// `LogFailed` if the log has failed meanwhile.
     pub(crate) fn wait_ended(&self, txn: TxnId) -> Result<()> {
         let mut order = lock(&self.order);
-        while order.promises.open.iter().any(|open| open.promise.part.txn == txn) {
+        while order.promises.want_of(&txn) {
             if order.failed {
                 return Err(log_failed());
             }
@@ -408,8 +470,7 @@ impl Sequencer {
     /// Polls until a transaction has no promise here.
     pub(crate) fn poll_ended(&self, txn: TxnId, cx: &mut Context<'_>) -> Poll<()> {
         let mut order = lock(&self.order);
-        let is_open = order.promises.open.iter().any(|open| open.promise.part.txn == txn);
-        if !is_open || order.failed {
+        if !order.promises.want_of(&txn) || order.failed {
             return Poll::Ready(());
         }
         order.promises.waiting.push(cx.waker().clone());

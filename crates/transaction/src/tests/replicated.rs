@@ -221,7 +221,10 @@ fn nothing_waits_for_a_promise_after_the_leadership() {
     let mut writes = WriteSet::default();
     writes.write(key("a"), Some(Bytes::from_static(b"1"))).unwrap();
     let part = Arc::new(Part { writes: Arc::new(writes), ..Part::default() });
-    shard.adopt([Promise { since: Timestamp::from_raw(1), part }].into_iter());
+    shard.adopt(
+        [Promise { since: Timestamp::from_raw(1), part }].into_iter(),
+        std::task::Waker::noop(),
+    );
     let commit = || {
         let mut txn = begin(&shard);
         txn.put(key("a"), Bytes::from_static(b"2")).unwrap();

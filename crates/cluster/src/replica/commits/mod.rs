@@ -185,10 +185,13 @@ impl Replica {
             self.raise_ceiling();
             self.raise_watermark();
             self.raise_version();
-            self.finish_transactions();
             self.leave_if_slow();
             self.leave_if_full();
             self.propose_commits();
+        }
+        if !self.leading.as_ref().is_some_and(|leading| leading.log.is_complete()) {
+            // After the commits, which would wait for the write of this entry.
+            self.finish_transactions();
         }
         self.begin_round();
     }
@@ -362,12 +365,22 @@ impl Replica {
         // Commits that arrive during a write of the log go into the next one together: one message
         // to each replica and one write there, instead of one for each commit.
         let slow = |write: &Write| write.since.after(SLOW_WRITE_TICKS) <= self.now;
-        if !self.writes.is_empty()
-            && !self.writes.front().is_some_and(slow)
-            && leading.log.waiting_bytes() < BATCH_BYTES_MAX
-        {
-            return;
+        if self.writes.front().is_none_or(slow) || leading.log.waiting_bytes() >= BATCH_BYTES_MAX {
+            self.propose_waiting();
         }
+    }
+
+    /// Has the commits that wait go with the entries of this step, if the group has no earlier ones
+    /// that are being written.
+    pub(crate) fn join_write(&mut self, out: &mut Vec<Output>) {
+        if self.writes.front().is_some_and(Write::is_new) {
+            self.propose_waiting();
+            self.settle(out);
+        }
+    }
+
+    fn propose_waiting(&mut self) {
+        let Some(leading) = &self.leading else { return };
         let is_first = self.group == FIRST_GROUP;
         let ceiling = if is_first { self.state.ceiling } else { Timestamp::MAX };
         let has_pieces = self.state.version >= PIECES;

@@ -260,6 +260,7 @@ impl Replica {
         // transaction has committed, however long ago that was.
         if shard.has_promised_record(txn, anchor) {
             if !abort_if_absent {
+                self.want_end(txn);
                 return Ok(self.busy().into());
             }
             shard.hurry(txn);

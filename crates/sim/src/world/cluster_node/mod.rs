@@ -223,7 +223,12 @@ impl Node for ClusterNode {
             0 => 0,
             seed => SECOND / 5 + seed % (5 * SECOND),
         };
-        let options = NodeOptions { replicas: options, version_max: version, compare_ticks };
+        let postpone_ticks = match config.has_splits {
+            true => [0, 5 * MS, 20 * MS, 200 * MS][(host.seed >> 8) as usize % 4],
+            false => 0,
+        };
+        let options =
+            NodeOptions { replicas: options, version_max: version, compare_ticks, postpone_ticks };
         let opened =
             cluster::Node::open(host.disk.clone(), Path::new("replica"), options, Ticks(now.0));
         let mut node = opened.map_err(|error| error.to_string())?;
@@ -620,7 +625,7 @@ impl ClusterNode {
             let mut outputs = std::mem::take(&mut self.outputs);
             for output in outputs.drain(..) {
                 match output {
-                    Output::Send { group, to, bytes } => {
+                    Output::Send { group, to, bytes, .. } => {
                         let message = raft::codec::decode_message(&bytes).ok();
                         let message = message.filter(|_| ![TIME, CALLS].contains(&group));
                         let promise = message.as_ref().map_or(Promise::Nothing, Promise::of);

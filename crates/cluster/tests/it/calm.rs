@@ -1,0 +1,83 @@
+//! Nodes whose network and disks have no faults and take no time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+use std::sync::Arc;
+
+use cluster::{
+    Difference, FIRST_GROUP, Input, Node, NodeOptions, Output, ReplicaOptions, Response,
+};
+use env::SimDisk;
+use raft::{ReplicaId, Ticks};
+
+pub(crate) struct Nodes {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) now: u64,
+    pub(crate) found: Vec<Difference>,
+    pub(crate) replies: BTreeMap<u64, Response>,
+    /// Number of writes of logs, and of messages that could not wait.
+    pub(crate) writes: usize,
+    pub(crate) urgent: usize,
+}
+
+impl Nodes {
+    /// Returns nodes that have a leader. `set` changes their options.
+    pub(crate) fn open(count: u64, set: impl Fn(NodeOptions) -> NodeOptions) -> Nodes {
+        let members: Vec<u64> = (1..=count).collect();
+        let open = |id: &u64| {
+            let options = set(ReplicaOptions::small(ReplicaId(*id), &members, *id).into());
+            Node::open(Arc::new(SimDisk::new()), Path::new("node"), options, Ticks(0)).unwrap()
+        };
+        let (nodes, replies) = (members.iter().map(open).collect(), BTreeMap::new());
+        let mut nodes = Nodes { nodes, now: 0, found: Vec::new(), replies, writes: 0, urgent: 0 };
+        nodes.run(10_000);
+        nodes
+    }
+
+    pub(crate) fn run(&mut self, ticks: u64) {
+        let until = self.now + ticks;
+        while self.now < until {
+            self.now = until.min(self.now + 50);
+            self.give((0..self.nodes.len()).map(|at| (at, Input::Timer)).collect());
+        }
+    }
+
+    /// Gives inputs to nodes, and all that follow from them. Those that wait for a node together
+    /// are one step, as in a server.
+    pub(crate) fn give(&mut self, mut inputs: VecDeque<(usize, Input)>) {
+        let mut out = Vec::new();
+        while let Some(&(at, _)) = inputs.front() {
+            let (own, others): (VecDeque<_>, _) = inputs.into_iter().partition(|it| it.0 == at);
+            inputs = others;
+            self.nodes[at].step_all(Ticks(self.now), own.into_iter().map(|it| it.1), &mut out);
+            for output in out.drain(..) {
+                match output {
+                    Output::Send { group, to, bytes, may_wait } => {
+                        self.urgent += usize::from(!may_wait);
+                        let message = Input::Message { group, from: self.nodes[at].id(), bytes };
+                        inputs.push_back((to.0 as usize - 1, message));
+                    }
+                    Output::Disk { ticket } => {
+                        self.writes += 1;
+                        inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));
+                    }
+                    Output::Difference(found) => self.found.push(found),
+                    Output::Reply { id, response } => _ = self.replies.insert(id, response),
+                    Output::Trace(_) => {}
+                }
+            }
+        }
+    }
+
+    /// Returns the node that leads the first group.
+    pub(crate) fn leader(&self) -> usize {
+        self.leader_of(FIRST_GROUP)
+    }
+
+    pub(crate) fn leader_of(&self, group: u64) -> usize {
+        let leads = |node: &Node| {
+            node.failure().is_none() && node.replica(group).unwrap().shard().is_some()
+        };
+        self.nodes.iter().position(leads).expect("a node leads")
+    }
+}
