@@ -288,6 +288,17 @@ impl Shard {
         }
     }
 
+    /// Returns the memory of the last commits, which are kept for the conflict check, and its upper
+    /// bound, in bytes.
+    pub fn remembered(&self) -> (usize, usize) {
+        self.sequencer.remembered()
+    }
+
+    /// Forgets the oldest of those commits, because other shards of the engine have some, too.
+    pub fn remember_at_most(&self, bytes: usize) {
+        self.sequencer.remember_at_most(bytes);
+    }
+
     /// Returns a snapshot at the newest visible timestamp.
     pub fn snapshot(&self) -> ReadSnapshot {
         ReadSnapshot::new(self.pin_newest())

@@ -224,6 +224,7 @@ impl Node {
     /// Informs the replicas of what is in tables now, as the engine reports it: a flush may succeed
     /// and still return an error, and a snapshot may have replaced everything meanwhile.
     fn note_flushed(&mut self, out: &mut Vec<Output>) {
+        let before = self.flushes;
         while self.seals.len() > self.engine.sealed_memtables()
             && let Some(seal) = self.seals.pop_front()
         {
@@ -233,6 +234,9 @@ impl Node {
                     replica.was_flushed(index, out);
                 }
             }
+        }
+        if self.flushes > before {
+            self.share_memory(out);
         }
         self.answer_flushed(None);
     }

@@ -54,6 +54,7 @@ mod copies;
 mod ends;
 mod groups;
 mod io;
+mod memory;
 mod merges;
 mod open;
 mod recovery;

@@ -10,15 +10,15 @@
 
 use base::Timestamp;
 use raft::{HardState, LogIndex, Role, Stamp, Ticks};
-use storage::Value;
 use storage::wal::{Lsn, RecordKind};
+use storage::{Engine, Value};
 
 use super::Replica;
 use crate::log::{encode_entry, encode_vote};
 use crate::node::Output;
 use crate::state::state_key;
 
-/// The part of the memory that entries for slow replicas may take, as a divisor.
+/// The part of the memory that entries for slow replicas may take in all groups, as a divisor.
 const KEPT_SHARE: usize = 8;
 
 /// An appended write that may not be durable yet.
@@ -177,7 +177,7 @@ impl Replica {
 
     /// Lets the protocol drop entries that are in tables, except those that slow replicas may need.
     fn compact_log(&mut self) {
-        let kept = self.kept_from();
+        let kept = self.kept_from(self.raft.last().index, Replica::kept_bytes_max(&self.engine));
         let slowest = match self.raft.role() {
             Role::Leader => self.raft.matched().map(|(_, index)| index).min(),
             _ => Some(LogIndex(0)),
@@ -186,10 +186,9 @@ impl Replica {
         self.raft_step(raft::Input::Compact(self.flushed.min(unneeded)));
     }
 
-    /// Returns the index behind which entries are kept in memory for slow replicas.
-    fn kept_from(&self) -> LogIndex {
-        let bytes_max = self.engine.memory().budget_bytes / KEPT_SHARE;
-        let (mut index, mut bytes) = (self.raft.last().index, 0);
+    /// Returns the index behind which entries up to `last` are kept in memory for slow replicas.
+    fn kept_from(&self, last: LogIndex, bytes_max: usize) -> LogIndex {
+        let (mut index, mut bytes) = (last, 0);
         let first = LogIndex(index.0.saturating_sub(self.options.log_entries_kept));
         while index > first
             && let Some(entry) = self.raft.entry(index)
@@ -201,5 +200,28 @@ impl Replica {
             index = index.previous();
         }
         index
+    }
+
+    /// Returns how many bytes of entries a node keeps for slow replicas.
+    pub(crate) fn kept_bytes_max(engine: &Engine) -> usize {
+        engine.memory().budget_bytes / KEPT_SHARE
+    }
+
+    /// Returns the size of the entries that are in tables, and still in memory.
+    pub fn kept_bytes(&self) -> usize {
+        let kept = (self.raft.base().index.0 + 1..=self.flushed.0).map(LogIndex);
+        kept.filter_map(|index| self.raft.entry(index)).map(raft::Entry::bytes).sum()
+    }
+
+    /// Returns true if this leader hears a replica that lacks some of those entries.
+    pub(crate) fn is_log_awaited(&self, now: Ticks) -> bool {
+        let is_there = |id| self.raft.hears(id, self.options.raft.election_timeout_ticks, now);
+        self.raft.matched().any(|(id, matched)| matched < self.flushed && is_there(id))
+    }
+
+    /// Drops the oldest of those entries.
+    pub(crate) fn keep_at_most(&mut self, bytes_max: usize, out: &mut Vec<Output>) {
+        self.raft_step(raft::Input::Compact(self.kept_from(self.flushed, bytes_max)));
+        self.settle(out);
     }
 }

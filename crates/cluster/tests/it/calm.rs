@@ -4,11 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
+use base::Timestamp;
+use bytes::Bytes;
 use cluster::{
-    Difference, FIRST_GROUP, Input, Node, NodeOptions, Output, ReplicaOptions, Response,
+    Difference, FIRST_GROUP, Input, Node, NodeOptions, Output, ReplicaOptions, Request, Response,
+    VERSION,
 };
 use env::SimDisk;
 use raft::{ReplicaId, Ticks};
+use transaction::Shard;
 
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
@@ -32,6 +36,16 @@ impl Nodes {
         let mut nodes = Nodes { nodes, now: 0, found: Vec::new(), replies, writes: 0, urgent: 0 };
         nodes.run(10_000);
         nodes
+    }
+
+    /// Splits the first group: the new ones begin at these keys, which fall.
+    pub(crate) fn split(&mut self, keys: impl IntoIterator<Item = Bytes>) {
+        self.nodes.iter_mut().for_each(|node| node.set_members_version(FIRST_GROUP, VERSION));
+        self.run(1000);
+        for (group, at) in (FIRST_GROUP + 1..).zip(keys) {
+            assert_eq!(self.call(FIRST_GROUP, Request::Split { group, at }), Some(Response::Done));
+            self.run(5000);
+        }
     }
 
     pub(crate) fn run(&mut self, ticks: u64) {
@@ -79,5 +93,22 @@ impl Nodes {
             node.failure().is_none() && node.replica(group).unwrap().shard().is_some()
         };
         self.nodes.iter().position(leads).expect("a node leads")
+    }
+
+    /// Returns what the leader of a group answers without any time passing.
+    pub(crate) fn call(&mut self, group: u64, request: Request) -> Option<Response> {
+        self.give([(self.leader_of(group), Input::Request { group, id: 1, request })].into());
+        self.replies.remove(&1)
+    }
+
+    pub(crate) fn begin(&mut self) -> Timestamp {
+        match self.call(FIRST_GROUP, Request::Begin) {
+            Some(Response::Begun { read_ts }) => read_ts,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) fn shard(&self, group: u64) -> Arc<Shard> {
+        self.nodes[self.leader_of(group)].replica(group).unwrap().shard().unwrap().clone()
     }
 }

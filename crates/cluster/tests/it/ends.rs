@@ -1,12 +1,10 @@
 //! What follows a commit goes with the next one, unless something waits for it.
 
-use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
-use cluster::{Commit, FIRST_GROUP, Input, NodeOptions, Request, Response, TxnId, VERSION};
-use transaction::Shard;
+use cluster::{Commit, FIRST_GROUP, Input, NodeOptions, Request, Response, TxnId};
 
 use crate::calm::Nodes;
 use crate::crashes::blind;
@@ -17,11 +15,7 @@ const POSTPONE_TICKS: u64 = 5;
 /// Returns three nodes with two groups, which different ones lead.
 fn two_groups(postpone_ticks: u64) -> Nodes {
     let mut nodes = Nodes::open(3, |options| NodeOptions { postpone_ticks, ..options });
-    nodes.nodes.iter_mut().for_each(|node| node.set_members_version(FIRST_GROUP, VERSION));
-    nodes.run(1000);
-    let split = Request::Split { group: SECOND, at: key("m") };
-    assert_eq!(nodes.call(FIRST_GROUP, split), Some(Response::Done));
-    nodes.run(5000);
+    nodes.split([key("m")]);
     let other = nodes.nodes[(nodes.leader() + 1) % 3].id();
     nodes.call(SECOND, Request::Transfer(other));
     nodes.run(5000);
@@ -30,19 +24,6 @@ fn two_groups(postpone_ticks: u64) -> Nodes {
 }
 
 impl Nodes {
-    /// Returns what the leader of a group answers without any time passing.
-    fn call(&mut self, group: u64, request: Request) -> Option<Response> {
-        self.give([(self.leader_of(group), Input::Request { group, id: 1, request })].into());
-        self.replies.remove(&1)
-    }
-
-    fn begin(&mut self) -> Timestamp {
-        match self.call(FIRST_GROUP, Request::Begin) {
-            Some(Response::Begun { read_ts }) => read_ts,
-            other => panic!("{other:?}"),
-        }
-    }
-
     /// Commits a transaction that writes the keys "a" and "z" with a number behind them.
     fn commit(&mut self, nonce: u64, number: u64) -> Timestamp {
         let [a, z] = ["a", "z"].map(|name| key(&format!("{name}{number}")));
@@ -58,10 +39,6 @@ impl Nodes {
             Some(Response::Committed { ts }) => ts,
             other => panic!("transaction {nonce}: {other:?}"),
         }
-    }
-
-    fn shard(&self, group: u64) -> Arc<Shard> {
-        self.nodes[self.leader_of(group)].replica(group).unwrap().shard().unwrap().clone()
     }
 
     fn has_promises(&self) -> [bool; 2] {

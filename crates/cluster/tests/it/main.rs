@@ -10,6 +10,7 @@ mod crashes;
 mod recovery;
 
 mod ends;
+mod memory;
 mod merges;
 mod pieces;
 mod removed;

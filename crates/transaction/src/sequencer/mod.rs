@@ -666,6 +666,21 @@ impl Sequencer {
         lock(&self.order).told(self.visible())
     }
 
+    /// Returns the memory of the remembered commits and its upper bound, in bytes.
+    pub(crate) fn remembered(&self) -> (usize, usize) {
+        let order = lock(&self.order);
+        (order.shown_bytes, order.shown_bytes_max)
+    }
+
+    /// Drops the oldest visible commits, until the others take at most some bytes.
+    pub(crate) fn remember_at_most(&self, bytes: usize) {
+        let mut order = lock(&self.order);
+        if order.shown_bytes > bytes {
+            while order.shown_bytes > bytes && order.pop().is_some() {}
+            order.commits.shrink_to_fit();
+        }
+    }
+
     /// Calls `seal` between two commits, with the timestamp of the last one.
     pub(crate) fn seal(&self, seal: impl FnOnce(Timestamp)) {
         let order = lock(&self.order);
