@@ -377,7 +377,7 @@ fn answer_call(to: ReplicaId, id: u64, response: &Response, out: &mut Vec<Output
     let mut bytes = vec![ANSWER];
     put_varint(&mut bytes, id);
     bytes.extend_from_slice(&encode_response(response));
-    // That is the answer to the end of a promise, which only lets a transaction be forgotten.
+    // Nearly always the answer to the end of a promise; otherwise to a step of a merge.
     let may_wait = *response == Response::Done;
     out.push(Output::Send { group: CALLS, to, bytes: bytes.into(), may_wait });
 }

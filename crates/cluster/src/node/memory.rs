@@ -14,23 +14,15 @@ use crate::replica::Replica;
 impl Node {
     /// Has the replicas forget what is too much for the node.
     pub(super) fn share_memory(&mut self, out: &mut Vec<Output>) {
-        let mut left = Replica::kept_bytes_max(&self.engine);
-        // First those that a replica is catching up with. A move would never end if the entries
-        // behind its snapshot were gone each time that it arrives.
-        let (awaited, others): (Vec<_>, Vec<_>) =
-            self.replicas.iter().partition(|(_, replica)| replica.is_log_awaited(self.now));
-        let sizes = |of: Vec<(&u64, &Replica)>| -> Vec<(u64, usize)> {
-            of.into_iter().map(|(group, replica)| (*group, replica.kept_bytes())).collect()
-        };
-        for kept in [sizes(awaited), sizes(others)] {
-            let limit = limit_of(kept.iter().map(|(_, bytes)| *bytes).collect(), left);
-            for (group, bytes) in kept {
-                left -= bytes.min(limit);
-                if bytes > limit
-                    && let Some(replica) = self.touch(group)
-                {
-                    replica.keep_at_most(limit, out);
-                }
+        let kept = self.replicas.values().map(|it| (it.kept_bytes(), it.is_log_awaited(self.now)));
+        let kept: Vec<_> = kept.collect();
+        let allowed = allowed_of(&kept, Replica::kept_bytes_max(&self.engine));
+        let groups: Vec<u64> = self.groups().collect();
+        for ((group, (bytes, _)), allowed) in groups.into_iter().zip(kept).zip(allowed) {
+            if bytes > allowed
+                && let Some(replica) = self.touch(group)
+            {
+                replica.keep_at_most(allowed, out);
             }
         }
         let shards: Vec<_> = self.replicas.values().filter_map(Replica::shard).collect();
@@ -38,6 +30,25 @@ impl Node {
         let limit = limit_of(shards.iter().map(|shard| shard.remembered().0).collect(), total);
         shards.iter().for_each(|shard| shard.remember_at_most(limit));
     }
+}
+
+/// Shares a total among logs, given their sizes and whether a replica is catching up with them.
+///
+/// Those come first, one after the other, in the order in which snapshots are sent. With equal
+/// shares, the entries behind each snapshot could be gone when it arrives, again and again.
+fn allowed_of(logs: &[(usize, bool)], total: usize) -> Vec<usize> {
+    let others = logs.iter().filter(|(_, is_awaited)| !is_awaited).map(|(bytes, _)| *bytes);
+    let awaited: usize = logs.iter().filter(|(_, is_awaited)| *is_awaited).map(|it| it.0).sum();
+    let (limit, mut left) = (limit_of(others.collect(), total.saturating_sub(awaited)), total);
+    let allow = |(bytes, is_awaited): &(usize, bool)| {
+        if !is_awaited {
+            return limit.min(*bytes);
+        }
+        let allowed = left.min(*bytes);
+        left -= allowed;
+        allowed
+    };
+    logs.iter().map(allow).collect()
 }
 
 /// Returns the size to which the larger of some sizes have to be cut, so that all fit into a total.
@@ -65,5 +76,11 @@ mod tests {
         assert_eq!(limit_of(vec![500, 0, 10], 100), 90);
         assert_eq!(limit_of(vec![60, 10, 500, 0], 100), 45);
         assert_eq!(limit_of(vec![7, 7], 0), 0);
+    }
+
+    #[test]
+    fn logs_that_replicas_are_catching_up_with_come_first_and_in_turn() {
+        assert_eq!(allowed_of(&[(90, false), (60, true), (90, false)], 100), [20, 60, 20]);
+        assert_eq!(allowed_of(&[(5, false), (80, true), (80, true)], 100), [0, 80, 20]);
     }
 }

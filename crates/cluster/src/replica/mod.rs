@@ -386,7 +386,8 @@ impl Replica {
             Ok(message) if node_of(message.from) == from => {
                 is_bare = match &message.body {
                     Body::Append { entries, .. } => entries.is_empty(),
-                    body => matches!(body, Body::Heartbeat { .. }),
+                    // Reads may wait for the answer to any other heartbeat.
+                    body => matches!(body, Body::Heartbeat { is_quiet: true, .. }),
                 };
                 self.raft_step(raft::Input::Message(message))
             }
