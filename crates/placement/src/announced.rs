@@ -194,7 +194,9 @@ pub(crate) fn left_behind(own: &[ShardView], all: &[ShardView], node: NodeId) ->
         !view.keys.is_empty()
             && !is_needed
             && now.is_some_and(|now| {
-                let is_here = now.voters.iter().any(|(voter, _)| *voter == node);
+                // A learner is not announced, and may be getting a snapshot from before the merge.
+                let is_here = now.voters.iter().any(|(voter, _)| *voter == node)
+                    || own.iter().any(|own| own.group == now.group);
                 now.epoch > view.epoch && !now.voters.is_empty() && !is_here
             })
     };
@@ -217,6 +219,9 @@ mod tests {
         assert_eq!(ended(untold), []);
         // Group 5 is here, too, and has not applied the merge yet.
         let own = [view(5, ("h", "m"), [3, 1], 1), own[1].clone()];
+        assert_eq!(left_behind(&own, &[view(5, ("h", "z"), [4, 1], 2)], NodeId(9)), []);
+        // It has no keys here yet: the node failed when it had to apply the merge after all.
+        let own = [view(5, ("", ""), [1, 1], 1), own[1].clone()];
         assert_eq!(left_behind(&own, &[view(5, ("h", "z"), [4, 1], 2)], NodeId(9)), []);
     }
 
