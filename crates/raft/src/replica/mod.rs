@@ -502,6 +502,12 @@ impl Raft {
         progress.is_some_and(|it| !is_late(it.heard_at) || self.is_quiet && !it.is_gone)
     }
 
+    /// Returns true if this leader goes on without a replica that has not answered for long. If
+    /// that was never made, it cannot miss a quiet leader: the driver wakes the group now and then.
+    pub fn misses_one(&self) -> bool {
+        self.leading.progress.iter().any(|progress| progress.is_gone)
+    }
+
     /// Returns the leader's view of each other replica.
     pub fn others(&self) -> impl Iterator<Item = Other> {
         let others = self.leading.progress.iter();

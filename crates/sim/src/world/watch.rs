@@ -58,7 +58,8 @@ impl<N: Node> World<N> {
             let node = machine.node.as_ref().filter(|node| node.raft_in(group).is_some());
             let applied = node.map(|node| node.applied_in(group).index.0);
             if !machine.is_dead && applied.is_none_or(|applied| applied < committed) {
-                let detail = format!("n{id} has applied {applied:?} of {committed}");
+                let of = of_group(group);
+                let detail = format!("n{id} has applied {applied:?} of {committed}{of}");
                 return Err(Violation::new("life", detail));
             }
         }
@@ -157,6 +158,7 @@ impl<N: Node> World<N> {
             let has_changed = |id: NodeId| met[machine_of(id)] != before[machine_of(id)];
             let is_led = raft.role() == Role::Leader;
             let wakes = !is_led && raft.leader().is_none_or(is_silent)
+                || for_all && raft.misses_one()
                 || raft
                     .current_config()
                     .1

@@ -73,7 +73,11 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 5] = [
+const FOUND_AT_REPLICAS: [&str; 7] = [
+    // A learner erased its replica of an absorbed group, and needed it after its snapshot.
+    "2015444",
+    // A group fell quiet without a new member, whose node had got none of its messages.
+    "2065714",
     // A flush came late, and released the log that had the vote of a node.
     "7006671:workload=list-append,ms=21338,\
      faults=duplicate+slow-link+partition+kill+pause+slow-disk+bad-write",
