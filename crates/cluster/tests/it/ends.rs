@@ -64,6 +64,11 @@ fn ends_take_no_writes_of_their_own_while_a_client_goes_on() {
         let mut nodes = two_groups(postpone_ticks);
         let before = nodes.writes;
         (1..=20).for_each(|number| _ = nodes.commit(number, number));
+        // No time has passed, so the ends have gone with later commits.
+        for (group, name) in [(FIRST_GROUP, "a18"), (SECOND, "z18")] {
+            let written = nodes.shard(group).snapshot().get_versioned(&key(name)).unwrap();
+            assert!(written.is_some(), "{name}");
+        }
         nodes.writes - before
     });
     assert!(postponed <= 20 * 2 * 3, "two promises on three nodes, and {postponed} writes");
