@@ -289,27 +289,26 @@ impl ChunkRead {
                 break;
             };
             let from = if from.key < part.start { Place::before(part.start.clone()) } else { from };
-            next = oldest.versions(&from, newest.ts(), |key, ts, value| {
-                if !part.contains(key) {
-                    return Visit::StopBefore;
-                }
-                if is_behind(key, ts) {
-                    is_over = true;
-                    return Visit::StopBefore;
-                }
-                // A compaction may have dropped it by now, but a chunk always has the same rows.
-                let is_expired = anchored_record_start(key).is_some_and(|it| it < oldest.ts());
-                if is_expired || cfg!(mutant = "snapshots_lack_the_past") && ts <= oldest.ts() {
-                    return Visit::Next;
-                }
-                let value = value.as_put().map(Bytes::copy_from_slice);
-                bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-                rows.push((Bytes::copy_from_slice(key), ts, value));
-                match self.end.is_some() || bytes < self.bytes_max {
-                    true => Visit::Next,
-                    false => Visit::Stop,
-                }
-            })?;
+            let stop =
+                oldest.versions(&from, part.end.as_ref(), newest.ts(), |key, ts, value| {
+                    if is_behind(key, ts) {
+                        is_over = true;
+                        return Visit::StopBefore;
+                    }
+                    // A compaction may have dropped it by now, but a chunk always has the same rows.
+                    let is_expired = anchored_record_start(key).is_some_and(|it| it < oldest.ts());
+                    if is_expired || cfg!(mutant = "snapshots_lack_the_past") && ts <= oldest.ts() {
+                        return Visit::Next;
+                    }
+                    let value = value.as_put().map(Bytes::copy_from_slice);
+                    bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+                    rows.push((Bytes::copy_from_slice(key), ts, value));
+                    match self.end.is_some() || bytes < self.bytes_max {
+                        true => Visit::Next,
+                        false => Visit::Stop,
+                    }
+                })?;
+            next = stop.or_else(|| part.end.clone().map(Place::before));
         }
         let state = if self.offset == 0 { state.encode() } else { Vec::new() };
         let floor = (self.source.state.version >= SPLITS).then_some(oldest.ts());

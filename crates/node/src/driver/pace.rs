@@ -8,6 +8,10 @@ use raft::Ticks;
 const CHUNK_PAUSE_TICKS: u64 = 5;
 const CHUNK_PAUSES: u64 = 4;
 
+/// The longest such pause. One read may have taken long because the process was suspended, and all
+/// moves from this node would wait four times as long again.
+const CHUNK_PAUSE_TICKS_MAX: u64 = 500;
+
 /// The log grows by more between two chunks if there are other writes, in bytes.
 const IDLE_LOG_BYTES: u64 = 1024;
 
@@ -25,8 +29,25 @@ impl Chunks {
     /// Records that a chunk was read.
     pub(super) fn end(&mut self, log_end: u64, now: Ticks) {
         let is_busy = log_end > self.log_end + IDLE_LOG_BYTES;
-        let pause = CHUNK_PAUSE_TICKS.max(CHUNK_PAUSES * now.0.saturating_sub(self.began.0));
+        let pause = CHUNK_PAUSES * now.0.saturating_sub(self.began.0);
+        let pause = pause.clamp(CHUNK_PAUSE_TICKS, CHUNK_PAUSE_TICKS_MAX);
         self.after = if is_busy { now.after(pause) } else { now };
         self.log_end = log_end;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_grows_with_the_time_of_a_read_up_to_a_limit() {
+        let pause = |read_ticks: u64, logged_bytes: u64| {
+            let mut chunks = Chunks::default();
+            chunks.end(logged_bytes, Ticks(read_ticks));
+            chunks.after.0 - read_ticks
+        };
+        assert_eq!([0, 10, 17_000].map(|ticks| pause(ticks, 1 << 20)), [5, 40, 500]);
+        assert_eq!(pause(10, 0), 0, "nothing else is written");
     }
 }

@@ -14,7 +14,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
 use super::read::{ReadPin, Source};
-use super::versions::{READ_BYTES, leave_key};
+use super::versions::READ_BYTES;
 use crate::iterator::{Cursor, Merge, RunCursor};
 use crate::memtable::{Memtable, Pin};
 use crate::table::Entry;
@@ -62,8 +62,7 @@ impl ReadPin {
             }
             *left -= 1;
             if ts > self.ts() {
-                let key = key.to_vec();
-                is_valid = cursor.seek(&key, self.ts())?;
+                is_valid = cursor.skip_newer(self.ts())?;
                 continue;
             }
             if ts > after {
@@ -77,7 +76,7 @@ impl ReadPin {
                     break;
                 }
             }
-            is_valid = leave_key(&mut cursor)?;
+            is_valid = cursor.leave_key()?;
         }
         Ok(None)
     }

@@ -21,9 +21,6 @@ use crate::value::Stored;
 /// part of a large batch.
 pub(super) const READ_BYTES: usize = 128 << 10;
 
-/// Number of versions of a key that are stepped over before a seek is used instead.
-const STEPS_MAX: usize = 16;
-
 /// A position between two versions: the versions of `key` up to `ts` come next, then those of later
 /// keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,14 +41,15 @@ impl Place {
 impl ReadPin {
     /// Visits versions from a position on, by ascending key, and within a key the newest first: the
     /// versions that are newer than this pin and not newer than `through`, and the value that the
-    /// pin sees. Returns where to continue if `visit` stops, and `None` at the end. It is made for
-    /// large batches, and leaves the cache to others.
+    /// pin sees. Returns where to continue if `visit` stops, and `None` once it is at `end`. It is
+    /// made for large batches, and leaves the cache to others.
     ///
     /// # Errors
     /// As [`ReadPin::get`].
     pub fn versions(
         &self,
         from: &Place,
+        end: Option<&Bytes>,
         through: Timestamp,
         mut visit: impl FnMut(&[u8], Timestamp, Value<'_>) -> Visit,
     ) -> Result<Option<Place>> {
@@ -60,16 +58,18 @@ impl ReadPin {
         let pins: Vec<Pin<&Memtable>> =
             memtables.map(|memtable| memtable.pin_reader(self.ts())).collect();
         let memtables = pins.iter().map(|pin| Source::Memtable(Box::new(pin.cursor())));
-        let range = KeyRange { start: from.key.clone(), end: None };
+        let range = KeyRange { start: from.key.clone(), end: end.cloned() };
         let runs = view.version.runs(&range, through);
         let tables = runs
             .map(|run| Source::Tables(Box::new(RunCursor::sequential(run.clone(), READ_BYTES))));
         let mut cursor = Merge::new(memtables.chain(tables).collect());
         let mut is_valid = cursor.seek(&from.key, from.ts.min(through))?;
         while is_valid && let Some(Entry { key, ts, value }) = cursor.entry() {
+            if !range.contains(key) {
+                break;
+            }
             if ts > through {
-                let key = key.to_vec();
-                is_valid = cursor.seek(&key, through)?;
+                is_valid = cursor.skip_newer(through)?;
                 continue;
             }
             // The version that the pin sees is the last relevant one of its key.
@@ -90,22 +90,8 @@ impl ReadPin {
                     return Ok(Some(Place { key: Bytes::copy_from_slice(key), ts }));
                 }
             }
-            is_valid = if is_last { leave_key(&mut cursor)? } else { cursor.next()? };
+            is_valid = if is_last { cursor.leave_key()? } else { cursor.next()? };
         }
         Ok(None)
     }
-}
-
-/// Moves to the first version of the next key.
-pub(super) fn leave_key(cursor: &mut impl Cursor) -> Result<bool> {
-    let Some(key) = cursor.entry().map(|entry| entry.key.to_vec()) else { return Ok(false) };
-    for _ in 0..STEPS_MAX {
-        if !cursor.next()? {
-            return Ok(false);
-        }
-        if cursor.entry().is_some_and(|entry| entry.key != key) {
-            return Ok(true);
-        }
-    }
-    cursor.seek(&range::successor(&key), Timestamp::MAX)
 }

@@ -18,11 +18,14 @@
 use std::cmp::Ordering;
 
 use base::Timestamp;
-use base::order::head;
+use base::order::{compare, head};
 
 use super::{Cursor, order};
 use crate::Result;
 use crate::table::Entry;
+
+/// Number of versions that are stepped over before a seek is used instead.
+const STEPS_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
@@ -38,7 +41,7 @@ pub struct Merge<C> {
     /// The head of each source's key, which decides most comparisons.
     heads: Vec<u128>,
     direction: Direction,
-    /// The current key while the direction is reversed.
+    /// A copy of the current key, for a seek from it.
     key: Vec<u8>,
 }
 
@@ -53,6 +56,61 @@ impl<C: Cursor> Merge<C> {
     /// Returns the index of the source of the current entry.
     pub fn source(&self) -> Option<usize> {
         self.order.first().copied()
+    }
+
+    /// As [`Cursor::seek`], during a walk forward and to a position that is not behind it. Only the
+    /// sources before that position move: a seek in a table that is read without the cache would
+    /// check and decode a block again, and often read it again.
+    ///
+    /// # Errors
+    /// As [`Cursor::seek_first`].
+    fn skip_to(&mut self, key: &[u8], ts: Timestamp) -> Result<bool> {
+        debug_assert_eq!(self.direction, Direction::Forward);
+        let is_before = |entry: Entry<'_>| compare(entry.key, key).then(ts.cmp(&entry.ts)).is_lt();
+        for _ in 0..STEPS_MAX {
+            if !self.entry().is_some_and(is_before) {
+                return Ok(!self.order.is_empty());
+            }
+            self.advance()?;
+        }
+        while self.entry().is_some_and(is_before) {
+            let source = self.order.remove(0);
+            if let Err(error) = self.add(source, &mut |source| source.seek(key, ts)) {
+                self.order.clear();
+                return Err(error);
+            }
+        }
+        Ok(!self.order.is_empty())
+    }
+
+    /// Moves to the first version of the next key, during a walk forward.
+    ///
+    /// # Errors
+    /// As [`Cursor::seek_first`].
+    pub(crate) fn leave_key(&mut self) -> Result<bool> {
+        if self.set_key().is_none() {
+            return Ok(false);
+        }
+        let mut next = std::mem::take(&mut self.key);
+        next.push(0);
+        let found = self.skip_to(&next, Timestamp::MAX);
+        self.key = next;
+        found
+    }
+
+    /// Moves to the version of the current key that is visible at a timestamp, or else to the next
+    /// key, during a walk forward.
+    ///
+    /// # Errors
+    /// As [`Cursor::seek_first`].
+    pub(crate) fn skip_newer(&mut self, ts: Timestamp) -> Result<bool> {
+        if self.set_key().is_none() {
+            return Ok(false);
+        }
+        let key = std::mem::take(&mut self.key);
+        let found = self.skip_to(&key, ts);
+        self.key = key;
+        found
     }
 
     /// Positions all sources with one function and sorts them.

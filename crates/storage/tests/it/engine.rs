@@ -691,7 +691,7 @@ fn versions_come_in_pieces_that_are_cut_anywhere() {
         let mut next = Some(Place::before("".into()));
         while let Some(from) = next {
             let mut room = random.below(20);
-            let visited = pin.versions(&from, ts(through), |key, ts, value| {
+            let visited = pin.versions(&from, None, ts(through), |key, ts, value| {
                 if room == 0 {
                     room = 1;
                     return Visit::StopBefore;
@@ -705,6 +705,39 @@ fn versions_come_in_pieces_that_are_cut_anywhere() {
         }
         assert_eq!(found, expected, "from {oldest} through {through}");
     }
+}
+
+/// An old shard lies before young ones, or its snapshot is read while it is written.
+#[test]
+fn versions_that_are_too_new_are_passed_once_and_only_within_the_range() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    let mut random = SeededRandom::new(7);
+    let mut noise = || (0..500).map(|_| random.below(256) as u8).collect::<Vec<_>>();
+    write(&engine, 1, "a", Value::Put(b"old"));
+    for raw in 2..2000 {
+        write(&engine, raw, &format!("b{raw:04}"), Value::Put(&noise()));
+    }
+    flush(&engine, 1999).unwrap();
+    // Seeks for these keys end between two blocks of the table, or behind it.
+    for raw in 2000..4000 {
+        write(&engine, raw, &format!("b{:04}+{raw}", raw % 2000 / 8 * 8), Value::Put(b"new"));
+    }
+    let pin = engine.pin_at(ts(1)).unwrap();
+    disk.count_reads(true);
+    let reads_until = |end: &'static str| {
+        let (before, mut keys) = (disk.operations(), Vec::new());
+        let next =
+            pin.versions(&Place::before("a".into()), Some(&end.into()), ts(1), |key, _, _| {
+                keys.push(key.to_vec());
+                Visit::Next
+            });
+        assert_eq!((next.unwrap(), keys), (None, vec![b"a".to_vec()]));
+        disk.operations() - before
+    };
+    let (near, far) = (reads_until("b"), reads_until("c"));
+    assert!(near <= 3, "{near} reads for one row");
+    assert!(far <= 20, "{far} reads for a megabyte");
 }
 
 #[test]
