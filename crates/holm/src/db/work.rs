@@ -74,6 +74,10 @@ impl Inner {
         if engine.balance_caches() {
             env::heap::trim();
         }
+        // A failure costs only space, and the next run tries again.
+        if may_flush && engine.shorten_log().unwrap_or(false) {
+            let _ = self.note(self.shard.flush());
+        }
         if engine.rest() {
             self.wake_compaction(0);
         }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use env::{ManualClock, SeededRandom, SimDisk};
+use env::{CrashMode, ManualClock, SeededRandom, SimDisk};
 use holm::{Db, Environment, Keyspace, Options};
 
 struct World {
@@ -16,14 +16,17 @@ struct World {
 
 impl World {
     fn new(retention_s: u64) -> World {
-        let (disk, clock) = (SimDisk::new(), Arc::new(ManualClock::new(1_800_000_000_000)));
+        World::on(SimDisk::new(), Options::new().retention(Duration::from_secs(retention_s)))
+    }
+
+    fn on(disk: SimDisk, options: Options) -> World {
+        let clock = Arc::new(ManualClock::new(1_800_000_000_000));
         let environment = Environment {
             disk: Arc::new(disk.clone()),
             clock: clock.clone(),
             seed: 7,
             has_background: false,
         };
-        let options = Options::new().retention(Duration::from_secs(retention_s));
         let db = options.open_in(environment, "db").unwrap();
         let rows = db.keyspace("rows").unwrap();
         World { disk, clock, db, rows }
@@ -108,6 +111,39 @@ fn what_only_writers_need_is_given_back_after_half_a_minute() {
     assert_eq!(levels, 2);
     world.wait(10);
     assert!(state().0 == 1 && state().1 < segments, "{:?} of {segments} segments", state());
+}
+
+#[test]
+fn the_log_shrinks_to_its_shortest_segment_and_no_crash_on_the_way_loses_a_row() {
+    let options = || Options::new().segment_bytes(8 << 10, 64 << 10);
+    let written = || {
+        let world = World::on(SimDisk::new(), options());
+        for number in 0..100_u32 {
+            world.db.put(&world.rows, number.to_be_bytes(), [7; 1000]).unwrap();
+        }
+        world.wait(25);
+        world
+    };
+    let log_bytes = |world: &World| -> u64 {
+        let files = world.disk.files().into_iter();
+        let segments = files.filter(|(path, _)| path.extension().is_some_and(|it| it == "wal"));
+        segments.map(|(_, bytes)| bytes).sum()
+    };
+    let world = written();
+    let (bytes, begin) = (log_bytes(&world), world.disk.operations());
+    world.wait(10);
+    assert!(bytes > 128 << 10 && log_bytes(&world) == 8 << 10, "{bytes}, {}", log_bytes(&world));
+    for stop in begin..=world.disk.operations() {
+        let world = written();
+        world.disk.stop_at(stop);
+        world.wait(10);
+        for mode in [CrashMode::LoseUnsynced, CrashMode::KeepUnsynced] {
+            let World { disk, db, rows, .. } = World::on(world.disk.crash(mode), options());
+            db.put(&rows, "later", "1").unwrap();
+            let World { db, rows, .. } = World::on(disk.crash(CrashMode::LoseUnsynced), options());
+            assert_eq!(db.snapshot().scan(&rows, ..).count(), 101, "stopped at {stop}, {mode:?}");
+        }
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::Engine;
 use super::balance::{Balance, Counted};
+use crate::Result;
 use crate::sync::{Ordering, lock};
 
 impl Engine {
@@ -45,6 +46,19 @@ impl Engine {
     /// true if there was any; compactions may have more to do then, too.
     pub fn rest(&self) -> bool {
         self.is_at_rest() && self.remove_spares(0)
+    }
+
+    /// Has the log of an idle database go on in a short segment. Returns true if it has left a long
+    /// one, which a flush of everything releases now.
+    ///
+    /// # Errors
+    /// The system's errors; the log goes on as before then.
+    pub fn shorten_log(&self) -> Result<bool> {
+        if self.is_read_only || !self.is_at_rest() {
+            return Ok(false);
+        }
+        let _files = lock(&self.files);
+        self.wal.shorten()
     }
 
     pub(super) fn size_rows(&self, balance: &mut Balance) {

@@ -8,7 +8,8 @@
 //!
 //! A new segment is written twice, first with zeros. So a database under load keeps as many spares
 //! as its log may need. Space that is only allocated (`fallocate`) was measured instead: durable
-//! writes into it took a quarter longer.
+//! writes into it took a quarter longer. An idle database goes on in a short segment, so that the
+//! long one can be released.
 
 use std::sync::Arc;
 
@@ -24,6 +25,10 @@ use crate::{Error, Result};
 
 /// Length of a segment created while the disk is full, in bytes.
 const SCARCE_SEGMENT_BYTES: u64 = 64 << 10;
+
+/// An idle log leaves a segment that is at least so many times as long as the shortest. A shorter
+/// one is not worth a flush.
+const LONG_FACTOR: u64 = 4;
 
 impl Wal {
     /// Begins the next segment, with room for a record of `bytes`.
@@ -108,6 +113,39 @@ impl Wal {
         self.preparation.notify_all();
         queue.prepared = Some(segment?);
         Ok(())
+    }
+
+    /// Goes on in a segment of the shortest length if the active one is long, and returns true
+    /// then. A flush of everything releases the long one afterwards.
+    ///
+    /// # Errors
+    /// The system's errors, `DiskFull` among them; the log continues in its active segment.
+    pub(crate) fn shorten(&self) -> Result<bool> {
+        let bytes = self.options.segment_bytes_min;
+        let is_usable = |queue: &Queue| queue.failed.is_none() && queue.unwritten.is_empty();
+        let number = {
+            let mut queue = lock(&self.queue);
+            let is_long = queue.active.file_bytes / LONG_FACTOR >= bytes;
+            if !is_long || queue.preparing || !is_usable(&queue) {
+                return Ok(false);
+            }
+            // The file of a prepared one is replaced. No record names it yet.
+            (queue.preparing, queue.prepared) = (true, None);
+            queue.active.number + 1
+        };
+        let segment = Segment::prepare(&*self.disk, &self.folder, number, bytes, None);
+        let mut queue = lock(&self.queue);
+        queue.preparing = false;
+        self.preparation.notify_all();
+        queue.prepared = Some(segment?);
+        if !is_usable(&queue) {
+            return Ok(false);
+        }
+        self.roll(&mut queue, 0)?;
+        // The header of a segment is written with its first record.
+        let what = Appended::Embedded { kind: RecordKind::Fill, timestamp: Timestamp::ZERO };
+        queue.push_record(what, &[], checksum::of(&[]), self.durable());
+        Ok(true)
     }
 
     /// Releases the segments that end at or below a position, because a checkpoint covers them.
