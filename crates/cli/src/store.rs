@@ -21,7 +21,7 @@ use holm::{
 };
 use holm_client::ServerStatus;
 use tokio::time::timeout;
-use transaction::check::check_key_bytes;
+use transaction::check::{check_key_bytes, check_range};
 
 pub(crate) use waiting::{Waiting, runtime};
 
@@ -507,8 +507,7 @@ impl Span {
 
     /// Rejects bounds above the size limit of keys, as a server does.
     fn check(&self) -> Result<()> {
-        check_key_bytes(self.range.start.len())?;
-        check_key_bytes(self.range.end.as_ref().map_or(0, Bytes::len))
+        check_range(&self.range)
     }
 }
 

@@ -293,7 +293,8 @@ impl Admin {
     /// Removes a node from the cluster for good. Its directory can be deleted afterwards.
     ///
     /// # Errors
-    /// `Invalid` if there is no such node, or if it is the only one; network errors.
+    /// `Invalid` if there is no such node, or if a shard would have no majority without it; network
+    /// errors.
     pub async fn remove_node(&self, node: u64) -> Result<()> {
         self.answer(self.node().await.remove(v1::RemoveRequest { node }).await).map(|_| ())
     }

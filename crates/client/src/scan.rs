@@ -9,7 +9,7 @@ use base::{KeyRange, text};
 use bytes::Bytes;
 use tokio_stream::Stream;
 use types::Result;
-use types::check::check_key_bytes;
+use types::check::check_range;
 
 #[cfg(feature = "embedded")]
 use crate::embedded;
@@ -179,8 +179,7 @@ impl<'t> Scan<'t> {
 
     fn poll_any(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Row>>> {
         if let Feed::Unasked(source) = self.feed {
-            check_key_bytes(self.asked.range.start.len())?;
-            check_key_bytes(self.asked.range.end.as_ref().map_or(0, Bytes::len))?;
+            check_range(&self.asked.range)?;
             self.feed = match source {
                 #[cfg(feature = "embedded")]
                 Source::Embedded(source) => {

@@ -54,7 +54,10 @@ pub enum Refusal {
     #[error("the transaction has no anchor, which groups other than the first need")]
     NoAnchor,
     /// Two groups are to be merged that are on different nodes.
-    #[error("the shard and the one before it are on different nodes: move one of them first")]
+    #[error(
+        "the shard and the one before it are on different nodes: ask again once neither moves. The \
+         first shard is on all nodes, so it takes no other in a cluster with more nodes than copies"
+    )]
     OtherNodes,
     /// A replica does not support this request.
     #[error("the request is not one for a replica")]

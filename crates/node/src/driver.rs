@@ -488,7 +488,7 @@ impl Driver {
             tracing::info!(event = "cluster_version", version, "all nodes run a newer program");
         }
         let nodes: Vec<_> = config.members().iter().map(|id| NodeId(id.0)).collect();
-        let weakest = self.placer.weakest(&self.shared.placement(), &nodes);
+        let weakest = self.placer.weakest(&self.shared.placement(), &nodes, now);
         let differences = self.node.differences();
         let differences = differences.map(|(shard, at)| (shard, at.map(|at| NodeId(at.0))));
         self.shared.set_status(Status {

@@ -27,6 +27,7 @@ mod error;
 mod identity;
 mod incoming;
 mod join;
+mod leaving;
 mod link;
 mod mailbox;
 mod orders;
@@ -54,7 +55,8 @@ pub use identity::{Identity, Recovery};
 pub use join::{Listening, NOT_JOINED, answer_later, found, join};
 pub use link::Link;
 pub use placement::{
-    ALL_PROCESSORS, Addresses, NodeId, Place, Room, ShardUsage, ShardView, Usage, Weakest,
+    ALL_PROCESSORS, Addresses, NodeId, Place, Room, ShardUsage, ShardView, UNKNOWN_SHARD, Usage,
+    Weakest,
 };
 pub use raft::ReadMode;
 pub use recovery::Step as RecoveryStep;

@@ -32,11 +32,8 @@ use crate::outgoing::WAIT_TICKS;
 use crate::shared::Shared;
 use crate::status::Status;
 
-/// Time within which all nodes have heard of a new leader.
-const HEARD_TIME: Duration = Duration::from_secs(1);
-
 /// Time that another node has to take the leadership over.
-const HAND_OVER_TIME: Duration = Duration::from_secs(1);
+pub(crate) const HAND_OVER_TIME: Duration = Duration::from_secs(1);
 
 /// Minimum time without a leader before another node starts an election, in milliseconds. In a
 /// local network an answer takes a part of one, and a busy machine may delay a thread by some ten.
@@ -52,9 +49,6 @@ pub fn timing() -> raft::Options {
         ..raft::Options::default()
     }
 }
-
-/// Pause before a change of the members is tried again, while another one is under way.
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// Options of a node.
 #[derive(Clone)]
@@ -361,113 +355,7 @@ impl Node {
         }
     }
 
-    /// Removes a node from the cluster, for good. Returns once that is decided.
-    ///
-    /// # Errors
-    /// `Refused` if this node does not lead, there is no such node, or it is the only one.
-    pub fn remove(&self, node: NodeId, at_most: Duration) -> Result<()> {
-        let without = |status: &Status| {
-            let ids = |is_voter| {
-                let members = status.members.iter();
-                let members = members.filter(move |it| it.is_voter == is_voter && it.node != node);
-                members.map(|member| member.node).collect::<Vec<_>>()
-            };
-            match ids(true) {
-                none if none.is_empty() => {
-                    Err(format!("node {node} is the only one that has all the data"))
-                }
-                voters => Ok((voters, ids(false))),
-            }
-        };
-        let is_gone = || self.status().members.iter().all(|it| it.node != node);
-        self.change_members(node, at_most, without, is_gone)
-    }
-
-    /// Gives the vote of a node to a learner, so that the node can be away for long while the
-    /// cluster survives as many failures as before. Returns once that is decided.
-    ///
-    /// # Errors
-    /// `Refused` if this node does not lead, the other one leads, or no learner can vote instead.
-    pub fn drain(&self, node: NodeId, at_most: Duration) -> Result<()> {
-        let votes = |status: &Status| {
-            status.members.iter().any(|member| member.node == node && member.is_voter)
-        };
-        if self.status().members.iter().any(|it| it.node == node) && !votes(&self.status()) {
-            return Ok(());
-        }
-        // It may have handed the leadership over a moment ago.
-        self.wait_until(HEARD_TIME, || self.status().leader != Some(node));
-        let exchanged = |status: &Status| {
-            if status.leader == Some(node) {
-                return Err(format!("node {node} leads: have another one lead first"));
-            }
-            let spares = status.members.iter().filter(|member| {
-                !member.is_voter
-                    && !self.shared.placement().is_drained(member.node)
-                    && member.has_answered
-                    && !member.gets_snapshot
-                    && member.failure.is_none()
-            });
-            let Some(spare) = spares.min_by_key(|member| (member.behind, member.silent_ms)) else {
-                return Err(format!(
-                    "no node stands by that could vote in place of node {node}: start one with \
-                     `holm start --join`; or stop node {node} as it is, and start it again soon"
-                ));
-            };
-            let ids = |is_voter: bool| {
-                let members = status.members.iter().map(|member| match member.node {
-                    it if it == node => (it, false),
-                    it if it == spare.node => (it, true),
-                    it => (it, member.is_voter),
-                });
-                members.filter(|(_, votes)| *votes == is_voter).map(|(it, _)| it).collect()
-            };
-            Ok((ids(true), ids(false)))
-        };
-        self.change_members(node, at_most, exchanged, || !votes(&self.status()))
-    }
-
-    /// Changes the voters and learners because of one node. `next` returns the new ones, or why
-    /// not.
-    fn change_members(
-        &self,
-        node: NodeId,
-        at_most: Duration,
-        next: impl Fn(&Status) -> std::result::Result<(Vec<NodeId>, Vec<NodeId>), String>,
-        is_done: impl Fn() -> bool,
-    ) -> Result<()> {
-        let refused = |what: String| Err(Error::Refused(what));
-        let until = self.shared.clock.passed_ms() + at_most.as_millis() as u64;
-        loop {
-            let status = self.status();
-            if !status.members.iter().any(|member| member.node == node) {
-                let known: Vec<_> = status.members.iter().map(|it| it.node.to_string()).collect();
-                return refused(format!("there is no node {node}: there are {}", known.join(", ")));
-            }
-            let (voters, learners) = next(&status).map_err(Error::Refused)?;
-            let replicas = |nodes: Vec<NodeId>| nodes.iter().map(|it| ReplicaId(it.0)).collect();
-            let (voters, learners) = (replicas(voters), replicas(learners));
-            match self.ask(Request::Change { voters, learners }, HAND_OVER_TIME) {
-                Some(Response::Done) => {
-                    let left = until.saturating_sub(self.shared.clock.passed_ms());
-                    return match self.wait_until(Duration::from_millis(left), is_done) {
-                        true => Ok(()),
-                        false => {
-                            refused(format!("the change of node {node} has begun and takes long"))
-                        }
-                    };
-                }
-                // Another change is under way.
-                Some(Response::Busy { .. }) if self.shared.clock.passed_ms() < until => {
-                    self.shared.clock.pause(PAUSE);
-                }
-                Some(Response::Refused(why)) => return refused(why.to_string()),
-                _ => return refused("this node does not lead any more: ask again".into()),
-            }
-        }
-    }
-
-    fn wait_until(&self, at_most: Duration, is_so: impl Fn() -> bool) -> bool {
+    pub(crate) fn wait_until(&self, at_most: Duration, is_so: impl Fn() -> bool) -> bool {
         let clock = &self.shared.clock;
         let until = clock.passed_ms() + at_most.as_millis() as u64;
         while !is_so() {

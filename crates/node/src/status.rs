@@ -2,6 +2,9 @@
 
 use placement::{NodeId, Weakest};
 
+/// Time without an answer after which a node counts as down, in milliseconds.
+const SILENT_MS_MAX: u64 = 1000;
+
 /// The cluster as a node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
@@ -45,4 +48,11 @@ pub struct MemberStatus {
     pub gets_snapshot: bool,
     /// Why there is no connection to it, if there is none.
     pub failure: Option<String>,
+}
+
+impl MemberStatus {
+    /// Returns true if it has answered the leader lately.
+    pub fn answers(&self) -> bool {
+        self.failure.is_none() && self.has_answered && self.silent_ms < SILENT_MS_MAX
+    }
 }

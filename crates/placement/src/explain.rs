@@ -7,6 +7,9 @@ use crate::usage::ALL_PROCESSORS;
 /// Returns what is to be said of a shard, one sentence each; nothing if it is unknown.
 pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
     let Some(shard) = layout.shards.get(&group) else { return Vec::new() };
+    if let Some(away) = layout.away_of_stopped(shard) {
+        return vec![say_stopped(group, shard, &away)];
+    }
     let mut said = vec![say_place(group, &shard.voters, shard.leader)];
     if shard.voters.is_empty() {
         return said;
@@ -45,6 +48,16 @@ pub fn say_place(group: u64, voters: &[NodeId], leader: Option<NodeId>) -> Strin
             names(voters)
         ),
     }
+}
+
+/// Says that a shard has no majority.
+pub(crate) fn say_stopped(group: u64, shard: &Placed, away: &[NodeId]) -> String {
+    format!(
+        "shard {group} is on {}, and does not answer without {}: start what is away; if the \
+         machines are lost for good, `holm cluster recover plan`",
+        names(&shard.voters),
+        names(away)
+    )
 }
 
 /// Says why a shard is on its nodes, or on the way to others.

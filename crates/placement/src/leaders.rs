@@ -1,4 +1,4 @@
-//! Which of the nodes that have a shard leads it, and how many of them it can lose.
+//! Which of the nodes that have a shard leads it.
 //!
 //! [`crate::plan`] decides which nodes those are.
 
@@ -14,19 +14,6 @@ use crate::view::ShardView;
 /// Maximum lag, in entries, of a replica that can get a vote or take over. It receives them while
 /// that is done.
 pub const LAG_MAX: u64 = 256;
-
-/// A shard of which not all nodes may be there.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Weakest {
-    /// Its number.
-    pub shard: u64,
-    /// How many nodes, whichever they are, can fail before it stops.
-    pub can_lose: usize,
-    /// False if it has stopped already.
-    pub has_majority: bool,
-    /// The nodes that should have it, and lack data or do not answer.
-    pub missing: Vec<NodeId>,
-}
 
 /// When a replica counts as ready to take over.
 #[derive(Debug, Clone, Copy)]
@@ -51,21 +38,6 @@ pub(crate) fn voters(replica: &Replica, ready: Ready) -> Vec<(NodeId, bool)> {
     let mut voters: Vec<_> = own.into_iter().chain(others).collect();
     voters.sort_unstable();
     voters
-}
-
-/// Returns the shard that can lose the fewest nodes; `None` if there is one shard only. `is_there`
-/// tells whether a node of the cluster answers: a leader that is gone has not told of its own end.
-pub(crate) fn weakest(all: &[ShardView], is_there: impl Fn(NodeId) -> bool) -> Option<Weakest> {
-    let known = all.iter().filter(|view| !view.voters.is_empty());
-    let all = known.map(|ShardView { group, voters, .. }| {
-        let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
-        let ready = voters.iter().filter(is_ready).count();
-        let missing = voters.iter().filter(|voter| !is_ready(voter)).map(|(node, _)| *node);
-        let majority = voters.len() / 2 + 1;
-        let (can_lose, has_majority) = (ready.saturating_sub(majority), ready >= majority);
-        Weakest { can_lose, has_majority, shard: *group, missing: missing.collect() }
-    });
-    all.min_by_key(|shard| (shard.has_majority, shard.can_lose, shard.shard))
 }
 
 /// Returns how many shards each node leads.

@@ -24,6 +24,7 @@ use raft::{Config, LogIndex, ReplicaId, Ticks};
 use crate::addresses::{Addresses, NodeId};
 use crate::facts::Facts;
 use crate::leaders::LAG_MAX;
+use crate::losses::has_gap;
 use crate::plan::{BUSY, Candidate, Layout, Next, Placed, Plan, Reason, Relief, Room};
 use crate::usage::{ShardUsage, Usage};
 use crate::view::ShardView;
@@ -284,6 +285,7 @@ impl Placement {
         for (group, plan) in others.filter_map(|it| it.facts.as_ref()).flat_map(|it| &it.plans) {
             heard.entry(*group).or_default().push(plan.clone());
         }
+        self.layout.has_gap = has_gap(all);
         let mut before = std::mem::take(&mut self.layout.shards);
         for view in all.iter().filter(|view| view.group != FIRST_GROUP) {
             let voters: Vec<_> = view.voters.iter().map(|(node, _)| *node).collect();

@@ -7,7 +7,8 @@ use cluster::FIRST_GROUP;
 use raft::Ticks;
 
 use crate::addresses::NodeId;
-use crate::explain::{explain, names, say_place};
+use crate::explain::{explain, names, say_place, say_stopped};
+use crate::losses::needs;
 use crate::moves::Placement;
 use crate::plan::{Layout, Next, Plan, Reason, replaced};
 
@@ -48,6 +49,17 @@ impl Placement {
     /// Returns the shards of which a node has a vote, or the leadership, or may have.
     pub fn left_on(&self, node: NodeId) -> Vec<u64> {
         left_on(self.layout(), node)
+    }
+
+    /// Says which shard would be left without a majority if a node were gone, or of which that is
+    /// not known; `None` if all but the first go on. `is_there` tells whether a node answers.
+    pub fn needs(&self, node: NodeId, is_there: impl Fn(NodeId) -> bool) -> Option<String> {
+        needs(self.layout(), node, is_there)
+    }
+
+    /// Returns true if each node has each shard, so that their votes follow those of the first.
+    pub fn is_everywhere(&self) -> bool {
+        self.layout().is_everywhere()
     }
 
     /// Says why a shard cannot leave a drained node, if no other can take it.
@@ -92,6 +104,9 @@ fn order(
     let voters = &placed.voters;
     if voters.contains(&to) && !voters.contains(&from) {
         return Ok(None);
+    }
+    if let Some(away) = layout.away_of_stopped(placed) {
+        return Err(say_stopped(shard, placed, &away));
     }
     if let Some(plan) = placed.plan.as_ref().filter(|it| it.why == Reason::Order && !it.is_done()) {
         // While the group changes, it has both nodes.
@@ -146,6 +161,9 @@ fn blocker(layout: &Layout, shard: u64) -> Option<String> {
     if placed.voters.is_empty() {
         return Some(say_place(shard, &[], None));
     }
+    if let Some(away) = layout.away_of_stopped(placed) {
+        return Some(say_stopped(shard, placed, &away));
+    }
     let is_stuck = !layout.is_everywhere()
         && matches!(layout.next(shard, &placed.voters, &[]), Next::Stuck(_));
     is_stuck
@@ -168,7 +186,7 @@ mod tests {
         let voters = [1, 2, 3].map(NodeId).to_vec();
         let shard = Placed { voters, leader: Some(NodeId(1)), plan, ..Placed::default() };
         let nodes = (1..=6).map(node).collect();
-        Layout { copies: 3, nodes, shards: [(7, shard)].into() }
+        Layout { copies: 3, nodes, shards: [(7, shard)].into(), has_gap: false }
     }
 
     #[test]
@@ -192,6 +210,18 @@ mod tests {
         check(FIRST_GROUP, [1, 6], "is on all nodes");
         let old = order(&layout(None), 7, NodeId(1), NodeId(6), |_| false);
         assert!(old.unwrap_err().contains("upgrade it first"));
+    }
+
+    #[test]
+    fn a_shard_without_a_majority_is_not_waited_for_whatever_its_last_leader_has_told() {
+        let mut layout = layout(None);
+        layout.nodes.get_mut(&NodeId(1)).unwrap().is_up = false;
+        assert!(order(&layout, 7, NodeId(1), NodeId(6), |_| true).is_ok());
+        layout.nodes.remove(&NodeId(3));
+        let refused = order(&layout, 7, NodeId(1), NodeId(6), |_| true).unwrap_err();
+        assert!(refused.contains("does not answer without nodes 1 and 3"), "{refused}");
+        assert_eq!(blocker(&layout, 7), Some(refused.clone()));
+        assert_eq!(explain(&layout, 7), [refused]);
     }
 
     #[test]

@@ -13,7 +13,8 @@ use raft::{Config, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
 use crate::announced::{self, Announced};
-use crate::leaders::{self, Ready, Weakest, heir, leaders_to_move};
+use crate::leaders::{self, Ready, heir, leaders_to_move};
+use crate::losses::{Unled, Weakest, weakest};
 use crate::moves::Placement;
 use crate::view::ShardView;
 
@@ -29,6 +30,9 @@ const ANNOUNCE_MS: u64 = 1000;
 
 /// Interval at which replicas without a vote ask whether they were removed.
 const ASK_REMOVED_MS: u64 = 10_000;
+
+/// Time without a leader after which a shard counts as stopped: an election, and two announcements.
+const UNLED_MS: u64 = 3000;
 
 /// With more shards the regular work for them is done less often, so that it takes no larger part
 /// of the time: with a thousand, twice a second.
@@ -61,6 +65,7 @@ pub struct Placer {
     own: Vec<ShardView>,
     announced: Announced,
     all: Vec<ShardView>,
+    unled: Unled,
     announced_at: Ticks,
     /// When this node last gave a leadership to another.
     balanced_at: Ticks,
@@ -77,6 +82,7 @@ impl Placer {
             own: Vec::new(),
             announced: Announced::default(),
             all: Vec::new(),
+            unled: Unled::default(),
             announced_at: Ticks(0),
             balanced_at: Ticks(0),
             due_at: Ticks(0),
@@ -126,6 +132,7 @@ impl Placer {
             self.announce(node, placement, now, out);
         }
         self.all = self.announced.merge(&self.own);
+        self.unled.look_at(&self.all, now);
         for group in announced::left_behind(&self.own, &self.all, NodeId(node.id().0)) {
             tracing::info!(event = "absorbed", shard = group, "the shard was merged meanwhile");
             node.leave_absorbed(group);
@@ -162,6 +169,10 @@ impl Placer {
         let has_changed = self.look_at_voters(node, now);
         self.announced.is_new |= has_changed;
         let requests = placement.next(node, first, &self.all, addresses, now);
+        node.weigh_suspect(|suspect| {
+            let is_up = |node| placement.layout().nodes.get(&node).is_some_and(|it| it.is_up);
+            placement.needs(NodeId(suspect.0), is_up).is_some()
+        });
         let is_new = placement.take_news();
         if has_changed || is_new || now >= self.announced_at.after(placement.ticks(ANNOUNCE_MS)) {
             self.announce(node, placement, now, out);
@@ -199,10 +210,13 @@ impl Placer {
     }
 
     /// Returns the shard that can lose the fewest of these nodes; `None` if there is one shard.
-    pub fn weakest(&self, placement: &Placement, nodes: &[NodeId]) -> Option<Weakest> {
+    pub fn weakest(&self, placement: &Placement, nodes: &[NodeId], now: Ticks) -> Option<Weakest> {
         let known = &placement.layout().nodes;
         let is_up = |node: &NodeId| known.get(node).is_none_or(|known| known.is_up);
-        leaders::weakest(&self.all, |node| nodes.contains(&node) && is_up(&node))
+        let known = weakest(&self.all, |node| nodes.contains(&node) && is_up(&node));
+        let unled = self.unled.lasting(placement.ticks(UNLED_MS), now);
+        // The known one first, because it names the nodes to start.
+        known.into_iter().chain(unled).min_by_key(|shard| shard.has_majority)
     }
 
     /// Finds the replicas whose shards have moved on while this node was away.

@@ -147,6 +147,8 @@ pub(crate) struct Layout {
     pub(crate) copies: usize,
     pub(crate) nodes: BTreeMap<NodeId, Candidate>,
     pub(crate) shards: BTreeMap<u64, Placed>,
+    /// True if there are more shards, of which nothing is known.
+    pub(crate) has_gap: bool,
 }
 
 /// What becomes of a shard.
@@ -164,6 +166,13 @@ impl Layout {
     /// Returns true if each node has each shard.
     pub(crate) fn is_everywhere(&self) -> bool {
         self.nodes.len() <= self.copies
+    }
+
+    /// Returns the voters of a shard that do not answer, if the others are no majority.
+    pub(crate) fn away_of_stopped(&self, shard: &Placed) -> Option<Vec<NodeId>> {
+        let is_away = |node: &NodeId| !self.nodes.get(node).is_some_and(|it| it.is_up);
+        let away: Vec<_> = shard.voters.iter().copied().filter(is_away).collect();
+        (!away.is_empty() && 2 * away.len() >= shard.voters.len()).then_some(away)
     }
 
     /// Returns what becomes of a shard, apart from its part in the balance. `learners` are nodes

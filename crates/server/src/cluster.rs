@@ -16,7 +16,7 @@ mod watches;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use node::{MemberStatus, Node, NodeId, Status as NodeStatus, Weakest};
+use node::{MemberStatus, Node, NodeId, Status as NodeStatus, UNKNOWN_SHARD, Weakest};
 use protocol::error::to_status;
 use protocol::v1;
 use protocol::v1::cluster_server::Cluster;
@@ -34,9 +34,6 @@ use crate::host::Host;
 use crate::identity::Asks;
 use crate::observe::Operation;
 use crate::route::{Route, Served, no_leader};
-
-/// Time without an answer after which a node counts as down.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Time limit for a change of the cluster.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
@@ -302,11 +299,7 @@ fn alone(address: &str) -> v1::MembersResponse {
 /// Describes a cluster from the view of one of its nodes.
 pub(crate) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     let leads = status.leader == Some(status.node);
-    let silent_max = SILENCE_MAX.as_millis() as u64;
-    let is_there = |member: &MemberStatus| {
-        let answers = member.has_answered && member.silent_ms < silent_max;
-        member.failure.is_none() && (answers || !leads)
-    };
+    let is_there = |member: &MemberStatus| member.answers() || !leads && member.failure.is_none();
     let voters = status.members.iter().filter(|member| member.is_voter);
     let (votes, there) = voters
         .fold((0, 0), |(votes, there), member| (votes + 1, there + usize::from(is_there(member))));
@@ -332,6 +325,7 @@ pub(crate) fn describe(status: &NodeStatus) -> v1::MembersResponse {
                 "shard {shard} is not whole at node {nodes} yet: wait until it has the data, \
                  before another node stops"
             )),
+            false if missing.is_empty() => advice.insert(0, without_leader(*shard)),
             false => advice.insert(
                 0,
                 format!(
@@ -359,6 +353,18 @@ pub(crate) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         advice,
         version: status.version,
     }
+}
+
+/// Says what to do about a shard whose nodes are not known.
+fn without_leader(shard: u64) -> String {
+    let what = match shard {
+        UNKNOWN_SHARD => "some of the keys".to_string(),
+        _ => format!("shard {shard}"),
+    };
+    format!(
+        "no node leads {what}: start the nodes that are away; if their machines are lost for good, \
+         `holm cluster recover plan`"
+    )
 }
 
 /// Returns recommended actions.

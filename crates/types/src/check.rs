@@ -3,6 +3,7 @@
 //! They are here, not where they are used, because remote clients check them, too: before anything
 //! is sent, and with the same messages.
 
+use base::KeyRange;
 use base::buckets::prefix_len;
 use base::limits::{KEY_BYTES_MAX, LABEL_BYTES_MAX, VALUE_BYTES_MAX};
 use base::text;
@@ -64,6 +65,34 @@ pub fn check_key_bytes(bytes: usize) -> Result<()> {
         });
     }
     Ok(())
+}
+
+/// Checks the lengths of the bounds of a range of users' keys.
+///
+/// # Errors
+/// `TooLarge`.
+pub fn check_range(range: &KeyRange) -> Result<()> {
+    bounds_of(range).try_for_each(|bound| check_bound(bound))
+}
+
+/// Checks the lengths of the bounds of a range of engine keys.
+///
+/// # Errors
+/// `TooLarge`.
+pub fn check_engine_range(range: &KeyRange) -> Result<()> {
+    bounds_of(range).try_for_each(|bound| check_bound(&bound[prefix_len(bound)..]))
+}
+
+fn bounds_of(range: &KeyRange) -> impl Iterator<Item = &Bytes> {
+    [&range.start].into_iter().chain(&range.end)
+}
+
+/// A bound may lie just behind the longest key: it is that key with a zero.
+fn check_bound(bound: &[u8]) -> Result<()> {
+    match bound.strip_suffix(&[0]) {
+        Some(key) if key.len() == KEY_BYTES_MAX => Ok(()),
+        _ => check_key_bytes(bound.len()),
+    }
 }
 
 /// Checks the length of a value.

@@ -3,11 +3,12 @@
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use holm::{KeyRange, Timestamp};
+use holm::Timestamp;
 use serde_json::json;
 
 use super::Context;
 use super::keyspaces::explain_empty;
+use super::scan::range_of;
 use crate::exit::{Failure, Result, say};
 use crate::file_format::{CSV_COLUMNS, FileFormat, is_standard};
 use crate::file_output::{self, Readers};
@@ -34,8 +35,16 @@ pub(crate) struct Args {
     format: Option<FileFormat>,
 
     /// Only keys that begin so.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["start", "end"])]
     prefix: Option<Text>,
+
+    /// The first key.
+    #[arg(long, value_name = "KEY")]
+    start: Option<Text>,
+
+    /// The key to end before.
+    #[arg(long, value_name = "KEY")]
+    end: Option<Text>,
 
     /// Reads the past: a date such as 2026-12-18T09:30:00Z, an age such as -30s, -5m, or a commit
     /// timestamp (in JSON `timestamp_text`).
@@ -47,7 +56,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let format = FileFormat::choose(args.format, &args.file)?;
     let db = context.target.open_to_read()?;
     let snapshot = when::snapshot(&db, args.at)?;
-    let range = args.prefix.as_ref().map_or(KeyRange::all(), |prefix| KeyRange::prefix(&prefix.0));
+    let range = range_of(args.prefix.as_ref(), args.start.as_ref(), args.end.as_ref());
     let span = Span::of_range(range);
     let keyspace = context.target.keyspace_to_read(&db)?;
     let rows = keyspace.iter().flat_map(|keyspace| snapshot.rows(keyspace, &span));

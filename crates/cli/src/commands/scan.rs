@@ -55,16 +55,22 @@ pub(crate) struct What {
 
 impl What {
     pub(crate) fn span(&self) -> Span {
-        Span { range: self.range(), is_reverse: self.reverse, limit: self.limit }
+        let range = range_of(self.prefix.as_ref(), self.start.as_ref(), self.end.as_ref());
+        Span { range, is_reverse: self.reverse, limit: self.limit }
     }
+}
 
-    fn range(&self) -> KeyRange {
-        if let Some(prefix) = &self.prefix {
-            return KeyRange::prefix(&prefix.0);
-        }
-        let start = self.start.as_ref().map(|start| start.0.clone()).unwrap_or_default();
-        KeyRange { start: start.into(), end: self.end.as_ref().map(|end| end.0.clone().into()) }
+/// Returns the keys with a prefix, or else those between two bounds.
+pub(crate) fn range_of(
+    prefix: Option<&Text>,
+    start: Option<&Text>,
+    end: Option<&Text>,
+) -> KeyRange {
+    if let Some(prefix) = prefix {
+        return KeyRange::prefix(&prefix.0);
     }
+    let start = start.map(|start| start.0.clone()).unwrap_or_default();
+    KeyRange { start: start.into(), end: end.map(|end| end.0.clone().into()) }
 }
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {

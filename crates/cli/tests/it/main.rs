@@ -23,6 +23,7 @@ mod open_files;
 mod readme;
 mod recover;
 mod released;
+mod removals;
 #[path = "../../../client/tests/it/runner.rs"]
 mod runner;
 mod served;

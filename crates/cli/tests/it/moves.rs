@@ -8,7 +8,7 @@ use crate::cluster::{can_lose, node, three, until, wait_for};
 use crate::served::Served;
 
 /// Returns the number, the leader and the nodes of each shard but the first.
-fn shards(bed: &Bed, of: &Served) -> Vec<(u64, u64, Vec<u64>)> {
+pub(crate) fn shards(bed: &Bed, of: &Served) -> Vec<(u64, u64, Vec<u64>)> {
     let said = bed.holm(&["--db", &of.url(), "cluster", "shards", "-o", "json"], b"");
     let said: Value = serde_json::from_slice(&said.out).unwrap_or_default();
     let all = said["shards"].as_array().cloned().unwrap_or_default();

@@ -674,3 +674,22 @@ fn the_position_of_a_watch_in_an_idle_shard_follows_the_cluster() {
         tokio::time::timeout(PATIENCE, follows).await.expect("it follows");
     });
 }
+
+#[test]
+fn the_longest_keys_are_bounds_of_ranges_and_shards_and_longer_ones_are_not() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let url = nodes[0].url();
+    let longest = |letter: &str| letter.repeat(holm::limits::KEY_BYTES_MAX);
+    let said = bed.holm(&["--db", &url, "cluster", "split", &(longest("m") + "m")], b"");
+    assert!(said.err.contains("the key has 16385 bytes"), "{said:?}");
+    bed.ok(&["--db", &url, "cluster", "split", &longest("m")]);
+    for db in [&*url, "directory"] {
+        ["k", "m", "r"].iter().for_each(|it| _ = bed.ok(&["--db", db, "put", &longest(it), "1"]));
+        let said = bed.holm(&["--db", db, "shell"], b"begin\nscan --limit 2\nput a b\ncommit\n");
+        assert_eq!((said.code, &*said.err), (0, ""), "{db}");
+        let (start, end) = (longest("k") + "\\x00", longest("m") + "\\x00");
+        let rows = bed.ok(&["--db", db, "export", "--start", &start, "--end", &end]);
+        assert_eq!(rows, format!("{{\"key\":\"{}\",\"value\":\"1\"}}\n", longest("m")));
+    }
+}

@@ -23,7 +23,8 @@
 //! A node with a wrong replica ends as a damaged one does: another node with a new id takes its
 //! place. A mistake that concerned several nodes must not erase them all. So the leader of the
 //! first group decides, and needs two reports with nothing else going on in between: the same
-//! leader, the same members, all of them there, and no other suspect.
+//! leader, the same members, all of them there, and no other suspect. And each shard of the node
+//! must have a majority without it.
 //!
 //! # Messages
 //! They are sent under the number [`super::TIME`]. Programs that do not know them yet do not
@@ -165,6 +166,8 @@ struct Suspect {
     /// The term, and the index of the configuration.
     at: (Term, LogIndex),
     since: Ticks,
+    /// Another group than the first would have no majority without it.
+    is_needed: bool,
 }
 
 impl Comparison {
@@ -474,6 +477,14 @@ impl Node {
         reports.map(|(group, (node, _))| (*group, *node))
     }
 
+    /// Asks whether other groups than the first need the node that is about to be taken out, if
+    /// there is one. This node has no replicas of most of them, so its driver has to do this often.
+    pub fn weigh_suspect(&mut self, is_needed: impl FnOnce(ReplicaId) -> bool) {
+        if let Some(suspect) = &mut self.comparison.suspect {
+            suspect.is_needed = is_needed(suspect.node);
+        }
+    }
+
     fn take_report(&mut self, node: Option<ReplicaId>, group: u64, out: &mut Vec<Output>) {
         let (now, every) = (self.now, self.comparison.every);
         self.comparison.reports.retain(|_, (_, at)| at.after(2 * every) > now);
@@ -491,7 +502,7 @@ impl Node {
         };
         let at = (first.term(), first.raft().current_config().0);
         let pause = self.comparison.every / DOUBT_SHARE;
-        let is_spared = self.can_spare(first, node);
+        let mut is_spared = self.can_spare(first, node);
         match &mut self.comparison.suspect {
             Some(known) if known.node == node && known.at == at => {
                 // Another group may have reported it just now.
@@ -499,10 +510,11 @@ impl Node {
                     return;
                 }
                 known.since = self.now;
+                is_spared &= !known.is_needed;
             }
             Some(known) if known.node != node && known.since.after(2 * pause) > self.now => return,
             suspect => {
-                *suspect = Some(Suspect { node, at, since: self.now });
+                *suspect = Some(Suspect { node, at, since: self.now, is_needed: false });
                 return;
             }
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use base::buckets::bucket_in;
 use base::{KeyRange, Timestamp, key, text};
 use raft::ReplicaId;
 
@@ -102,15 +103,16 @@ impl Plan {
     fn advise(&self, groups: &[Group]) -> Vec<String> {
         let mut said = Vec::new();
         let mut add = |text: &str| said.extend(text.lines().map(str::to_string));
-        if groups.iter().any(|group| matches!(group.fate, Fate::Lost)) {
+        let has_lost = groups.iter().any(|group| matches!(group.fate, Fate::Lost));
+        if has_lost {
             add(
                 "Lost keys are only in a backup. Import it into a new cluster, with an export of\n\
-                 the shards that are left.",
+                 the shards that are left: `holm export --start KEY --end KEY`.",
             );
         }
         if !self.has_work() {
             add("Nothing is to be recovered.");
-            if !self.lost.is_empty() {
+            if !self.lost.is_empty() && !has_lost {
                 add("`holm cluster remove NODE` takes a lost node out.");
             }
             return said;
@@ -153,7 +155,8 @@ impl Plan {
             let Some((keyspace, key)) = key::decode(at) else { return text::escape(at) };
             let number = || format!("/{}", keyspace.0);
             let name = names.get(&keyspace.0).map_or_else(number, |name| (*name).clone());
-            format!("{name}/{}", text::escape_short(key, KEY_CHARS))
+            let bucket = bucket_in(at).map(|bucket| format!(" in bucket {bucket}"));
+            format!("{name}/{}{}", text::escape_short(key, KEY_CHARS), bucket.unwrap_or_default())
         };
         let end = keys.end.as_deref().filter(|end| all.end.as_deref() != Some(*end));
         match (keys.start == all.start, end) {

@@ -23,7 +23,7 @@ impl World {
     /// Nodes without zones, and shards that hashing has placed.
     fn new(nodes: u64, shards: u64) -> World {
         let nodes = (1..=nodes).map(|node| (NodeId(node), up(""))).collect();
-        let mut layout = Layout { copies: 3, nodes, shards: BTreeMap::new() };
+        let mut layout = Layout { copies: 3, nodes, ..Layout::default() };
         let (first, others): (Vec<_>, Vec<_>) = layout.nodes.keys().partition(|node| node.0 < 4);
         for group in 3..3 + shards {
             let Next::Go(plan) = layout.next(group, &first, &others) else { panic!("{group}") };
@@ -161,7 +161,7 @@ fn layout(nodes: &str) -> Layout {
         (NodeId(number.parse().unwrap()), Candidate { zone, is_up, is_drained, room, ..up("") })
     };
     let nodes = nodes.split(' ').map(node).collect();
-    Layout { copies: 3, nodes, shards: BTreeMap::new() }
+    Layout { copies: 3, nodes, ..Layout::default() }
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn few_sets_of_nodes_have_a_shard() {
 #[test]
 fn a_shard_that_lacks_two_copies_gets_them_from_nodes_with_different_loads() {
     let nodes = (1..=5).map(|node| (NodeId(node), up(""))).collect();
-    let mut layout = Layout { copies: 3, nodes, shards: BTreeMap::new() };
+    let mut layout = Layout { copies: 3, nodes, ..Layout::default() };
     for group in 4..20 {
         layout.shards.insert(group, Placed { voters: ids(&[2, 3, 4]), ..placed() });
     }

@@ -77,10 +77,10 @@ pub(super) async fn merge(
         }
         sleep(PAUSE).await;
     }
-    if was_there && !has_begun {
+    if !has_begun {
         let what = format!(
-            "shard {next} cannot be merged now: all nodes that have it must be there, and close to \
-             its leader"
+            "shard {next} cannot be merged now: all nodes that have it or shard {shard} must be \
+             there, and close to their leaders"
         );
         return Err(to_status(&Error::Invalid(what)));
     }

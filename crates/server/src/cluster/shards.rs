@@ -18,6 +18,7 @@ use protocol::v1;
 use protocol::v1::error::Kind;
 use tokio::time::Instant;
 use tonic::Status;
+use transaction::check::check_key_bytes;
 
 use crate::gateway::At;
 use crate::route::{Route, Served, no_leader};
@@ -116,6 +117,7 @@ pub(super) async fn split(
 /// Returns the engine's key with which a new shard is to begin.
 fn first_key(id: KeyspaceId, request: &v1::SplitRequest) -> Result<Bytes, Status> {
     let refused = |what: String| Err(to_status(&Error::Invalid(what)));
+    check_key_bytes(request.key.len()).map_err(|error| to_status(&error))?;
     match (request.bucket, id.buckets()) {
         (None, _) if !request.key.is_empty() => Ok(id.encode(&request.key).into()),
         (None, _) => Ok(id.start_of(0)),

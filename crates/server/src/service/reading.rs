@@ -23,7 +23,7 @@ use protocol::lifetimes::{self, LIFETIMES};
 use protocol::{ITEMS_MAX, check_items, v1};
 use tokio_stream::Stream;
 use tonic::Code;
-use transaction::check::check_key_bytes;
+use transaction::check::{check_key_bytes, check_range};
 
 use super::load::engine_key;
 use super::{
@@ -378,7 +378,7 @@ pub(super) fn check_key(key: &[u8]) -> Result<()> {
 /// Parses a range, where `None` is all keys.
 pub(crate) fn key_range(range: Option<&v1::KeyRange>) -> Result<KeyRange> {
     let Some(v1::KeyRange { start, end }) = range else { return Ok((..).into()) };
-    check_key(start)?;
-    end.as_ref().map_or(Ok(()), |end| check_key(end))?;
-    Ok(KeyRange { start: start.clone(), end: end.clone() })
+    let range = KeyRange { start: start.clone(), end: end.clone() };
+    check_range(&range)?;
+    Ok(range)
 }

@@ -16,7 +16,7 @@ use storage::memtable::Direction;
 use storage::sync::Ordering;
 
 use crate::ReadSet;
-use crate::check::{check_key, check_label, check_value};
+use crate::check::{check_engine_range, check_key, check_label, check_value};
 use crate::eval::{Footprint, Newer, find_newer};
 use crate::locks::{Interrupt, Locker, Refused, TransactionId};
 use crate::options::TransactionOptions;
@@ -300,8 +300,7 @@ impl Transaction {
     /// `TooLarge` for a bound longer than the limit; `Finished`.
     pub fn scan(&self, range: KeyRange, direction: Direction) -> Result<Scan<'_>> {
         self.check_open()?;
-        check_key(&range.start)?;
-        range.end.as_ref().map_or(Ok(()), check_key)?;
+        check_engine_range(&range)?;
         let tracks = self.tracks_reads();
         if !tracks {
             self.read_untracked.set(true);

@@ -1,0 +1,94 @@
+//! Nodes are taken out of clusters of real processes: never one that a shard needs. A shard that
+//! has stopped is reported, and not waited for.
+
+use crate::bed::Bed;
+use crate::cluster::{can_lose, node, three, until, wait_for};
+use crate::moves::shards;
+use crate::served::Served;
+
+fn kill(node: &mut Served) {
+    node.signal("-KILL");
+    node.wait();
+}
+
+/// Runs a command of `holm cluster` that has to fail; returns what it says.
+fn refused(bed: &Bed, of: &Served, arguments: &[&str]) -> String {
+    let said = bed.holm(&[&["--db", &of.url(), "cluster"], arguments].concat(), b"");
+    assert_ne!(said.code, 0, "{said:?}");
+    said.err
+}
+
+/// Waits until the second shard is on these nodes.
+fn until_on(bed: &Bed, of: &Served, is_so: impl Fn(&[u64]) -> bool) -> Vec<u64> {
+    wait_for(|| match shards(bed, of).pop() {
+        Some((_, leader, nodes)) if leader != 0 && is_so(&nodes) => Ok(nodes),
+        other => Err(format!("{other:?}").into()),
+    })
+}
+
+#[test]
+fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
+    let bed = Bed::new();
+    let [first, _second, mut third] = three(&bed);
+    let url = first.url();
+    let run = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
+    run(&["put", "r", "1"]);
+    run(&["cluster", "split", "h"]);
+    until_on(&bed, &first, |nodes| nodes == [1, 2, 3]);
+    kill(&mut third);
+    until(&bed, &first, |status| status["members"][2]["is_there"] == false);
+    let said = refused(&bed, &first, &["remove", "2"]);
+    assert!(said.contains("would stop without node 2, because node 3"), "{said}");
+    run(&["cluster", "remove", "3"]);
+    until_on(&bed, &first, |nodes| nodes == [1, 2]);
+    run(&["cluster", "lead", "1"]);
+    run(&["cluster", "remove", "2"]);
+    until_on(&bed, &first, |nodes| nodes == [1]);
+    run(&["put", "s", "2"]);
+    assert_eq!(run(&["scan"]), "r\t1\ns\t2\n");
+}
+
+#[test]
+fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
+    let bed = Bed::new();
+    let mut nodes = Vec::from(three(&bed));
+    let join = ["--join".to_string(), nodes[0].address.clone()];
+    nodes.extend(["n4", "n5"].map(|name| node(&bed, name, &[&join[0], &join[1]])));
+    let url = nodes[0].url();
+    let run = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
+    until(&bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
+    run(&["cluster", "split", "h"]);
+    for to in [4, 5] {
+        // The shard may just be going to its first nodes.
+        wait_for(|| {
+            let on = until_on(&bed, &nodes[0], |nodes| nodes.len() == 3);
+            if on.contains(&to) {
+                return Ok(());
+            }
+            let (from, to) = (on[0].to_string(), to.to_string());
+            let order = ["--db", &url, "cluster", "move", "3", "--from", &from, "--to", &to];
+            Err(bed.holm(&order, b"").err.into())
+        });
+    }
+    let left = until_on(&bed, &nodes[0], |nodes| nodes.len() == 3)[0];
+    until(&bed, &nodes[0], can_lose(1));
+    nodes[3..].iter_mut().for_each(kill);
+    until(&bed, &nodes[0], can_lose(0));
+    for gone in [left, 4] {
+        let said = refused(&bed, &nodes[0], &["remove", &gone.to_string()]);
+        assert!(said.contains("cannot leave now") && said.contains("shard 3"), "{said}");
+    }
+    let to = (left % 3 + 1).to_string();
+    let said = refused(&bed, &nodes[0], &["move", "3", "--from", "5", "--to", &to]);
+    assert!(said.contains("does not answer without") || said.contains("are away"), "{said}");
+
+    // What its last leader has told is forgotten.
+    for (at, name) in ["n1", "n2", "n3"].into_iter().enumerate() {
+        kill(&mut nodes[at]);
+        nodes[at] = node(&bed, name, &[]);
+        until(&bed, &nodes[at], |status| status["leader"] != 0);
+    }
+    let is_told = |advice: &str| advice.starts_with("no node leads");
+    let told = until(&bed, &nodes[0], |status| status["advice"][0].as_str().is_some_and(is_told));
+    assert_eq!(told["can_lose"], 0, "{told}");
+}

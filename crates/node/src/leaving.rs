@@ -1,0 +1,178 @@
+//! Nodes that leave the cluster, or give their votes away. Neither may stop a shard.
+
+use std::time::Duration;
+
+use cluster::{Request, Response};
+use placement::NodeId;
+use raft::ReplicaId;
+
+use crate::error::{Error, Result};
+use crate::running::{HAND_OVER_TIME, Node};
+use crate::status::{MemberStatus, Status};
+
+/// Time within which all nodes have heard of a new leader.
+const HEARD_TIME: Duration = Duration::from_secs(1);
+
+/// Time within which the shards have leaders after a failure, and those have told of them.
+const TOLD_TIME: Duration = Duration::from_secs(3);
+
+/// Pause before a change of the members is tried again, while another one is under way.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The voters and the learners of the first shard.
+type Members = (Vec<NodeId>, Vec<NodeId>);
+
+impl Node {
+    /// Removes a node from the cluster, for good. Returns once that is decided.
+    ///
+    /// # Errors
+    /// `Refused` if this node does not lead, there is no such node, or a shard would have no
+    /// majority without it.
+    pub fn remove(&self, node: NodeId, at_most: Duration) -> Result<()> {
+        let is_gone = || self.status().members.iter().all(|it| it.node != node);
+        let needs = |status: &Status| self.shared.placement().needs(node, |it| answers(status, it));
+        self.wait_until(TOLD_TIME, || {
+            let status = self.status();
+            is_gone() || without(&status, node).is_ok() && needs(&status).is_none()
+        });
+        let status = self.status();
+        let is_whole = status.members.iter().all(MemberStatus::answers);
+        let is_everywhere = self.shared.placement().is_everywhere();
+        if is_whole && is_everywhere && !is_gone() && needs(&status).is_some() {
+            // One of two copies. No node could take it, so it cannot be drained.
+            self.stand_by(node, at_most)?;
+            self.wait_until(at_most, || needs(&self.status()).is_none());
+        }
+        let checked = |status: &Status| {
+            let members = without(status, node)?;
+            needs(status).map_or(Ok(members), |why| {
+                Err(format!(
+                    "node {node} cannot leave now: {why}. Ask again once `holm cluster` finds \
+                     nothing to do, or after `holm cluster drain {node}`; if machines are lost for \
+                     good, `holm cluster recover plan`"
+                ))
+            })
+        };
+        self.change_members(node, at_most, checked, is_gone)
+    }
+
+    /// Takes the votes of a node away while it still answers, and gives them to no other.
+    fn stand_by(&self, node: NodeId, at_most: Duration) -> Result<()> {
+        let standing_by = |status: &Status| {
+            let (voters, mut learners) = without(status, node)?;
+            learners.push(node);
+            // Or it would get its vote back at once.
+            self.shared.placement().drain(node, &self.shared.addresses());
+            Ok((voters, learners))
+        };
+        let is_done = || self.status().members.iter().all(|it| it.node != node || !it.is_voter);
+        if is_done() { Ok(()) } else { self.change_members(node, at_most, standing_by, is_done) }
+    }
+
+    /// Gives the vote of a node to a learner, so that the node can be away for long while the
+    /// cluster survives as many failures as before. Returns once that is decided.
+    ///
+    /// # Errors
+    /// `Refused` if this node does not lead, the other one leads, or no learner can vote instead.
+    pub fn drain(&self, node: NodeId, at_most: Duration) -> Result<()> {
+        let votes = |status: &Status| {
+            status.members.iter().any(|member| member.node == node && member.is_voter)
+        };
+        if self.status().members.iter().any(|it| it.node == node) && !votes(&self.status()) {
+            return Ok(());
+        }
+        // It may have handed the leadership over a moment ago.
+        self.wait_until(HEARD_TIME, || self.status().leader != Some(node));
+        let exchanged = |status: &Status| {
+            if status.leader == Some(node) {
+                return Err(format!("node {node} leads: have another one lead first"));
+            }
+            let spares = status.members.iter().filter(|member| {
+                !member.is_voter
+                    && !self.shared.placement().is_drained(member.node)
+                    && member.answers()
+                    && !member.gets_snapshot
+            });
+            let Some(spare) = spares.min_by_key(|member| (member.behind, member.silent_ms)) else {
+                return Err(format!(
+                    "no node stands by that could vote in place of node {node}: start one with \
+                     `holm start --join`; or stop node {node} as it is, and start it again soon"
+                ));
+            };
+            let ids = |is_voter: bool| {
+                let members = status.members.iter().map(|member| match member.node {
+                    it if it == node => (it, false),
+                    it if it == spare.node => (it, true),
+                    it => (it, member.is_voter),
+                });
+                members.filter(|(_, votes)| *votes == is_voter).map(|(it, _)| it).collect()
+            };
+            Ok((ids(true), ids(false)))
+        };
+        self.change_members(node, at_most, exchanged, || !votes(&self.status()))
+    }
+
+    /// Changes the voters and learners because of one node. `next` returns the new ones, or why
+    /// not.
+    fn change_members(
+        &self,
+        node: NodeId,
+        at_most: Duration,
+        next: impl Fn(&Status) -> std::result::Result<Members, String>,
+        is_done: impl Fn() -> bool,
+    ) -> Result<()> {
+        let refused = |what: String| Err(Error::Refused(what));
+        let until = self.shared.clock.passed_ms() + at_most.as_millis() as u64;
+        loop {
+            let status = self.status();
+            if !status.members.iter().any(|member| member.node == node) {
+                let known: Vec<_> = status.members.iter().map(|it| it.node.to_string()).collect();
+                return refused(format!("there is no node {node}: there are {}", known.join(", ")));
+            }
+            let (voters, learners) = next(&status).map_err(Error::Refused)?;
+            let replicas = |nodes: Vec<NodeId>| nodes.iter().map(|it| ReplicaId(it.0)).collect();
+            let (voters, learners) = (replicas(voters), replicas(learners));
+            match self.ask(Request::Change { voters, learners }, HAND_OVER_TIME) {
+                Some(Response::Done) => {
+                    let left = until.saturating_sub(self.shared.clock.passed_ms());
+                    return match self.wait_until(Duration::from_millis(left), is_done) {
+                        true => Ok(()),
+                        false => {
+                            refused(format!("the change of node {node} has begun and takes long"))
+                        }
+                    };
+                }
+                // Another change is under way.
+                Some(Response::Busy { .. }) if self.shared.clock.passed_ms() < until => {
+                    self.shared.clock.pause(PAUSE);
+                }
+                Some(Response::Refused(why)) => return refused(why.to_string()),
+                _ => return refused("this node does not lead any more: ask again".into()),
+            }
+        }
+    }
+}
+
+/// Returns true if a node is a member, and answers.
+fn answers(status: &Status, node: NodeId) -> bool {
+    status.members.iter().any(|member| member.node == node && member.answers())
+}
+
+/// Returns the voters and the learners without a node.
+fn without(status: &Status, node: NodeId) -> std::result::Result<Members, String> {
+    let ids = |is_voter| {
+        let members = status.members.iter();
+        let members = members.filter(move |it| it.is_voter == is_voter && it.node != node);
+        members.map(|member| member.node).collect::<Vec<_>>()
+    };
+    let voters = ids(true);
+    let away: Vec<_> = voters.iter().filter(|it| !answers(status, **it)).collect();
+    match away.first() {
+        _ if voters.is_empty() => Err(format!("node {node} is the only one that has all the data")),
+        Some(other) if 2 * away.len() >= voters.len() => Err(format!(
+            "the cluster would stop without node {node}, because node {other} does not answer: \
+             start that one again, or remove it first"
+        )),
+        _ => Ok((voters, ids(false))),
+    }
+}

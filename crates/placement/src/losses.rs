@@ -1,0 +1,153 @@
+//! How many nodes the shards can lose, and whether they can do without a certain one.
+
+use std::collections::BTreeMap;
+
+use base::key;
+use raft::Ticks;
+
+use crate::addresses::NodeId;
+use crate::explain::{names, say_place};
+use crate::plan::Layout;
+use crate::view::ShardView;
+
+/// Stands for the shards of which nothing is known but that their keys are in no other.
+pub const UNKNOWN_SHARD: u64 = 0;
+
+/// A shard of which not all nodes may be there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Weakest {
+    /// Its number, or [`UNKNOWN_SHARD`].
+    pub shard: u64,
+    /// How many nodes, whichever they are, can fail before it stops.
+    pub can_lose: usize,
+    /// False if it has stopped already.
+    pub has_majority: bool,
+    /// The nodes that should have it, and lack data or do not answer. Empty without a majority if
+    /// it is not known which nodes those are.
+    pub missing: Vec<NodeId>,
+}
+
+/// The shards for which no leader has spoken, and since when. That is so for a moment after each
+/// change of leaders, and for good if a shard had lost its majority before this node started.
+#[derive(Default)]
+pub(crate) struct Unled(BTreeMap<u64, Ticks>);
+
+impl Unled {
+    /// Takes the shards that are known now, in the order of their keys.
+    pub(crate) fn look_at(&mut self, all: &[ShardView], now: Ticks) {
+        let unled = all.iter().filter(|view| view.voters.is_empty()).map(|view| view.group);
+        let unled = unled.chain(has_gap(all).then_some(UNKNOWN_SHARD));
+        self.0 = unled.map(|shard| (shard, self.0.get(&shard).copied().unwrap_or(now))).collect();
+    }
+
+    /// Returns a shard that has been without a leader for so long.
+    pub(crate) fn lasting(&self, ticks: u64, now: Ticks) -> Option<Weakest> {
+        let (&shard, _) = self.0.iter().rfind(|(_, since)| since.after(ticks) <= now)?;
+        Some(Weakest { shard, can_lose: 0, has_majority: false, missing: Vec::new() })
+    }
+}
+
+/// Returns true if some keys are in none of these shards, which are in order. None stand for one
+/// shard with all keys.
+pub(crate) fn has_gap(all: &[ShardView]) -> bool {
+    let ends = all.last().and_then(|last| last.keys.end.as_ref());
+    all.windows(2).any(|pair| pair[0].keys.end.as_ref() != Some(&pair[1].keys.start))
+        || ends.is_some_and(|end| Some(end) != key::all_data().end.as_ref())
+}
+
+/// Returns the shard that can lose the fewest nodes; `None` if there is one shard only. `is_there`
+/// tells whether a node of the cluster answers: a leader that is gone has not told of its own end.
+pub(crate) fn weakest(all: &[ShardView], is_there: impl Fn(NodeId) -> bool) -> Option<Weakest> {
+    let known = all.iter().filter(|view| !view.voters.is_empty());
+    let all = known.map(|ShardView { group, voters, .. }| {
+        let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
+        let ready = voters.iter().filter(is_ready).count();
+        let missing = voters.iter().filter(|voter| !is_ready(voter)).map(|(node, _)| *node);
+        let majority = voters.len() / 2 + 1;
+        let (can_lose, has_majority) = (ready.saturating_sub(majority), ready >= majority);
+        Weakest { can_lose, has_majority, shard: *group, missing: missing.collect() }
+    });
+    all.min_by_key(|shard| (shard.has_majority, shard.can_lose, shard.shard))
+}
+
+/// Says which shard would be left without a majority if a node were gone, or of which that is not
+/// known; `None` if all go on. The first shard is not among them.
+pub(crate) fn needs(
+    layout: &Layout,
+    node: NodeId,
+    is_there: impl Fn(NodeId) -> bool,
+) -> Option<String> {
+    if layout.has_gap {
+        return Some("no node says that it leads some of the keys".into());
+    }
+    layout.shards.iter().find_map(|(group, shard)| {
+        if shard.voters.is_empty() {
+            return Some(say_place(*group, &[], None));
+        }
+        let is_left = |it: &&NodeId| **it != node && !shard.missing.contains(it) && is_there(**it);
+        let (left, needed) = (shard.voters.iter().filter(is_left), shard.voters.len() / 2 + 1);
+        let left = left.count();
+        (shard.voters.contains(&node) && left < needed).then(|| {
+            let nodes = names(&shard.voters);
+            format!("shard {group} needs {needed} of {nodes}, and would have {left} with its data")
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use base::KeyRange;
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::plan::Placed;
+
+    fn view(group: u64, start: &'static str, end: Option<&'static str>, votes: bool) -> ShardView {
+        ShardView {
+            group,
+            keys: KeyRange { start: start.into(), end: end.map(Bytes::from) },
+            epoch: 2,
+            anchored_after: None,
+            term: 1,
+            leader: None,
+            voters: if votes { vec![(NodeId(1), true)] } else { Vec::new() },
+            shard: None,
+        }
+    }
+
+    #[test]
+    fn a_shard_or_keys_without_a_leader_count_as_stopped_after_a_while() {
+        let mut unled = Unled::default();
+        let mut look = |all: &[ShardView], now| {
+            unled.look_at(all, Ticks(now));
+            unled.lasting(100, Ticks(now)).map(|weakest| weakest.shard)
+        };
+        let first = || view(2, "", Some("h"), true);
+        let unclear = [first(), view(7, "h", None, false)];
+        assert_eq!([0, 99, 100].map(|now| look(&unclear, now)), [None, None, Some(7)]);
+        assert_eq!(look(&[first(), view(7, "h", None, true)], 200), None);
+        assert_eq!(look(&unclear, 300), None, "the time begins anew");
+        assert_eq!(look(&[first(), view(8, "q", None, true)], 400), None);
+        assert_eq!(look(&[first()], 500), Some(UNKNOWN_SHARD));
+        assert_eq!(look(&[], 900), None);
+    }
+
+    #[test]
+    fn a_node_is_needed_until_most_others_of_each_of_its_shards_have_the_data() {
+        let ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<Vec<_>>();
+        let is_needed = |voters: &[u64], missing: &[u64], gone: u64| {
+            let shard = Placed { voters: ids(voters), missing: ids(missing), ..Placed::default() };
+            let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
+            needs(&layout, NodeId(1), |node| node.0 != gone).is_some()
+        };
+        assert!(!is_needed(&[1, 2, 3], &[], 9));
+        assert!(!is_needed(&[1, 2, 3], &[1], 1), "it is away already");
+        assert!(!is_needed(&[2, 3, 4], &[2, 3], 9), "it has no copy");
+        assert!(is_needed(&[1, 2, 3], &[2], 9));
+        assert!(is_needed(&[1, 2, 3], &[], 2));
+        assert!(is_needed(&[1, 2], &[], 9));
+        assert!(is_needed(&[], &[], 9));
+        let with_gap = Layout { has_gap: true, ..Layout::default() };
+        assert!(needs(&with_gap, NodeId(1), |_| true).is_some());
+    }
+}
