@@ -9,7 +9,7 @@
 //!    10 Promise  transaction     11 End txn, timestamp or 0     12 CommitAll transactions
 //!    13 Merge    key             14 Absorb group, state, ts, wanted:u8
 //!    15 CommitAtOnce transactions               16 Confirm txn key
-//!    17 Decide   txn, timestamp or 0
+//!    17 Decide   txn, timestamp or 0            18 HadPart txn, anchor: option, range
 //!   response   | format 1 | kind | …
 //!     1 Begun read_ts    2 Value option    3 Rows complete:u8 rows    4 Committed ts
 //!     5 Conflict key, ts, winner: option   6 Ended option    7 Done   8 NotLeader hint
@@ -134,6 +134,12 @@ pub fn encode_request(request: &Request) -> Bytes {
         Request::CommitAtOnce(parts) => {
             put_list(&mut out, parts, put_commit);
             15
+        }
+        Request::HadPart { txn, anchor, keys } => {
+            put_txn(&mut out, txn);
+            put_option(&mut out, anchor.as_ref(), |out, key| put_bytes(out, key));
+            put_range(&mut out, keys);
+            18
         }
         Request::Confirm { txn, key } => {
             put_txn(&mut out, txn);
@@ -347,6 +353,11 @@ pub fn decode_request(bytes: &Bytes) -> Result<Request> {
             let txn = decoder.txn()?;
             Request::Decide { txn, outcome: outcome_of(decoder.reader.varint()?) }
         }
+        18 => Request::HadPart {
+            txn: decoder.txn()?,
+            anchor: decoder.option(Decoder::bytes)?,
+            keys: decoder.range()?,
+        },
         kind => return Err(DecodeError::Kind("request", kind)),
     };
     decoder.end(request)
@@ -533,6 +544,7 @@ mod tests {
             Request::CommitAll(vec![commit.clone(), commit.clone()]),
             Request::CommitAtOnce(vec![commit]),
             Request::Confirm { txn, key: key("k") },
+            Request::HadPart { txn, anchor: Some(key("a")), keys: KeyRange::new("k", "m") },
             Request::Merge { at: key("k") },
             Request::Absorb { group: 300, right: key("s"), after: ts, is_wanted: true },
         ];

@@ -60,6 +60,16 @@ pub enum Request {
         /// A key of the part.
         key: Bytes,
     },
+    /// Asks the group with the record of a committed transaction whether that had a part among some
+    /// keys: `Ended` as that part has to end. Another attempt under its name may have had one there.
+    HadPart {
+        /// The transaction.
+        txn: TxnId,
+        /// The anchor of its commit.
+        anchor: Option<Bytes>,
+        /// The keys of the group that asks.
+        keys: KeyRange,
+    },
     /// Ends a promise.
     End {
         /// The transaction.

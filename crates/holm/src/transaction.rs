@@ -365,6 +365,25 @@ impl Transaction {
         self.core.wait_settled(&engine_ranges(ranges))
     }
 
+    /// Checks that nothing that it has read in this shard has a newer version, visible or not.
+    ///
+    /// # Errors
+    /// `Conflict`; disk errors.
+    #[doc(hidden)]
+    pub fn check_reads(&self) -> Result<()> {
+        self.core.check_reads().map_err(|error| self.note_lost(error))
+    }
+
+    /// Moves its snapshot forward, if the timestamp is later. The caller knows that what it has read
+    /// is the same there.
+    ///
+    /// # Errors
+    /// `InTheFuture`.
+    #[doc(hidden)]
+    pub fn skip_to(&mut self, ts: Timestamp) -> Result<()> {
+        self.core.skip_to(ts)
+    }
+
     /// Stops waiting for a lock that was polled for. Locks that were taken stay held.
     #[doc(hidden)]
     pub fn stop_waiting(&mut self) {

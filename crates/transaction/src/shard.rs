@@ -123,6 +123,24 @@ impl Shard {
         Ok(Some(decoded.map_err(|what| storage::Error::damaged(path, 0, what))?))
     }
 
+    /// Returns when the transaction with this id and anchor has committed, and a key of each of its
+    /// parts in other shards; `None` if there is no record of its commit.
+    ///
+    /// # Errors
+    /// Disk errors.
+    pub fn parts_of(
+        &self,
+        id: &TxnId,
+        anchor: Option<&[u8]>,
+    ) -> Result<Option<(Timestamp, Vec<Bytes>)>> {
+        let found = self.pin_newest().get(&self.log.records().key(id, anchor))?;
+        let is_commit = |(ts, bytes): &(Timestamp, Bytes)| {
+            matches!(Outcome::decode(bytes, *ts), Ok(Outcome::Committed(_)))
+        };
+        let parts = |bytes| crate::record::parts_elsewhere(&bytes).unwrap_or_default().1;
+        Ok(found.filter(is_commit).map(|(ts, bytes)| (ts, parts(bytes))))
+    }
+
     /// Aborts the transaction with this id, so that it never takes place.
     ///
     /// # Errors

@@ -57,6 +57,7 @@ fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
     let url = nodes[0].url();
     let run = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
     until(&bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
+    run(&["put", "r", "1"]);
     run(&["cluster", "split", "h"]);
     for to in [4, 5] {
         // The shard may just be going to its first nodes.

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{
-    Answer, Batch, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId, WatchFrom,
+    Answer, Batch, Conflict, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId,
+    WatchFrom,
 };
 use protocol::ids::home_of_client;
 use protocol::v1;
@@ -302,6 +303,57 @@ fn a_transaction_in_one_of_several_shards_is_as_in_a_whole_database() {
 }
 
 #[test]
+fn a_lock_moves_a_transaction_forward_if_its_reads_in_other_shards_are_the_same() {
+    in_three_shards(async |db, keys| {
+        for changed in [None, Some("b"), Some("j5"), Some("r")] {
+            let mut txn = db.begin();
+            txn.get_for_update(&keys, "r").await.unwrap();
+            txn.get(&keys, "b").await.unwrap();
+            txn.scan(&keys, "j".."k").collect().await.unwrap();
+            if let Some(key) = changed {
+                // A commit in several shards does not wait for the lock.
+                let others = Batch::new().put(&keys, "a", "1").put(&keys, "y", "1");
+                db.execute(others.put(&keys, key, "1")).await.unwrap();
+            }
+            db.put(&keys, "m", "new").await.unwrap();
+            let locked = txn.get_for_update(&keys, "m").await;
+            let Some(key) = changed else {
+                assert_eq!(locked.unwrap().as_deref(), Some(&b"new"[..]));
+                txn.get_for_update(&keys, "s").await.unwrap();
+                txn.put(&keys, "m", "newer").unwrap();
+                txn.commit().await.unwrap();
+                continue;
+            };
+            assert_eq!(locked.unwrap_err().as_conflict().unwrap().key, key);
+        }
+        // So those that lock the same keys in the same order wait for each other, and none fails.
+        let mut clients = JoinSet::new();
+        for own in ["b", "c", "d", "e"] {
+            let (db, keys) = (db.clone(), keys.clone());
+            clients.spawn(async move {
+                for _ in 0..10 {
+                    let mut txn = db.begin();
+                    for key in [own, "n", "z"] {
+                        txn.get_for_update(&keys, key).await.unwrap();
+                    }
+                    txn.add(&keys, "n", 1).await.unwrap();
+                    txn.add(&keys, "z", -1).await.unwrap();
+                    // Under load a commit may take too long, and be given up without a winner.
+                    let lost = txn.commit().await.err();
+                    let is_given_up = |it: &Conflict| it.winner_ts == it.read_ts;
+                    assert!(lost.is_none_or(|lost| lost.as_conflict().is_some_and(is_given_up)));
+                }
+            });
+        }
+        clients.join_all().await;
+        let sums = db.transact(async |txn| {
+            Ok((txn.add(&keys, "n", 0).await?, txn.add(&keys, "z", 0).await?))
+        });
+        assert!(matches!(sums.await.unwrap(), (n, z) if n > 0 && n == -z));
+    });
+}
+
+#[test]
 fn names_watches_holds_and_keyspaces_work_in_shards() {
     in_three_shards(async |db, keys| {
         // The outcome under a name of the program's own is in the first shard, whatever it writes.
@@ -316,6 +368,11 @@ fn names_watches_holds_and_keyspaces_work_in_shards() {
                 assert_eq!(db.get(&keys, key).await.unwrap().as_deref(), Some(&b"2"[..]));
             }
         }
+        let id = TxnId { start, home: 7, nonce: 3 };
+        db.settle(id).await.unwrap();
+        let mut txn = db.transaction().id(id).begin();
+        txn.put(&keys, "j", "4").unwrap();
+        assert!(matches!(txn.commit().await, Err(Error::GivenUp)));
         let mut watch = db.watch(&keys, KeyRange::prefix("r"), WatchFrom::Now).await.unwrap();
         let ts = db.put(&keys, "r", "3").await.unwrap();
         let seen = watch.next_change().await.unwrap();
@@ -433,8 +490,13 @@ fn operations_that_are_sent_twice_take_place_once() {
             keyspace: "default".into(),
             action: Some(Action::Add(v1::Add { key: key.into(), delta })),
         };
+        // The same steps would fail on what they have written.
+        let spoil = |nonce| {
+            let write = v1::Write { key: "b".into(), value: Some("no number".into()) };
+            (nonce == 2).then(|| v1::Operation { action: Some(Action::Put(write)), ..add("b", 0) })
+        };
         let mut answers = Vec::new();
-        for (nonce, node) in [(1, 0), (1, 1), (1, 2), (2, 0)] {
+        for (nonce, node) in [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1)] {
             let address = format!("http://{}", nodes[node].address);
             let connection = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
             let mut client = DatabaseClient::new(connection);
@@ -444,7 +506,7 @@ fn operations_that_are_sent_twice_take_place_once() {
             };
             let asked = v1::ExecuteRequest {
                 id: Some(v1::TxnId { start, home: home_of_client(7), nonce }),
-                operations: vec![add("b", -5), add("r", 5)],
+                operations: [add("b", -5), add("r", 5)].into_iter().chain(spoil(nonce)).collect(),
                 anchored: true,
                 ..Default::default()
             };
@@ -461,6 +523,7 @@ fn operations_that_are_sent_twice_take_place_once() {
         }
         let (first, last) = (&answers[0].1, &answers[3].1);
         assert!(answers[1..3].iter().all(|(_, again)| again == first), "{answers:?}");
+        assert_eq!(answers[4].1, *last);
         assert!(last.commit_ts > first.commit_ts && last.results != first.results, "{answers:?}");
     });
     assert_eq!(bed.ok(&["--db", &nodes[0].url(), "get", "r"]), "10\n");
@@ -680,6 +743,7 @@ fn the_longest_keys_are_bounds_of_ranges_and_shards_and_longer_ones_are_not() {
     let bed = Bed::new();
     let nodes = three(&bed);
     let url = nodes[0].url();
+    bed.ok(&["--db", &url, "put", "a", "1"]);
     let longest = |letter: &str| letter.repeat(holm::limits::KEY_BYTES_MAX);
     let said = bed.holm(&["--db", &url, "cluster", "split", &(longest("m") + "m")], b"");
     assert!(said.err.contains("the key has 16385 bytes"), "{said:?}");

@@ -194,6 +194,7 @@ impl Transaction {
                 reads: self.reads_to_wire(&gathered.reads),
                 written: written.map(|(key, _)| self.keys_to_wire(key)).collect::<Result<_>>()?,
                 has_read: gathered.has_unlisted,
+                through_ts: 0,
             }
         };
         let checked = self.moment.remote().call("check", |node| {
@@ -460,6 +461,14 @@ impl Transaction {
             return Ok(read_ts.unwrap_or(remote.newest()));
         }
         check_label(self.settings.label.as_deref())?;
+        // A server releases the locks in the shards that a commit touches. The write of a locked key
+        // may have been taken back.
+        for key in &self.locked {
+            let mut gathered = self.gathered();
+            if !gathered.writes.contains(key) {
+                gathered.reads.add_point(key.clone());
+            }
+        }
         // The server knows the locks under this id.
         let kept = self.moment.kept.take();
         let held = kept.as_ref().filter(|_| !self.locked.is_empty()).map(|kept| kept.id);
@@ -498,6 +507,8 @@ impl Transaction {
                 {
                     (id, given_up) = (remote.name_from(id.start), given_up + 1);
                 }
+                // The name is used up, so another attempt under it would end the same way.
+                _ if has_no_winner && self.settings.id.is_some() => break Err(Error::GivenUp),
                 _ => break answer,
             }
         };

@@ -48,6 +48,8 @@ pub(super) enum Purpose {
     Commit { txn: u64 },
     /// A group of this node wants to know how a transaction has ended.
     Outcome { group: u64, txn: TxnId },
+    /// It has committed: the group wants to know whether with the part that is promised here.
+    Part { group: u64, txn: TxnId },
     /// A group of this node has the record of a transaction, and wants to know whether all parts of
     /// that are promised.
     Confirm { group: u64, txn: TxnId },
@@ -118,7 +120,9 @@ impl Calls {
     /// Returns true if a group waits for the outcome of a transaction already.
     pub(super) fn asks_for(&self, group: u64, txn: &TxnId) -> bool {
         self.open.values().any(|open| match &open.purpose {
-            Purpose::Outcome { group: by, txn: of } => (*by, of) == (group, txn),
+            Purpose::Outcome { group: by, txn: of } | Purpose::Part { group: by, txn: of } => {
+                (*by, of) == (group, txn)
+            }
             _ => false,
         })
     }
@@ -158,7 +162,7 @@ impl Node {
     fn send_call(&mut self, id: u64, out: &mut Vec<Output>) {
         let Some(mut open) = self.calls.open.remove(&id) else { return };
         match open.purpose {
-            Purpose::Notice if open.tries >= NOTICES_MAX => return,
+            Purpose::Notice | Purpose::Part { .. } if open.tries >= NOTICES_MAX => return,
             Purpose::Order { id } if open.tries >= ORDERS_MAX => {
                 return out.push(Output::Reply { id, response: Response::Unknown { hint: None } });
             }
@@ -345,6 +349,11 @@ impl Node {
                     }
                     Purpose::Confirm { group, txn } => self.confirmed(group, txn, response, out),
                     Purpose::Outcome { group, txn } => self.end_here(group, txn, response, out),
+                    Purpose::Part { group, txn } => {
+                        if let Response::Ended(Some(outcome)) = response {
+                            self.notify_replica(group, Request::End { txn, outcome }, out);
+                        }
+                    }
                     Purpose::Ending { group, txn, part } => {
                         if let Some(replica) = self.touch(group) {
                             replica.has_ended(&txn, part);

@@ -251,15 +251,15 @@ impl Node {
                 self.answer_commit(number, committed, out);
             }
             (Step::Record(_), Response::Ended(Some(Outcome::Committed(ts)))) => {
-                // Perhaps another attempt with this name was faster.
-                self.end_all(number, Outcome::Committed(ts), Response::Committed { ts }, out);
+                // Perhaps another attempt with this name was faster, and had other parts.
+                self.answer_commit(number, Response::Committed { ts }, out);
             }
             (Step::Record(answer), Response::Ended(Some(Outcome::Aborted))) => {
                 let answer = answer.clone();
-                self.end_all(number, Outcome::Aborted, answer, out);
+                self.abort_all(number, answer, out);
             }
             (Step::Decision, aborted @ Response::Ended(Some(Outcome::Aborted))) => {
-                self.end_all(number, Outcome::Aborted, aborted, out);
+                self.abort_all(number, aborted, out);
             }
             // It began too long ago to commit. An earlier attempt may have been in time; or this
             // one, if a question may have arrived twice.
@@ -269,15 +269,16 @@ impl Node {
             }
             (Step::Promises(_) | Step::Decision, refused) if cfg!(mutant = "aborts_in_doubt") => {
                 self.end_first(number, Outcome::Aborted, out);
-                self.end_all(number, Outcome::Aborted, refused, out);
+                self.abort_all(number, refused, out);
             }
             (Step::Promises(_) | Step::Decision, refused) => self.abort(number, refused, out),
         }
     }
 
-    /// Answers a transaction that has ended, and tells the groups that have promised their parts.
-    fn end_all(&mut self, number: u64, outcome: Outcome, answer: Response, out: &mut Vec<Output>) {
+    /// Answers an aborted transaction, and tells the groups that have promised their parts.
+    fn abort_all(&mut self, number: u64, answer: Response, out: &mut Vec<Output>) {
         let Some(open) = self.answer_commit(number, answer, out) else { return };
+        let outcome = Outcome::Aborted;
         for part in &open.parts[1..] {
             if let Some(key) = a_key_of(part) {
                 self.call(key, Request::End { txn: part.txn, outcome }, Purpose::Notice, out);
@@ -406,7 +407,16 @@ impl Node {
         response: Response,
         out: &mut Vec<Output>,
     ) {
+        let Some(replica) = self.replica(group) else { return };
+        let Some((since, anchor)) = replica.promised(&txn) else { return };
         match response {
+            // The part may be of an attempt that has not committed. If the other node is too old to
+            // answer, it still ends the parts of the one that has.
+            Response::Ended(Some(Outcome::Committed(ts))) if ts >= since => {
+                let (key, keys) = (record_key(anchor.as_ref()), replica.keys().clone());
+                let request = Request::HadPart { txn, anchor, keys };
+                self.call(key, request, Purpose::Part { group, txn }, out);
+            }
             Response::Ended(Some(outcome)) => {
                 self.notify_replica(group, Request::End { txn, outcome }, out);
             }

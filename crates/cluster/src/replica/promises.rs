@@ -16,7 +16,10 @@
 //! late.
 //!
 //! # Invariants
-//! * A promise ends only as the record of its transaction says.
+//! * A promise ends only as the record of its transaction says, and with its writes only if the
+//!   record lists its part: a program may commit something else under the same name.
+//! * No promise is made under a name that the group with the record would take for a future one,
+//!   and refuse to tell of.
 //! * A transaction is unfinished until all its promises have ended, whatever happens to its record.
 //! * Another group hears that a name has expired only after this group's log says so.
 
@@ -27,7 +30,7 @@ use std::sync::Arc;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::Ticks;
-use transaction::{Part, Promise, ReadSet, Shard, WriteSet, record};
+use transaction::{Error, Part, Promise, ReadSet, Shard, WriteSet, record};
 
 use super::Replica;
 use super::commits::{Answer, Taken};
@@ -88,6 +91,16 @@ const FINISHED_MAX: usize = 64;
 /// Election timeouts after which fewer are forgotten, if the group has no other entry meanwhile.
 const FINISHED_TIMEOUTS: u64 = 4;
 
+/// How far the name of a part may be ahead of the group, in milliseconds. Beyond that the group
+/// asks for the time first.
+const AHEAD_MS_MAX: u64 = 1000;
+
+/// Returns true if the name of a part may be from the future, for a group that has reached
+/// `visible`.
+pub(super) fn is_far_ahead(part: &Commit, visible: Timestamp) -> bool {
+    part.txn.start.wall_ms() > visible.wall_ms() + AHEAD_MS_MAX
+}
+
 impl Replica {
     /// Gives the shard of a new leader the promises of earlier ones.
     pub(super) fn take_promises_over(&mut self, shard: &Shard) {
@@ -111,6 +124,9 @@ impl Replica {
             return Ok(Response::Ended(Some(Outcome::Aborted)).into());
         }
         let has_record = !part.promised.is_empty();
+        if !has_record && is_far_ahead(part, shard.visible()) {
+            return Err(Error::InTheFuture { asked: part.txn.start, newest: shard.visible() });
+        }
         if has_record && self.state.version < ONE_ROUND {
             return Ok(self.busy().into());
         }
@@ -155,6 +171,28 @@ impl Replica {
         let refused = shard.order(self.stamp_ms(), |ts| log.append_refusal(ts, *txn))?;
         self.known.refusing.insert(*txn);
         Ok(Taken::Ordered(Answer::Aborted, refused))
+    }
+
+    /// Tells whether a transaction whose record is here has committed with a part among some keys.
+    /// Of one that has not committed it tells nothing.
+    pub(super) fn had_part(
+        &self,
+        shard: &Shard,
+        txn: &TxnId,
+        anchor: Option<&[u8]>,
+        keys: &KeyRange,
+    ) -> transaction::Result<Response> {
+        let known = self.state.unfinished.get(txn).map(|it| (it.ts, it.keys.clone()));
+        let known = known.map_or_else(|| shard.parts_of(txn, anchor), |known| Ok(Some(known)))?;
+        Ok(Response::Ended(known.map(|(ts, parts)| {
+            let is_listed = parts.iter().any(|key| keys.contains(key));
+            if is_listed { Outcome::Committed(ts) } else { Outcome::Aborted }
+        })))
+    }
+
+    /// Returns the timestamp of the group's promise for a transaction, and the anchor.
+    pub(crate) fn promised(&self, txn: &TxnId) -> Option<(Timestamp, Option<Bytes>)> {
+        self.state.promises.get(txn).map(|(since, part)| (*since, part.anchor.clone()))
     }
 
     /// Ends the promise of a transaction if it has the record.

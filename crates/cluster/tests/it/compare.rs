@@ -74,6 +74,21 @@ fn a_node_with_a_wrong_row_is_named_and_taken_out() {
 }
 
 #[test]
+fn a_node_with_a_wrong_row_stays_while_another_shard_needs_it() {
+    let mut nodes = Nodes::new(3);
+    let (leader, wrong) = (nodes.leader(), (nodes.leader() + 1) % 3);
+    nodes.add_row(wrong, &KeyspaceId(1).encode(b"key 0200 is not there"));
+    for (is_needed, damaged) in [(true, vec![]), (false, vec![wrong])] {
+        for _ in 0..800 {
+            nodes.nodes[leader].weigh_suspect(|_| is_needed);
+            nodes.run(EVERY / 400);
+        }
+        assert!(nodes.found.len() >= 2);
+        assert_eq!(nodes.damaged(), damaged);
+    }
+}
+
+#[test]
 fn a_leader_with_a_wrong_outcome_of_a_transaction_is_taken_out_too() {
     let mut nodes = Nodes::new(3);
     let wrong = nodes.leader();

@@ -242,6 +242,65 @@ fn a_repeated_blind_write_changes_nothing() {
     }
 }
 
+/// Returns a transaction that writes "a" and "z", and has read nothing.
+fn blind(nodes: &mut Group, value: &'static str) -> Vec<Commit> {
+    let parts = both(nodes, 1, value).into_iter();
+    parts.map(|part| Commit { is_blind: true, points: Vec::new(), ..part }).collect()
+}
+
+/// A program may run a transaction again under its name, and write other keys then.
+#[test]
+fn no_part_of_an_attempt_takes_place_if_another_one_has_committed() {
+    for (rounds, is_promised_before) in [(ROUNDS[0], false), (ROUNDS[1], false), (ROUNDS[0], true)]
+    {
+        let mut nodes = two_groups(7);
+        let (leader, second) = (nodes.elect(), leader_of(&mut nodes, SECOND));
+        let parts = blind(&mut nodes, "1");
+        if is_promised_before {
+            let promised = nodes.call_group(second, SECOND, &Request::Promise(parts[1].clone()));
+            assert!(matches!(promised, Some(Response::Promised { .. })), "{promised:?}");
+        }
+        let committed = nodes.call(leader, &Request::Commit(parts[0].clone()));
+        assert!(matches!(committed, Some(Response::Committed { .. })), "{committed:?}");
+        assert_eq!(nodes.call(leader, &rounds(parts)), committed);
+        nodes.run(10 * ELECTION_TICKS);
+        assert_eq!(newest(&mut nodes, SECOND, "z"), None);
+        let next = both(&mut nodes, 2, "2");
+        let next = nodes.call(leader, &rounds(next));
+        assert!(matches!(next, Some(Response::Committed { .. })), "{next:?}");
+    }
+}
+
+#[test]
+fn no_attempt_commits_with_the_values_of_another_one() {
+    let mut nodes = two_groups(7);
+    let (leader, second) = (nodes.elect(), leader_of(&mut nodes, SECOND));
+    let parts = blind(&mut nodes, "second");
+    let first = Commit { writes: vec![(key("z"), Some("first".into()))], ..parts[1].clone() };
+    nodes.call_group(second, SECOND, &Request::Promise(first));
+    let answer = nodes.call(leader, &Request::CommitAll(parts));
+    assert!(!matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
+    nodes.run(10 * ELECTION_TICKS);
+    assert_eq!(newest(&mut nodes, SECOND, "z"), None);
+}
+
+/// Nothing could end its promise before that time.
+#[test]
+fn a_name_from_the_future_blocks_no_key() {
+    for (rounds, is_blind) in ROUNDS.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let mut nodes = two_groups(7);
+        let leader = nodes.elect();
+        let mut parts = if is_blind { blind(&mut nodes, "1") } else { both(&mut nodes, 1, "1") };
+        let start = Timestamp::from_parts(parts[0].txn.start.wall_ms() + 3_600_000, 0);
+        parts.iter_mut().for_each(|part| part.txn.start = start);
+        let refused = nodes.call(leader, &rounds(parts));
+        assert!(matches!(refused, Some(Response::Refused(_))), "{refused:?}");
+        let next = both(&mut nodes, 2, "2");
+        let next = nodes.call(leader, &rounds(next));
+        assert!(matches!(next, Some(Response::Committed { .. })), "{next:?}");
+    }
+}
+
 #[test]
 fn a_conflict_in_one_group_keeps_all_others_from_committing() {
     let mut nodes = two_groups(4);

@@ -356,7 +356,17 @@ impl Asked for CheckRequest {
     }
 
     fn moment(&self) -> Moment {
-        Moment::Any
+        if self.through_ts == 0 { Moment::Any } else { moment(self.through_ts) }
+    }
+
+    fn reads(&self, id_of: &dyn Fn(&str) -> Option<KeyspaceId>) -> Vec<KeyRange> {
+        let mut all = Vec::new();
+        for (id, set) in self.reads.iter().filter_map(|set| Some((id_of(&set.keyspace)?, set))) {
+            all.extend(set.keys.iter().map(|key| KeyRange::point(&id.encode(key))));
+            let ranges = set.ranges.iter().filter_map(|range| key_range(Some(range)).ok());
+            all.extend(ranges.map(|range| id.range(&range)));
+        }
+        all
     }
 }
 

@@ -24,11 +24,11 @@ use super::rows::part;
 use super::{Gateway, Shard};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader};
-use crate::service::{Answered, key_range};
+use crate::service::{Answered, key_range, moved};
 
 impl Gateway {
     /// Returns the shards that a transaction touches.
-    async fn touched(
+    pub(super) async fn touched(
         &self,
         reads: &[ReadSet],
         written: Vec<(&str, &[u8])>,
@@ -293,11 +293,19 @@ impl Database for Gateway {
             .written
             .iter()
             .flat_map(|Keys { keyspace, keys }| keys.iter().map(|key| (&**keyspace, &key[..])));
-        let shards = self.touched(&asked.reads, written.collect()).await?.all()?;
+        let mut shards = self.touched(&asked.reads, written.collect()).await?.all()?;
+        // A node that forwards the call asks the other shards itself.
+        if let Some(named) = asked.route.filter(|route| route.shard != 0) {
+            shards.retain(|shard| shard.place.shard == named.shard);
+            if shards.is_empty() {
+                return Err(moved());
+            }
+        }
         // Each looks for everything: what it finds of other shards is true as well.
         let answers = shards.iter().map(|shard| self.ask(shard, &head, asked.clone()));
-        let failed = join_all(answers).await.into_iter().find_map(Result::err);
-        failed.map_or_else(|| Ok(Response::new(CheckResponse {})), Err)
+        let answers = join_all(answers).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let through_ts = answers.iter().map(|answer| answer.get_ref().through_ts).min();
+        Ok(Response::new(CheckResponse { through_ts: through_ts.unwrap_or_default() }))
     }
 
     async fn lock_keys(

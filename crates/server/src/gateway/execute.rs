@@ -87,14 +87,16 @@ impl Gateway {
             Some(id) => Timestamp::from_raw(id.start),
             None => self.now(head).await?,
         };
-        let (executed, reads, writes) = self.steps(head, &asked.operations, read_ts).await?;
-        if writes.is_empty() || executed.failed_check.is_some() {
+        let (executed, reads, writes) = match self.steps(head, &asked.operations, read_ts).await {
+            Ok(done) if !done.2.is_empty() && done.0.failed_check.is_none() => done,
             // If it has committed before, it may have met its own writes.
-            return match self.committed_before(head, &asked).await? {
-                Some(ts) => self.answer_again(head, &asked.operations, ts, call).await,
-                None => executed.end(read_ts, call),
-            };
-        }
+            ended => {
+                return match self.committed_before(head, &asked).await? {
+                    Some(ts) => self.answer_again(head, &asked.operations, ts, call).await,
+                    None => ended?.0.end(read_ts, call),
+                };
+            }
+        };
         let id = named(asked.id).map_err(|error| to_status(&error))?;
         let commit = WideCommit {
             id,

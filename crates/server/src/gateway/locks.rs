@@ -3,22 +3,23 @@
 //! Each shard has the locks of its own keys, and finds deadlocks among those. The others are found
 //! by the calls that wait ([`super::waits`]).
 //!
-//! Its read timestamp moves forward with a lock only if everything it has read is in that shard. If
-//! a key that it locks has changed otherwise, that is a conflict.
+//! If a locked key has changed, its shard moves the read timestamp forward. The shards with the
+//! other reads then confirm that those are the same at the new timestamp, or it is a conflict.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use base::KeyspaceId;
+use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
-use holm::{Error, KeyspaceName, TxnId};
+use futures_util::future::join_all;
+use holm::{Conflict, Error, KeyspaceName, Touched, TxnId};
 use protocol::error::to_status;
 use protocol::v1::database_server::Database;
 use protocol::v1::transaction_status_response::State;
 use protocol::v1::{
-    Anchor, CommitRequest, CommitResponse, Keys, LockKeysRequest, LockKeysResponse, MaybeValue,
-    ReadSet, RollbackRequest, TransactionStatusRequest,
+    Anchor, CheckRequest, CommitRequest, CommitResponse, Keys, LockKeysRequest, LockKeysResponse,
+    MaybeValue, ReadSet, RollbackRequest, TransactionStatusRequest,
 };
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -90,7 +91,7 @@ impl Gateway {
         answer.values.resize(count, MaybeValue::default());
         let (is_one, mut has_locked) = (parts.len() == 1, false);
         for (at, keys) in parts {
-            let (reads, is_all) = self.reads_in(at, &asked.reads).await?;
+            let reads = self.reads_in(at, &asked.reads).await?;
             let key = |(_, keyspace, key): &Wanted<'_>| Keys {
                 keyspace: keyspace.to_string(),
                 keys: vec![Bytes::clone(key)],
@@ -98,7 +99,7 @@ impl Gateway {
             let part = LockKeysRequest {
                 keys: keys.iter().map(key).collect(),
                 reads,
-                has_read: asked.has_read || !is_all || !is_one,
+                has_read: asked.has_read || !is_one,
                 read_ts: answer.read_ts,
                 ..asked.clone()
             };
@@ -116,7 +117,51 @@ impl Gateway {
                 answer.values[position] = value;
             }
         }
+        if asked.read_ts != 0 && answer.read_ts > asked.read_ts {
+            self.confirm_reads(head, &asked, answer.read_ts).await?;
+        }
         Ok(Response::new(answer))
+    }
+
+    /// Makes sure that what a transaction has read is the same at a later timestamp.
+    async fn confirm_reads(
+        &self,
+        head: &Head,
+        asked: &LockKeysRequest,
+        through_ts: u64,
+    ) -> Answered<()> {
+        let (read_ts, reads) = (asked.read_ts, asked.reads.clone());
+        let check = CheckRequest { read_ts, reads, through_ts, ..Default::default() };
+        // The keys are locked, so after any other failure the client has to begin again.
+        let shards = self.touched(&asked.reads, Vec::new()).await.and_then(|it| it.all());
+        let shards = shards.map_err(|_| moved())?;
+        let shards = shards.iter().filter(|_| !asked.reads.is_empty());
+        for answer in join_all(shards.map(|shard| self.ask(shard, head, check.clone()))).await {
+            let ended = match answer {
+                Ok(answer) if answer.get_ref().through_ts == through_ts => continue,
+                // An older program.
+                Ok(_) => to_status(&self.changed(asked, through_ts).await?),
+                Err(status) if matches!(status.code(), Code::Aborted | Code::OutOfRange) => status,
+                Err(_) => return Err(moved()),
+            };
+            self.release(txn_id(asked.id));
+            return Err(ended);
+        }
+        Ok(())
+    }
+
+    /// Returns the conflict of a transaction whose key to lock has changed.
+    async fn changed(&self, asked: &LockKeysRequest, newest: u64) -> Answered<Error> {
+        let Keys { keyspace, keys } = asked.keys.first().cloned().unwrap_or_default();
+        let id = self.keyspace(&keyspace).await?;
+        Ok(Error::Conflict(Box::new(Conflict {
+            keyspace: KeyspaceName { id, name: Some(keyspace.into()) },
+            key: keys.into_iter().next().unwrap_or_default(),
+            touched: Touched::Read,
+            winner: None,
+            winner_ts: Timestamp::from_raw(newest),
+            read_ts: Timestamp::from_raw(asked.read_ts),
+        })))
     }
 
     /// Locks keys of one shard.
@@ -178,9 +223,9 @@ impl Gateway {
         Err(self.resolved(circle).await)
     }
 
-    /// Returns the part of a read set that is in a shard, and whether that is all of it.
-    async fn reads_in(&self, at: usize, reads: &[ReadSet]) -> Answered<(Vec<ReadSet>, bool)> {
-        let (mut parts, mut is_all) = (Vec::new(), true);
+    /// Returns the part of a read set that is in a shard.
+    async fn reads_in(&self, at: usize, reads: &[ReadSet]) -> Answered<Vec<ReadSet>> {
+        let mut parts = Vec::new();
         for ReadSet { keyspace, keys, ranges } in reads {
             let id = self.keyspace(keyspace).await?;
             let own = &self.shards()[at].keys;
@@ -191,24 +236,30 @@ impl Gateway {
                 super::calls::range_of(Some(range)).is_ok_and(|range| own.covers(&id.range(&range)))
             });
             let covered: Vec<_> = covered.cloned().collect();
-            is_all &= here.len() == keys.len() && covered.len() == ranges.len();
             parts.push(ReadSet { keyspace: keyspace.clone(), keys: here, ranges: covered });
         }
-        Ok((parts, is_all))
+        Ok(parts)
     }
 
     /// Releases the locks of a transaction in all shards, if it has taken any.
-    pub(super) fn release(&self, id: TxnId) {
+    fn release(&self, id: TxnId) {
+        self.release_in(self.shards().iter(), id);
+    }
+
+    /// The same in some shards. A commit reads or writes all keys that it has locked.
+    pub(super) fn release_in<'s>(&self, shards: impl Iterator<Item = &'s Shard>, id: TxnId) {
         if !self.lockers.remove(&id) {
             return;
         }
+        let numbers: HashSet<u64> = shards.map(|shard| shard.place.shard).collect();
         let gateway = self.clone();
         tokio::spawn(async move {
             let TxnId { start, home, nonce } = id;
             let id = Some(protocol::v1::TxnId { start: start.raw(), home, nonce });
-            let asked = RollbackRequest { id, ..Default::default() };
+            let (head, asked) = (Head::default(), RollbackRequest { id, ..Default::default() });
+            let shards = gateway.shards().iter().filter(|it| numbers.contains(&it.place.shard));
             // If a call fails, the locks end with their lease.
-            let _ = gateway.ask_any(&Head::default(), asked).await;
+            join_all(shards.map(|shard| gateway.ask(shard, &head, asked))).await;
         });
     }
 }

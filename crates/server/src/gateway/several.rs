@@ -22,6 +22,10 @@ use crate::service::{Answered, Call, Needs, Place, moved, txn_id as named};
 /// Stands for several shards: no shard has this number.
 const SEVERAL: Place = Place { shard: 0, epoch: 0 };
 
+/// What is said of a commit that some shard has not taken in time.
+const NOT_DONE: &str = "a shard has no leader, is overloaded or has a full disk: ask again, and see \
+                        `holm cluster shards`";
+
 /// A call that has passed the checks which every call passes.
 pub(super) struct Admitted<M> {
     pub(super) message: M,
@@ -115,12 +119,12 @@ impl Gateway {
         self.node.commit_widely(commit, &keys, move |outcome| _ = tell.send(outcome));
         let outcome = told.await.unwrap_or(WideOutcome::Unknown);
         if !matches!(outcome, WideOutcome::NotDone) {
-            self.release(id);
+            self.release_in(shards.iter().copied(), id);
         }
         match outcome {
             WideOutcome::Committed(ts) => Ok(Ok(ts)),
             WideOutcome::Failed(error) => Ok(Err(error.with_names(|id| self.names.name_of(id)))),
-            WideOutcome::NotDone => Err(no_leader("some shard has no leader: ask again".into())),
+            WideOutcome::NotDone => Err(no_leader(NOT_DONE.into())),
             WideOutcome::Unknown => Err(moved()),
         }
     }

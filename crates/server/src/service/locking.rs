@@ -102,10 +102,14 @@ impl Service {
         let read_ts = Timestamp::from_raw(request.read_ts);
         // The client may have lost a reply with a newer read timestamp. What it read before must
         // then be checked from its own read timestamp.
-        let is_same = |txn: &Transaction| txn.read_timestamp() == read_ts;
-        let locked = locked.filter(|txn| read_ts == Timestamp::ZERO || is_same(txn));
+        let is_usable = |txn: &Transaction| txn.read_timestamp() <= read_ts;
+        let locked = locked.filter(|txn| read_ts == Timestamp::ZERO || is_usable(txn));
         let mut txn = match locked {
-            Some(txn) => txn,
+            Some(mut txn) => {
+                // A lock in another shard may have moved it forward. Those here stay held.
+                txn.skip_to(read_ts)?;
+                txn
+            }
             None => {
                 let mut builder = self.transaction(Some(id), &request.label);
                 if request.age != 0 {

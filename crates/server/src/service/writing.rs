@@ -203,15 +203,21 @@ impl Service {
         let begun = self.transaction(None, "").begin_at(Timestamp::from_raw(request.read_ts));
         let mut txn = match begun {
             // Nothing can be newer here.
-            Err(Error::InTheFuture { .. }) => return Ok(v1::CheckResponse {}),
+            Err(Error::InTheFuture { .. }) => return Ok(v1::CheckResponse::default()),
             begun => begun?,
         };
         self.note_reads(&mut txn, &request.reads, request.has_read)?;
+        let through_ts = request.through_ts;
+        if through_ts != 0 {
+            // Fails if commits may still get that timestamp.
+            self.snapshot(through_ts)?;
+            return txn.check_reads().map(|()| v1::CheckResponse { through_ts });
+        }
         for v1::Keys { keyspace, keys } in &request.written {
             let keyspace = self.keyspace(keyspace)?;
             keys.iter().try_for_each(|key| txn.delete(&keyspace, key))?;
         }
-        txn.check().map(|()| v1::CheckResponse {})
+        txn.check().map(|()| v1::CheckResponse::default())
     }
 
     fn order(&self, txn: Transaction, client: u64, call: &mut Call) -> Result<BegunCommit> {

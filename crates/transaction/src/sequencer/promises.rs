@@ -68,11 +68,9 @@ impl Part {
         self.writes.contains(key) || is_read()
     }
 
-    /// Returns true if it reads and writes the same keys as another part of the transaction.
-    fn has_keys_of(&self, other: &Part) -> bool {
-        let keys = |part: &Part| part.writes.entries().map(|(key, _)| key.clone()).collect();
-        let (own, others): (Vec<Bytes>, Vec<Bytes>) = (keys(self), keys(other));
-        own == others
+    /// Returns true if it reads and writes the same as another part of the transaction.
+    fn is_like(&self, other: &Part) -> bool {
+        self.writes.entries().eq(other.writes.entries())
             && self.reads.points().eq(other.reads.points())
             && self.reads.ranges() == other.reads.ranges()
     }
@@ -214,14 +212,15 @@ impl Promises {
 
 impl Order {
     /// Returns the earlier promise of a transaction. If that is one of another part, from before
-    /// the shard was merged with the one that had it, this part has to wait until it ends; also if
-    /// this one would commit the transaction at once, and the earlier one does not.
+    /// the shard was merged with the one that had it or from an attempt with other writes, this part
+    /// has to wait until it ends; also if this one would commit the transaction at once, and the
+    /// earlier one does not.
     pub(super) fn promised(&self, part: &Part) -> Option<Placed> {
         let mut open = self.promises.open.iter();
         let known = open.find(|open| open.promise.part.txn == part.txn)?;
         let since = known.promise.since;
         let is_enough = known.promise.part.is_at_once || !part.is_at_once;
-        let is_same = known.promise.part.has_keys_of(part) && is_enough
+        let is_same = known.promise.part.is_like(part) && is_enough
             || cfg!(mutant = "takes_one_promise_for_another");
         let hidden = self.commits.range(self.shown..).find(|listed| listed.ts == since);
         Some(match hidden {

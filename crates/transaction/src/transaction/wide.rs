@@ -37,6 +37,31 @@ impl Transaction {
         self.shard.poll_settled(ranges, self.read_ts(), cx)
     }
 
+    /// Checks that nothing that it has read here has a newer version, visible or not.
+    ///
+    /// # Errors
+    /// `Conflict`; disk errors.
+    pub fn check_reads(&self) -> Result<()> {
+        let (reads, none) = (self.reads.borrow(), crate::WriteSet::default());
+        let footprint = Footprint { reads: &reads, writes: &none, blind: false, record: None };
+        self.look(footprint)?.map_or(Ok(()), |newer| {
+            let sequencer = self.shard.sequencer();
+            Err(sequencer.conflict(self.read_ts(), &newer.key, newer.touched, newer.ts))
+        })
+    }
+
+    /// Moves its snapshot forward, if the timestamp is later. The caller knows that what it has read
+    /// is the same there.
+    ///
+    /// # Errors
+    /// `InTheFuture`.
+    pub fn skip_to(&mut self, ts: Timestamp) -> Result<()> {
+        if ts > self.read_ts() {
+            self.pin = self.shard.pin_at(ts)?;
+        }
+        Ok(())
+    }
+
     /// As [`Transaction::poll_settled`], for a thread that may wait.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use crate::command::Body;
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::refusal::Refusal;
+use crate::replica::promises::is_far_ahead;
 use crate::request::{Commit, Request, Response};
 use crate::state::{Outcome, TxnId};
 use crate::version::{PROMISES, SPLITS};
@@ -35,6 +36,7 @@ impl Replica {
                 | Request::Decide { .. }
                 | Request::Status { .. }
                 | Request::Confirm { .. }
+                | Request::HadPart { .. }
         );
         let is_full = self.waiting() >= self.options.requests_max && !is_end;
         if is_full || self.is_blocked_already(&request) || self.engine.no_room().is_some() {
@@ -72,7 +74,13 @@ impl Replica {
             Request::Promise(part) | Request::Commit(part) if !part.is_blind => {
                 part.read_ts.max(part.txn.start)
             }
-            Request::Promise(part) if part.promised.is_empty() && !is_idle => Timestamp::ZERO,
+            Request::Promise(part)
+                if part.promised.is_empty()
+                    && !is_idle
+                    && !visible.is_some_and(|visible| is_far_ahead(part, visible)) =>
+            {
+                Timestamp::ZERO
+            }
             Request::Commit(Commit { txn, .. })
             | Request::Promise(Commit { txn, .. })
             | Request::Status { txn, abort_if_absent: true, .. } => txn.start,
@@ -101,6 +109,9 @@ impl Replica {
             Request::Commit(commit) => self.commit(&shard, commit),
             Request::Promise(part) => self.promise(&shard, part),
             Request::Confirm { txn, key } => self.confirm_promise(&shard, txn, key),
+            Request::HadPart { txn, anchor, keys } => {
+                self.had_part(&shard, txn, anchor.as_deref(), keys).map(Taken::from)
+            }
             Request::End { txn, outcome } => self.end_promise(&shard, txn, *outcome),
             Request::Decide { txn, outcome } => self.end_record(&shard, txn, *outcome),
             Request::Status { txn, anchor, abort_if_absent } => {
