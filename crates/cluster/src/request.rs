@@ -61,7 +61,7 @@ pub enum Request {
         key: Bytes,
     },
     /// Asks the group with the record of a committed transaction whether that had a part among some
-    /// keys: `Ended` as that part has to end. Another attempt under its name may have had one there.
+    /// keys: `Ended` as that part has to end. Another attempt may have had one there.
     HadPart {
         /// The transaction.
         txn: TxnId,

@@ -374,8 +374,8 @@ impl Transaction {
         self.core.check_reads().map_err(|error| self.note_lost(error))
     }
 
-    /// Moves its snapshot forward, if the timestamp is later. The caller knows that what it has read
-    /// is the same there.
+    /// Moves its snapshot forward, if the timestamp is later. The caller knows that what it has
+    /// read is the same there.
     ///
     /// # Errors
     /// `InTheFuture`.

@@ -461,8 +461,8 @@ impl Transaction {
             return Ok(read_ts.unwrap_or(remote.newest()));
         }
         check_label(self.settings.label.as_deref())?;
-        // A server releases the locks in the shards that a commit touches. The write of a locked key
-        // may have been taken back.
+        // A server releases the locks in the shards that a commit touches. The write of a locked
+        // key may have been taken back.
         for key in &self.locked {
             let mut gathered = self.gathered();
             if !gathered.writes.contains(key) {

@@ -295,7 +295,7 @@ impl ChunkRead {
                         is_over = true;
                         return Visit::StopBefore;
                     }
-                    // A compaction may have dropped it by now, but a chunk always has the same rows.
+                    // A compaction may have dropped it, but a chunk always has the same rows.
                     let is_expired = anchored_record_start(key).is_some_and(|it| it < oldest.ts());
                     if is_expired || cfg!(mutant = "snapshots_lack_the_past") && ts <= oldest.ts() {
                         return Visit::Next;

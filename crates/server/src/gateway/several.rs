@@ -23,8 +23,8 @@ use crate::service::{Answered, Call, Needs, Place, moved, txn_id as named};
 const SEVERAL: Place = Place { shard: 0, epoch: 0 };
 
 /// What is said of a commit that some shard has not taken in time.
-const NOT_DONE: &str = "a shard has no leader, is overloaded or has a full disk: ask again, and see \
-                        `holm cluster shards`";
+const NOT_DONE: &str = "a shard has no leader, is overloaded or has a full disk: ask again, and \
+                        see `holm cluster shards`";
 
 /// A call that has passed the checks which every call passes.
 pub(super) struct Admitted<M> {

@@ -212,9 +212,9 @@ impl Promises {
 
 impl Order {
     /// Returns the earlier promise of a transaction. If that is one of another part, from before
-    /// the shard was merged with the one that had it or from an attempt with other writes, this part
-    /// has to wait until it ends; also if this one would commit the transaction at once, and the
-    /// earlier one does not.
+    /// the shard was merged with the one that had it or from an attempt with other writes, this
+    /// part has to wait until it ends; also if this one would commit the transaction at once, and
+    /// the earlier one does not.
     pub(super) fn promised(&self, part: &Part) -> Option<Placed> {
         let mut open = self.promises.open.iter();
         let known = open.find(|open| open.promise.part.txn == part.txn)?;

@@ -50,8 +50,8 @@ impl Transaction {
         })
     }
 
-    /// Moves its snapshot forward, if the timestamp is later. The caller knows that what it has read
-    /// is the same there.
+    /// Moves its snapshot forward, if the timestamp is later. The caller knows that what it has
+    /// read is the same there.
     ///
     /// # Errors
     /// `InTheFuture`.
