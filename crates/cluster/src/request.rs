@@ -67,7 +67,7 @@ pub enum Request {
         txn: TxnId,
         /// The anchor of its commit.
         anchor: Option<Bytes>,
-        /// The keys of the group that asks.
+        /// From the first to the last key of the part that is promised.
         keys: KeyRange,
     },
     /// Ends a promise.

@@ -49,6 +49,7 @@ pub mod import;
 mod interests;
 mod json;
 mod leases;
+mod line;
 mod locks;
 mod login;
 mod metrics;
@@ -121,6 +122,8 @@ pub struct Server {
     /// Returns its own number in the cluster; 0 while it is in none. `admin` would tell that of the
     /// leader.
     pub node: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Tells whether the database is in several shards now.
+    pub has_shards: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Opens its own copy of some keyspaces, given by name and number.
     pub last_state: Arc<OpenLastState>,
 }

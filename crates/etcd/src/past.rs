@@ -5,7 +5,7 @@
 //!   transactions   [      T1     ] [T2         with 8 is as before T1
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use base::Timestamp;
 use holm_client::{Answer, Batch, Result, Snapshot};
@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::read::{Selection, user_key};
 use crate::refusal::{self, failed};
-use crate::row::{Head, Record};
+use crate::row::{Deleted, Head, Record};
 use crate::span::{Span, row_key};
 use crate::store::{HEAD, Store, before, read};
 
@@ -91,28 +91,28 @@ impl Store {
         // No key has two of the revisions, so what is too new was before the transaction what it
         // still is at this revision.
         let earlier = self.db.at(before(ts)).await?;
-        let mut rows: BTreeMap<Vec<u8>, Record> = BTreeMap::new();
-        let mut changed: Vec<Vec<u8>> = revisions
-            .deleted
-            .into_iter()
-            .filter(|deleted| deleted.revision > revision && span.contains(&deleted.key))
-            .map(|deleted| deleted.key)
-            .collect();
+        let is_later = |it: &Deleted| it.revision > revision && span.contains(&it.key);
+        let deleted = revisions.deleted.into_iter().filter(is_later).map(|it| it.key);
+        let mut deleted: BTreeSet<Vec<u8>> = deleted.collect();
         let mut scan = then.scan(&self.rows, span.rows());
-        while let Some(row) = scan.try_next().await? {
-            let (key, record) = (user_key(row.key())?, read::<Record>(row.value())?);
-            match record.modified > revision {
-                true => changed.push(key),
-                false => _ = rows.insert(key, record),
+        while !selection.is_complete() {
+            let row = scan.try_next().await?;
+            let key = row.as_ref().map(|row| user_key(row.key())).transpose()?;
+            while deleted.first().is_some_and(|first| key.as_ref().is_none_or(|key| first < key))
+                && let Some(gone) = deleted.pop_first()
+            {
+                if let Some(record) = self.record(&earlier, &gone).await? {
+                    selection.add(|| Ok(gone), || Ok(record))?;
+                }
             }
-        }
-        for key in changed {
-            if let Some(record) = self.record(&earlier, &key).await? {
-                rows.insert(key, record);
+            let (Some(row), Some(key)) = (row, key) else { break };
+            let record = match read::<Record>(row.value())? {
+                record if record.modified <= revision => Some(record),
+                _ => self.record(&earlier, &key).await?,
+            };
+            if let Some(record) = record {
+                selection.add(|| Ok(key), || Ok(record))?;
             }
-        }
-        for (key, record) in rows {
-            selection.add(|| Ok(key), || Ok(record))?;
         }
         Ok(())
     }

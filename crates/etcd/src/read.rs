@@ -68,6 +68,11 @@ impl<'r> Selection<'r> {
         Ok(())
     }
 
+    /// Returns true if further rows do not change the answer.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.known.is_some() && self.rows.len() >= self.most
+    }
+
     /// Adds the rows of a scan.
     pub(crate) async fn add_all(&mut self, rows: Scan<'_>) -> Result<()> {
         let mut rows = match self.known {

@@ -82,7 +82,10 @@ impl Api {
     pub(crate) async fn open(db: Database, member: Member, server: Option<Server>) -> Result<Api> {
         let store = Store::open(db).await?;
         store.join(&member).await?;
-        let writer = Writer::start(store.clone());
+        let writer = match &server {
+            Some(server) => Writer::start_in_line(store.clone(), server.has_shards.clone()),
+            None => Writer::start(store.clone()),
+        };
         let (feed, changes) = Feed::start(&store).await?;
         let (leases, renewals) = Leases::open(&store).await?;
         // Nothing can fail any more.

@@ -2,6 +2,7 @@
 //! [`crate::access`] says how it reaches the rows.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use holm_client::{Error, Result};
@@ -10,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::access::{Known, Locked, Place, Row, Wanted};
+use crate::line::{HasShards, Line};
 use crate::login::Caller;
 use crate::refusal::{self, failed};
 use crate::store::{HEAD, Store};
@@ -54,9 +56,15 @@ pub(crate) struct Writer {
 impl Writer {
     /// Begins to carry out requests.
     pub(crate) fn start(store: Store) -> Writer {
+        Writer::start_in_line(store, Arc::new(|| false))
+    }
+
+    /// The same for one of several servers of a database that may be in several shards.
+    pub(crate) fn start_in_line(store: Store, has_shards: HasShards) -> Writer {
         let (jobs, queue) = mpsc::channel(QUEUE);
+        let line = Line::new(store.clone(), has_shards);
         // A task, so that a request that comes alone is carried out by the thread that received it.
-        tokio::spawn(work(store, queue));
+        tokio::spawn(work(store, line, queue));
         Writer { jobs }
     }
 
@@ -75,17 +83,21 @@ impl Writer {
     }
 }
 
-async fn work(store: Store, mut queue: mpsc::Receiver<Job>) {
+async fn work(store: Store, mut line: Line, mut queue: mpsc::Receiver<Job>) {
     let mut waiting: VecDeque<Job> = VecDeque::new();
     let mut known = Known::default();
     let mut most = TOGETHER_MAX;
     // The number of requests at the front whose rows an earlier transaction has read.
     let mut prepared = 0;
     loop {
+        if waiting.is_empty() && queue.is_empty() {
+            line.leave();
+        }
         if waiting.is_empty() {
             let Some(job) = queue.recv().await else { return };
             waiting.push_back(job);
         }
+        line.enter().await;
         while waiting.len() < TOGETHER_MAX
             && let Ok(job) = queue.try_recv()
         {
@@ -232,7 +244,7 @@ async fn run_locked(store: &Store, asks: &[Asked]) -> Result<Replies> {
     let asks: Vec<&Asked> = asks.iter().collect();
     let transaction = store.db.transaction().label("etcd");
     let done = transaction.run(async |txn| {
-        // No other server of this API goes on meanwhile.
+        // In one shard, no other server of this API goes on meanwhile.
         txn.get_for_update(&store.revisions, typed::encode(&HEAD)).await?;
         let turned = async {
             let mut turn = Turn::begin(store, Locked::new(store, txn)).await?;

@@ -36,9 +36,14 @@ impl Node {
             is_gone() || without(&status, node).is_ok() && needs(&status).is_none()
         });
         let status = self.status();
-        let is_whole = status.members.iter().all(MemberStatus::answers);
-        let is_everywhere = self.shared.placement().is_everywhere();
-        if is_whole && is_everywhere && !is_gone() && needs(&status).is_some() {
+        let is_pair = status.members.len() == 2 && status.members.iter().all(MemberStatus::answers);
+        let is_member = status.members.iter().any(|it| it.node == node);
+        let is_whole = self.shared.placement().is_whole();
+        if is_pair && is_member && is_whole && needs(&status).is_some() {
+            if status.leader == Some(node) {
+                let what = format!("node {node} leads: run `holm cluster lead` first");
+                return Err(Error::Refused(what));
+            }
             // One of two copies. No node could take it, so it cannot be drained.
             self.stand_by(node, at_most)?;
             self.wait_until(at_most, || needs(&self.status()).is_none());
@@ -128,6 +133,9 @@ impl Node {
             if !status.members.iter().any(|member| member.node == node) {
                 let known: Vec<_> = status.members.iter().map(|it| it.node.to_string()).collect();
                 return refused(format!("there is no node {node}: there are {}", known.join(", ")));
+            }
+            if status.leader != Some(status.node) {
+                return refused("this node does not lead any more: ask again".into());
             }
             let (voters, learners) = next(&status).map_err(Error::Refused)?;
             let replicas = |nodes: Vec<NodeId>| nodes.iter().map(|it| ReplicaId(it.0)).collect();

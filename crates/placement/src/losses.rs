@@ -72,12 +72,15 @@ pub(crate) fn weakest(all: &[ShardView], is_there: impl Fn(NodeId) -> bool) -> O
 
 /// Says which shard would be left without a majority if a node were gone, or of which that is not
 /// known; `None` if all go on. The first shard is not among them.
+///
+/// A shard of which no copy answers does not need a node that is away: no recovery helps it, and
+/// the other shards have to get their copies back.
 pub(crate) fn needs(
     layout: &Layout,
     node: NodeId,
     is_there: impl Fn(NodeId) -> bool,
 ) -> Option<String> {
-    if layout.has_gap {
+    if layout.has_gap && is_there(node) {
         return Some("no node says that it leads some of the keys".into());
     }
     layout.shards.iter().find_map(|(group, shard)| {
@@ -87,7 +90,8 @@ pub(crate) fn needs(
         let is_left = |it: &&NodeId| **it != node && !shard.missing.contains(it) && is_there(**it);
         let (left, needed) = (shard.voters.iter().filter(is_left), shard.voters.len() / 2 + 1);
         let left = left.count();
-        (shard.voters.contains(&node) && left < needed).then(|| {
+        let has_copy = shard.voters.iter().any(|it| is_there(*it));
+        (shard.voters.contains(&node) && left < needed && has_copy).then(|| {
             let nodes = names(&shard.voters);
             format!("shard {group} needs {needed} of {nodes}, and would have {left} with its data")
         })
@@ -147,7 +151,9 @@ mod tests {
         assert!(is_needed(&[1, 2, 3], &[], 2));
         assert!(is_needed(&[1, 2], &[], 9));
         assert!(is_needed(&[], &[], 9));
+        assert!(!is_needed(&[1], &[], 1), "all its copies are gone");
         let with_gap = Layout { has_gap: true, ..Layout::default() };
         assert!(needs(&with_gap, NodeId(1), |_| true).is_some());
+        assert!(needs(&with_gap, NodeId(1), |_| false).is_none());
     }
 }

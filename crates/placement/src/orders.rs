@@ -57,9 +57,10 @@ impl Placement {
         needs(self.layout(), node, is_there)
     }
 
-    /// Returns true if each node has each shard, so that their votes follow those of the first.
-    pub fn is_everywhere(&self) -> bool {
-        self.layout().is_everywhere()
+    /// Returns true if all shards are known, and all their voters have the data.
+    pub fn is_whole(&self) -> bool {
+        let mut shards = self.layout().shards.values();
+        !self.layout().has_gap && shards.all(|it| !it.voters.is_empty() && it.missing.is_empty())
     }
 
     /// Says why a shard cannot leave a drained node, if no other can take it.

@@ -69,6 +69,16 @@ impl LocalCalls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
     }
 
+    /// Returns true if the database is in several shards.
+    pub fn has_shards(&self) -> bool {
+        let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let route = target.as_ref().and_then(|target| target.route.upgrade());
+        route.is_some_and(|route| match &**route.now() {
+            Served::Split(split) => split.gateway.shards().len() > 1,
+            _ => false,
+        })
+    }
+
     /// Returns the last state that this node has of some keyspaces, given by name and number.
     /// `None` if it is in no cluster, has no copy of one shard with all of them, or calls need a
     /// user.

@@ -2,11 +2,13 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 
 use crate::bed::Bed;
-use crate::cluster::{three_in, wait_for};
+use crate::cluster::{can_lose, node, three_in, until, wait_for};
+use crate::shards::leaders;
 
 fn post(address: &str, path: &str, body: &Value) -> Value {
     let (mut stream, body) = (TcpStream::connect(address).unwrap(), body.to_string());
@@ -45,4 +47,36 @@ fn a_node_without_a_quorum_answers_serializable_reads_under_its_own_id() {
         assert_eq!(found["kvs"][0]["value"], "MQ==", "{found}");
         assert_eq!(found["header"]["member_id"], listed["members"][0]["ID"]);
     }
+}
+
+#[test]
+fn with_several_shards_no_node_keeps_the_others_from_writing() {
+    const PUTS: usize = 600;
+    let bed = Bed::new();
+    let first = node(&bed, "n1", &["--etcd", "127.0.0.1:0"]);
+    let join = ["--etcd", "127.0.0.1:0", "--join", &first.address];
+    let [second, third] = ["n2", "n3"].map(|name| node(&bed, name, &join));
+    until(&bed, &first, can_lose(1));
+    let mut nodes = [first, second, third];
+    let urls =
+        nodes.each_mut().map(|it| it.log_to("etcd")["address"].as_str().unwrap().to_string());
+    let addresses = urls.each_ref().map(|url| url.strip_prefix("http://").unwrap());
+    let put = json!({"key": "YQ==", "value": "MQ=="});
+    addresses.iter().for_each(|address| _ = post(address, "kv/put", &put));
+    bed.ok(&["--db", &nodes[0].url(), "--keyspace", "etcd-revisions", "cluster", "split"]);
+    leaders(&bed, &nodes[0], 2);
+    let counts = [0, 0, 0].map(AtomicUsize::new);
+    let all = || counts.iter().map(|count| count.load(Ordering::Relaxed));
+    std::thread::scope(|threads| {
+        for (client, key) in ["YWFh", "YmJi", "Y2Nj", "ZGRk", "ZWVl", "ZmZm"].iter().enumerate() {
+            let (address, count) = (addresses[client % 3], &counts[client % 3]);
+            threads.spawn(move || {
+                while all().sum::<usize>() < PUTS {
+                    let done = post(address, "kv/put", &json!({"key": key, "value": "MQ=="}));
+                    count.fetch_add(usize::from(done["header"].is_object()), Ordering::Relaxed);
+                }
+            });
+        }
+    });
+    assert!(all().all(|count| count > PUTS / 15), "{counts:?}");
 }

@@ -42,6 +42,8 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     run(&["cluster", "remove", "3"]);
     until_on(&bed, &first, |nodes| nodes == [1, 2]);
     run(&["cluster", "lead", "1"]);
+    let said = refused(&bed, &first, &["remove", "1"]);
+    assert!(said.contains("node 1 leads"), "{said}");
     run(&["cluster", "remove", "2"]);
     until_on(&bed, &first, |nodes| nodes == [1]);
     run(&["put", "s", "2"]);

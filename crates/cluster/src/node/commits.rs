@@ -408,12 +408,12 @@ impl Node {
         out: &mut Vec<Output>,
     ) {
         let Some(replica) = self.replica(group) else { return };
-        let Some((since, anchor)) = replica.promised(&txn) else { return };
+        let Some((since, anchor, keys)) = replica.promised(&txn) else { return };
         match response {
             // The part may be of an attempt that has not committed. If the other node is too old to
             // answer, it still ends the parts of the one that has.
             Response::Ended(Some(Outcome::Committed(ts))) if ts >= since => {
-                let (key, keys) = (record_key(anchor.as_ref()), replica.keys().clone());
+                let key = record_key(anchor.as_ref());
                 let request = Request::HadPart { txn, anchor, keys };
                 self.call(key, request, Purpose::Part { group, txn }, out);
             }

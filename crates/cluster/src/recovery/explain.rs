@@ -103,8 +103,7 @@ impl Plan {
     fn advise(&self, groups: &[Group]) -> Vec<String> {
         let mut said = Vec::new();
         let mut add = |text: &str| said.extend(text.lines().map(str::to_string));
-        let has_lost = groups.iter().any(|group| matches!(group.fate, Fate::Lost));
-        if has_lost {
+        if groups.iter().any(|group| matches!(group.fate, Fate::Lost)) {
             add(
                 "Lost keys are only in a backup. Import it into a new cluster, with an export of\n\
                  the shards that are left: `holm export --start KEY --end KEY`.",
@@ -112,7 +111,7 @@ impl Plan {
         }
         if !self.has_work() {
             add("Nothing is to be recovered.");
-            if !self.lost.is_empty() && !has_lost {
+            if !self.lost.is_empty() {
                 add("`holm cluster remove NODE` takes a lost node out.");
             }
             return said;

@@ -190,9 +190,17 @@ impl Replica {
         })))
     }
 
-    /// Returns the timestamp of the group's promise for a transaction, and the anchor.
-    pub(crate) fn promised(&self, txn: &TxnId) -> Option<(Timestamp, Option<Bytes>)> {
-        self.state.promises.get(txn).map(|(since, part)| (*since, part.anchor.clone()))
+    /// Returns the timestamp of the group's promise for a transaction, the anchor, and the range
+    /// of the part's keys. The group itself may have got more keys since.
+    pub(crate) fn promised(&self, txn: &TxnId) -> Option<(Timestamp, Option<Bytes>, KeyRange)> {
+        let (since, part) = self.state.promises.get(txn)?;
+        let keys = || part.writes.iter().map(|(key, _)| key).chain(&part.points);
+        let ends = keys().min().into_iter().chain(keys().max()).map(|key| KeyRange::point(key));
+        let hull = ends.chain(part.ranges.iter().cloned()).reduce(|a, b| KeyRange {
+            start: a.start.min(b.start),
+            end: a.end.zip(b.end).map(|(a, b)| a.max(b)),
+        });
+        Some((*since, part.anchor.clone(), hull.unwrap_or_else(|| self.state.keys.clone())))
     }
 
     /// Ends the promise of a transaction if it has the record.

@@ -129,10 +129,11 @@ async fn attempt(
         })
     });
     let limits = etcd::Limits { connections: server::more_connections_max() };
-    let (own, copies) = (calls.clone(), calls.clone());
+    let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
     let server = etcd::Server {
         admin,
         node: Arc::new(move || own.node()),
+        has_shards: Arc::new(move || shards.has_shards()),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
     let served = etcd::serve(port, db, member, certs, Some(server), limits).await;

@@ -1,0 +1,65 @@
+//! The line in which the servers of a database in several shards wait to write.
+//!
+//! All of them write the row with the newest revision. A commit in several shards does not wait for
+//! the lock of that row, so the server that wrote last would win again and again, and the leases of
+//! the others would end. So they first take the lock of a key that has no row.
+//!
+//! Only fairness depends on this: each commit still checks what it has read.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holm_client::Transaction;
+use tokio::time::{Instant, timeout};
+
+use crate::store::Store;
+
+/// The key whose lock is taken, behind those of all revisions.
+const KEY: u64 = u64::MAX;
+
+/// How long a server keeps the lock while it has more to write.
+const KEPT_FOR: Duration = Duration::from_millis(10);
+
+/// How long a server waits for the lock. Its holder may be gone, which shows only seconds later.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// Tells whether the database is in several shards now.
+pub(crate) type HasShards = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// The place of one server in the line.
+pub(crate) struct Line {
+    store: Store,
+    has_shards: HasShards,
+    /// The transaction with the lock, and since when it has that.
+    held: Option<(Transaction, Instant)>,
+}
+
+impl Line {
+    pub(crate) fn new(store: Store, has_shards: HasShards) -> Line {
+        Line { store, has_shards, held: None }
+    }
+
+    /// Waits until this server is to write, or for too long.
+    pub(crate) async fn enter(&mut self) {
+        if self.held.as_ref().is_some_and(|(_, since)| since.elapsed() >= KEPT_FOR) {
+            self.leave();
+        }
+        if self.held.is_some() || !(self.has_shards)() {
+            return;
+        }
+        let mut txn = self.store.db.transaction().label("etcd").begin();
+        let locking = txn.get_for_update(&self.store.revisions, typed::encode(&KEY));
+        if let Ok(Ok(_)) = timeout(PATIENCE, locking).await {
+            self.held = Some((txn, Instant::now()));
+        }
+    }
+
+    /// Lets the next server write.
+    pub(crate) fn leave(&mut self) {
+        let Some((mut txn, _)) = self.held.take() else { return };
+        // A commit goes to one shard, and a rollback to all.
+        if txn.delete(&self.store.revisions, typed::encode(&KEY)).is_ok() {
+            tokio::spawn(async move { txn.commit().await.is_ok() });
+        }
+    }
+}
