@@ -389,3 +389,48 @@ fn thousands_of_versions_are_stepped_over() {
         check_visit(&fixture, &visible(&all, ts), (b"", None), ts, 2);
     }
 }
+
+/// A cursor that counts its seeks.
+struct Sought<'c>(RunCursor, &'c std::cell::Cell<usize>);
+
+impl Cursor for Sought<'_> {
+    fn entry(&self) -> Option<Entry<'_>> {
+        self.0.entry()
+    }
+    fn seek_first(&mut self) -> Result<bool> {
+        self.0.seek_first()
+    }
+    fn seek_last(&mut self) -> Result<bool> {
+        self.0.seek_last()
+    }
+    fn seek(&mut self, key: &[u8], ts: Timestamp) -> Result<bool> {
+        self.1.set(self.1.get() + 1);
+        self.0.seek(key, ts)
+    }
+    fn seek_before(&mut self, key: &[u8], ts: Timestamp) -> Result<bool> {
+        self.0.seek_before(key, ts)
+    }
+    fn next(&mut self) -> Result<bool> {
+        self.0.next()
+    }
+    fn prev(&mut self) -> Result<bool> {
+        self.0.prev()
+    }
+}
+
+#[test]
+fn newer_versions_are_skipped_with_a_seek_only_in_a_source_that_has_many() {
+    let version = |key: u8, ts| (position(&[key], ts), Some(vec![1]));
+    let old = [version(200, 1)].into_iter().collect();
+    let new = (0..100).map(|key| version(key, 2)).chain((3..100).map(|ts| version(150, ts)));
+    let (fixture, _) = fixture(&[(old, 1), (new.collect(), 2)]);
+    let seeks = std::cell::Cell::new(0);
+    let sources = fixture.version.cursors(&KeyRange::all(), Timestamp::MAX).into_iter();
+    let mut merge = Merge::new(sources.map(|source| Sought(source, &seeks)).collect());
+    merge.seek_first().unwrap();
+    let seen = Timestamp::from_raw(1);
+    while merge.entry().unwrap().ts > seen {
+        merge.skip_newer(seen).unwrap();
+    }
+    assert_eq!((merge.entry().unwrap().key, seeks.get()), (&[200][..], 1));
+}

@@ -719,7 +719,7 @@ fn versions_that_are_too_new_are_passed_once_and_only_within_the_range() {
         write(&engine, raw, &format!("b{raw:04}"), Value::Put(&noise()));
     }
     flush(&engine, 1999).unwrap();
-    // Seeks for these keys end between two blocks of the table, or behind it.
+    // More of them, between those of the table.
     for raw in 2000..4000 {
         write(&engine, raw, &format!("b{:04}+{raw}", raw % 2000 / 8 * 8), Value::Put(b"new"));
     }
