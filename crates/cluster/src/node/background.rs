@@ -139,12 +139,18 @@ impl Node {
     }
 
     fn failed_in_background(&mut self, error: &storage::Error, out: &mut Vec<Output>) {
+        self.stop_if_lasting(error);
+        self.rests_until = self.now.after(self.options.raft.heartbeat_ticks);
+        out.push(Output::Trace(format!("in the background: {error}")));
+    }
+
+    /// Stops the node if trying again cannot help. One that has no entries to write would not
+    /// notice a failed log otherwise, and would answer heartbeats for ever.
+    fn stop_if_lasting(&mut self, error: &storage::Error) {
         if self.engine.log_failure().is_some() {
             self.fail(error.to_string());
         }
         self.look_for_damage(error);
-        self.rests_until = self.now.after(self.options.raft.heartbeat_ticks);
-        out.push(Output::Trace(format!("in the background: {error}")));
     }
 
     /// Returns true if the memtable is to be sealed.
@@ -216,7 +222,7 @@ impl Node {
         if let Some(flush) = self.prepare_flush() {
             let flushed = flush.run();
             self.note_flushed(out);
-            flushed?;
+            flushed.inspect_err(|error| self.stop_if_lasting(error))?;
         }
         Ok(())
     }
@@ -337,5 +343,23 @@ mod tests {
         drop(node);
         let mut node = open(&disk.crash(CrashMode::LoseUnsynced));
         commit(&mut node, 3);
+    }
+
+    /// The flush before a snapshot was the one to break the log. The node lived on, and asked for
+    /// the snapshot again and again.
+    #[test]
+    fn a_node_stops_if_a_flush_breaks_its_log() {
+        let mut broken = 0;
+        for later in 0..8 {
+            let disk = SimDisk::new();
+            let mut node = open(&disk);
+            commit(&mut node, 1);
+            disk.fail_at(disk.operations() + later, std::io::ErrorKind::Other);
+            let flushed = node.flush_applied(&mut Vec::new());
+            let is_broken = node.engine.log_failure().is_some();
+            assert_eq!(node.failure().is_some(), is_broken, "operation {later}: {flushed:?}");
+            broken += u32::from(is_broken);
+        }
+        assert!((1..8).contains(&broken), "{broken} of the faults hit the log");
     }
 }

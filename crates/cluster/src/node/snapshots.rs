@@ -86,9 +86,17 @@ impl Node {
             let mut before = self.replicas.iter().filter(|(of, left)| **of != group && next(left));
             before.any(|(_, left)| !left.has_passed_merge_of(right.epoch()))
         };
-        if !others.is_empty() || absorbed.iter().any(|(_, right)| is_due(right)) {
+        let due = absorbed.iter().filter(|(_, right)| is_due(right));
+        if let Some((of, other)) = others.iter().chain(due).next() {
             // It has not applied the split or the merge by which it lost them.
-            out.push(Output::Trace("a snapshot has keys of another group".into()));
+            out.push(Output::Trace(format!(
+                "a snapshot has keys of another group: {group} has {} in epoch {}, and {of} still \
+                 has {} in epoch {}",
+                state.keys,
+                state.epoch,
+                other.keys(),
+                other.epoch()
+            )));
             return self.touch(group).map_or((), |replica| replica.spoil_snapshot(id));
         }
         let absorbed = absorbed.into_iter().map(|(of, it)| (*of, it.replica_id(), it.keys()));

@@ -130,6 +130,12 @@ pub trait Node: Sized {
         false
     }
 
+    /// Returns what the node has had to say since the last call, for the trace. It is called after
+    /// each step, and only if the trace is kept.
+    fn take_remarks(&mut self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the groups of which the node has a replica now.
     fn groups_here(&self) -> Vec<usize> {
         vec![0]

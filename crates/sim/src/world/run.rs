@@ -489,6 +489,11 @@ impl<N: Node> World<N> {
         let mut outputs = std::mem::take(&mut self.outputs);
         node.step_in(group, local, input, &mut outputs);
         self.totals.steps += 1;
+        if self.trace.is_kept() {
+            for remark in node.take_remarks() {
+                self.trace.line(now, Who::Node(index), || format!("says: {remark}"));
+            }
+        }
         if machine.is_stop_armed && machine.disk.is_stopped() {
             // The power failed in the middle of the step, so its outputs are lost.
             outputs.clear();

@@ -324,6 +324,10 @@ impl Node for ClusterNode {
         self.placing.as_ref().is_some_and(|placing| placing.is_drained(self.node.id()))
     }
 
+    fn take_remarks(&mut self) -> Vec<String> {
+        self.take_traces()
+    }
+
     fn groups_here(&self) -> Vec<usize> {
         self.node.groups().map(number_of).collect()
     }
