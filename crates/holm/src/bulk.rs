@@ -102,3 +102,12 @@ fn check(what: &'static str, bytes: usize, limit: usize) -> Result<()> {
     }
     Ok(())
 }
+
+/// Records that a closed directory was filled with the rows of another database, up to a timestamp:
+/// a watch of that one must not go on here.
+///
+/// # Errors
+/// Those of the disk.
+pub fn mark_filled(directory: &std::path::Path, until: Timestamp) -> Result<()> {
+    Ok(storage::mark_filled(&env::RealDisk, directory, until)?)
+}

@@ -99,6 +99,8 @@ pub use ::transaction::Interrupt;
 #[doc(hidden)]
 pub use accounts::{Accounts, account_keys, accounts_in};
 #[doc(hidden)]
+pub use bulk::mark_filled;
+#[doc(hidden)]
 pub use holds::KeptPast;
 #[doc(hidden)]
 pub use lifetimes::{Due, parts as lifetime_rows};

@@ -32,6 +32,7 @@
 //! they are not detected.
 
 use std::fmt::Write;
+use std::path::Path;
 
 use base::{Timestamp, checksum};
 use env::{Disk, FileIdentity, OpenMode};
@@ -140,11 +141,22 @@ impl History {
     }
 }
 
-/// Writes the history file of a checkpoint. It matches no file, so the first opening begins a
-/// branch.
-pub(crate) fn write_copied(disk: &dyn Disk, folder: &std::path::Path) -> Result<()> {
-    let text = History::default().encode(FileIdentity::default());
-    Replacement::write(disk, folder, HISTORY_NAME, text.as_bytes())?.switch()
+impl History {
+    /// Writes the history file of a copy. It matches no file, so the first opening begins a branch.
+    pub(crate) fn write_copied(&self, disk: &dyn Disk, folder: &Path) -> Result<()> {
+        let text = self.encode(FileIdentity::default());
+        Replacement::write(disk, folder, HISTORY_NAME, text.as_bytes())?.switch()
+    }
+}
+
+/// Records that a closed database was filled with the rows of another one, up to a timestamp. It
+/// shares no moment with that one, so none before is one to go on from.
+///
+/// # Errors
+/// The system's errors.
+pub fn mark_filled(disk: &dyn Disk, folder: &Path, until: Timestamp) -> Result<()> {
+    let branches = vec![Branch { after: Timestamp::ZERO, resumed: until }];
+    History { branches }.write_copied(disk, folder)
 }
 
 fn decode(bytes: &[u8]) -> Option<(History, FileIdentity)> {
@@ -172,7 +184,6 @@ fn decode(bytes: &[u8]) -> Option<(History, FileIdentity)> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
     use std::sync::Arc;
 
     use env::SimDisk;
@@ -186,6 +197,17 @@ mod tests {
         let directory = Directory::open_or_create(disk, Path::new("db"), mode, "", [7; 16]);
         let (last, now) = (Timestamp::from_raw(last), Timestamp::from_raw(now));
         History::take_up(&directory.unwrap(), last, now).unwrap()
+    }
+
+    #[test]
+    fn a_filled_database_shares_no_moment_and_nor_does_its_copy() {
+        let disk = SimDisk::new();
+        take_up(&disk, 0, 10);
+        mark_filled(&disk, Path::new("db"), Timestamp::from_raw(20)).unwrap();
+        take_up(&disk, 20, 30).write_copied(&disk, Path::new("db")).unwrap();
+        let history = take_up(&disk, 40, 50);
+        let until = |ts| history.elsewhere_until(Timestamp::from_raw(ts)).map(Timestamp::raw);
+        assert_eq!([5, 20, 25, 35, 45].map(until), [Some(20), None, Some(30), None, Some(50)]);
     }
 
     #[test]

@@ -30,6 +30,7 @@ pub use engine::{
     BulkTables, BulkWriter, Compacted, Engine, EngineOptions, EngineStats, IncomingSnapshot,
     LevelStats, LogWrite, MemoryOptions, Place, ReadPin, Recovery, Rows, ValueStats, Visit,
 };
+pub use history::mark_filled;
 pub use types::storage::{Error, Result, blames_full_disk};
 pub use types::{Checkpoint, Direction, Value, Verified};
 pub use value::Stored;

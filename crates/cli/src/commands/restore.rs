@@ -108,6 +108,7 @@ fn restore_new(
     let backups = runtime.block_on(Backups::open(target, key))?;
     let db = other.open_or_create()?.asynchronous()?;
     let restored = db.wait(backups.restore(&db, options));
+    let filled = db.wait(db.now());
     let closed = db.close();
     if let Err(error) = restored {
         // It is this program's own, and of no use.
@@ -115,6 +116,7 @@ fn restore_new(
         return Err(error.into());
     }
     closed?;
+    holm::mark_filled(&unfinished, filled?)?;
     if directory.exists() {
         std::fs::remove_dir(&directory).map_err(Failure::io(&directory, "replace it"))?;
     }

@@ -40,6 +40,31 @@ fn sets(bed: &Bed, target: &str) -> Vec<Value> {
     lines.map(|line| serde_json::from_slice(line).unwrap()).collect()
 }
 
+/// It got the rows of the backup as changes, and kept those that were written later.
+#[test]
+fn a_watch_of_the_original_does_not_go_on_in_a_restored_directory() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "db", "put", "a", "1"]);
+    bed.ok(&["--db", "db", "backup", "target"]);
+    let write = |key| {
+        let db = holm::Db::open(bed.path.join("db")).unwrap();
+        let keys = db.keyspace("default").unwrap();
+        let mut txn = db.begin();
+        txn.put(&keys, key, "1").unwrap();
+        txn.commit().unwrap()
+    };
+    let before = write("b");
+    bed.ok(&["--db", "new", "restore", "target"]);
+    let after = write("c");
+    let db = holm::Db::open(bed.path.join("new")).unwrap();
+    let keys = db.keyspace("default").unwrap();
+    for position in [before, after] {
+        let resumed = db.watch(&keys, .., holm::WatchFrom::After(position));
+        assert!(matches!(resumed, Err(holm::Error::TooOld { .. })), "{:?}", resumed.err());
+    }
+    db.watch(&keys, .., holm::WatchFrom::After(db.now())).unwrap();
+}
+
 #[test]
 fn what_was_killed_goes_on() {
     let mut bed = Bed::new();

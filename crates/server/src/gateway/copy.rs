@@ -343,7 +343,8 @@ fn copy(
             })?,
             Part::End => {
                 end(target.take())?;
-                return db.checkpoint(directory);
+                let made = db.checkpoint(directory)?;
+                return holm::mark_filled(directory, made.timestamp).map(|()| made);
             }
         }
     }

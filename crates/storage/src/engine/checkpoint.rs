@@ -23,7 +23,7 @@ use env::Disk;
 
 use super::Engine;
 use crate::directory::{self, DatabaseId, TABLES_FOLDER, WAL_FOLDER, link_or_copy};
-use crate::history::{self, HISTORY_NAME};
+use crate::history::{HISTORY_NAME, History};
 use crate::manifest::{Manifest, ManifestState};
 use crate::sync::lock;
 use crate::wal::{self, Lsn};
@@ -54,7 +54,7 @@ impl Engine {
             &disk,
             &self.directory.tables_path(),
             target,
-            &state,
+            (&state, &self.history),
             DatabaseId(new_id),
             &mut made,
         );
@@ -80,7 +80,7 @@ fn write_checkpoint(
     disk: &Arc<dyn Disk>,
     source: &Path,
     target: &Path,
-    state: &ManifestState,
+    (state, history): (&ManifestState, &History),
     id: DatabaseId,
     made: &mut Vec<PathBuf>,
 ) -> Result<()> {
@@ -97,6 +97,6 @@ fn write_checkpoint(
     made.push(target.join(crate::manifest::MANIFEST_NAME));
     Manifest::replace(disk.clone(), target, id, state.clone())?;
     made.push(target.join(HISTORY_NAME));
-    history::write_copied(&**disk, target)?;
+    history.write_copied(&**disk, target)?;
     directory::write_format(&**disk, target, id)
 }
