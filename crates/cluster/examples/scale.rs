@@ -290,7 +290,7 @@ impl World {
                     self.push(WRITE, at, What::Input(Box::new(done)));
                 }
                 Output::Reply { id, response } => self.answered(at, id, response),
-                Output::Trace(_) | Output::Difference(_) => {}
+                Output::Trace(_) | Output::Trouble(_) | Output::Difference(_) => {}
             }
         }
     }

@@ -24,6 +24,18 @@ pub enum Error {
         /// What is wrong.
         what: String,
     },
+    /// The disk failed while the log was applied. The data is as it was.
+    #[error(
+        "{}: the log cannot be applied: {what}; nothing is lost: see to the disk, and start the \
+         node again",
+        path.display()
+    )]
+    Unapplied {
+        /// The directory.
+        path: PathBuf,
+        /// What has failed.
+        what: String,
+    },
     /// A newer program has written to the directory, and this one would not understand all of it.
     #[error(
         "{}: it belongs to a cluster of version {version}, and this program knows versions up to \

@@ -59,8 +59,8 @@ mod replica;
 pub use error::Error;
 pub use ids::{node_of, replica_on};
 pub use node::{
-    CALLS, Difference, DigestRead, Flush, Input, Node, Output, TIME, TableWrite, ask_time,
-    told_time,
+    Awaited, CALLS, DAMAGED, Difference, DigestRead, Flush, Input, Node, Output, TIME, TableWrite,
+    ask_time, told_time,
 };
 pub use options::{FIRST_GROUP, NodeOptions, ReplicaOptions};
 pub use refusal::Refusal;

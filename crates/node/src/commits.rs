@@ -5,10 +5,11 @@ use std::sync::Arc;
 use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use cluster::{
-    Commit, FIRST_GROUP, Isolation, Outcome, PROMISES, Refusal, Request, Response, SPLITS,
+    Awaited, Commit, FIRST_GROUP, Isolation, Outcome, PROMISES, Refusal, Request, Response, SPLITS,
 };
 use transaction::{Conflict, Error, KeyspaceName, ReadSet, Touched, TxnId, WriteSet};
 
+use crate::mailbox::Event;
 use crate::running::Node;
 
 /// A transaction that is to be committed in several shards.
@@ -157,5 +158,11 @@ impl Node {
             false => Request::CommitAll(parts),
         };
         self.request(FIRST_GROUP, request, move |response| answer(commit.outcome(response)));
+    }
+
+    /// Asks for a shard whose answer is missing for such a commit. `answer` is called on the thread
+    /// of the replicas.
+    pub fn awaited_by(&self, id: TxnId, answer: impl FnOnce(Option<Awaited>) + Send + 'static) {
+        self.shared.mailbox.put(Event::Look(Box::new(move |node| answer(node.awaited_by(&id)))));
     }
 }

@@ -1,7 +1,27 @@
-//! Replicas that differ, in the log. Keys are never logged.
+//! Replicas that differ, or are damaged. Keys are never logged.
 
 use cluster::Difference;
 use raft::ReplicaId;
+
+use crate::mailbox::Event;
+use crate::running::Node;
+use crate::shared::Shared;
+
+impl Node {
+    /// Takes the error of a read of this node's files. If one is damaged, the node gets its data
+    /// anew from the others, once they can spare it.
+    pub fn look_for_damage(&self, error: &storage::Error) {
+        self.shared.look_for_damage(error);
+    }
+}
+
+impl Shared {
+    pub(crate) fn look_for_damage(&self, error: &storage::Error) {
+        if let storage::Error::Damaged { .. } = error {
+            self.mailbox.put(Event::Damaged(error.to_string()));
+        }
+    }
+}
 
 /// Logs which nodes have a wrong replica, or that it is unknown which one is right.
 pub(crate) fn log(found: &Difference) {

@@ -299,6 +299,7 @@ fn compact_next(shared: &Shared, engine: &Engine, is_over: &AtomicBool) -> bool 
         Ok(compacted) => compacted == Compacted::Something,
         Err(error) => {
             tracing::warn!(event = "not_compacted", %error, "tables could not be compacted");
+            shared.look_for_damage(&error);
             false
         }
     }

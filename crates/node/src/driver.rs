@@ -13,6 +13,7 @@
 mod members;
 mod pace;
 mod quiet;
+mod troubles;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use placement::{ANNOUNCED, Action, Addresses, NodeId, Placer, decode_addresses};
 use raft::{Config, ReplicaId, Ticks};
 
 use self::pace::Chunks;
+use self::troubles::Troubles;
 use crate::differences;
 use crate::disk::DiskThreads;
 use crate::mailbox::{Answer, Event};
@@ -78,6 +80,7 @@ pub(crate) struct Driver {
     deleted_at: Ticks,
     flush_after: Ticks,
     chunks: Chunks,
+    troubles: Troubles,
     /// Nodes that were given up: what they send is ignored.
     given_up: Vec<NodeId>,
     /// Why this node was given up itself.
@@ -127,6 +130,7 @@ impl Driver {
             deleted_at: Ticks(0),
             flush_after: Ticks(0),
             chunks: Chunks::default(),
+            troubles: Troubles::default(),
         })
     }
 
@@ -173,6 +177,10 @@ impl Driver {
             if now >= self.looked_at.after(LOOK_TICKS) {
                 self.looked_at = now;
                 shared.questions.give_up_lost(now);
+                shared.look_at_locks(&self.node, now);
+                self.report_damage(now);
+                // Any thread may have been the one to break it.
+                self.node.look_at_log();
                 self.look(now);
             }
             if shared.mailbox.is_over() {
@@ -216,6 +224,8 @@ impl Driver {
         match event {
             Event::Message { from, .. } if self.given_up.contains(&NodeId(from.0)) => {}
             Event::Message { group: ANNOUNCED, bytes, .. } if bytes == presence::HERE => {}
+            Event::Message { group: ANNOUNCED, bytes, .. }
+                if self.shared.locked.hear(&bytes, now) => {}
             Event::Message { group: ANNOUNCED, from, bytes } => {
                 if let Some(addresses) = decode_addresses(&bytes)
                     && self.shared.learn(&addresses)
@@ -269,6 +279,7 @@ impl Driver {
                 self.answers.insert(id, answer);
                 self.ask(group, id, request);
             }
+            Event::Damaged(what) => self.troubles.add_damage(what, now),
             Event::HandOver { group } => {
                 let mut actions = Vec::new();
                 let placement = self.shared.placement();
@@ -330,6 +341,7 @@ impl Driver {
                     }
                 }
                 Output::Trace(what) => tracing::debug!(event = "replica", what),
+                Output::Trouble(what) => self.troubles.log(&what, now),
                 Output::Difference(found) => differences::log(&found),
             }
         }

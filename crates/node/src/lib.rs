@@ -29,6 +29,7 @@ mod incoming;
 mod join;
 mod leaving;
 mod link;
+mod locks;
 mod mailbox;
 mod orders;
 mod outgoing;
@@ -47,8 +48,8 @@ mod wire;
 mod tests;
 
 pub use cluster::FIRST_GROUP as FIRST_SHARD;
-pub use cluster::RowCopy;
 pub use cluster::recovery::{Plan as RecoveryPlan, Survey};
+pub use cluster::{Awaited, DAMAGED, RowCopy};
 pub use commits::{CommitMode, WideCommit, WideOutcome};
 pub use error::{Error, Result};
 pub use identity::{Identity, Recovery};

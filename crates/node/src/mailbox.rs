@@ -38,6 +38,8 @@ pub(crate) enum Event {
     Recover { step: Step, answer: Answer<Result<Survey, String>> },
     /// The cluster was recovered without this node.
     GivenUp(String),
+    /// A thread has met a damaged file.
+    Damaged(String),
     /// A question about the replicas.
     Look(Box<dyn FnOnce(&mut cluster::Node) + Send>),
     /// The log was written, or could not be.

@@ -21,6 +21,7 @@ use tls::NodeCerts;
 
 use crate::error::Result;
 use crate::identity::{Identity, Recovery};
+use crate::locks::LockedShards;
 use crate::mailbox::Mailbox;
 use crate::outgoing::Peers;
 use crate::status::Status;
@@ -51,6 +52,7 @@ pub(crate) struct Shared {
     reached: AtomicU64,
     /// Questions for that time.
     pub(crate) questions: Questions,
+    pub(crate) locked: LockedShards,
 }
 
 /// The content of the file NODE.
@@ -101,6 +103,7 @@ impl Shared {
             first_leader: AtomicU64::new(0),
             reached: AtomicU64::new(0),
             questions: Questions::after(questions),
+            locked: LockedShards::default(),
         })
     }
 

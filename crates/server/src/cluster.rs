@@ -336,6 +336,10 @@ pub(crate) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         }
     }
     advice.extend(status.differences.iter().map(|(shard, node)| match node {
+        Some(node) if *shard == node::DAMAGED => format!(
+            "node {node} has a damaged file: it gets its data anew by itself, once all other nodes \
+             are there and can spare it"
+        ),
         Some(node) => format!(
             "node {node} has other data in shard {shard} than most: it gets them anew by itself, \
              once all other nodes are there"

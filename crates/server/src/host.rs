@@ -8,7 +8,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use holm::Error;
@@ -58,6 +58,8 @@ pub(crate) struct Host {
     pub(crate) started: Instant,
     pub(crate) counts: Counts,
     pub(crate) deadlocks: Deadlocks,
+    /// The node, if the server is one of a cluster.
+    pub(crate) node: OnceLock<Weak<node::Node>>,
     /// The way to all shards, if the database has several.
     gateway: Mutex<Weak<Gateway>>,
     /// Signals that the last connection and the last call have ended.
@@ -163,10 +165,20 @@ impl Host {
             started: Instant::now(),
             counts: Counts::default(),
             deadlocks: Deadlocks::default(),
+            node: OnceLock::new(),
             gateway: Mutex::default(),
             gone: Some(gone),
         };
         (Arc::new(host), is_gone)
+    }
+
+    /// Lets the node know if a call has failed because one of its files is damaged.
+    pub(crate) fn look_for_damage<T>(&self, answer: &Result<T, Error>) {
+        if let Some(error) = answer.as_ref().err().and_then(Error::as_storage)
+            && let Some(node) = self.node.get().and_then(Weak::upgrade)
+        {
+            node.look_for_damage(error);
+        }
     }
 
     /// Returns the way to all shards, if the database has several.

@@ -107,6 +107,9 @@ impl Server {
         let address = listener.local_addr().map_err(fail)?;
         let advertised = options.advertised.clone().unwrap_or_else(|| address.to_string());
         let (host, gone) = Host::new(&options, advertised, health.clone());
+        if let Part::Node(node) = &part {
+            host.node.get_or_init(|| Arc::downgrade(node));
+        }
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(protocol::DESCRIPTORS)

@@ -423,6 +423,14 @@ impl Locks {
         lock(&self.table).holder(key).is_some_and(|holder| holder != id)
     }
 
+    /// The same for a transaction that is known by its name only.
+    pub fn held_by_other_than(&self, name: &TxnId, key: &[u8]) -> bool {
+        let table = lock(&self.table);
+        let is_it =
+            |holder| lock(&self.lockers).get(&holder).is_some_and(|it| it.id == Some(*name));
+        table.holder(key).is_some_and(|holder| !is_it(holder))
+    }
+
     /// Returns true if no lock is held.
     pub fn is_empty(&self) -> bool {
         lock(&self.table).is_empty()

@@ -591,6 +591,16 @@ impl Shard {
         self.locks.all()
     }
 
+    /// Returns true if any lock is held.
+    pub fn has_locks(&self) -> bool {
+        !self.locks.is_empty()
+    }
+
+    /// Returns true if another transaction than the one with this name holds a key's lock.
+    pub fn is_locked_against(&self, name: &crate::TxnId, key: &[u8]) -> bool {
+        self.locks.held_by_other_than(name, key)
+    }
+
     /// Returns the last deadlocks, the oldest first.
     pub fn deadlocks(&self) -> Vec<Deadlock> {
         self.locks.deadlocks()

@@ -279,6 +279,28 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     assert!(said.err.contains("there is no node 9: there are 1, 2, 4, 5"), "{said:?}");
 }
 
+/// The leader went on answering that the file was damaged, beside two good copies.
+#[test]
+fn a_node_that_reads_a_damaged_table_gets_its_data_from_the_others() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "n1", "put", "old", "1"]);
+    let often = ["--compare", "10m"];
+    let mut first = node(&bed, "n1", &often);
+    let join = [&often[..], &["--join", &first.address]].concat();
+    let others = ["n2", "n3"].map(|name| node(&bed, name, &join));
+    until(&bed, &first, can_lose(1));
+    for table in std::fs::read_dir(bed.path.join("n1/tables")).unwrap() {
+        let table = std::fs::OpenOptions::new().write(true).open(table.unwrap().path()).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&table, b"spoiled", 9).unwrap();
+    }
+    assert_eq!(bed.holm(&["--db", &first.url(), "verify"], b"").code, 4);
+    first.log_to("file_damaged");
+    until(&bed, &others[0], |status| status.to_string().contains("node 1 has a damaged file"));
+    first.log_to("node_damaged");
+    until(&bed, &others[0], |status| can_lose(1)(status) && status["members"][2]["node"] == 4);
+    assert_eq!(bed.ok(&["--db", &first.url(), "get", "old"]), "1\n");
+}
+
 #[test]
 fn a_node_without_its_data_gets_it_from_the_others() {
     let bed = Bed::new();

@@ -125,7 +125,10 @@ fn run(
                     Output::Disk { ticket } => {
                         inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));
                     }
-                    Output::Reply { .. } | Output::Trace(_) | Output::Difference(_) => {}
+                    Output::Reply { .. }
+                    | Output::Trace(_)
+                    | Output::Trouble(_)
+                    | Output::Difference(_) => {}
                 }
             }
         }

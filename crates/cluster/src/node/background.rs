@@ -153,6 +153,13 @@ impl Node {
         self.look_for_damage(error);
     }
 
+    /// Stops the node if its log has failed.
+    pub fn look_at_log(&mut self) {
+        if let Some(cause) = self.engine.log_failure() {
+            self.fail(format!("the log has failed: {cause}"));
+        }
+    }
+
     /// Returns true if the memtable is to be sealed.
     fn is_full(&self) -> bool {
         // Only then is it worth asking all replicas.
@@ -306,9 +313,14 @@ mod tests {
             ranges: Vec::new(),
             writes: vec![(base::KeyspaceId(1).encode(b"key").into(), Some(Bytes::new()))],
         });
+        let answer = ask(node, nonce, request);
+        assert!(matches!(answer, Some(Response::Committed { .. })), "commit {nonce}: {answer:?}");
+    }
+
+    fn ask(node: &mut Node, nonce: u64, request: Request) -> Option<Response> {
         let mut inputs =
             vec![Input::Request { group: FIRST_GROUP, id: nonce, request }, Input::Timer];
-        let (mut out, mut is_committed) = (Vec::new(), false);
+        let (mut out, mut answer) = (Vec::new(), None);
         while let Some(input) = inputs.pop() {
             node.step(Ticks(nonce), input, &mut out);
             for output in out.drain(..) {
@@ -316,14 +328,12 @@ mod tests {
                     Output::Disk { ticket } => {
                         inputs.push(Input::DiskDone { ticket, result: Ok(()) });
                     }
-                    Output::Reply { response: Response::Committed { .. }, .. } => {
-                        is_committed = true;
-                    }
+                    Output::Reply { response, .. } => answer = Some(response),
                     _ => {}
                 }
             }
         }
-        assert!(is_committed, "commit {nonce}");
+        answer
     }
 
     /// A flush that was handed out comes late: the node has written its memtable itself, and sealed
@@ -343,6 +353,36 @@ mod tests {
         drop(node);
         let mut node = open(&disk.crash(CrashMode::LoseUnsynced));
         commit(&mut node, 3);
+    }
+
+    /// The node took that for damage, and its server erased the directory.
+    #[test]
+    fn a_disk_that_fails_while_the_log_is_applied_is_no_damage() {
+        let disk = SimDisk::new();
+        let mut node = open(&disk);
+        // More than the block with the state, which is read before.
+        (1..400).for_each(|nonce| commit(&mut node, nonce));
+        node.flush(&mut Vec::new()).unwrap();
+        // Applying this reads the table.
+        let collect = Request::SetGc(node.newest_write());
+        assert_eq!(ask(&mut node, 400, collect), Some(Response::Done));
+        node.replicas.values_mut().for_each(|replica| replica.append_hard_state().unwrap());
+        node.engine.log_write().run().unwrap();
+        let mut unapplied = 0;
+        for operation in 0.. {
+            let disk = disk.crash(CrashMode::LoseUnsynced);
+            disk.count_reads(true);
+            let failing = disk.operations() + operation;
+            disk.fail_at(failing, std::io::ErrorKind::Other);
+            let options = ReplicaOptions::small(ReplicaId(1), &[1], 7);
+            match Node::open(Arc::new(disk.clone()), Path::new("node"), options, Ticks(0)) {
+                Ok(_) if disk.operations() <= failing => break,
+                Ok(_) | Err(crate::Error::Storage(storage::Error::Io { .. })) => {}
+                Err(crate::Error::Unapplied { .. }) => unapplied += 1,
+                Err(error) => assert!(error.to_string().contains("log failed"), "{error}"),
+            }
+        }
+        assert!(unapplied > 0);
     }
 
     /// The flush before a snapshot was the one to break the log. The node lived on, and asked for

@@ -85,8 +85,19 @@ struct Open {
     tries: u32,
     /// It was sent again because there was no answer: it may have arrived twice.
     is_repeated: bool,
+    /// The last answer was that the group cannot take it now.
+    is_busy: bool,
     /// When it is sent again.
     due: Ticks,
+}
+
+/// A group that a transaction waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Awaited {
+    /// One of its keys.
+    pub key: Bytes,
+    /// True if its leader has answered that it cannot take the request now.
+    pub is_busy: bool,
 }
 
 /// How often a notice is sent at most: a leader that misses it finds out by itself.
@@ -135,6 +146,14 @@ impl Calls {
         });
     }
 
+    /// Returns a group that has not answered a request of a transaction; a busy one, if one is.
+    pub(super) fn awaited_by(&self, txn: u64) -> Option<Awaited> {
+        let is_of_it =
+            |open: &&Open| matches!(open.purpose, Purpose::Commit { txn: of } if of == txn);
+        let open = self.open.values().filter(is_of_it).min_by_key(|open| !open.is_busy)?;
+        Some(Awaited { key: open.key.clone(), is_busy: open.is_busy })
+    }
+
     /// Forgets the requests of a transaction.
     pub(super) fn forget(&mut self, txn: u64) {
         self.open
@@ -153,8 +172,8 @@ impl Node {
     ) {
         let id = self.calls.next;
         self.calls.next += 1;
-        let due = self.now;
-        let open = Open { key, request, purpose, to: None, tries: 0, is_repeated: false, due };
+        let (is_repeated, is_busy, due) = (false, false, self.now);
+        let open = Open { key, request, purpose, to: None, tries: 0, is_repeated, is_busy, due };
         self.calls.open.insert(id, open);
         self.send_call(id, out);
     }
@@ -329,6 +348,7 @@ impl Node {
     fn called(&mut self, id: u64, response: Response, out: &mut Vec<Output>) {
         let Some(open) = self.calls.open.get_mut(&id) else { return };
         let pause = self.options.raft.heartbeat_ticks.max(1);
+        open.is_busy = matches!(response, Response::Busy { .. });
         match response {
             Response::NotLeader { hint: Some(to) } if open.tries % 4 > 0 => {
                 open.to = Some(node_of(to));

@@ -46,7 +46,7 @@ use base::{Timestamp, key};
 use bytes::Bytes;
 use raft::Ticks;
 
-use super::calls::Purpose;
+use super::calls::{Awaited, Purpose};
 use super::{Node, Output};
 use crate::options::FIRST_GROUP;
 use crate::refusal::Refusal;
@@ -130,6 +130,12 @@ impl Node {
     /// one round, and after more.
     pub fn commit_rounds(&self) -> [u64; 2] {
         self.commits.rounds
+    }
+
+    /// Returns a group whose answer is missing for a transaction that this node commits.
+    pub fn awaited_by(&self, txn: &TxnId) -> Option<Awaited> {
+        let (number, _) = self.commits.open.iter().rfind(|(_, open)| open.parts[0].txn == *txn)?;
+        self.calls.awaited_by(*number)
     }
 
     /// Commits a transaction that has parts in several groups.
@@ -412,7 +418,9 @@ impl Node {
         match response {
             // The part may be of an attempt that has not committed. If the other node is too old to
             // answer, it still ends the parts of the one that has.
-            Response::Ended(Some(Outcome::Committed(ts))) if ts >= since => {
+            Response::Ended(Some(Outcome::Committed(ts)))
+                if ts >= since && !cfg!(mutant = "commits_other_attempts") =>
+            {
                 let key = record_key(anchor.as_ref());
                 let request = Request::HadPart { txn, anchor, keys };
                 self.call(key, request, Purpose::Part { group, txn }, out);

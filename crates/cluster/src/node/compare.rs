@@ -24,7 +24,7 @@
 //! place. A mistake that concerned several nodes must not erase them all. So the leader of the
 //! first group decides, and needs two reports with nothing else going on in between: the same
 //! leader, the same members, all of them there, and no other suspect. And each shard of the node
-//! must have a majority without it.
+//! must have a majority without it. A node that has met a damaged table reports itself.
 //!
 //! # Messages
 //! They are sent under the number [`super::TIME`]. Programs that do not know them yet do not
@@ -73,6 +73,12 @@ const REPEAT_TIMEOUTS: u64 = 4;
 
 /// Maximum number of entries that a node may lack while another one is taken out.
 const LAG_MAX: u64 = 256;
+
+/// Time for which a report of damage counts, in election timeouts: several more come in it.
+const DAMAGE_TIMEOUTS: u64 = 40;
+
+/// Takes the place of a group in the report of a node that has a damaged file.
+pub const DAMAGED: u64 = 0;
 
 const QUESTION: u8 = 3;
 const DIGEST: u8 = 4;
@@ -139,6 +145,10 @@ pub(super) struct Comparison {
     /// Rises when rows are replaced or erased. What was read meanwhile is void.
     pub(super) replaced: u64,
     suspect: Option<Suspect>,
+    /// The damage that this node has reported.
+    damage: Option<String>,
+    /// When nodes have last reported damage to this one.
+    damaged: BTreeMap<ReplicaId, Ticks>,
     /// What was reported to this node: by group, the node with the wrong replica, and when.
     reports: BTreeMap<u64, (Option<ReplicaId>, Ticks)>,
 }
@@ -185,6 +195,8 @@ impl Comparison {
             reading: None,
             replaced: 0,
             suspect: None,
+            damage: None,
+            damaged: BTreeMap::new(),
             reports: BTreeMap::new(),
         }
     }
@@ -323,6 +335,14 @@ impl Node {
         true
     }
 
+    /// Asks for this node to be taken out, because another thread has met a damaged file. Call it
+    /// every few seconds from then on: the node goes on until it can be spared.
+    pub fn report_damage(&mut self, now: Ticks, what: &str, out: &mut Vec<Output>) {
+        self.now = self.now.max(now);
+        self.comparison.damage = Some(what.to_string());
+        self.report(Some(self.options.id), DAMAGED, out);
+    }
+
     /// Reports a difference to the leader of the first group, with the node that has the wrong
     /// replica, if that is known.
     fn report(&mut self, node: Option<ReplicaId>, group: u64, out: &mut Vec<Output>) {
@@ -413,7 +433,7 @@ impl Node {
             }
             Err(error) => {
                 self.look_for_damage(&error);
-                out.push(Output::Trace(format!("a digest of group {}: {error}", read.group)));
+                out.push(Output::Trouble(format!("shard {} is not compared: {error}", read.group)));
             }
         }
     }
@@ -455,10 +475,13 @@ impl Node {
     /// Ends this node for good, because one of its replicas is wrong.
     fn leave(&mut self, group: u64) {
         self.is_damaged = true;
-        self.fail(format!(
-            "its copy of shard {group} differs from those of most other nodes, and no checksum \
-             shows it"
-        ));
+        let differs = || {
+            format!(
+                "its copy of shard {group} differs from those of most other nodes, and no checksum \
+                 shows it"
+            )
+        };
+        self.fail(self.comparison.damage.clone().unwrap_or_else(differs));
     }
 }
 
@@ -474,7 +497,8 @@ impl Node {
         let reports = self.comparison.reports.iter().filter(move |(_, (node, at))| {
             first.is_some() && at.after(kept) > self.now && node.as_ref().is_none_or(is_member)
         });
-        reports.map(|(group, (node, _))| (*group, *node))
+        let damaged = self.damaged().filter(is_member).map(|node| (DAMAGED, Some(node)));
+        reports.map(|(group, (node, _))| (*group, *node)).chain(damaged)
     }
 
     /// Asks whether other groups than the first need the node that is about to be taken out, if
@@ -485,7 +509,18 @@ impl Node {
         }
     }
 
+    /// Returns the nodes that have reported damage lately.
+    fn damaged(&self) -> impl Iterator<Item = ReplicaId> {
+        let lasts = DAMAGE_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        let reports = self.comparison.damaged.iter();
+        reports.filter(move |(_, at)| at.after(lasts) > self.now).map(|(node, _)| *node)
+    }
+
     fn take_report(&mut self, node: Option<ReplicaId>, group: u64, out: &mut Vec<Output>) {
+        if let (Some(node), DAMAGED) = (node, group) {
+            self.comparison.damaged.insert(node, self.now);
+            return self.suspect(node, group, out);
+        }
         let (now, every) = (self.now, self.comparison.every);
         self.comparison.reports.retain(|_, (_, at)| at.after(2 * every) > now);
         self.comparison.reports.insert(group, (node, now));
@@ -533,7 +568,9 @@ impl Node {
         let config = first.raft().current_config().1;
         let needed = first.commit_index().0.saturating_sub(LAG_MAX);
         let mut others = first.raft().others().filter(|other| node_of(other.id) != node);
-        !config.is_joint()
+        // The successor would get its data from that one, which could end it as well.
+        !self.damaged().any(|other| other != node && config.contains(other))
+            && !config.is_joint()
             && (config.voters.len() > 2 || !config.is_voter(node))
             && others.all(|other| self.is_there(first, &other) && other.matched.0 >= needed)
     }

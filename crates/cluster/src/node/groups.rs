@@ -157,9 +157,9 @@ impl Node {
         logs: &mut BTreeMap<u64, GroupLog>,
         out: &mut Vec<Output>,
     ) -> Result<(), String> {
-        let disk = |error: storage::Error| error.to_string();
         // From here on the log says that the split was committed.
-        self.replicas.get_mut(&from).map_or(Ok(()), Replica::append_hard_state).map_err(disk)?;
+        let noted = self.replicas.get_mut(&from).map_or(Ok(()), Replica::append_hard_state);
+        noted.map_err(|error| self.blame_disk(&error))?;
         let keys = state.keys.clone();
         let own = replica_on(self.options.id, &state.config);
         let had = self.gone.get(&group).copied().unwrap_or_default();
@@ -184,7 +184,7 @@ impl Node {
                 child.mark_unsaved();
                 if is_new {
                     child.frees_votes();
-                    child.append_hard_state().map_err(disk)?;
+                    child.append_hard_state().map_err(|error| self.blame_disk(&error))?;
                 }
                 self.replicas.insert(group, child);
                 Ok(())
@@ -193,8 +193,9 @@ impl Node {
             _ => {
                 logs.extend(log.map(|log| (group, log)));
                 self.replicas.get_mut(&from).into_iter().for_each(Replica::end_copy);
-                self.flush_applied(out).map_err(disk)?;
-                self.erase(&parts_of(group, &[keys]), None).map_err(disk)
+                let flushed = self.flush_applied(out);
+                let erased = flushed.and_then(|()| self.erase(&parts_of(group, &[keys]), None));
+                erased.map_err(|error| self.blame_disk(&error))
             }
         }
     }
@@ -256,7 +257,10 @@ impl Node {
             Err(error) if error.is_disk_full() && self.engine.is_certain() => {
                 return self.put_off(group, &error, out);
             }
-            Err(error) => return self.fail(format!("a replica could not be erased: {error}")),
+            Err(error) => {
+                let what = self.blame_disk(&error);
+                return self.fail(format!("a replica could not be erased: {what}"));
+            }
         }
         self.gone.insert(group, id);
         if let Some(replica) = self.replicas.remove(&group) {
@@ -267,7 +271,7 @@ impl Node {
 
     fn put_off(&mut self, group: u64, why: &storage::Error, out: &mut Vec<Output>) {
         self.rests_until = self.now.after(self.options.raft.heartbeat_ticks);
-        out.push(Output::Trace(format!("the data of group {group} has to stay: {why}")));
+        out.push(Output::Trouble(format!("the data of shard {group} has to stay: {why}")));
     }
 
     /// Removes all rows of some ranges, and writes one instead. They are in no memtable.

@@ -74,6 +74,8 @@ pub enum Output {
     },
     /// An event for the trace, which people read.
     Trace(String),
+    /// The disk has refused something that is tried again. If it lasts, an operator has to act.
+    Trouble(String),
     /// Replicas of a group differ.
     Difference(Difference),
 }

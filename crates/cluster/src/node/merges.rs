@@ -132,7 +132,7 @@ impl Node {
         // the log says that the merge was committed.
         let left = self.replicas.get_mut(&left);
         let noted = right.append_hard_state().and(left.map_or(Ok(()), Replica::append_hard_state));
-        noted.map_err(|error| error.to_string())?;
+        noted.map_err(|error| self.blame_disk(&error))?;
         let (key, row) = (state_key(*group), Kept::encode_gone(right.replica_id()));
         let ts = Timestamp::from_raw(right.applied().index.next().0);
         self.newest = self.newest.max(ts);

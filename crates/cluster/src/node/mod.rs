@@ -36,9 +36,10 @@
 //! compaction that fails is tried again; if memory runs out meanwhile, commits are answered with
 //! `Busy`.
 //!
-//! Damage, wherever it is found, ends the node for good ([`Node::is_damaged`]): it may have lost
+//! Damage that the node meets ends it for good ([`Node::is_damaged`]): it may have lost
 //! entries that it acknowledged, and a voter that forgets can lose commits. Its directory is
-//! erased, and a node with a new id takes its place.
+//! erased, and a node with a new id takes its place. Damage that other threads meet in tables does
+//! so once the node can be spared ([`Node::report_damage`]).
 //!
 //! # Not here
 //! Threads, clocks, sockets.
@@ -73,13 +74,13 @@ use storage::{Engine, LogWrite};
 use self::agenda::Agenda;
 pub use self::background::Flush;
 use self::background::Seal;
-pub use self::calls::CALLS;
+pub use self::calls::{Awaited, CALLS};
 use self::calls::{Calls, Purpose};
 use self::clearing::Clearing;
 pub use self::clearing::TableWrite;
 use self::commits::{Commits, Rounds};
 use self::compare::Comparison;
-pub use self::compare::{Difference, DigestRead};
+pub use self::compare::{DAMAGED, Difference, DigestRead};
 use self::ends::Ends;
 pub use self::io::{Input, Output};
 use self::replicas::Replicas;
@@ -150,6 +151,8 @@ pub struct Node {
     newest: Timestamp,
     failure: Option<String>,
     is_damaged: bool,
+    /// A call to the disk has failed since the node was opened.
+    has_disk_failed: bool,
 }
 
 impl Node {
@@ -420,8 +423,15 @@ impl Node {
         self.failure.get_or_insert(what);
     }
 
+    /// Returns the text of an error that the node is about to stop for.
+    fn blame_disk(&mut self, error: &storage::Error) -> String {
+        self.look_for_damage(error);
+        error.to_string()
+    }
+
     /// Stops the node for good if an error reports damage on the disk.
     fn look_for_damage(&mut self, error: &storage::Error) {
+        self.has_disk_failed = true;
         if matches!(error, storage::Error::Damaged { .. }) {
             self.is_damaged = true;
             self.fail(error.to_string());

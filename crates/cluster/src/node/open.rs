@@ -101,6 +101,7 @@ impl Node {
             newest: engine.recovered_timestamp(),
             failure: None,
             is_damaged: false,
+            has_disk_failed: false,
             engine,
             options: Arc::new(options),
             version_max,
@@ -124,15 +125,21 @@ impl Node {
         }
         node.collect();
         node.apply_recovered(&mut logs);
-        node.open_blanks(logs).map_err(impossible)?;
+        let blanks = node.open_blanks(logs);
         node.touched.clear();
         if let Some(version) = node.replicas.values().find_map(Replica::newer_version) {
             return Err(newer(version));
         }
         let failure = node.replicas.values().find_map(Replica::failure);
         if let Some(what) = failure.or(node.failure.as_deref()) {
-            return Err(impossible(what.to_string()));
+            let (path, what) = (path.to_path_buf(), what.to_string());
+            return Err(match node.may_open_later() {
+                true => Error::Unapplied { path, what },
+                false => Error::Impossible { path, what },
+            });
         }
+        // Last, since a log is left over if the split before it was not applied.
+        blanks.map_err(impossible)?;
         if !node.replicas.contains_key(&FIRST_GROUP) {
             let state = new_state(&node.options.members, key::all_data())?;
             let replica =
@@ -146,6 +153,13 @@ impl Node {
         node.note_timeouts();
         node.touched.clear();
         Ok(node)
+    }
+
+    /// Returns true if the disk has refused something, and nothing on it is known to be wrong.
+    fn may_open_later(&self) -> bool {
+        let has_failed =
+            self.has_disk_failed || self.replicas.values().any(|it| it.has_disk_failed);
+        has_failed && !self.is_damaged && !self.replicas.values().any(Replica::is_damaged)
     }
 
     /// Applies what is known to be committed. That may make further replicas, with logs of their

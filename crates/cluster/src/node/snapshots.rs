@@ -148,7 +148,10 @@ impl Node {
             Err(error) if error.is_disk_full() && self.engine.is_certain() => {
                 return self.postpone(group, id, &error, out);
             }
-            Err(error) => return self.fail(format!("a snapshot could not be installed: {error}")),
+            Err(error) => {
+                let what = self.blame_disk(&error);
+                return self.fail(format!("a snapshot could not be installed: {what}"));
+            }
         }
         for (of, id, _) in absorbed {
             self.gone.insert(of, id);
@@ -165,7 +168,7 @@ impl Node {
 
     /// Makes the replica ask for another snapshot later.
     fn postpone(&mut self, group: u64, id: u64, why: &storage::Error, out: &mut Vec<Output>) {
-        out.push(Output::Trace(format!("a snapshot has to wait: {why}")));
+        out.push(Output::Trouble(format!("a snapshot of shard {group} has to wait: {why}")));
         if let Some(replica) = self.touch(group) {
             replica.spoil_snapshot(id);
         }

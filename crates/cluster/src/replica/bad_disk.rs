@@ -7,6 +7,8 @@
 //! A follower drops entries that its log has no room for, as if they had been lost on their way. It
 //! gets them again when there is space, and votes meanwhile.
 //!
+//! Both also hold if the memory is full because flushes fail, for whatever reason.
+//!
 //! # Slow
 //! Commits do not wait for a slow leader's disk, because a majority has them without it. But its
 //! other work does: flushes, snapshots, reads from tables. And a disk that does not answer at all
@@ -40,7 +42,7 @@ impl Replica {
     pub(super) fn leave_if_full(&mut self) {
         let heir = self.heir();
         self.note_heir(heir.is_some());
-        if !self.engine.is_short_of_space() {
+        if !self.engine.is_short_of_space() && self.engine.no_room().is_none() {
             self.was_full_at = None;
             return;
         }
@@ -52,11 +54,11 @@ impl Replica {
         }
     }
 
-    /// Returns true if a message has entries that the log has no room for.
+    /// Returns true if a message has entries that the log or the memory has no room for.
     pub(super) fn lacks_room_for(&self, message: &Message, bytes: usize) -> bool {
         let has_entries =
             matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty());
-        has_entries && !self.engine.has_log_room(bytes)
+        has_entries && (!self.engine.has_log_room(bytes) || self.engine.no_room().is_some())
     }
 
     /// Returns the other voter with the longest log.

@@ -183,6 +183,8 @@ pub struct Replica {
     spoiled: Option<Spoiled>,
     failure: Option<String>,
     is_damaged: bool,
+    /// A call to the disk has failed since the replica was opened.
+    pub(crate) has_disk_failed: bool,
     /// The cluster version that this program does not understand, if that is the failure.
     newer_version: Option<u64>,
 }
@@ -285,6 +287,7 @@ impl Replica {
             spoiled: None,
             failure: None,
             is_damaged: false,
+            has_disk_failed: false,
             newer_version: None,
             raft,
             last_write_ts: state.last_ts,
@@ -381,7 +384,7 @@ impl Replica {
         match raft::codec::decode_message(bytes) {
             Ok(message) if self.is_about_removal(&message, out) => {}
             Ok(message) if self.lacks_room_for(&message, bytes.len()) => {
-                out.push(Output::Trace("the disk is full: entries are not taken".into()));
+                out.push(Output::Trouble("the disk takes nothing: entries are dropped".into()));
             }
             Ok(message) if node_of(message.from) == from => {
                 is_bare = match &message.body {
@@ -568,6 +571,7 @@ impl Replica {
 
     /// Stops the replica for good if an error reports damage on the disk.
     fn look_for_damage(&mut self, error: &storage::Error) {
+        self.has_disk_failed = true;
         if matches!(error, storage::Error::Damaged { .. }) {
             self.is_damaged = true;
             self.fail(error.to_string());

@@ -225,7 +225,8 @@ impl Replica {
     pub(crate) fn was_written(&mut self, write: ChunkWrite, out: &mut Vec<Output>) {
         let ChunkWrite { replica, attempt, written, failure, .. } = write;
         if let Some(what) = failure {
-            out.push(Output::Trace(format!("a snapshot that comes in: {what}")));
+            let shard = self.group;
+            out.push(Output::Trouble(format!("a snapshot of shard {shard} is not taken: {what}")));
         }
         let is_it = |incoming: &&mut Box<Incoming>| incoming.attempt == attempt;
         let incoming = self.incoming.as_mut().filter(is_it).filter(|_| replica == self.id);

@@ -224,7 +224,8 @@ impl Replica {
             }
             Err(error) => {
                 self.look_for_damage(&error);
-                out.push(Output::Trace(format!("a snapshot for replica {to}: {error}")));
+                let what = format!("a snapshot of shard {} is not sent: {error}", self.group);
+                out.push(Output::Trouble(what));
                 self.raft_step(raft::Input::SnapshotFailed(to));
             }
         }

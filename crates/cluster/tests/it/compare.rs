@@ -1,8 +1,8 @@
 //! Replicas are compared, and a node with a wrong one is taken out.
 
 use base::KeyspaceId;
-use cluster::{Difference, FIRST_GROUP, Input, NodeOptions, Request};
-use raft::ReplicaId;
+use cluster::{DAMAGED, Difference, FIRST_GROUP, Input, NodeOptions, Output, Request};
+use raft::{ReplicaId, Ticks};
 use storage::Value;
 use transaction::record;
 
@@ -97,6 +97,34 @@ fn a_leader_with_a_wrong_outcome_of_a_transaction_is_taken_out_too() {
     nodes.run(2 * EVERY);
     assert_eq!(nodes.damaged(), [wrong]);
     assert_ne!(nodes.leader(), wrong);
+}
+
+#[test]
+fn a_node_with_a_damaged_table_is_taken_out_if_it_can_be_spared() {
+    // Nodes, how many of them are damaged, whether another shard needs one, whether one leaves.
+    let cases =
+        [(3, 1, false, true), (3, 1, true, false), (2, 1, false, false), (3, 2, false, false)];
+    for (count, damaged, is_needed, leaves) in cases {
+        let mut nodes = Nodes::open(count, |it| NodeOptions { compare_ticks: EVERY / 100, ..it });
+        let leader = nodes.leader();
+        let damaged: Vec<_> =
+            (0..count as usize).filter(|at| *at != leader).take(damaged).collect();
+        for round in 0..20 {
+            assert!(round > 1 || nodes.damaged().is_empty(), "not at once");
+            for at in &damaged {
+                let (mut out, from) = (Vec::new(), ReplicaId(*at as u64 + 1));
+                nodes.nodes[*at].report_damage(Ticks(nodes.now), "a bad block", &mut out);
+                let Some(Output::Send { group, bytes, .. }) = out.pop() else { panic!() };
+                nodes.give([(leader, Input::Message { group, from, bytes })].into());
+            }
+            nodes.nodes[leader].weigh_suspect(|_| is_needed);
+            nodes.run(EVERY / 100_000);
+        }
+        let named = damaged.iter().map(|at| (DAMAGED, Some(ReplicaId(*at as u64 + 1))));
+        assert_eq!(nodes.reported(), named.collect::<Vec<_>>());
+        assert_eq!(nodes.nodes[damaged[0]].failure(), leaves.then_some("a bad block"));
+        assert_eq!(nodes.damaged().len(), usize::from(leaves));
+    }
 }
 
 #[test]

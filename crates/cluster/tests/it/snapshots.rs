@@ -62,7 +62,10 @@ impl Group {
                     assert!(result.is_ok());
                     self.inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));
                 }
-                Output::Reply { .. } | Output::Trace(_) | Output::Difference(_) => {}
+                Output::Reply { .. }
+                | Output::Trace(_)
+                | Output::Trouble(_)
+                | Output::Difference(_) => {}
             }
         }
     }

@@ -52,6 +52,7 @@ impl Admin for Service {
         let (_, mut call) = self.enter(Operation::Verify, Needs::New, request)?;
         let db = self.db.clone();
         let verified = self.run_blocking(&mut call, move || db.verify()).await;
+        self.host.look_for_damage(&verified);
         call.end(verified.map(|verified| v1::VerifyResponse {
             bytes: verified.table_bytes,
             tables: verified.tables,

@@ -153,6 +153,7 @@ impl Service {
     /// Ends a call with its answer. If another node may lead the database by now, whose state may
     /// be newer, the client is told to ask there instead.
     async fn end<M>(&self, call: Call, answer: Result<M>) -> Answered<Response<M>> {
+        self.host.look_for_damage(&answer);
         // A committed write, or a read at a timestamp, stays true on any leader. But after the
         // leadership has ended, the rows may be erased here.
         let reads_newest = call.needs == Needs::New

@@ -10,8 +10,8 @@
 //! therefore costs one batch, and between two batches the server only holds a key and a timestamp.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use base::limits::TRANSACTION_BYTES_MAX;
@@ -31,6 +31,7 @@ use super::{
     status_in_stream,
 };
 use crate::admission::{Permit, Semaphore};
+use crate::host::Host;
 use crate::idle::{IdleTimeouts, Lent};
 use crate::message::SMALL_ANSWER_BYTES;
 
@@ -148,6 +149,7 @@ impl Service {
             batches: 0,
             db: self.db.clone(),
             idle: self.idle.clone(),
+            host: Arc::downgrade(&self.host),
             call: None,
         })
     }
@@ -181,6 +183,8 @@ pub(crate) struct Rows {
     batches: u64,
     db: Db,
     idle: Arc<IdleTimeouts>,
+    /// Is told of damage.
+    host: Weak<Host>,
     call: Option<Call>,
 }
 
@@ -306,6 +310,7 @@ impl Stream for Rows {
             return Poll::Pending;
         }
         let batch = rows.next_batch();
+        rows.host.upgrade().inspect(|host| host.look_for_damage(&batch));
         if rows.plan.left > 0
             && let View::Own(_) = rows.view
             && let Ok(snapshot) = rows.db.at(rows.read_ts)

@@ -11,8 +11,8 @@
 //! Client connections lose and delay messages but do not duplicate them, like TCP. A request
 //! without a response may have been executed, so reads are retried and commits are not; unless
 //! nodes remember commit names. Then a commit is retried until its outcome is known. Now and then
-//! it is sent once more after that, or a read is repeated at another node, and both responses have
-//! to be the same.
+//! it is sent once more after that, also with other writes, or a read is repeated at another node,
+//! and both responses have to be the same.
 
 mod ranges;
 
@@ -41,6 +41,9 @@ const TRIES_MAX: u32 = 30;
 
 /// One in this many responses is compared with a second one.
 const COMPARED: u64 = 8;
+
+/// A key that no workload writes, behind all of theirs.
+const STRAY: &str = "~stray";
 
 /// Maximum number of clients. The remainder of a request's or name's number by it is the client.
 pub(crate) const CLIENTS_MAX: u64 = 256;
@@ -303,15 +306,21 @@ impl Client {
         }
     }
 
-    /// Repeats a commit that has taken effect: the timestamp has to be the same.
+    /// Repeats a commit that has taken effect: the timestamp has to be the same, and nothing more
+    /// may be written.
     async fn ask_again(&self, request: ReplicaRequest, commit_ts: u64) {
-        let to = self.state.borrow().target;
-        match self.ask_replica(to, &request.repeated()).await {
+        let (to, has_splits) = (self.state.borrow().target, self.state.borrow().has_splits);
+        let other = with_other_writes(&request).filter(|_| has_splits);
+        let is_other = other.is_some();
+        match self.ask_replica(to, &other.unwrap_or(request).repeated()).await {
             Reply::Committed { commit_ts: again } => {
                 assert_eq!(again, commit_ts, "a commit took place twice");
             }
             Reply::Conflict => panic!("a commit at {commit_ts} is said not to have taken place"),
             _ => {}
+        }
+        if is_other && let Ok(Snapshot { values, .. }) = self.read(&[STRAY]).await {
+            assert_eq!(values, [None], "a second commit under a name was written in part");
         }
     }
 
@@ -365,6 +374,17 @@ impl Client {
         self.state.borrow_mut().ask = Some(ask);
         Asked(&self.state)
     }
+}
+
+/// Returns another commit under the same name, for every other name: that of a program which has
+/// forgotten its first one. The key with the record stays, and one at the end of all keys is new.
+fn with_other_writes(request: &ReplicaRequest) -> Option<ReplicaRequest> {
+    let &ReplicaRequest::Commit { name, read_ts, ref writes, .. } = request else { return None };
+    let anchor = writes.iter().map(|(key, _)| key).min()?.clone();
+    let writes = [anchor, STRAY.into()].map(|key| (key, Some(Bytes::from("stray")))).into();
+    let other =
+        ReplicaRequest::Commit { name, is_repeated: true, read_ts, reads: Vec::new(), writes };
+    (name / CLIENTS_MAX).is_multiple_of(2).then_some(other)
 }
 
 fn owned(writes: &[(&str, Option<&[u8]>)]) -> Vec<Write> {

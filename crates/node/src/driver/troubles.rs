@@ -1,0 +1,55 @@
+//! What the disk refuses or has spoiled, and the node goes on with.
+
+use raft::Ticks;
+
+use super::Driver;
+
+/// Least time between two lines of the log about troubles, most of which repeat.
+const LOG_EVERY_TICKS: u64 = 10_000;
+
+/// Interval at which a node with a damaged file asks to be taken out.
+const REPORT_EVERY_TICKS: u64 = 2000;
+
+#[derive(Default)]
+pub(super) struct Troubles {
+    log_after: Ticks,
+    left_out: u64,
+    /// The first damage that other threads have met, and when it is reported again.
+    damage: Option<(String, Ticks)>,
+}
+
+impl Troubles {
+    /// Logs a trouble, unless one was logged just now.
+    pub(super) fn log(&mut self, what: &str, now: Ticks) {
+        if now < self.log_after {
+            self.left_out += 1;
+            return;
+        }
+        self.log_after = now.after(LOG_EVERY_TICKS);
+        let left_out = std::mem::take(&mut self.left_out);
+        tracing::warn!(event = "disk_trouble", what, left_out, "it is tried again");
+    }
+
+    pub(super) fn add_damage(&mut self, what: String, now: Ticks) {
+        if self.damage.is_none() {
+            tracing::error!(
+                event = "file_damaged",
+                what,
+                "the node gets its data anew once all others are there"
+            );
+            self.damage = Some((what, now));
+        }
+    }
+}
+
+impl Driver {
+    /// Reports damage, if there is any and it is time.
+    pub(super) fn report_damage(&mut self, now: Ticks) {
+        if let Some((what, due)) = &mut self.troubles.damage
+            && *due <= now
+        {
+            *due = now.after(REPORT_EVERY_TICKS);
+            self.node.report_damage(now, what, &mut self.out);
+        }
+    }
+}
