@@ -23,6 +23,8 @@ use holm_client::ServerStatus;
 use tokio::time::timeout;
 use transaction::check::{check_key_bytes, check_range};
 
+use crate::exit::Failure;
+
 pub(crate) use waiting::{Waiting, runtime};
 
 /// An open database. Clones refer to the same one.
@@ -106,6 +108,16 @@ impl Store {
             .observer(Arc::new(waiting::Notice::default()));
         let db = runtime.block_on(options.open(url))?;
         Ok(Store::Server(Box::new(Waiting::new(runtime, Server { db, admin }))))
+    }
+
+    /// Returns the failure of a commit, with the shard of a conflict or the cycle of a deadlock.
+    pub(crate) fn explain(&self, error: Error) -> Failure {
+        match self {
+            Store::Server(server) if error.is_retryable() => {
+                Failure::new(server.db.explain(&error).to_string())
+            }
+            _ => error.into(),
+        }
     }
 
     /// Returns the names of all keyspaces, sorted.

@@ -1,8 +1,9 @@
 //! The line in which the servers of a database in several shards wait to write.
 //!
-//! All of them write the row with the newest revision. A commit in several shards does not wait for
-//! the lock of that row, so the server that wrote last would win again and again, and the leases of
-//! the others would end. So they first take the lock of a key that has no row.
+//! All of them write the row with the newest revision, and the server that wrote last wins again
+//! and again. The others get the lock of that row only after some attempts, each of which is a
+//! commit in several shards: half as many puts were made so, and some waited for a second. So they
+//! first take the lock of a key that has no row.
 //!
 //! Only fairness depends on this: each commit still checks what it has read.
 

@@ -42,6 +42,9 @@ struct RpcStatus {
 /// Number of shards that an error names.
 const SHARDS_MAX: usize = 100;
 
+/// Number of transactions that the error of a deadlock names.
+const WAITERS_MAX: usize = 16;
+
 const TYPE_URL: &str = "type.googleapis.com/holm.v1.Error";
 
 /// Returns a status with a holm.v1.Error. Texts and keys are truncated if they would not fit into
@@ -78,6 +81,33 @@ pub fn complete(status: Status, own: impl Fn() -> Vec<Bytes>) -> Status {
     }
 }
 
+/// Says in the status of a conflict or deadlock in which shard it was. Others stay as they are.
+pub fn in_shard(said: Status, shard: u64) -> Status {
+    let Some(mut kind) = kind_of(&said) else { return said };
+    let last = match &mut kind {
+        Kind::AttemptsExhausted(exhausted) => {
+            exhausted.last.as_mut().and_then(|it| it.kind.as_mut())
+        }
+        other => Some(other),
+    };
+    match last {
+        Some(Kind::Conflict(conflict)) => conflict.shard = shard,
+        Some(Kind::Deadlock(deadlock)) => {
+            deadlock.cycle.iter_mut().for_each(|waiter| waiter.shard = shard);
+        }
+        _ => return said,
+    }
+    status(said.code(), said.message(), kind)
+}
+
+/// Adds its cycle to the status of a deadlock. `cycle` is only called for one.
+pub fn with_cycle(said: Status, cycle: impl FnOnce() -> Vec<v1::Waiter>) -> Status {
+    let Some(Kind::Deadlock(mut deadlock)) = kind_of(&said) else { return said };
+    deadlock.cycle = cycle();
+    deadlock.cycle.truncate(WAITERS_MAX);
+    status(said.code(), said.message(), Kind::Deadlock(deadlock))
+}
+
 /// Converts an error of the library to a status.
 pub fn to_status(error: &Error) -> Status {
     let (code, kind) = to_wire(error);
@@ -89,7 +119,7 @@ fn to_wire(error: &Error) -> (Code, Kind) {
         Error::Conflict(conflict) => (Code::Aborted, Kind::Conflict(conflict_to_wire(conflict))),
         Error::Deadlock { keyspace, key, parties } => {
             let (key, parties) = (Some(key_name(keyspace, key)), *parties as u32);
-            (Code::Aborted, Kind::Deadlock(v1::Deadlock { key, parties }))
+            (Code::Aborted, Kind::Deadlock(v1::Deadlock { key, parties, cycle: Vec::new() }))
         }
         Error::TooOld { asked, oldest } => {
             let (asked, oldest) = (asked.raw(), oldest.raw());
@@ -167,7 +197,7 @@ pub fn from_status(status: &Status, address: &str) -> Error {
 fn from_wire(kind: Kind, status: &Status, address: &str) -> Error {
     match kind {
         Kind::Conflict(conflict) => Error::Conflict(Box::new(conflict_from_wire(conflict))),
-        Kind::Deadlock(v1::Deadlock { key, parties }) => {
+        Kind::Deadlock(v1::Deadlock { key, parties, .. }) => {
             let (keyspace, key) = name_and_key(key);
             Error::Deadlock { keyspace, key, parties: parties as usize }
         }
@@ -295,6 +325,7 @@ fn conflict_to_wire(conflict: &Conflict) -> v1::Conflict {
         read_ts: read_ts.raw(),
         scanned_start: None,
         scanned_end: None,
+        shard: 0,
     }
 }
 

@@ -103,7 +103,10 @@ fn cut(kind: &mut Kind, most: usize) {
             }
             winner.as_mut().into_iter().for_each(text);
         }
-        Kind::Deadlock(v1::Deadlock { key, .. }) => cut_name(key, most),
+        Kind::Deadlock(v1::Deadlock { key, cycle, .. }) => {
+            cut_name(key, most);
+            cycle.iter_mut().for_each(|waiter| text(&mut waiter.label));
+        }
         Kind::WrongValue(v1::WrongValue { key, what }) => {
             cut_name(key, most);
             text(what);
@@ -231,7 +234,10 @@ mod tests {
                 winner: Some(text()),
                 ..Default::default()
             }),
-            "deadlock" => Kind::Deadlock(v1::Deadlock { key: name(), parties: 2 }),
+            "deadlock" => {
+                let cycle = vec![v1::Waiter { label: text(), shard: u64::MAX }; 16];
+                Kind::Deadlock(v1::Deadlock { key: name(), parties: 2, cycle })
+            }
             "wrong_value" => Kind::WrongValue(v1::WrongValue { key: name(), what: text() }),
             "too_large" => {
                 let (what, advice) = (text(), text());

@@ -51,14 +51,18 @@ pub(crate) struct Sessions {
 
 /// The last lock call of transactions that have ended.
 #[derive(Default)]
-struct Ended {
+pub(crate) struct Ended {
     calls: HashMap<TxnId, u32>,
     /// The oldest first.
     order: VecDeque<TxnId>,
 }
 
 impl Ended {
-    fn add(&mut self, id: TxnId, call: u32) {
+    pub(crate) fn has(&self, id: &TxnId) -> bool {
+        self.calls.contains_key(id)
+    }
+
+    pub(crate) fn add(&mut self, id: TxnId, call: u32) {
         match self.calls.entry(id) {
             Entry::Occupied(mut known) => {
                 let call = call.max(*known.get());
@@ -235,6 +239,11 @@ impl Sessions {
             Kept::Locked(txn) => Some(txn),
             _ => None,
         }
+    }
+
+    /// Returns true if anything is kept for a transaction.
+    pub(crate) fn has(&self, id: &TxnId) -> bool {
+        self.lock().contains_key(id)
     }
 
     /// Rolls back a transaction, even if its lock call has not arrived yet.

@@ -16,6 +16,7 @@ mod etcd;
 mod exit_codes;
 mod files;
 mod hashed;
+mod locks;
 mod merges;
 mod monitoring;
 mod moves;

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{
-    Answer, Batch, Conflict, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId,
-    WatchFrom,
+    Answer, Batch, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId, WatchFrom,
 };
 use protocol::ids::home_of_client;
 use protocol::v1;
@@ -126,12 +125,12 @@ fn a_new_keyspace_is_split_before_it_has_rows() {
 
 /// Runs a test on a database whose keys `a` to `z` are in the shards 2, 3 (from `h`) and 4 (from
 /// `q`), through each node.
-fn in_three_shards(test: impl AsyncFn(Database, Keyspace)) {
+pub(crate) fn in_three_shards(test: impl AsyncFn(Database, Keyspace)) {
     in_shards(&["h", "q"], test);
 }
 
 /// The same with shards that begin at these keys.
-fn in_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace)) {
+pub(crate) fn in_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace)) {
     let bed = Bed::new();
     // The third one commits in two phases: no client can tell, and both can meet.
     let nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
@@ -303,57 +302,6 @@ fn a_transaction_in_one_of_several_shards_is_as_in_a_whole_database() {
 }
 
 #[test]
-fn a_lock_moves_a_transaction_forward_if_its_reads_in_other_shards_are_the_same() {
-    in_three_shards(async |db, keys| {
-        for changed in [None, Some("b"), Some("j5"), Some("r")] {
-            let mut txn = db.begin();
-            txn.get_for_update(&keys, "r").await.unwrap();
-            txn.get(&keys, "b").await.unwrap();
-            txn.scan(&keys, "j".."k").collect().await.unwrap();
-            if let Some(key) = changed {
-                // A commit in several shards does not wait for the lock.
-                let others = Batch::new().put(&keys, "a", "1").put(&keys, "y", "1");
-                db.execute(others.put(&keys, key, "1")).await.unwrap();
-            }
-            db.put(&keys, "m", "new").await.unwrap();
-            let locked = txn.get_for_update(&keys, "m").await;
-            let Some(key) = changed else {
-                assert_eq!(locked.unwrap().as_deref(), Some(&b"new"[..]));
-                txn.get_for_update(&keys, "s").await.unwrap();
-                txn.put(&keys, "m", "newer").unwrap();
-                txn.commit().await.unwrap();
-                continue;
-            };
-            assert_eq!(locked.unwrap_err().as_conflict().unwrap().key, key);
-        }
-        // So those that lock the same keys in the same order wait for each other, and none fails.
-        let mut clients = JoinSet::new();
-        for own in ["b", "c", "d", "e"] {
-            let (db, keys) = (db.clone(), keys.clone());
-            clients.spawn(async move {
-                for _ in 0..10 {
-                    let mut txn = db.begin();
-                    for key in [own, "n", "z"] {
-                        txn.get_for_update(&keys, key).await.unwrap();
-                    }
-                    txn.add(&keys, "n", 1).await.unwrap();
-                    txn.add(&keys, "z", -1).await.unwrap();
-                    // Under load a commit may take too long, and be given up without a winner.
-                    let lost = txn.commit().await.err();
-                    let is_given_up = |it: &Conflict| it.winner_ts == it.read_ts;
-                    assert!(lost.is_none_or(|lost| lost.as_conflict().is_some_and(is_given_up)));
-                }
-            });
-        }
-        clients.join_all().await;
-        let sums = db.transact(async |txn| {
-            Ok((txn.add(&keys, "n", 0).await?, txn.add(&keys, "z", 0).await?))
-        });
-        assert!(matches!(sums.await.unwrap(), (n, z) if n > 0 && n == -z));
-    });
-}
-
-#[test]
 fn names_watches_holds_and_keyspaces_work_in_shards() {
     in_three_shards(async |db, keys| {
         // The outcome under a name of the program's own is in the first shard, whatever it writes.
@@ -466,6 +414,7 @@ fn lifetimes_end_in_all_shards() {
             .unwrap();
         });
     }
+    let position = runtime.block_on(async { Database::open(first).await?.now().await }).unwrap();
     let copy = bed.path.join("copy").display().to_string();
     bed.ok(&["--db", first, "checkpoint", &copy]);
     runtime.block_on(async {
@@ -474,6 +423,56 @@ fn lifetimes_end_in_all_shards() {
         assert!(db.lifetime(&keys, "r").await.unwrap().is_some());
         assert_eq!(db.lifetime(&keys, "j").await.unwrap(), None);
         assert!(db.get(&keys, "j").await.unwrap().is_some());
+        // A reader of the cluster's changes would miss what was deleted after its position.
+        let resumed = db.watch(&keys, .., WatchFrom::After(position)).await;
+        assert!(matches!(resumed, Err(Error::TooOld { .. })), "{:?}", resumed.err());
+    });
+}
+
+/// The client of Rust never sends these.
+#[test]
+fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let url = nodes[0].url();
+    ["a", "b", "r", "s"].iter().for_each(|key| _ = bed.ok(&["--db", &url, "put", key, "1"]));
+    bed.ok(&["--db", &url, "cluster", "split", "h"]);
+    leaders(&bed, &nodes[0], 2);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let address = Endpoint::from_shared(format!("http://{}", nodes[0].address)).unwrap();
+        let mut client = DatabaseClient::new(address.connect().await.unwrap());
+        let (keyspace, since) = ("default".to_string(), Some(0));
+        let scan =
+            v1::ScanRequest { keyspace, since, limit: 1, reverse: true, ..Default::default() };
+        let (mut batches, mut keys) = (client.scan(scan).await.unwrap().into_inner(), Vec::new());
+        while let Some(batch) = batches.message().await.unwrap() {
+            keys.extend(batch.rows.into_iter().map(|row| row.key));
+        }
+        assert_eq!(keys, ["a", "b", "r", "s"]);
+
+        let start = client.begin(v1::BeginRequest::default()).await.unwrap().get_ref().read_ts;
+        let ends = |key: &'static str| v1::Write { key: key.into(), value: Some("1".into()) };
+        let writes = ["default/b", "default/r", "default/missing"].map(ends).into();
+        let asked = v1::CommitRequest {
+            id: Some(v1::TxnId { start, home: home_of_client(7), nonce: 1 }),
+            writes: vec![v1::WriteSet { keyspace: "/lifetimes".into(), writes }],
+            anchored: true,
+            ..Default::default()
+        };
+        client.commit(asked).await.unwrap();
+
+        // A lock call that its rollback has overtaken, in shards that have had no locks.
+        let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 2 });
+        client.rollback(v1::RollbackRequest { id, route: None }).await.unwrap();
+        for key in ["a", "s"] {
+            let keys = vec![v1::Keys { keyspace: "default".into(), keys: vec![key.into()] }];
+            let late = v1::LockKeysRequest { id, keys, number: 1, ..Default::default() };
+            assert_eq!(client.lock_keys(late).await.unwrap_err().code(), Code::FailedPrecondition);
+        }
+    });
+    wait_for(|| match bed.ok(&["--db", &url, "scan"]) {
+        left if left == "a\t1\ns\t1\n" => Ok(()),
+        left => Err(left.into()),
     });
 }
 
@@ -564,65 +563,6 @@ fn transactions_that_only_write_the_same_keys_all_commit() {
 }
 
 #[test]
-fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
-    in_shards(&["b", "h", "i", "q", "r"], async |db, keys| {
-        for parties in 2..=6 {
-            let wanted = ["a", "h", "q", "b", "i", "r"];
-            let mut begun = Vec::new();
-            for key in &wanted[..parties] {
-                let mut txn = db.transaction().label(*key).begin();
-                txn.get_for_update(&keys, key).await.unwrap();
-                begun.push(txn);
-            }
-            // Each wants what the next one has.
-            let mut running = JoinSet::new();
-            for (n, mut txn) in begun.into_iter().enumerate() {
-                let keys = keys.clone();
-                running.spawn(async move {
-                    let next = wanted[(n + 1) % parties];
-                    txn.get_for_update(&keys, next).await?;
-                    txn.put(&keys, next, "1")?;
-                    txn.commit().await
-                });
-            }
-            let ended = running.join_all().await;
-            let failed: Vec<_> = ended.iter().filter_map(|ended| ended.as_ref().err()).collect();
-            let [Error::Deadlock { parties: seen, .. }] = failed[..] else { panic!("{ended:?}") };
-            assert_eq!(*seen, parties);
-        }
-    });
-}
-
-#[test]
-fn a_commit_that_waits_for_a_lock_can_be_part_of_a_deadlock() {
-    in_three_shards(async |db, keys| {
-        let mut begun = Vec::new();
-        for key in ["r", "a", "s"] {
-            let mut txn = db.transaction().label(key).begin();
-            txn.get_for_update(&keys, key).await.unwrap();
-            begun.push(txn);
-        }
-        let [mut old, mut middle, mut young] = <[_; 3]>::try_from(begun).ok().unwrap();
-        // The youngest writes in one shard only, and waits there with its commit.
-        let committing = async {
-            young.put(&keys, "r", "1")?;
-            young.commit().await
-        };
-        let waiting = async {
-            old.get_for_update(&keys, "a").await?;
-            old.commit().await
-        };
-        let behind = async {
-            middle.get_for_update(&keys, "s").await?;
-            middle.commit().await
-        };
-        let (young, old, middle) = tokio::join!(committing, waiting, behind);
-        assert!(matches!(young, Err(Error::Deadlock { parties: 3, .. })), "{young:?}");
-        assert!(old.is_ok() && middle.is_ok(), "{old:?} {middle:?}");
-    });
-}
-
-#[test]
 fn each_node_lists_the_sizes_of_all_shards() {
     let bed = Bed::new();
     let nodes = three(&bed);
@@ -644,46 +584,6 @@ fn each_node_lists_the_sizes_of_all_shards() {
             }
         });
     }
-}
-
-#[test]
-fn transactions_with_locks_are_listed() {
-    let bed = Bed::new();
-    let nodes = three(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    bed.ok(&["--db", &nodes[0].url(), "cluster", "split", "h"]);
-    leaders(&bed, &nodes[0], 2);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
-        let db = Database::open(&nodes[1].url()).await.unwrap();
-        let keys = db.keyspace("default").await.unwrap();
-        loop {
-            let mut holder = db.transaction().label("holder").begin();
-            holder.get_for_update(&keys, "r").await.unwrap();
-            let waiter = tokio::spawn({
-                let (db, keys) = (db.clone(), keys.clone());
-                async move {
-                    let mut waiter = db.transaction().label("waiter").begin();
-                    waiter.get_for_update(&keys, "r").await
-                }
-            });
-            let is_listed = wait_for(|| {
-                let said = bed.ok(&["--db", &nodes[2].url(), "cluster", "transactions"]);
-                let has = |what: &str| said.contains(what);
-                match has("holds 1 lock") && has("waits for default/r, locked by holder") {
-                    true => Ok(true),
-                    // The shard has got another leader, which does not know the lock.
-                    false if waiter.is_finished() => Ok(false),
-                    false => Err(said.clone().into()),
-                }
-            });
-            if is_listed {
-                holder.commit().await.unwrap();
-                waiter.await.unwrap().unwrap();
-                break;
-            }
-        }
-    });
 }
 
 #[test]

@@ -38,6 +38,7 @@ mod holds;
 pub(crate) mod http;
 mod keyspaces;
 mod leader;
+mod losses;
 mod names;
 pub(crate) mod nodes;
 mod overlay;
@@ -75,6 +76,7 @@ use self::alive::Alive;
 use self::failure::{Meaning, Next, Progress, meaning};
 use self::greeting::silence;
 use self::leader::Heard;
+use self::losses::Losses;
 use self::names::Anchors;
 use self::nodes::{Node, Nodes, Transport};
 use self::stream::{Open, Patience, received};
@@ -101,6 +103,7 @@ pub(crate) struct Remote {
     began: Instant,
     alive: Arc<Alive>,
     anchors: Anchors,
+    pub(crate) losses: Losses,
     /// Sends the addresses of leaders, as given by other nodes, to the task that tries them.
     leaders: mpsc::Sender<Heard>,
     /// The nodes that lead shards.
@@ -201,6 +204,7 @@ impl Remote {
             began: Instant::now(),
             alive: Arc::default(),
             anchors: Anchors::default(),
+            losses: Losses::default(),
             leaders,
             shards: Shards::default(),
         });
@@ -228,7 +232,10 @@ impl Remote {
                 }
                 Ok(answer.into_inner())
             }
-            Ok(Err(status)) => Err(meaning(&status, &node.address)),
+            Ok(Err(status)) => {
+                self.losses.note(&status);
+                Err(meaning(&status, &node.address))
+            }
             Err(_) => Err(Meaning::silent(&node.address, limit)),
         }
     }

@@ -428,6 +428,7 @@ impl Transaction {
             label: self.settings.label.as_deref().unwrap_or_default().to_string(),
             number: self.lock_calls,
             anew: false,
+            only_held: false,
         })
     }
 

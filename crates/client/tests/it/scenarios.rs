@@ -218,7 +218,7 @@ async fn of_two_that_wait_for_each_other_one_is_rolled_back() {
     for target in [Target::Embedded, Target::Server] {
         let world = World::new(target).await;
         let (db, keys) = (world.client.clone(), world.client.keyspace("k").await.unwrap());
-        let (mut a, mut b) = (db.begin(), db.begin());
+        let (mut a, mut b) = (db.transaction().label("a").begin(), db.begin());
         a.get_for_update(&keys, "x").await.unwrap();
         b.get_for_update(&keys, "y").await.unwrap();
         let other = tokio::spawn({
@@ -241,6 +241,13 @@ async fn of_two_that_wait_for_each_other_one_is_rolled_back() {
             Ok(_) => false,
         });
         assert_eq!(victims.count(), 1, "{ends:?}");
+        let error = ends.iter().find_map(|(locked, _)| locked.as_ref().err()).unwrap();
+        let cycle = match was_ended {
+            true => r#"one without a label, "a""#,
+            false => r#""a", one without a label"#,
+        };
+        let explained = format!("{error} (each waited for the next: {cycle})");
+        assert_eq!(db.explain(error).to_string(), explained);
         assert!(ends.iter().all(|(locked, ended)| locked.is_err() == *ended), "{ends:?}");
         // All locks were released.
         db.begin().get_for_update(&keys, "x").await.unwrap();

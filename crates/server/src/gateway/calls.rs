@@ -21,7 +21,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::asked::Messages;
 use super::map::Touched;
 use super::rows::part;
-use super::{Gateway, Shard};
+use super::several::txn_id;
+use super::{Gateway, Led, Shard};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader};
 use crate::service::{Answered, key_range, moved};
@@ -192,6 +193,10 @@ impl Database for Gateway {
         request: Request<ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (head, mut asked) = self.enter(Operation::Scan, request)?;
+        if asked.since.is_some() {
+            // They have no effect then.
+            (asked.limit, asked.reverse) = (0, false);
+        }
         let id = self.keyspace(&asked.keyspace).await?;
         let (mut keys, mut shards) = self.ranged(id, asked.range.as_ref(), asked.route.as_ref())?;
         if let Some(behind) = asked.behind.as_ref().filter(|_| shards.len() > 1) {
@@ -229,7 +234,7 @@ impl Database for Gateway {
         let (head, mut asked) = self.enter(Operation::Commit, request)?;
         let has_lifetimes = asked.writes.iter().any(|set| set.keyspace == LIFETIMES);
         if has_lifetimes {
-            self.write_lifetimes(&head, &mut asked.writes).await?;
+            self.write_lifetimes(&head, &mut asked).await?;
         }
         let written = asked.writes.iter().flat_map(|WriteSet { keyspace, writes }| {
             writes.iter().map(|write| (&**keyspace, &write.key[..]))
@@ -278,7 +283,7 @@ impl Database for Gateway {
         let shards = touched.all()?;
         match shards[..] {
             [shard] if self.records_in(shard, asked.id.as_ref(), asked.anchored)? => {
-                self.ask(shard, &head, asked).await
+                self.execute_in_one(shard, &head, asked).await
             }
             _ => self.execute_in(&shards, &head, asked).await,
         }
@@ -319,6 +324,9 @@ impl Database for Gateway {
             .iter()
             .flat_map(|Keys { keyspace, keys }| keys.iter().map(|key| (&**keyspace, &key[..])));
         let shards = self.touched(&asked.reads, locked.collect()).await?.all()?;
+        if let ([shard], true) = (&shards[..], asked.only_held) {
+            return self.lock_held(shard, &head, asked).await;
+        }
         self.note_locks(asked.id);
         match shards[..] {
             [shard] => self.lock_in(shard, &head, asked).await,
@@ -333,7 +341,7 @@ impl Database for Gateway {
         let (head, asked) = self.enter(Operation::KeepAlive, request)?;
         // It is not known which shards the transactions have read, or hold locks in.
         let mut is_alive = vec![true; asked.transactions.len()];
-        for answer in self.ask_any(&head, asked).await? {
+        for answer in self.ask_any(&head, asked, |_| true).await? {
             is_alive.iter_mut().zip(answer.is_alive).for_each(|(all, here)| *all &= here);
         }
         Ok(Response::new(KeepAliveResponse { is_alive }))
@@ -344,7 +352,14 @@ impl Database for Gateway {
         request: Request<RollbackRequest>,
     ) -> Result<Response<RollbackResponse>, Status> {
         let (head, asked) = self.enter(Operation::Rollback, request)?;
-        self.ask_any(&head, asked).await?;
+        // The name is kept for lock calls that come late: once, and not by a thousand shards.
+        let id = txn_id(asked.id);
+        if asked.route.is_none_or(|route| route.shard == 0) {
+            self.lockers.rolled_back().add(id, u32::MAX);
+        }
+        let concerns =
+            |led: &Led| self.node.may_have_locks(led.place.shard) || led.service.sessions.has(&id);
+        self.ask_any(&head, asked, concerns).await?;
         Ok(Response::new(RollbackResponse {}))
     }
 

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use holm::{Error, KeyspaceName};
 use node::WideCommit;
+use prost::Message;
 use protocol::anchor::{of_operations, to_wire};
 use protocol::error::{from_status, to_status};
 use protocol::v1::database_server::Database;
@@ -28,7 +29,8 @@ use transaction::check::add_to_counter;
 use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
-use super::several::{Admitted, engine_key, label};
+use super::held::Held;
+use super::several::{Admitted, engine_key, keys_of, label};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
 use crate::observe::Operation;
@@ -82,6 +84,11 @@ impl Gateway {
             self.admit(head, Operation::Execute, Needs::New, asked)?;
         call.label.clone_from(&asked.label);
         call.items = asked.operations.len() as u64;
+        // Before the reads, which would be outdated by the holders. After a deadlock it goes on
+        // without locks: operations do not end with one.
+        let mut held = Held::new(self, asked.id, &asked.label);
+        held.wait(shards, head, || (self.named_keys(&asked.operations), asked.encoded_len()))
+            .await?;
         let read_ts = match asked.id.filter(|_| asked.operations.iter().all(is_blind)) {
             // The shard with its record asks for the time.
             Some(id) => Timestamp::from_raw(id.start),
@@ -98,6 +105,10 @@ impl Gateway {
             }
         };
         let id = named(asked.id).map_err(|error| to_status(&error))?;
+        let is_range = |it: &v1::Operation| matches!(it.action, Some(Action::DeleteRange(_)));
+        if asked.operations.iter().any(is_range) {
+            held.wait(shards, head, || keys_of(&reads, &writes)).await?;
+        }
         let commit = WideCommit {
             id,
             read_ts,
@@ -110,13 +121,30 @@ impl Gateway {
         };
         let ts = match self.drive(commit, shards).await? {
             Ok(ts) => ts,
-            Err(error) => return call.end(Err(error)),
+            Err(failed) => return failed.end(call),
         };
         match ts <= read_ts {
             // It had committed before.
             true => self.answer_again(head, &asked.operations, ts, call).await,
             false => Ok(self.point_to(anchor, executed.end(ts, call)?)),
         }
+    }
+
+    /// Returns the engine's keys that operations write, but for those of ranges.
+    fn named_keys(&self, operations: &[v1::Operation]) -> Vec<Bytes> {
+        let mut keyspace = None;
+        let keys = operations.iter().filter_map(|operation| {
+            if !operation.keyspace.is_empty() {
+                keyspace = self.names.find(&operation.keyspace);
+            }
+            match operation.action.as_ref()? {
+                Action::Put(v1::Write { key, .. })
+                | Action::Add(v1::Add { key, .. })
+                | Action::Delete(key) => Some(keyspace?.encode(key).into()),
+                _ => None,
+            }
+        });
+        keys.collect()
     }
 
     /// Answers with what a committed transaction saw: the state just before its commit.

@@ -18,6 +18,7 @@
 //!   transaction that deletes it has read both, so a later value is a conflict.
 //! * A row by key has a row by time with the same time.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
@@ -27,11 +28,14 @@ use futures_util::future::try_join_all;
 use holm::lifetime_rows::{check_key, row_by_key, row_by_time, rows_from};
 use holm::{Due, Error, TxnId};
 use node::WideCommit;
+use protocol::anchor::of_writes;
 use protocol::error::{kind_of, to_status};
 use protocol::ids::home_of_client;
 use protocol::lifetimes::{self, LIFETIMES};
 use protocol::v1::error::Kind;
-use protocol::v1::{GetRequest, GetResponse, OpenKeyspaceRequest, Write, WriteSet};
+use protocol::v1::{
+    CommitRequest, GetRequest, GetResponse, OpenKeyspaceRequest, ReadSet, Write, WriteSet,
+};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -51,6 +55,12 @@ const LOOK_AT_ALL_EVERY: Duration = Duration::from_secs(10);
 
 /// For how long an answer about the clock or the keyspace is good.
 const ASK_EVERY: Duration = Duration::from_secs(10);
+
+/// The same about the keyspace, at the node that will have its rows once there is one.
+const ASK_SOON: Duration = Duration::from_millis(500);
+
+/// Is in the shard in which each new ordered keyspace begins: the last number for one.
+const NOT_USED_YET: KeyspaceId = KeyspaceId(u32::MAX >> 1);
 
 /// What a node knows between one search for due keys and the next.
 #[derive(Default)]
@@ -76,19 +86,37 @@ impl Gateway {
     pub(super) async fn write_lifetimes(
         &self,
         head: &Head,
-        writes: &mut Vec<WriteSet>,
+        asked: &mut CommitRequest,
     ) -> Answered<()> {
+        let is_lifetimes = |set: &mut WriteSet| set.keyspace == LIFETIMES;
+        let given: Vec<_> = asked.writes.extract_if(.., is_lifetimes).collect();
+        // Its client asks for the outcome with a key that it has written itself.
+        asked.anchored &= of_writes(&asked.writes).is_some();
+        let mut is_put = HashMap::new();
+        for WriteSet { keyspace, writes } in &asked.writes {
+            let id = self.keyspace(keyspace).await?;
+            is_put.extend(writes.iter().map(|it| (id.encode(&it.key), it.value.is_some())));
+        }
+        // A short request can name many large values.
+        let mut again = transaction::WriteSet::default();
+        let mut room = self.host.semaphores.request_bytes.enter(0).map_err(|it| failed(&it))?;
         let mut rows = Vec::new();
-        for Write { key, value } in
-            writes.iter().filter(|set| set.keyspace == LIFETIMES).flat_map(|set| &set.writes)
-        {
+        for Write { key, value } in given.iter().flat_map(|set| &set.writes) {
             let Some(value) = value else { continue };
             let (keyspace, key) = lifetimes::named_key(key).map_err(|error| failed(&error))?;
             let lifetime = lifetimes::from_text(value).map_err(|error| failed(&error))?;
             check_key(key).map_err(|error| failed(&error))?;
-            rows.push((self.keyspace(keyspace).await?.encode(key), lifetime.as_millis()));
+            let engine_key = self.keyspace(keyspace).await?.encode(key);
+            if !is_put.contains_key(&engine_key) {
+                let value = self.write_again(head, asked, keyspace, key).await?;
+                is_put.insert(engine_key.clone(), value.is_some());
+                let counted = room.grow(value.as_ref().map_or(0, Bytes::len));
+                let counted = counted.and_then(|()| again.write(engine_key.clone().into(), value));
+                counted.map_err(|error| failed(&error))?;
+            }
+            let is_there = is_put[&engine_key];
+            rows.extend(is_there.then_some((engine_key, lifetime.as_millis())));
         }
-        writes.retain(|set| set.keyspace != LIFETIMES);
         if rows.is_empty() {
             return Ok(());
         }
@@ -111,8 +139,30 @@ impl Gateway {
             given
                 .push(Write { key: row_by_time(until_ms, &key).into(), value: Some(Bytes::new()) });
         }
-        writes.push(WriteSet { keyspace: LIFETIMES.to_string(), writes: given });
+        asked.writes.push(WriteSet { keyspace: LIFETIMES.to_string(), writes: given });
         Ok(())
+    }
+
+    /// Has a commit read a key and write its value again, since a lifetime is for the value with
+    /// the same timestamp. Returns the value.
+    async fn write_again(
+        &self,
+        head: &Head,
+        asked: &mut CommitRequest,
+        keyspace: &str,
+        key: &[u8],
+    ) -> Answered<Option<Bytes>> {
+        if asked.read_ts == 0 {
+            asked.read_ts = self.now(head).await?.raw();
+        }
+        let read_ts = Timestamp::from_raw(asked.read_ts);
+        let value = self.read(head, keyspace, key.to_vec(), read_ts).await?.value;
+        let (keyspace, key) = (keyspace.to_string(), Bytes::copy_from_slice(key));
+        let keys = vec![key.clone()];
+        asked.reads.push(ReadSet { keyspace: keyspace.clone(), keys, ranges: Vec::new() });
+        let written = WriteSet { keyspace, writes: vec![Write { key, value: value.clone() }] };
+        asked.writes.extend(value.is_some().then_some(written));
+        Ok(value)
     }
 
     /// Answers a read of a lifetime: that of a key, or a row for another node.
@@ -225,7 +275,9 @@ impl Gateway {
     /// Deletes keys whose time is over, as far as this node leads the shards with their rows in
     /// order of time. Returns true if there may be more.
     pub(crate) async fn end_lifetimes(&self, known: &mut Ending) -> Answered<bool> {
-        if is_recent(known.had_none, ASK_EVERY) {
+        let gets_rows = |shard: &super::Shard| matches!(shard.at, At::Here(_));
+        let is_first_to_know = self.find(&NOT_USED_YET.prefix()).is_ok_and(gets_rows);
+        if is_recent(known.had_none, if is_first_to_know { ASK_SOON } else { ASK_EVERY }) {
             return Ok(false);
         }
         let Some(rows) = self.find_lifetimes().await? else {
@@ -336,7 +388,7 @@ impl Gateway {
             commit.reads.add_point(rows.encode(&by_key).into());
         }
         commit.anchor = commit.writes.entries().next().map(|(key, _)| key.clone());
-        self.drive(commit, &touched.all()?).await
+        Ok(self.drive(commit, &touched.all()?).await?.map_err(|failed| failed.error))
     }
 }
 

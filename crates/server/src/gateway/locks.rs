@@ -7,27 +7,31 @@
 //! other reads then confirm that those are the same at the new timestamp, or it is a conflict.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holm::{Conflict, Error, KeyspaceName, Touched, TxnId};
-use protocol::error::to_status;
+use protocol::anchor::{of_writes, to_wire};
+use protocol::error::{to_status, with_cycle};
 use protocol::v1::database_server::Database;
+use protocol::v1::operation::Action;
 use protocol::v1::transaction_status_response::State;
 use protocol::v1::{
-    Anchor, CheckRequest, CommitRequest, CommitResponse, Keys, LockKeysRequest, LockKeysResponse,
-    MaybeValue, ReadSet, RollbackRequest, TransactionStatusRequest,
+    Anchor, CheckRequest, CommitRequest, CommitResponse, ExecuteRequest, ExecuteResponse, Keys,
+    LockKeysRequest, LockKeysResponse, MaybeValue, ReadSet, RollbackRequest, RunningTransaction,
+    TransactionStatusRequest, Waiter,
 };
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 use super::several::txn_id;
 use super::waits::Circle;
-use super::{Gateway, Head, Shard, waits};
+use super::{At, Gateway, Head, Shard, waits};
 use crate::service::{Answered, moved};
+use crate::sessions::Ended;
 
 /// The transactions that have taken locks, and when they took the last one: if they commit in
 /// several shards, the locks have to be released there. A shard releases those of a lost client by
@@ -35,6 +39,8 @@ use crate::service::{Answered, moved};
 #[derive(Default)]
 pub(crate) struct Lockers {
     known: Mutex<HashMap<TxnId, Instant>>,
+    /// Transactions that were rolled back, for the shards that were not told: they had no locks.
+    rolled_back: Mutex<Ended>,
     pub(super) last: waits::Last,
 }
 
@@ -48,6 +54,10 @@ impl Lockers {
         known.insert(id, now);
     }
 
+    pub(super) fn rolled_back(&self) -> MutexGuard<'_, Ended> {
+        self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn remove(&self, id: &TxnId) -> bool {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(id).is_some()
     }
@@ -55,6 +65,16 @@ impl Lockers {
 
 /// A key to lock: its position in the request, its keyspace, and the key.
 type Wanted<'a> = (usize, &'a str, &'a Bytes);
+
+/// Returns the key beside which the outcome of a commit is asked for.
+pub(super) fn anchor_of(asked: &CommitRequest) -> Option<Anchor> {
+    of_writes(&asked.writes).filter(|_| asked.anchored).map(to_wire)
+}
+
+fn rollback(TxnId { start, home, nonce }: TxnId) -> RollbackRequest {
+    let id = Some(protocol::v1::TxnId { start: start.raw(), home, nonce });
+    RollbackRequest { id, ..Default::default() }
+}
 
 /// Leases after which it is forgotten that a transaction has taken a lock.
 const LEASES: u32 = 3;
@@ -172,6 +192,13 @@ impl Gateway {
         asked: LockKeysRequest,
     ) -> Answered<Response<LockKeysResponse>> {
         let id = txn_id(asked.id);
+        if let At::Here(_) = shard.at {
+            // First, so that a rollback is either known here, or told to the shard.
+            self.node.note_locks(shard.place.shard);
+            if self.lockers.rolled_back().has(&id) {
+                return Err(to_status(&Error::Finished));
+            }
+        }
         match self.unless_deadlock(id, self.ask(shard, head, asked)).await {
             Ok(locked) => locked,
             Err(circle) => {
@@ -185,11 +212,13 @@ impl Gateway {
     async fn resolved(&self, circle: Circle) -> Status {
         let parties = circle.len();
         let wait = circle.first().and_then(|first| first.waits.clone()?.key);
+        let waiter = |it: &RunningTransaction| Waiter { label: it.label.clone(), shard: it.shard };
+        let cycle = circle.iter().map(waiter).collect();
         self.host.deadlocks.add(circle);
         let Anchor { keyspace, key } = wait.unwrap_or_default();
         let id = self.keyspace(&keyspace).await.unwrap_or(KeyspaceId::CATALOGUE);
         let keyspace = KeyspaceName { id, name: Some(keyspace.into()) };
-        to_status(&Error::Deadlock { keyspace, key, parties })
+        with_cycle(to_status(&Error::Deadlock { keyspace, key, parties }), || cycle)
     }
 
     /// Has one shard commit a transaction. It may wait there for a lock, and have others elsewhere.
@@ -199,28 +228,56 @@ impl Gateway {
         head: &Head,
         asked: CommitRequest,
     ) -> Answered<Response<CommitResponse>> {
-        let (id, anchored) = (asked.id, asked.anchored);
-        let first = asked
-            .writes
-            .first()
-            .and_then(|set| Some((set.keyspace.clone(), set.writes.first()?.key.clone())));
+        let (id, anchor) = (asked.id, anchor_of(&asked));
         let circle = match self.unless_deadlock(txn_id(id), self.ask(shard, head, asked)).await {
             Ok(committed) => return committed,
             Err(circle) => circle,
         };
-        let (keyspace, key) = first.unwrap_or_default();
-        let anchor = anchored.then_some(Anchor { keyspace, key });
         // It may have got the lock in this moment.
+        match self.settle(head, id, anchor).await? {
+            Some(committed) => Ok(committed),
+            None => Err(self.resolved(circle).await),
+        }
+    }
+
+    /// Ends a commit because of a deadlock, and releases its locks. Returns its answer if it has
+    /// committed before that.
+    pub(super) async fn settle(
+        &self,
+        head: &Head,
+        id: Option<protocol::v1::TxnId>,
+        anchor: Option<Anchor>,
+    ) -> Answered<Option<Response<CommitResponse>>> {
         let asked = TransactionStatusRequest { route: None, id, settle: true, anchor };
         let ended = self.transaction_status(head.with(asked)).await;
-        let ended = ended.map_err(|_| moved())?.into_inner();
-        if ended.state() == State::Committed {
-            let commit_ts = ended.commit_ts;
-            return Ok(Response::new(CommitResponse { commit_ts, pause_ms: 0 }));
-        }
         self.note_locks(id);
         self.release(txn_id(id));
-        Err(self.resolved(circle).await)
+        let ended = ended.map_err(|_| moved())?.into_inner();
+        let committed = CommitResponse { commit_ts: ended.commit_ts, pause_ms: 0 };
+        Ok((ended.state() == State::Committed).then(|| Response::new(committed)))
+    }
+
+    /// Has one shard run operations. If they write several keys, they may hold the lock of one
+    /// while they wait for another, and so be part of a cycle through other shards.
+    pub(super) async fn execute_in_one(
+        &self,
+        shard: &Shard,
+        head: &Head,
+        asked: ExecuteRequest,
+    ) -> Answered<Response<ExecuteResponse>> {
+        if let [only] = &asked.operations[..]
+            && !matches!(only.action, Some(Action::DeleteRange(_)))
+        {
+            return self.ask(shard, head, asked).await;
+        }
+        match self.unless_deadlock(txn_id(asked.id), self.ask(shard, head, asked)).await {
+            Ok(executed) => executed,
+            Err(circle) => {
+                // The locks have ended with the call, and the client sends it again.
+                self.host.deadlocks.add(circle);
+                Err(Status::unavailable("it has given way in a deadlock: ask again"))
+            }
+        }
     }
 
     /// Returns the part of a read set that is in a shard.
@@ -243,22 +300,26 @@ impl Gateway {
 
     /// Releases the locks of a transaction in all shards, if it has taken any.
     fn release(&self, id: TxnId) {
-        self.release_in(self.shards().iter(), id);
+        if self.lockers.remove(&id) {
+            let gateway = self.clone();
+            // If a call fails, the locks end with their lease.
+            tokio::spawn(async move { gateway.rollback(Head::default().with(rollback(id))).await });
+        }
     }
 
     /// The same in some shards. A commit reads or writes all keys that it has locked.
     pub(super) fn release_in<'s>(&self, shards: impl Iterator<Item = &'s Shard>, id: TxnId) {
-        if !self.lockers.remove(&id) {
-            return;
+        if self.lockers.remove(&id) {
+            self.roll_back_in(shards.map(|shard| shard.place.shard).collect(), id);
         }
-        let numbers: HashSet<u64> = shards.map(|shard| shard.place.shard).collect();
+    }
+
+    /// Has the shards with these numbers release the locks of a transaction, in the background.
+    pub(super) fn roll_back_in(&self, numbers: HashSet<u64>, id: TxnId) {
         let gateway = self.clone();
         tokio::spawn(async move {
-            let TxnId { start, home, nonce } = id;
-            let id = Some(protocol::v1::TxnId { start: start.raw(), home, nonce });
-            let (head, asked) = (Head::default(), RollbackRequest { id, ..Default::default() });
+            let (head, asked) = (Head::default(), rollback(id));
             let shards = gateway.shards().iter().filter(|it| numbers.contains(&it.place.shard));
-            // If a call fails, the locks end with their lease.
             join_all(shards.map(|shard| gateway.ask(shard, &head, asked))).await;
         });
     }

@@ -24,6 +24,7 @@ mod calls;
 mod copy;
 mod execute;
 mod feeds;
+mod held;
 mod lifetimes;
 mod locks;
 mod map;
@@ -43,7 +44,7 @@ use futures_util::future::join_all;
 use holm::Error;
 use http::header::AUTHORIZATION;
 use node::{Node, NodeId};
-use protocol::error::{from_status, to_status};
+use protocol::error::{from_status, in_shard, to_status};
 use protocol::{keyspaces, v1};
 use tokio::sync::oneshot;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -208,7 +209,7 @@ impl Led {
     }
 }
 
-/// Says in a refusal which shard has too much to do, or no space.
+/// Says in a refusal which shard has a conflict, too much to do, or no space.
 fn named(status: Status, place: Place, node: NodeId) -> Status {
     let at = format!("shard {} at node {node}", place.shard);
     let named = match from_status(&status, "") {
@@ -218,7 +219,7 @@ fn named(status: Status, place: Place, node: NodeId) -> Status {
         Error::MemoryFull { used, budget, cause } => {
             Error::MemoryFull { used, budget, cause: format!("{at}: {cause}") }
         }
-        _ => return status,
+        _ => return in_shard(status, place.shard),
     };
     to_status(&named)
 }
@@ -367,12 +368,34 @@ impl Gateway {
     }
 
     /// As [`Gateway::ask_all`], for a call that does not need all of them: a shard without a leader
-    /// must not hold up the others.
-    async fn ask_any<M: Asked>(&self, head: &Head, message: M) -> Answered<Vec<M::Answer>> {
+    /// must not hold up the others. Each node gets it once, for the shards that it leads and that
+    /// it `concerns`.
+    async fn ask_any<M: Asked>(
+        &self,
+        head: &Head,
+        mut message: M,
+        concerns: impl Fn(&Led) -> bool,
+    ) -> Answered<Vec<M::Answer>> {
+        // Earlier programs send a call for each shard.
+        let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
+        let is_wanted = |shard: &&Shard| match &shard.at {
+            _ if named != 0 => shard.place.shard == named,
+            At::Here(led) => concerns(led),
+            At::There(_) => false,
+            At::Nowhere => true,
+        };
+        let shards = self.shards().iter().filter(is_wanted);
+        let here = join_all(shards.map(|shard| self.ask(shard, head, message.clone())));
+        let is_for_all = named == 0 && !head.was_forwarded();
+        let others = if is_for_all { self.other_leaders() } else { Vec::new() };
+        let there = join_all(others.iter().map(|leader| async {
+            M::there(leader, head, message.clone()).await.map_err(|status| leader.explain(&status))
+        }));
+        let (here, there) = tokio::join!(here, there);
         let (mut answers, mut failed) = (Vec::new(), None);
-        for answer in self.ask_all(head, message).await {
+        for answer in here.into_iter().chain(there) {
             match answer {
-                Ok(answer) => answers.push(answer),
+                Ok(answer) => answers.push(answer.into_inner()),
                 Err(status) => failed = Some(status),
             }
         }

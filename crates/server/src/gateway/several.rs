@@ -1,17 +1,23 @@
 //! Commits in several shards. The nodes drive them among themselves ([`node::WideCommit`]).
 
+use std::time::Duration;
+
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
-use holm::TxnId;
-use node::{WideCommit, WideOutcome};
+use holm::{Conflict, Error, TxnId};
+use node::{Awaited, WideCommit, WideOutcome};
 use protocol::anchor::of_writes;
-use protocol::error::to_status;
+use protocol::error::{in_shard, to_status};
 use protocol::v1;
 use tokio::sync::oneshot;
-use tonic::Response;
+use tokio::time::timeout;
+use tonic::{Response, Status};
 use transaction::check::{check_key, check_value};
+use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
+use super::held::Held;
+use super::locks::anchor_of;
 use super::map::several_shards;
 use super::{Gateway, Head, Shard};
 use crate::identity::Asks;
@@ -22,9 +28,40 @@ use crate::service::{Answered, Call, Needs, Place, moved, txn_id as named};
 /// Stands for several shards: no shard has this number.
 const SEVERAL: Place = Place { shard: 0, epoch: 0 };
 
-/// What is said of a commit that some shard has not taken in time.
-const NOT_DONE: &str = "a shard has no leader, is overloaded or has a full disk: ask again, and \
-                        see `holm cluster shards`";
+/// Time after which it is looked up what a commit waits for: a little before others give it up.
+const SLOW: Duration = Duration::from_millis(200);
+
+/// Why a transaction will never commit.
+pub(super) struct Failed {
+    pub(super) error: Error,
+    /// The shard of its conflict; 0 if there is none.
+    shard: u64,
+}
+
+impl Failed {
+    /// Ends the call with the error.
+    pub(super) fn end<A>(self, call: Call) -> Answered<Response<A>> {
+        call.end(Err(self.error)).map_err(|status| in_shard(status, self.shard))
+    }
+}
+
+/// Says why a commit was not done in time, from the shard that it has waited for.
+fn not_done(awaited: Option<(&Shard, bool)>) -> String {
+    let what = match awaited {
+        Some((Shard { place, leader, .. }, true)) => {
+            format!("shard {} at node {leader} is overloaded or has a full disk", place.shard)
+        }
+        Some((shard, false)) => format!("shard {} does not answer", shard.place.shard),
+        None => "a shard has no leader, is overloaded or has a full disk".to_string(),
+    };
+    format!("{what}: ask again, and see `holm cluster shards`")
+}
+
+/// Returns the engine's keys that a transaction writes, and its memory in bytes.
+pub(super) fn keys_of(reads: &ReadSet, writes: &WriteSet) -> (Vec<Bytes>, usize) {
+    let keys = writes.entries().map(|(key, _)| key.clone()).collect();
+    (keys, reads.memory_bytes() + writes.memory_bytes())
+}
 
 /// A call that has passed the checks which every call passes.
 pub(super) struct Admitted<M> {
@@ -75,10 +112,21 @@ impl Gateway {
         let Admitted { message: asked, mut call } =
             self.admit(head, Operation::Commit, Needs::Old, asked)?;
         call.label.clone_from(&asked.label);
+        let (id, named_anchor) = (asked.id, anchor_of(&asked));
+        let mut held = Held::new(self, id, &asked.label);
         let commit = self.gather(asked, anchor.clone(), &mut call).await?;
-        let committed = self.drive(commit, shards).await?;
-        let answer = committed.map(|ts| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 });
-        Ok(self.point_to(anchor, call.end(answer)?))
+        let written = || keys_of(&commit.reads, &commit.writes);
+        if let Some(deadlock) = held.wait(shards, head, written).await? {
+            // An earlier request may have committed it, or be about to.
+            return self.settle(head, id, named_anchor).await?.ok_or(deadlock);
+        }
+        match self.drive(commit, shards).await? {
+            Ok(ts) => {
+                let answer = v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
+                Ok(self.point_to(anchor, call.end(Ok(answer))?))
+            }
+            Err(failed) => failed.end(call),
+        }
     }
 
     /// Says in an answer who leads the shard with an anchor. That node drives such a transaction
@@ -102,7 +150,7 @@ impl Gateway {
         &self,
         commit: WideCommit,
         shards: &[&Shard],
-    ) -> Answered<holm::Result<Timestamp>> {
+    ) -> Answered<Result<Timestamp, Failed>> {
         if self.node.knows_no_version() {
             return Err(no_leader("this node has just joined: ask again".into()));
         }
@@ -113,20 +161,45 @@ impl Gateway {
         let room = self.host.semaphores.request_bytes.enter(bytes);
         let _room = room.map_err(|error| to_status(&error))?;
         let keys: Vec<KeyRange> = shards.iter().map(|shard| shard.keys.clone()).collect();
-        let (tell, told) = oneshot::channel();
+        let (tell, mut told) = oneshot::channel();
         // The caller may have stopped waiting.
         let id = commit.id;
         self.node.commit_widely(commit, &keys, move |outcome| _ = tell.send(outcome));
-        let outcome = told.await.unwrap_or(WideOutcome::Unknown);
+        let mut awaited = None;
+        let outcome = loop {
+            match timeout(SLOW, &mut told).await {
+                Ok(outcome) => break outcome.unwrap_or(WideOutcome::Unknown),
+                Err(_) => awaited = self.awaited_by(id).await.or(awaited),
+            }
+        };
         if !matches!(outcome, WideOutcome::NotDone) {
             self.release_in(shards.iter().copied(), id);
         }
         match outcome {
             WideOutcome::Committed(ts) => Ok(Ok(ts)),
-            WideOutcome::Failed(error) => Ok(Err(error.with_names(|id| self.names.name_of(id)))),
-            WideOutcome::NotDone => Err(no_leader(NOT_DONE.into())),
-            WideOutcome::Unknown => Err(moved()),
+            WideOutcome::Failed(error) => {
+                let shard = error.as_conflict().and_then(|conflict| match conflict {
+                    Conflict { winner_ts, read_ts, .. } if winner_ts == read_ts => {
+                        awaited.map(|(shard, _)| shard)
+                    }
+                    Conflict { keyspace, key, .. } => self.find(&keyspace.id.encode(key)).ok(),
+                });
+                let shard = shard.map_or(0, |shard| shard.place.shard);
+                Ok(Err(Failed { error: error.with_names(|id| self.names.name_of(id)), shard }))
+            }
+            WideOutcome::NotDone => Err(no_leader(not_done(awaited))),
+            WideOutcome::Unknown if awaited.is_none() => Err(moved()),
+            // Without details, since it may commit yet.
+            WideOutcome::Unknown => Err(Status::unavailable(not_done(awaited))),
         }
+    }
+
+    /// Returns a shard whose answer is missing for a commit, and whether that says it is busy.
+    async fn awaited_by(&self, id: TxnId) -> Option<(&Shard, bool)> {
+        let (tell, told) = oneshot::channel();
+        self.node.awaited_by(id, move |awaited| _ = tell.send(awaited));
+        let Awaited { key, is_busy } = told.await.ok()??;
+        Some((self.find(&key).ok()?, is_busy))
     }
 
     /// Builds the transaction from a client's request.

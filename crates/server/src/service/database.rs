@@ -101,7 +101,7 @@ impl Database for Service {
     ) -> Result<Response<CommitResponse>, Status> {
         let (request, mut call) = self.enter(Operation::Commit, Needs::Old, request)?;
         call.check_route(request.route.as_ref())?;
-        let client = request.id.map_or(0, |id| id.home);
+        let (id, client) = (request.id, request.id.map_or(0, |id| id.home));
         let begun = match Box::pin(self.prepare(&request.writes, &mut call)).await {
             Ok(()) => self.begin_commit(request, &mut call),
             Err(error) => Err(error),
@@ -110,7 +110,7 @@ impl Database for Service {
             Ok(begun) => self.finish_commit(begun, client, &mut call).await,
             Err(error) => Err(error),
         };
-        self.end(call, answer).await
+        self.end(call, answer).await.map_err(|status| self.with_cycle(status, id))
     }
 
     async fn execute(
@@ -139,9 +139,10 @@ impl Database for Service {
         let needs = beginning(request.get_ref().read_ts);
         let (request, mut call) = self.enter(Operation::LockKeys, needs, request)?;
         call.check_route(request.route.as_ref())?;
+        let id = request.id;
         match self.lock(request, &mut call).await {
             Err(holm::Error::Finished) if self.sessions.are_closed() => call.end_elsewhere(),
-            answer => self.end(call, answer).await,
+            answer => self.end(call, answer).await.map_err(|status| self.with_cycle(status, id)),
         }
     }
 

@@ -6,6 +6,7 @@ use base::key;
 use bytes::Bytes;
 use holm::{Deadlocked, TxnId};
 use protocol::v1;
+use tonic::Status;
 use transaction::{Locker, Locking};
 
 use super::Service;
@@ -53,6 +54,16 @@ impl Service {
             });
             self.host.deadlocks.add(cycle.collect());
         }
+    }
+
+    /// Adds the cycle to a status that has ended a transaction because of a deadlock.
+    pub(super) fn with_cycle(&self, status: Status, id: Option<v1::TxnId>) -> Status {
+        protocol::error::with_cycle(status, || {
+            let is_ended = |first: &Deadlocked| first.id.map(id_to_wire) == id;
+            let mut all = self.db.deadlocks().into_iter().map(|deadlock| deadlock.cycle);
+            let cycle = all.rfind(|cycle| cycle.first().is_some_and(is_ended)).unwrap_or_default();
+            cycle.iter().map(|it| v1::Waiter { label: label_of(it), shard: 0 }).collect()
+        })
     }
 
     fn named(&self, key: &[u8]) -> Option<v1::Anchor> {

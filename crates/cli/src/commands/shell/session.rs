@@ -210,7 +210,7 @@ impl Session {
                  again",
             ));
         }
-        Ok(open.txn.commit()?)
+        open.txn.commit().map_err(|error| self.db.explain(error))
     }
 
     fn rollback(&mut self, to: &[String]) -> Result {

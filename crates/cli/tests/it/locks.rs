@@ -1,0 +1,297 @@
+//! Locks and conflicts in several shards, on clusters of real processes.
+
+use std::time::Duration;
+
+use holm_client::{Admin, Batch, Conflict, Database, Error, Keyspace, Transaction};
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::bed::Bed;
+use crate::cluster::{three, wait_for};
+use crate::shards::{in_shards, in_three_shards, leaders, spread_evenly};
+
+#[test]
+fn a_lock_moves_a_transaction_forward_if_its_reads_in_other_shards_are_the_same() {
+    in_three_shards(async |db, keys| {
+        for changed in [None, Some("b"), Some("j5")] {
+            let mut txn = db.begin();
+            txn.get_for_update(&keys, "r").await.unwrap();
+            txn.get(&keys, "b").await.unwrap();
+            txn.scan(&keys, "j".."k").collect().await.unwrap();
+            if let Some(key) = changed {
+                let others = Batch::new().put(&keys, "a", "1").put(&keys, "y", "1");
+                db.execute(others.put(&keys, key, "1")).await.unwrap();
+            }
+            db.put(&keys, "m", "new").await.unwrap();
+            let locked = txn.get_for_update(&keys, "m").await;
+            let Some(key) = changed else {
+                assert_eq!(locked.unwrap().as_deref(), Some(&b"new"[..]));
+                txn.get_for_update(&keys, "s").await.unwrap();
+                txn.put(&keys, "m", "newer").unwrap();
+                txn.commit().await.unwrap();
+                continue;
+            };
+            assert_eq!(locked.unwrap_err().as_conflict().unwrap().key, key);
+        }
+        // So those that lock the same keys in the same order wait for each other, and none fails.
+        let mut clients = JoinSet::new();
+        for own in ["b", "c", "d", "e"] {
+            let (db, keys) = (db.clone(), keys.clone());
+            clients.spawn(async move {
+                for _ in 0..10 {
+                    let mut txn = db.begin();
+                    for key in [own, "n", "z"] {
+                        txn.get_for_update(&keys, key).await.unwrap();
+                    }
+                    txn.add(&keys, "n", 1).await.unwrap();
+                    txn.add(&keys, "z", -1).await.unwrap();
+                    // Under load a commit may take too long, and be given up without a winner.
+                    let lost = txn.commit().await.err();
+                    let is_given_up = |it: &Conflict| it.winner_ts == it.read_ts;
+                    assert!(lost.is_none_or(|lost| lost.as_conflict().is_some_and(is_given_up)));
+                }
+            });
+        }
+        clients.join_all().await;
+        let sums = db.transact(async |txn| {
+            Ok((txn.add(&keys, "n", 0).await?, txn.add(&keys, "z", 0).await?))
+        });
+        assert!(matches!(sums.await.unwrap(), (n, z) if n > 0 && n == -z));
+    });
+}
+
+#[test]
+fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
+    in_shards(&["b", "h", "i", "q", "r"], async |db, keys| {
+        for parties in 2..=6 {
+            let wanted = ["a", "h", "q", "b", "i", "r"];
+            let mut begun = Vec::new();
+            for key in &wanted[..parties] {
+                let mut txn = db.transaction().label(*key).begin();
+                txn.get_for_update(&keys, key).await.unwrap();
+                begun.push(txn);
+            }
+            // Each wants what the next one has.
+            let mut running = JoinSet::new();
+            for (n, mut txn) in begun.into_iter().enumerate() {
+                let keys = keys.clone();
+                running.spawn(async move {
+                    let next = wanted[(n + 1) % parties];
+                    txn.get_for_update(&keys, next).await?;
+                    txn.put(&keys, next, "1")?;
+                    txn.commit().await
+                });
+            }
+            let ended = running.join_all().await;
+            let failed: Vec<_> = ended.iter().filter_map(|ended| ended.as_ref().err()).collect();
+            let [Error::Deadlock { parties: seen, .. }] = failed[..] else { panic!("{ended:?}") };
+            assert_eq!(*seen, parties);
+            let cycle = db.explain(failed[0]).cycle;
+            let labels: Vec<_> = cycle.iter().map(|it| it.label.as_deref().unwrap()).collect();
+            assert_eq!(labels, [&wanted[parties - 1..parties], &wanted[..parties - 1]].concat());
+        }
+    });
+}
+
+#[test]
+fn a_commit_that_waits_for_a_lock_can_be_part_of_a_deadlock() {
+    in_three_shards(async |db, keys| {
+        let mut begun = Vec::new();
+        for key in ["r", "a", "s"] {
+            let mut txn = db.transaction().label(key).begin();
+            txn.get_for_update(&keys, key).await.unwrap();
+            begun.push(txn);
+        }
+        let [mut old, mut middle, mut young] = <[_; 3]>::try_from(begun).ok().unwrap();
+        // The youngest writes in one shard only, and waits there with its commit.
+        let committing = async {
+            young.put(&keys, "r", "1")?;
+            young.commit().await
+        };
+        let waiting = async {
+            old.get_for_update(&keys, "a").await?;
+            old.commit().await
+        };
+        let behind = async {
+            middle.get_for_update(&keys, "s").await?;
+            middle.commit().await
+        };
+        let (young, old, middle) = tokio::join!(committing, waiting, behind);
+        assert!(matches!(young, Err(Error::Deadlock { parties: 3, .. })), "{young:?}");
+        assert!(old.is_ok() && middle.is_ok(), "{old:?} {middle:?}");
+    });
+}
+
+#[test]
+fn transactions_with_locks_are_listed() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
+    bed.ok(&["--db", &nodes[0].url(), "cluster", "split", "h"]);
+    leaders(&bed, &nodes[0], 2);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let db = Database::open(&nodes[1].url()).await.unwrap();
+        let keys = db.keyspace("default").await.unwrap();
+        loop {
+            let mut holder = db.transaction().label("holder").begin();
+            holder.get_for_update(&keys, "r").await.unwrap();
+            let waiter = tokio::spawn({
+                let (db, keys) = (db.clone(), keys.clone());
+                async move {
+                    let mut waiter = db.transaction().label("waiter").begin();
+                    waiter.get_for_update(&keys, "r").await
+                }
+            });
+            let is_listed = wait_for(|| {
+                let said = bed.ok(&["--db", &nodes[2].url(), "cluster", "transactions"]);
+                let has = |what: &str| said.contains(what);
+                match has("holds 1 lock") && has("waits for default/r, locked by holder") {
+                    true => Ok(true),
+                    // The shard has got another leader, which does not know the lock.
+                    false if waiter.is_finished() => Ok(false),
+                    false => Err(said.clone().into()),
+                }
+            });
+            if is_listed {
+                holder.commit().await.unwrap();
+                waiter.await.unwrap().unwrap();
+                break;
+            }
+        }
+    });
+}
+
+/// Returns a transaction that has locked a key.
+async fn holding(db: &Database, keys: &Keyspace, key: &str) -> Transaction {
+    let mut txn = db.transaction().label(key).begin();
+    txn.get_for_update(keys, key).await.unwrap();
+    txn
+}
+
+/// Waits until so many transactions wait for a lock; fails if a task ends instead.
+async fn until_waiting<T>(admin: &Admin, count: usize, task: &JoinHandle<T>) {
+    loop {
+        let running = admin.transactions().await.unwrap();
+        if running.iter().filter(|it| it.waits.is_some()).count() == count {
+            return;
+        }
+        assert!(!task.is_finished(), "it has not waited");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Runs a test through each node of a cluster with the shards 2, 3 (from `h`) and 4 (from `q`).
+fn with_admin(test: impl AsyncFn(Database, Keyspace, Admin)) {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
+    for key in ["h", "q"] {
+        bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
+    }
+    spread_evenly(&bed, &nodes[0], 3);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for node in &nodes {
+        runtime.block_on(async {
+            let db = Database::open(&node.url()).await.unwrap();
+            let keys = db.keyspace("default").await.unwrap();
+            test(db, keys, Admin::new(&node.url()).unwrap()).await;
+        });
+    }
+}
+
+#[test]
+fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
+    with_admin(async |db, keys, admin| {
+        for (key, is_batch) in [("b", false), ("j", true), ("r", false), ("r", true)] {
+            let mut holder = holding(&db, &keys, key).await;
+            // Time for the other nodes to hear of the lock.
+            admin.transactions().await.unwrap();
+            let writer = tokio::spawn({
+                let (db, keys) = (db.clone(), keys.clone());
+                async move {
+                    if is_batch {
+                        let batch = Batch::new().put(&keys, "a", "1").put(&keys, "z", "1");
+                        return db.execute(batch.add(&keys, key, 1)).await.map(drop);
+                    }
+                    let mut txn = db.begin();
+                    ["a", key, "z"].iter().try_for_each(|key| txn.put(&keys, key, "8"))?;
+                    txn.commit().await.map(drop)
+                }
+            });
+            until_waiting(&admin, 1, &writer).await;
+            // It keeps no other key meanwhile.
+            holder.get(&keys, "z").await.unwrap();
+            holder.put(&keys, key, "7").unwrap();
+            holder.commit().await.unwrap();
+            writer.await.unwrap().unwrap();
+            assert_eq!(db.get(&keys, key).await.unwrap().unwrap(), "8");
+            // Its lock has ended with it, and not with a lease.
+            let free = tokio::time::timeout(Duration::from_secs(5), holding(&db, &keys, key));
+            free.await.unwrap().rollback().await;
+        }
+    });
+}
+
+#[test]
+fn a_commit_in_several_shards_can_be_ended_for_a_deadlock() {
+    with_admin(async |db, keys, admin| {
+        let mut old = holding(&db, &keys, "r").await;
+        let mut young = holding(&db, &keys, "b").await;
+        let waiting = tokio::spawn({
+            let keys = keys.clone();
+            async move { old.get_for_update(&keys, "b").await.map(|_| old) }
+        });
+        until_waiting(&admin, 1, &waiting).await;
+        young.put(&keys, "r", "young").unwrap();
+        let explained = db.explain(&young.commit().await.unwrap_err());
+        let cycle = r#"(each waited for the next: "b" in shard 4, "r" in shard 2)"#;
+        assert!(explained.to_string().ends_with(cycle), "{explained}");
+        waiting.await.unwrap().unwrap().rollback().await;
+        assert_eq!(db.get(&keys, "r").await.unwrap(), None);
+    });
+}
+
+/// Only the youngest of a cycle ends it, and operations in one shard did not look for one.
+#[test]
+fn operations_in_one_shard_give_way_in_a_deadlock_over_several() {
+    with_admin(async |db, keys, admin| {
+        let first = holding(&db, &keys, "r").await;
+        let mut second = holding(&db, &keys, "s").await;
+        let mut third = holding(&db, &keys, "b").await;
+        let batch = tokio::spawn({
+            let (db, batch) = (db.clone(), Batch::new().put(&keys, "r", "1").put(&keys, "s", "1"));
+            async move { db.execute(batch).await }
+        });
+        until_waiting(&admin, 1, &batch).await;
+        first.rollback().await;
+        // It has `r` now, and waits for `s`.
+        let before = admin.deadlocks().await.unwrap().len();
+        let second = async {
+            second.get_for_update(&keys, "b").await.unwrap();
+            second.rollback().await;
+        };
+        let third = async {
+            third.get_for_update(&keys, "r").await.unwrap();
+            third.rollback().await;
+        };
+        let ended = tokio::time::timeout(Duration::from_secs(8), async {
+            tokio::join!(second, third, batch).2.unwrap().unwrap();
+        });
+        ended.await.expect("before the client gives its call up");
+        assert!(admin.deadlocks().await.unwrap().len() > before);
+    });
+}
+
+#[test]
+fn a_conflict_names_its_shard() {
+    in_three_shards(async |db, keys| {
+        for (key, shard, also) in [("b", 2, "c"), ("r", 4, "s"), ("j", 3, "z"), ("r", 4, "a")] {
+            let mut txn = db.begin();
+            txn.get(&keys, key).await.unwrap();
+            txn.put(&keys, also, "1").unwrap();
+            db.put(&keys, key, "new").await.unwrap();
+            let error = txn.commit().await.unwrap_err();
+            assert_eq!(db.explain(&error).to_string(), format!("{error} (shard {shard})"));
+        }
+    });
+}

@@ -1,0 +1,139 @@
+//! Commits in several shards wait for the locks that others hold on the keys that they write.
+//!
+//! ```text
+//!   shards that have had locks lately, one after the other       all shards
+//!   LockKeys, only those that are held ── in line ── taken ──►   the commit ──► Rollback
+//! ```
+//!
+//! This comes before the promises. A commit that waited with those would keep the holder of the
+//! lock from reading their keys. Shards without locks are not asked ([`node::Node::note_locks`]).
+//!
+//! # Invariants
+//! * Only fairness depends on this: if a shard fails to answer, the commit goes on. So does one
+//!   that is sent again after it has waited, because the shard takes its name for ended.
+//! * A transaction waits for one lock at a time, as the search for deadlocks expects.
+
+use base::key;
+use bytes::Bytes;
+use holm::Error;
+use protocol::error::{from_status, to_status};
+use protocol::lifetimes::LIFETIMES;
+use protocol::v1::{self, Keys, LockKeysRequest, LockKeysResponse};
+use tonic::{Response, Status};
+
+use super::several::txn_id;
+use super::{At, Gateway, Head, Shard};
+use crate::service::Answered;
+
+/// The locks that a commit has waited for. They are released when this is dropped.
+pub(super) struct Held<'g> {
+    gateway: &'g Gateway,
+    id: Option<v1::TxnId>,
+    label: String,
+    /// The shards in which it may have some.
+    shards: Vec<u64>,
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl<'g> Held<'g> {
+    pub(super) fn new(gateway: &'g Gateway, id: Option<v1::TxnId>, label: &str) -> Held<'g> {
+        Held { gateway, id, label: label.to_string(), shards: Vec::new() }
+    }
+
+    /// Waits until no other transaction holds the lock of a key that this one writes. `written`
+    /// returns the engine's keys and the memory that waits with them, in bytes. It is called only
+    /// if one of the shards may have locks.
+    ///
+    /// Returns the status of a deadlock, if this transaction was chosen to end it.
+    ///
+    /// # Errors
+    /// `Busy` if there is no such memory.
+    pub(super) async fn wait(
+        &mut self,
+        shards: &[&Shard],
+        head: &Head,
+        written: impl FnOnce() -> (Vec<Bytes>, usize),
+    ) -> Answered<Option<Status>> {
+        let gateway = self.gateway;
+        let has_locks = |shard: &&&Shard| gateway.node.may_have_locks(shard.place.shard);
+        let shards: Vec<_> = shards.iter().filter(has_locks).collect();
+        if shards.is_empty() {
+            return Ok(None);
+        }
+        let (mut written, bytes) = written();
+        let room = gateway.host.semaphores.request_bytes.enter(bytes);
+        let _room = room.map_err(|error| to_status(&error))?;
+        // In one order, so that commits do not end each other.
+        written.sort_unstable();
+        for shard in shards {
+            let from = written.partition_point(|key| *key < shard.keys.start);
+            let count = written[from..].partition_point(|key| shard.keys.contains(key));
+            let keys = gateway.by_keyspace(&written[from..from + count]);
+            if keys.is_empty() {
+                continue;
+            }
+            let (id, label) = (self.id, self.label.clone());
+            let asked = LockKeysRequest { id, label, keys, only_held: true, ..Default::default() };
+            self.shards.push(shard.place.shard);
+            match gateway.lock_held(shard, head, asked).await {
+                Ok(taken) if taken.get_ref().values.is_empty() => _ = self.shards.pop(),
+                Err(status) if is_deadlock(&status) => {
+                    self.release();
+                    return Ok(Some(status));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn release(&mut self) {
+        if !self.shards.is_empty() {
+            self.gateway.roll_back_in(self.shards.drain(..).collect(), txn_id(self.id));
+        }
+    }
+}
+
+fn is_deadlock(status: &Status) -> bool {
+    matches!(from_status(status, ""), Error::Deadlock { .. })
+}
+
+impl Gateway {
+    /// Returns ascending keys of the engine as clients name them, if clients can lock them.
+    fn by_keyspace(&self, keys: &[Bytes]) -> Vec<Keys> {
+        let id_of = |key: &Bytes| key::decode(key).map(|(id, _)| id);
+        let sets = keys.chunk_by(|a, b| id_of(a) == id_of(b)).filter_map(|keys| {
+            let name = self.names.name_of(id_of(&keys[0])?).filter(|name| **name != *LIFETIMES)?;
+            Some(Keys {
+                keyspace: name.to_string(),
+                keys: keys.iter().map(key::user_key).collect(),
+            })
+        });
+        sets.collect()
+    }
+
+    /// Locks those of some keys of a shard that other transactions have locked.
+    pub(super) async fn lock_held(
+        &self,
+        shard: &Shard,
+        head: &Head,
+        mut asked: LockKeysRequest,
+    ) -> Answered<Response<LockKeysResponse>> {
+        if let At::Here(led) = &shard.at {
+            let name = txn_id(asked.id);
+            for Keys { keyspace, keys } in &mut asked.keys {
+                let id = self.keyspace(keyspace).await?;
+                keys.retain(|key| led.shard.is_locked_against(&name, &id.encode(key)));
+            }
+            if asked.keys.iter().all(|set| set.keys.is_empty()) {
+                return Ok(Response::new(LockKeysResponse::default()));
+            }
+        }
+        self.lock_in(shard, head, asked).await
+    }
+}
