@@ -288,7 +288,8 @@ impl Target<'_> {
             if head.revision != self.head.revision {
                 return Err(ImportError::HasData { revision: head.revision });
             }
-            let head = Head { revision, compacted: revision, imported: revision, ..head };
+            let head =
+                Head { revision, compacted: revision, imported: revision, restored: 0, ..head };
             let revisions = Revisions { last: revision, deleted: Vec::new() };
             let batch = Batch::new()
                 .label("import")

@@ -47,21 +47,24 @@ pub(crate) struct Head {
     /// The revision at which the data was imported; zero if it was not.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) imported: i64,
+    /// The revision at which the rows were found without their past; zero if they never were.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) restored: i64,
 }
 
 impl Head {
-    /// Returns the first revision whose changes are kept: none of what was imported are.
+    /// Returns the first revision whose changes are kept: none of what was imported or restored.
     pub(crate) fn first_event(self) -> i64 {
-        match self.imported {
+        match self.imported.max(self.restored) {
             0 => self.compacted,
-            imported => self.compacted.max(imported + 1),
+            last => self.compacted.max(last + 1),
         }
     }
 }
 
 impl Default for Head {
     fn default() -> Head {
-        Head { revision: 1, compacted: 0, accounts: 0, guarded: false, imported: 0 }
+        Head { revision: 1, compacted: 0, accounts: 0, guarded: false, imported: 0, restored: 0 }
     }
 }
 

@@ -41,10 +41,35 @@ impl Store {
     /// Opens the keyspaces, and makes them the first time.
     pub(crate) async fn open(db: Database) -> Result<Store> {
         let store = Store::of(db).await?;
+        // First: another server sets the hold before it writes.
+        let now = store.db.snapshot().await?;
         if !store.db.holds().await?.iter().any(|hold| *hold.name == *HOLD) {
-            store.keep_from(store.db.now().await?).await?;
+            store.begin_past(&now).await?;
+            store.keep_from(now.timestamp()).await?;
         }
         Ok(store)
+    }
+
+    /// Has all revisions but the newest count as compacted. Rows without the hold were restored or
+    /// copied, so their timestamps do not tell which revision they are of.
+    async fn begin_past(&self, now: &Snapshot) -> Result<()> {
+        let key = typed::encode(&HEAD);
+        let Some(bytes) = now.get(&self.revisions, &key).await? else { return Ok(()) };
+        let head: Head = read(&bytes)?;
+        if head.revision == Head::default().revision {
+            return Ok(());
+        }
+        let (last, deleted) = (head.revision, Vec::new());
+        // If the check fails, another server has done this.
+        let batch = Batch::new()
+            .check(&self.revisions, &key, Some(&bytes[..]))
+            .put(
+                &self.revisions,
+                typed::encode(&(last as u64)),
+                write(&Revisions { last, deleted })?,
+            )
+            .put(&self.revisions, &key, write(&Head { compacted: last, restored: last, ..head })?);
+        self.db.execute(batch).await.map(drop)
     }
 
     /// Finds the keyspaces, or makes them.

@@ -49,6 +49,29 @@ fn a_node_without_a_quorum_answers_serializable_reads_under_its_own_id() {
     }
 }
 
+/// All revisions had the newest values.
+#[test]
+fn in_a_restored_database_earlier_revisions_are_compacted() {
+    let bed = Bed::new();
+    let serve = |name| {
+        let mut served = node(&bed, name, &["--etcd", "127.0.0.1:0"]);
+        let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
+        (served, url.strip_prefix("http://").unwrap().to_string())
+    };
+    let put =
+        |address: &str, value| post(address, "kv/put", &json!({"key": "YQ==", "value": value}));
+    let (original, address) = serve("db");
+    ["MQ==", "Mg=="].into_iter().for_each(|value| _ = put(&address, value));
+    bed.ok(&["--db", &original.url(), "backup", "target"]);
+    bed.ok(&["--db", "new", "restore", "target"]);
+    let (_restored, address) = serve("new");
+    assert_eq!(put(&address, "Mw==")["header"]["revision"], "4");
+    let at =
+        |revision: u64| post(&address, "kv/range", &json!({"key": "YQ==", "revision": revision}));
+    assert!(at(2).to_string().contains("has been compacted"), "{}", at(2));
+    assert_eq!([3, 4].map(|it| at(it)["kvs"][0]["value"].clone()), ["Mg==", "Mw=="]);
+}
+
 #[test]
 fn with_several_shards_no_node_keeps_the_others_from_writing() {
     const PUTS: usize = 600;
