@@ -22,8 +22,8 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use crate::world::{Tally, open, tiny};
 
-/// Number of programs, unless `PROPTEST_CASES` sets it; `scripts/crash-long` runs more.
-const CASES: u32 = 1000;
+/// Number of programs, unless `PROPTEST_CASES` sets it: some ten seconds.
+const CASES: u32 = 2000;
 
 /// Longest program, in operations.
 const OPS_MAX: usize = 120;
