@@ -113,10 +113,12 @@ impl Admin {
 
     async fn server(&self) -> AdminClient<Checked> {
         AdminClient::new(self.connection().await)
+            .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
     }
 
     async fn node(&self) -> ClusterClient<Checked> {
         ClusterClient::new(self.connection().await)
+            .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
     }
 
     /// Returns the server's state and metrics.

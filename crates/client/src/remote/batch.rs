@@ -5,48 +5,50 @@ use protocol::v1;
 use protocol::v1::operation::Action;
 use types::Result;
 
-use super::Remote;
 use super::transaction::{durability_to_wire, rest};
+use super::{Boxed, Remote};
 use crate::batch::{Answer, Batch, Executed, Step};
 use crate::keyspace::Keyspace;
 use crate::scan::Row;
 
 /// Runs a batch.
-pub(crate) async fn run(batch: Batch, remote: &Remote) -> Result<Executed> {
-    let mut operations = Vec::with_capacity(batch.steps.len());
-    let (mut kinds, mut writes) = (Vec::with_capacity(batch.steps.len()), false);
-    let mut before: Option<Keyspace> = None;
-    for (keyspace, step) in batch.steps {
-        keyspace.id_in(remote)?;
-        kinds.push(Kind::of(&step));
-        writes |= step.writes();
-        let is_same = before.is_some_and(|before| before.name() == keyspace.name());
-        let name = if is_same { String::new() } else { keyspace.name().to_string() };
-        operations.push(v1::Operation { keyspace: name, action: Some(step.into_action()) });
-        before = Some(keyspace);
-    }
-    let label = batch.label.as_deref().unwrap_or_default();
-    let durability = durability_to_wire(batch.durability);
-    let response = remote.execute(operations, writes, label, durability).await?;
-    let v1::ExecuteResponse { commit_ts, results, failed_check, pause_ms } = response;
-    let failed_check = failed_check.map(|at| at as usize);
-    let answers = kinds.into_iter().zip(results).enumerate().map(|(at, (kind, result))| {
-        let v1::OperationResult { value, sum, rows, count } = result;
-        match kind {
-            Kind::Quiet if Some(at) == failed_check => Answer::Value(value),
-            Kind::Quiet => Answer::Done,
-            Kind::Value => Answer::Value(value),
-            Kind::Sum => Answer::Sum(sum),
-            Kind::Rows => {
-                let rows = rows.into_iter().map(|row| Row::new(row.key, row.value));
-                Answer::Rows(rows.collect())
-            }
-            Kind::Count => Answer::Deleted(count),
+pub(crate) fn run(batch: Batch, remote: &Remote) -> Boxed<'_, Result<Executed>> {
+    Box::pin(async move {
+        let mut operations = Vec::with_capacity(batch.steps.len());
+        let (mut kinds, mut writes) = (Vec::with_capacity(batch.steps.len()), false);
+        let mut before: Option<Keyspace> = None;
+        for (keyspace, step) in batch.steps {
+            keyspace.id_in(remote)?;
+            kinds.push(Kind::of(&step));
+            writes |= step.writes();
+            let is_same = before.is_some_and(|before| before.name() == keyspace.name());
+            let name = if is_same { String::new() } else { keyspace.name().to_string() };
+            operations.push(v1::Operation { keyspace: name, action: Some(step.into_action()) });
+            before = Some(keyspace);
         }
-    });
-    let (timestamp, answers) = (Timestamp::from_raw(commit_ts), answers.collect());
-    rest(pause_ms).await;
-    Ok(Executed { timestamp, answers, failed_check })
+        let label = batch.label.as_deref().unwrap_or_default();
+        let durability = durability_to_wire(batch.durability);
+        let response = remote.execute(operations, writes, label, durability).await?;
+        let v1::ExecuteResponse { commit_ts, results, failed_check, pause_ms } = response;
+        let failed_check = failed_check.map(|at| at as usize);
+        let answers = kinds.into_iter().zip(results).enumerate().map(|(at, (kind, result))| {
+            let v1::OperationResult { value, sum, rows, count } = result;
+            match kind {
+                Kind::Quiet if Some(at) == failed_check => Answer::Value(value),
+                Kind::Quiet => Answer::Done,
+                Kind::Value => Answer::Value(value),
+                Kind::Sum => Answer::Sum(sum),
+                Kind::Rows => {
+                    let rows = rows.into_iter().map(|row| Row::new(row.key, row.value));
+                    Answer::Rows(rows.collect())
+                }
+                Kind::Count => Answer::Deleted(count),
+            }
+        });
+        let (timestamp, answers) = (Timestamp::from_raw(commit_ts), answers.collect());
+        rest(pause_ms).await;
+        Ok(Executed { timestamp, answers, failed_check })
+    })
 }
 
 /// The kind of answer that an operation returns.

@@ -6,30 +6,32 @@ use base::{KeyspaceId, Timestamp};
 use protocol::v1;
 use types::{Error, KeyspaceOptions, Result};
 
-use super::Remote;
+use super::{Boxed, Remote};
 use crate::keyspace::{Home, Keyspace, RemoteKeyspace};
 
 impl Remote {
     /// Returns the keyspace with a name; creates it if `create` is given.
-    pub(crate) async fn keyspace(
-        &self,
-        name: &str,
+    pub(crate) fn keyspace<'a>(
+        &'a self,
+        name: &'a str,
         create: Option<KeyspaceOptions>,
-    ) -> Result<Keyspace> {
-        let tiered = create.as_ref().is_some_and(KeyspaceOptions::is_tiered);
-        let buckets = create.as_ref().and_then(KeyspaceOptions::buckets);
-        let request = v1::OpenKeyspaceRequest {
-            name: name.to_string(),
-            create: create.is_some(),
-            tiered,
-            // No keyspace can have one, and 0 stands for one in order.
-            buckets: buckets.map_or(0, |buckets| buckets.max(1)),
-        };
-        let answer = self.call("open_keyspace", |node| {
-            let (mut client, request) = (node.client(), request.clone());
-            async move { client.open_keyspace(request).await }
-        });
-        Ok(self.learn(answer.await?))
+    ) -> Boxed<'a, Result<Keyspace>> {
+        Box::pin(async move {
+            let tiered = create.as_ref().is_some_and(KeyspaceOptions::is_tiered);
+            let buckets = create.as_ref().and_then(KeyspaceOptions::buckets);
+            let request = v1::OpenKeyspaceRequest {
+                name: name.to_string(),
+                create: create.is_some(),
+                tiered,
+                // No keyspace can have one, and 0 stands for one in order.
+                buckets: buckets.map_or(0, |buckets| buckets.max(1)),
+            };
+            let answer = self.call("open_keyspace", |node| {
+                let (mut client, request) = (node.client(), request.clone());
+                async move { client.open_keyspace(request).await }
+            });
+            Ok(self.learn(answer.await?))
+        })
     }
 
     /// Returns the keyspace with a name, if it exists.
@@ -42,24 +44,31 @@ impl Remote {
     }
 
     /// Returns all keyspaces.
-    pub(crate) async fn keyspaces(&self) -> Result<Vec<Keyspace>> {
-        let answer = self.call("list_keyspaces", |node| {
-            let mut client = node.client();
-            async move { client.list_keyspaces(v1::ListKeyspacesRequest {}).await }
-        });
-        Ok(answer.await?.keyspaces.into_iter().map(|keyspace| self.learn(keyspace)).collect())
+    pub(crate) fn keyspaces(&self) -> Boxed<'_, Result<Vec<Keyspace>>> {
+        Box::pin(async move {
+            let answer = self.call("list_keyspaces", |node| {
+                let mut client = node.client();
+                async move { client.list_keyspaces(v1::ListKeyspacesRequest {}).await }
+            });
+            Ok(answer.await?.keyspaces.into_iter().map(|keyspace| self.learn(keyspace)).collect())
+        })
     }
 
     /// Returns the creation timestamp of a keyspace; `None` if an older server does not send it.
-    pub(crate) async fn created(&self, keyspace: &Keyspace) -> Result<Option<Timestamp>> {
-        keyspace.id_in(self)?;
-        let answer = self.call("open_keyspace", |node| {
-            let (mut client, name) = (node.client(), keyspace.name().to_string());
-            let request = v1::OpenKeyspaceRequest { name, ..Default::default() };
-            async move { client.open_keyspace(request).await }
-        });
-        let created_ts = answer.await?.created_ts;
-        Ok((created_ts > 0).then(|| Timestamp::from_raw(created_ts)))
+    pub(crate) fn created<'a>(
+        &'a self,
+        keyspace: &'a Keyspace,
+    ) -> Boxed<'a, Result<Option<Timestamp>>> {
+        Box::pin(async move {
+            keyspace.id_in(self)?;
+            let answer = self.call("open_keyspace", |node| {
+                let (mut client, name) = (node.client(), keyspace.name().to_string());
+                let request = v1::OpenKeyspaceRequest { name, ..Default::default() };
+                async move { client.open_keyspace(request).await }
+            });
+            let created_ts = answer.await?.created_ts;
+            Ok((created_ts > 0).then(|| Timestamp::from_raw(created_ts)))
+        })
     }
 
     fn learn(&self, keyspace: v1::Keyspace) -> Keyspace {

@@ -52,6 +52,7 @@ pub(crate) mod watch;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
@@ -86,6 +87,14 @@ use crate::options::Options;
 
 /// How long a new watch is retried on a server that is busy.
 const NEW_WATCH_BUSY_MAX: Duration = Duration::from_secs(1);
+
+/// The future of a call to a server. That of an `async fn` would be a part of each future that
+/// awaits it: as large, and checked and compiled anew with each of them, in every program. An
+/// allocation is little beside a call.
+pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A value with its commit timestamp, and the timestamp that it was read at.
+type Found = (Option<(Timestamp, Bytes)>, Timestamp);
 
 /// A client of a remote database.
 pub(crate) struct Remote {
@@ -187,32 +196,34 @@ impl Remote {
     ///
     /// # Errors
     /// `Unreachable` if none responds; `Invalid` for an invalid address.
-    pub(crate) async fn open(addresses: &[String], options: Options) -> Result<Arc<Remote>> {
-        // The standard library seeds its hash maps from the system's entropy.
-        let random = RandomState::new().hash_one(std::process::id());
-        let (leaders, heard) = mpsc::channel(1);
-        let remote = Arc::new(Remote {
-            nodes: Nodes::new(addresses, options.clone())?,
-            options,
-            database: OnceLock::new(),
-            names: RwLock::default(),
-            home: ids::home_of_client(random),
-            // The home has half of the random number, and this the other half.
-            numbers: AtomicU64::new(random >> 32 << 31),
-            newest: AtomicU64::new(0),
-            heard_ms: AtomicU64::new(0),
-            began: Instant::now(),
-            alive: Arc::default(),
-            anchors: Anchors::default(),
-            losses: Losses::default(),
-            leaders,
-            shards: Shards::default(),
-        });
-        tokio::spawn(leader::follow(Arc::downgrade(&remote), heard));
-        remote.reach_any().await?;
-        let lease = remote.database.get().map_or(Duration::from_secs(10), |known| known.lease);
-        tokio::spawn(alive::keep(Arc::downgrade(&remote), remote.alive.clone(), lease));
-        Ok(remote)
+    pub(crate) fn open(addresses: &[String], options: Options) -> Boxed<'_, Result<Arc<Remote>>> {
+        Box::pin(async move {
+            // The standard library seeds its hash maps from the system's entropy.
+            let random = RandomState::new().hash_one(std::process::id());
+            let (leaders, heard) = mpsc::channel(1);
+            let remote = Arc::new(Remote {
+                nodes: Nodes::new(addresses, options.clone())?,
+                options,
+                database: OnceLock::new(),
+                names: RwLock::default(),
+                home: ids::home_of_client(random),
+                // The home has half of the random number, and this the other half.
+                numbers: AtomicU64::new(random >> 32 << 31),
+                newest: AtomicU64::new(0),
+                heard_ms: AtomicU64::new(0),
+                began: Instant::now(),
+                alive: Arc::default(),
+                anchors: Anchors::default(),
+                losses: Losses::default(),
+                leaders,
+                shards: Shards::default(),
+            });
+            tokio::spawn(leader::follow(Arc::downgrade(&remote), heard));
+            remote.reach_any().await?;
+            let lease = remote.database.get().map_or(Duration::from_secs(10), |known| known.lease);
+            tokio::spawn(alive::keep(Arc::downgrade(&remote), remote.alive.clone(), lease));
+            Ok(remote)
+        })
     }
 
     async fn answer<A>(
@@ -481,11 +492,13 @@ impl Remote {
     }
 
     /// Returns the outcome of a transaction.
-    pub(crate) async fn outcome(&self, id: TxnId, settle: bool) -> Result<Option<Outcome>> {
-        let mut pending = self.begin_call("transaction_status");
-        let anchor = self.anchors.find(id);
-        let outcome = self.ask_status(&mut pending, id, anchor, settle).await;
-        pending.end(outcome)
+    pub(crate) fn outcome(&self, id: TxnId, settle: bool) -> Boxed<'_, Result<Option<Outcome>>> {
+        Box::pin(async move {
+            let mut pending = self.begin_call("transaction_status");
+            let anchor = self.anchors.find(id);
+            let outcome = self.ask_status(&mut pending, id, anchor, settle).await;
+            pending.end(outcome)
+        })
     }
 
     /// Returns the outcome of a transaction, after aborting it if it has not committed.
@@ -523,133 +536,150 @@ impl Remote {
     }
 
     /// Returns the newest timestamp.
-    pub(crate) async fn now(&self) -> Result<Timestamp> {
-        let begun = self.call("begin", |node| node.ask(v1::BeginRequest::default()));
-        Ok(self.heard(begun.await?.read_ts))
+    pub(crate) fn now(&self) -> Boxed<'_, Result<Timestamp>> {
+        Box::pin(async move {
+            let begun = self.call("begin", |node| node.ask(v1::BeginRequest::default()));
+            Ok(self.heard(begun.await?.read_ts))
+        })
     }
 
     /// Returns the timestamp of some time ago, by the server's clock.
-    pub(crate) async fn timestamp_ago(&self, age: Duration) -> Result<Timestamp> {
-        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let request = v1::BeginRequest { route: None, age_ms: Some(age_ms) };
-        let begun = self.call("begin", |node| node.ask(request)).await?;
-        let found = Timestamp::from_raw(begun.read_ts);
-        if begun.age_ms.is_some() {
-            return Ok(found);
-        }
-        // An older server does not support ages, and has returned its newest timestamp. Timestamps
-        // have the time, if its clock was right.
-        let now_ms = SystemClock.wall_ms();
-        if found.wall_ms() > now_ms {
-            return Err(Error::ClockSetBack { asked: age, since: Duration::ZERO });
-        }
-        Ok(Timestamp::from_parts(now_ms.saturating_sub(age_ms), 0).min(found))
+    pub(crate) fn timestamp_ago(&self, age: Duration) -> Boxed<'_, Result<Timestamp>> {
+        Box::pin(async move {
+            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            let request = v1::BeginRequest { route: None, age_ms: Some(age_ms) };
+            let begun = self.call("begin", |node| node.ask(request)).await?;
+            let found = Timestamp::from_raw(begun.read_ts);
+            if begun.age_ms.is_some() {
+                return Ok(found);
+            }
+            // An older server does not support ages, and has returned its newest timestamp. Timestamps
+            // have the time, if its clock was right.
+            let now_ms = SystemClock.wall_ms();
+            if found.wall_ms() > now_ms {
+                return Err(Error::ClockSetBack { asked: age, since: Duration::ZERO });
+            }
+            Ok(Timestamp::from_parts(now_ms.saturating_sub(age_ms), 0).min(found))
+        })
     }
 
-    /// Reads a key at a timestamp, where 0 is the newest. Returns the value with its commit
-    /// timestamp, and the read timestamp.
+    /// Reads a key at a timestamp, where 0 is the newest.
     pub(crate) async fn get(
         &self,
         keyspace: &Keyspace,
         key: Bytes,
         read_ts: Timestamp,
-    ) -> Result<(Option<(Timestamp, Bytes)>, Timestamp)> {
+    ) -> Result<Found> {
         let near = self.near(keyspace.name(), &key);
         self.get_from(near, keyspace, key, read_ts).await
     }
 
     /// As [`Remote::get`], from a given node first.
-    pub(crate) async fn get_from(
-        &self,
+    pub(crate) fn get_from<'a>(
+        &'a self,
         near: Option<Arc<Node>>,
-        keyspace: &Keyspace,
+        keyspace: &'a Keyspace,
         key: Bytes,
         read_ts: Timestamp,
-    ) -> Result<(Option<(Timestamp, Bytes)>, Timestamp)> {
-        keyspace.id_in(self)?;
-        let answer = self.call_near(near, "get", |node| {
-            let (key, read_ts) = (key.clone(), read_ts.raw());
-            let keyspace = keyspace.name().to_string();
-            node.ask(v1::GetRequest { route: None, keyspace, key, read_ts })
-        });
-        let v1::GetResponse { value, read_ts: was_read, written_ts } = answer.await?;
-        let found = value.map(|value| (Timestamp::from_raw(written_ts), value));
-        Ok((found, self.was_read(read_ts, was_read)))
+    ) -> Boxed<'a, Result<Found>> {
+        Box::pin(async move {
+            keyspace.id_in(self)?;
+            let answer = self.call_near(near, "get", |node| {
+                let (key, read_ts) = (key.clone(), read_ts.raw());
+                let keyspace = keyspace.name().to_string();
+                node.ask(v1::GetRequest { route: None, keyspace, key, read_ts })
+            });
+            let v1::GetResponse { value, read_ts: was_read, written_ts } = answer.await?;
+            let found = value.map(|value| (Timestamp::from_raw(written_ts), value));
+            Ok((found, self.was_read(read_ts, was_read)))
+        })
     }
 
     /// Returns how long a key lives from now on; `None` if it has no lifetime.
-    pub(crate) async fn lifetime(
-        &self,
-        keyspace: &Keyspace,
-        key: &[u8],
-    ) -> Result<Option<Duration>> {
-        keyspace.id_in(self)?;
-        let row = Bytes::from(lifetimes::row_key(keyspace.name(), key));
-        let answer = self.call("get", |node| {
-            let (keyspace, key) = (LIFETIMES.to_string(), row.clone());
-            node.ask(v1::GetRequest { route: None, keyspace, key, read_ts: 0 })
-        });
-        let found = answer.await.map_err(lifetimes::explain)?;
-        found.value.map(|left| lifetimes::from_text(&left)).transpose()
+    pub(crate) fn lifetime<'a>(
+        &'a self,
+        keyspace: &'a Keyspace,
+        key: &'a [u8],
+    ) -> Boxed<'a, Result<Option<Duration>>> {
+        Box::pin(async move {
+            keyspace.id_in(self)?;
+            let row = Bytes::from(lifetimes::row_key(keyspace.name(), key));
+            let answer = self.call("get", |node| {
+                let (keyspace, key) = (LIFETIMES.to_string(), row.clone());
+                node.ask(v1::GetRequest { route: None, keyspace, key, read_ts: 0 })
+            });
+            let found = answer.await.map_err(lifetimes::explain)?;
+            found.value.map(|left| lifetimes::from_text(&left)).transpose()
+        })
     }
 
     /// Returns the timestamp to send for reads at the caller's, if that can be read.
-    pub(crate) async fn check_timestamp(&self, timestamp: Timestamp) -> Result<Timestamp> {
-        let asked = as_asked(timestamp);
-        let answer = self.call("batch_get", |node| {
-            let read_ts = asked.raw();
-            node.ask(v1::BatchGetRequest { route: None, keys: Vec::new(), read_ts })
-        });
-        match answer.await {
-            // Nothing was ever committed, and the first commit will be later than zero.
-            Err(Error::InTheFuture { .. }) if timestamp == Timestamp::ZERO => {}
-            checked => drop(checked?),
-        }
-        Ok(asked)
+    pub(crate) fn check_timestamp(&self, timestamp: Timestamp) -> Boxed<'_, Result<Timestamp>> {
+        Box::pin(async move {
+            let asked = as_asked(timestamp);
+            let answer = self.call("batch_get", |node| {
+                let read_ts = asked.raw();
+                node.ask(v1::BatchGetRequest { route: None, keys: Vec::new(), read_ts })
+            });
+            match answer.await {
+                // Nothing was ever committed, and the first commit will be later than zero.
+                Err(Error::InTheFuture { .. }) if timestamp == Timestamp::ZERO => {}
+                checked => drop(checked?),
+            }
+            Ok(asked)
+        })
     }
 
     /// Makes all acknowledged commits durable.
-    pub(crate) async fn sync(&self) -> Result<()> {
-        let synced = self.call("sync", |node| {
-            let mut client = node.client();
-            async move { client.sync(v1::SyncRequest { route: None }).await }
-        });
-        synced.await.map(|_| ())
+    pub(crate) fn sync(&self) -> Boxed<'_, Result<()>> {
+        Box::pin(async move {
+            let synced = self.call("sync", |node| {
+                let mut client = node.client();
+                async move { client.sync(v1::SyncRequest { route: None }).await }
+            });
+            synced.await.map(|_| ())
+        })
     }
 
     /// Returns the next change of a watch, which resumes after `request.after`. A new watch
     /// (`is_new`) fails soon if the server has no room for it, because the others may last for
     /// ever.
-    pub(crate) async fn next_change(
-        &self,
-        open: &mut Option<Open<v1::WatchResponse>>,
-        request: &v1::WatchRequest,
+    pub(crate) fn next_change<'a>(
+        &'a self,
+        open: &'a mut Option<Open<v1::WatchResponse>>,
+        request: &'a v1::WatchRequest,
         is_new: bool,
-    ) -> Result<v1::WatchResponse> {
-        let mut pending = self.begin_call("watch");
-        if is_new {
-            pending.busy_max = NEW_WATCH_BUSY_MAX;
-        }
-        let response = loop {
-            let next = self.next_message(&mut pending, open, Patience::Endless, |way| {
-                let request = request.clone();
-                async move {
-                    match way {
-                        Transport::Local(server) => server.watch(request).await.map(Response::new),
-                        Transport::Connection(mut client) => received(client.watch(request).await),
-                    }
-                }
-            });
-            match next.await {
-                Ok(Some(response)) => break Ok(response),
-                // The server has ended the stream, as it does on shutdown.
-                Ok(None) => *open = None,
-                Err(error) => break Err(error),
+    ) -> Boxed<'a, Result<v1::WatchResponse>> {
+        Box::pin(async move {
+            let mut pending = self.begin_call("watch");
+            if is_new {
+                pending.busy_max = NEW_WATCH_BUSY_MAX;
             }
-        };
-        let response = pending.end(response)?;
-        self.heard(response.ts);
-        Ok(response)
+            let response = loop {
+                let next = self.next_message(&mut pending, open, Patience::Endless, |way| {
+                    let request = request.clone();
+                    async move {
+                        match way {
+                            Transport::Local(server) => {
+                                server.watch(request).await.map(Response::new)
+                            }
+                            Transport::Connection(mut client) => {
+                                received(client.watch(request).await)
+                            }
+                        }
+                    }
+                });
+                match next.await {
+                    Ok(Some(response)) => break Ok(response),
+                    // The server has ended the stream, as it does on shutdown.
+                    Ok(None) => *open = None,
+                    Err(error) => break Err(error),
+                }
+            };
+            let response = pending.end(response)?;
+            self.heard(response.ts);
+            Ok(response)
+        })
     }
 
     /// Returns the timestamp that a read used. If the newest was asked for (0), records it.

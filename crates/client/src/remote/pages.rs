@@ -11,12 +11,13 @@ use base::range::successor;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use protocol::v1;
+use tokio::time::Instant;
 use tonic::Response;
 use types::{ChangedRow, Error, Result};
 
-use super::Remote;
 use super::nodes::Transport;
 use super::stream::{Open, Patience, received};
+use super::{Boxed, Remote};
 use crate::keyspace::Keyspace;
 use crate::scan::Row;
 
@@ -86,20 +87,25 @@ impl Pages {
     ///
     /// # Errors
     /// As for a read; `Invalid` if the server knows no changes.
-    pub(crate) async fn next_changed(&mut self, read_ts: Timestamp) -> Result<Vec<ChangedRow>> {
-        self.read_ts = read_ts;
-        let Some(batch) = self.next_batch().await? else { return Ok(Vec::new()) };
-        self.behind = batch.rows.last().map(|last| last.key.clone());
-        let rows = batch.rows.into_iter().map(|row| {
-            let v1::Row { key, value, written_ts, deleted } = row;
-            if written_ts == 0 {
-                let what = "the server runs a program that does not tell changes: upgrade it";
-                return Err(Error::Invalid(what.into()));
-            }
-            let value = (!deleted).then_some(value);
-            Ok(ChangedRow { key, value, timestamp: Timestamp::from_raw(written_ts) })
-        });
-        rows.collect()
+    pub(crate) fn next_changed(
+        &mut self,
+        read_ts: Timestamp,
+    ) -> Boxed<'_, Result<Vec<ChangedRow>>> {
+        Box::pin(async move {
+            self.read_ts = read_ts;
+            let Some(batch) = self.next_batch().await? else { return Ok(Vec::new()) };
+            self.behind = batch.rows.last().map(|last| last.key.clone());
+            let rows = batch.rows.into_iter().map(|row| {
+                let v1::Row { key, value, written_ts, deleted } = row;
+                if written_ts == 0 {
+                    let what = "the server runs a program that does not tell changes: upgrade it";
+                    return Err(Error::Invalid(what.into()));
+                }
+                let value = (!deleted).then_some(value);
+                Ok(ChangedRow { key, value, timestamp: Timestamp::from_raw(written_ts) })
+            });
+            rows.collect()
+        })
     }
 
     /// Reads the next rows at a timestamp, or at the newest if it is 0, and returns them with the
@@ -139,6 +145,7 @@ impl Pages {
         let mut pending = remote.begin_call("scan");
         let batch = loop {
             let request = self.request();
+            let (asked, attempts) = (Instant::now(), pending.progress.attempts);
             let next = remote.next_message(&mut pending, &mut self.open, Patience::Answer, |way| {
                 let request = request.clone();
                 async move {
@@ -153,9 +160,9 @@ impl Pages {
                 // time limit of the call still holds.
                 Ok(Some(batch)) if batch.rows.is_empty() => {
                     self.take(batch);
-                    if self.since.is_some() {
-                        // A long search for changes goes on.
-                        pending.begin_anew();
+                    if self.since.is_some() && pending.progress.attempts == attempts {
+                        // A long search for changes goes on, and its time does not count.
+                        pending.began += asked.elapsed();
                     }
                 }
                 next => break next,

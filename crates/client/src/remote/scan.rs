@@ -1,12 +1,12 @@
 //! The rows of a range of a remote database, together with the transaction's own writes.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use base::KeyRange;
 use types::{Result, WriteSet};
 
+use super::Boxed;
 use super::overlay::{Merged, Overlay};
 use super::pages::{Page, Pages};
 use super::transaction::{Moment, Transaction};
@@ -38,7 +38,7 @@ pub(crate) struct Rows<'t> {
 }
 
 /// A page that is being fetched.
-type Coming<'t> = Pin<Box<dyn Future<Output = Result<(Pages, Page)>> + Send + 't>>;
+type Coming<'t> = Boxed<'t, Result<(Pages, Page)>>;
 
 /// Fetches the pages.
 #[expect(clippy::large_enum_variant, reason = "a scan has one, and has it where it is itself")]

@@ -24,7 +24,7 @@ use types::{ReadSet, WriteSet};
 
 use super::alive::Kept;
 use super::nodes::Node;
-use super::{Remote, to_wire};
+use super::{Boxed, Remote, to_wire};
 use crate::keyspace::Keyspace;
 use crate::scan::Scan;
 use crate::transaction::Settings;
@@ -62,16 +62,18 @@ impl Moment {
     }
 
     /// Returns a key's value with its commit timestamp.
-    pub(crate) async fn read_key(
-        &self,
-        keyspace: &Keyspace,
+    pub(crate) fn read_key<'a>(
+        &'a self,
+        keyspace: &'a Keyspace,
         key: Bytes,
-    ) -> Result<Option<(Timestamp, Bytes)>> {
-        let remote = &self.remote;
-        match self.is_nearby {
-            true => self.read(|ts| remote.get_from(None, keyspace, key, ts)).await,
-            false => self.read(|ts| remote.get(keyspace, key, ts)).await,
-        }
+    ) -> Boxed<'a, Result<Option<(Timestamp, Bytes)>>> {
+        Box::pin(async move {
+            let remote = &self.remote;
+            match self.is_nearby {
+                true => self.read(|ts| remote.get_from(None, keyspace, key, ts)).await,
+                false => self.read(|ts| remote.get(keyspace, key, ts)).await,
+            }
+        })
     }
 
     pub(crate) fn remote(&self) -> &Arc<Remote> {
@@ -120,12 +122,14 @@ impl Moment {
     }
 
     /// Returns the timestamp, after choosing it if nothing was read yet.
-    pub(crate) async fn choose(&self) -> Result<Timestamp> {
-        self.read(|ts| async move {
-            let ts = if ts == Timestamp::ZERO { self.remote.now().await? } else { ts };
-            Ok((ts, ts))
+    pub(crate) fn choose(&self) -> Boxed<'_, Result<Timestamp>> {
+        Box::pin(async move {
+            self.read(|ts| async move {
+                let ts = if ts == Timestamp::ZERO { self.remote.now().await? } else { ts };
+                Ok((ts, ts))
+            })
+            .await
         })
-        .await
     }
 }
 
@@ -177,34 +181,39 @@ impl Transaction {
         }
     }
 
-    pub(crate) async fn check(&self) -> Result<()> {
-        self.check_open()?;
-        let Some(read_ts) = self.moment.get() else { return Ok(()) };
-        if self.settings.read_only {
-            return Ok(());
-        }
-        let request = {
-            let gathered = self.gathered();
-            let is_data =
-                |key: &Bytes| key::decode(key).is_some_and(|(id, _)| id != KeyspaceId::CATALOGUE);
-            let written = gathered.writes.entries().filter(|(key, _)| is_data(key));
-            v1::CheckRequest {
-                route: None,
-                read_ts: read_ts.raw(),
-                reads: self.reads_to_wire(&gathered.reads),
-                written: written.map(|(key, _)| self.keys_to_wire(key)).collect::<Result<_>>()?,
-                has_read: gathered.has_unlisted,
-                through_ts: 0,
+    pub(crate) fn check(&self) -> Boxed<'_, Result<()>> {
+        Box::pin(async move {
+            self.check_open()?;
+            let Some(read_ts) = self.moment.get() else { return Ok(()) };
+            if self.settings.read_only {
+                return Ok(());
             }
-        };
-        let checked = self.moment.remote().call("check", |node| {
-            let (mut client, request) = (node.client(), request.clone());
-            async move {
-                let checked = client.check(request).await;
-                checked.map_err(|status| complete(status, || self.own_keys()))
-            }
-        });
-        checked.await.map(|_| ())
+            let request = {
+                let gathered = self.gathered();
+                let is_data = |key: &Bytes| {
+                    key::decode(key).is_some_and(|(id, _)| id != KeyspaceId::CATALOGUE)
+                };
+                let written = gathered.writes.entries().filter(|(key, _)| is_data(key));
+                v1::CheckRequest {
+                    route: None,
+                    read_ts: read_ts.raw(),
+                    reads: self.reads_to_wire(&gathered.reads),
+                    written: written
+                        .map(|(key, _)| self.keys_to_wire(key))
+                        .collect::<Result<_>>()?,
+                    has_read: gathered.has_unlisted,
+                    through_ts: 0,
+                }
+            };
+            let checked = self.moment.remote().call("check", |node| {
+                let (mut client, request) = (node.client(), request.clone());
+                async move {
+                    let checked = client.check(request).await;
+                    checked.map_err(|status| complete(status, || self.own_keys()))
+                }
+            });
+            checked.await.map(|_| ())
+        })
     }
 
     /// Checks for conflicts from time to time, if the transaction is to fail early.
@@ -250,23 +259,29 @@ impl Transaction {
         if self.settings.read_only { Err(Error::ReadOnly) } else { Ok(()) }
     }
 
-    pub(crate) async fn get(&self, keyspace: &Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
-        self.check_open()?;
-        let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
-        check_key(&key)?;
-        if let Some(own) = self.gathered().writes.get(&key) {
-            return Ok(own.clone());
-        }
-        let (remote, user_key) = (self.moment.remote(), key.slice(PREFIX_BYTES..));
-        let read = self.moment.read(|ts| remote.get(keyspace, user_key, ts));
-        let (checked, found) = tokio::join!(self.check_early(), read);
-        checked?;
-        let found = found?;
-        match self.settings.tracks_reads() {
-            true => self.gathered().reads.add_point(key),
-            false => self.gathered().has_unlisted = true,
-        }
-        Ok(found.map(|(_, value)| value))
+    pub(crate) fn get<'a>(
+        &'a self,
+        keyspace: &'a Keyspace,
+        key: &'a [u8],
+    ) -> Boxed<'a, Result<Option<Bytes>>> {
+        Box::pin(async move {
+            self.check_open()?;
+            let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
+            check_key(&key)?;
+            if let Some(own) = self.gathered().writes.get(&key) {
+                return Ok(own.clone());
+            }
+            let (remote, user_key) = (self.moment.remote(), key.slice(PREFIX_BYTES..));
+            let read = self.moment.read(|ts| remote.get(keyspace, user_key, ts));
+            let (checked, found) = tokio::join!(self.check_early(), read);
+            checked?;
+            let found = found?;
+            match self.settings.tracks_reads() {
+                true => self.gathered().reads.add_point(key),
+                false => self.gathered().has_unlisted = true,
+            }
+            Ok(found.map(|(_, value)| value))
+        })
     }
 
     /// Adds a range of engine keys to the read set.
@@ -322,22 +337,24 @@ impl Transaction {
     }
 
     /// Deletes the keys of a range, and returns their number.
-    pub(crate) async fn delete_range(
-        &mut self,
-        keyspace: &Keyspace,
+    pub(crate) fn delete_range<'a>(
+        &'a mut self,
+        keyspace: &'a Keyspace,
         range: KeyRange,
-    ) -> Result<u64> {
-        // Fails before anything is read.
-        self.check_writable()?;
-        let mut keys = Vec::new();
-        let source = crate::scan::Source::Remote(super::scan::Source::Transaction(self));
-        let mut rows = Scan::new(source, keyspace, range);
-        while let Some(row) = rows.try_next().await? {
-            keys.push(row.into_parts().0);
-        }
-        drop(rows);
-        self.delete_all(keyspace, &keys)?;
-        Ok(keys.len() as u64)
+    ) -> Boxed<'a, Result<u64>> {
+        Box::pin(async move {
+            // Fails before anything is read.
+            self.check_writable()?;
+            let mut keys = Vec::new();
+            let source = crate::scan::Source::Remote(super::scan::Source::Transaction(self));
+            let mut rows = Scan::new(source, keyspace, range);
+            while let Some(row) = rows.try_next().await? {
+                keys.push(row.into_parts().0);
+            }
+            drop(rows);
+            self.delete_all(keyspace, &keys)?;
+            Ok(keys.len() as u64)
+        })
     }
 
     /// Deletes all the given keys, or none if one fails.
@@ -363,29 +380,31 @@ impl Transaction {
 
     /// Locks a key and returns its newest value. If the key has changed since the read timestamp,
     /// that moves forward, provided that nothing that was read has changed.
-    pub(crate) async fn get_for_update(
-        &mut self,
-        keyspace: &Keyspace,
-        key: &[u8],
-    ) -> Result<Option<Bytes>> {
-        self.check_writable()?;
-        let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
-        check_key(&key)?;
-        if !self.locked.contains(&key) {
-            self.locked.push(key.clone());
-        }
-        let locked = self.lock(&key).await.inspect_err(|_| {
-            // The server has rolled the transaction back, or it is unknown which keys are locked.
-            self.is_finished = true;
-            *self.gathered() = Gathered::default();
-        });
-        let value = locked?;
-        let gathered = self.gathered_mut();
-        if let Some(own) = gathered.writes.get(&key) {
-            return Ok(own.clone());
-        }
-        gathered.reads.add_point(key);
-        Ok(value)
+    pub(crate) fn get_for_update<'a>(
+        &'a mut self,
+        keyspace: &'a Keyspace,
+        key: &'a [u8],
+    ) -> Boxed<'a, Result<Option<Bytes>>> {
+        Box::pin(async move {
+            self.check_writable()?;
+            let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
+            check_key(&key)?;
+            if !self.locked.contains(&key) {
+                self.locked.push(key.clone());
+            }
+            let locked = self.lock(&key).await.inspect_err(|_| {
+                // The server has rolled the transaction back, or it is unknown which keys are locked.
+                self.is_finished = true;
+                *self.gathered() = Gathered::default();
+            });
+            let value = locked?;
+            let gathered = self.gathered_mut();
+            if let Some(own) = gathered.writes.get(&key) {
+                return Ok(own.clone());
+            }
+            gathered.reads.add_point(key);
+            Ok(value)
+        })
     }
 
     async fn lock(&mut self, key: &Bytes) -> Result<Option<Bytes>> {
@@ -451,86 +470,90 @@ impl Transaction {
     }
 
     /// Commits; returns the commit timestamp.
-    pub(crate) async fn commit(mut self) -> Result<Timestamp> {
-        self.check_open()?;
-        self.is_finished = true;
-        let remote = self.moment.remote().clone();
-        let read_ts = self.moment.get();
-        if self.gathered().writes.is_empty() {
-            // The server only needs to be told if the transaction holds locks.
-            self.rollback().await;
-            return Ok(read_ts.unwrap_or(remote.newest()));
-        }
-        check_label(self.settings.label.as_deref())?;
-        // A server releases the locks in the shards that a commit touches. The write of a locked
-        // key may have been taken back.
-        for key in &self.locked {
-            let mut gathered = self.gathered();
-            if !gathered.writes.contains(key) {
-                gathered.reads.add_point(key.clone());
+    pub(crate) fn commit(mut self) -> Boxed<'static, Result<Timestamp>> {
+        Box::pin(async move {
+            self.check_open()?;
+            self.is_finished = true;
+            let remote = self.moment.remote().clone();
+            let read_ts = self.moment.get();
+            if self.gathered().writes.is_empty() {
+                // The server only needs to be told if the transaction holds locks.
+                self.rollback().await;
+                return Ok(read_ts.unwrap_or(remote.newest()));
             }
-        }
-        // The server knows the locks under this id.
-        let kept = self.moment.kept.take();
-        let held = kept.as_ref().filter(|_| !self.locked.is_empty()).map(|kept| kept.id);
-        let mut id = match self.settings.id.or(held) {
-            Some(id) => id,
-            None => remote.new_name().await?,
-        };
-        let answer_at = |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
-        let (mut was_renamed, mut given_up) = (false, 0);
-        let answer = loop {
-            // The program may have used its own name before. What was given up takes two rounds,
-            // which no shard refuses for a split or for the age of the name.
-            let mut is_first = self.settings.id.is_none() && given_up == 0;
-            let send = |node: &Node| {
-                let is_first = std::mem::take(&mut is_first);
-                let request = v1::CommitRequest { is_first, ..self.to_wire(id, read_ts) };
-                let (asked, txn) = (node.ask(request), &self);
-                async move { asked.await.map_err(|status| complete(status, || txn.own_keys())) }
+            check_label(self.settings.label.as_deref())?;
+            // A server releases the locks in the shards that a commit touches. The write of a locked
+            // key may have been taken back.
+            for key in &self.locked {
+                let mut gathered = self.gathered();
+                if !gathered.writes.contains(key) {
+                    gathered.reads.add_point(key.clone());
+                }
+            }
+            // The server knows the locks under this id.
+            let kept = self.moment.kept.take();
+            let held = kept.as_ref().filter(|_| !self.locked.is_empty()).map(|kept| kept.id);
+            let mut id = match self.settings.id.or(held) {
+                Some(id) => id,
+                None => remote.new_name().await?,
             };
-            let answer = remote.commit("commit", (id, self.anchor()), send, answer_at).await;
-            let has_no_winner =
-                matches!(&answer, Err(Error::Conflict(it)) if it.winner_ts == it.read_ts);
-            match remote.renamed(id, &answer) {
-                Some(new) if self.settings.id.is_none() && !was_renamed => {
-                    if held.is_some() {
-                        // Otherwise the transaction would wait for its own locks.
-                        let _ = remote.roll_back(id).await;
+            let answer_at = |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
+            let (mut was_renamed, mut given_up) = (false, 0);
+            let answer = loop {
+                // The program may have used its own name before. What was given up takes two rounds,
+                // which no shard refuses for a split or for the age of the name.
+                let mut is_first = self.settings.id.is_none() && given_up == 0;
+                let send = |node: &Node| {
+                    let is_first = std::mem::take(&mut is_first);
+                    let request = v1::CommitRequest { is_first, ..self.to_wire(id, read_ts) };
+                    let (asked, txn) = (node.ask(request), &self);
+                    async move { asked.await.map_err(|status| complete(status, || txn.own_keys())) }
+                };
+                let answer = remote.commit("commit", (id, self.anchor()), send, answer_at).await;
+                let has_no_winner =
+                    matches!(&answer, Err(Error::Conflict(it)) if it.winner_ts == it.read_ts);
+                match remote.renamed(id, &answer) {
+                    Some(new) if self.settings.id.is_none() && !was_renamed => {
+                        if held.is_some() {
+                            // Otherwise the transaction would wait for its own locks.
+                            let _ = remote.roll_back(id).await;
+                        }
+                        (id, was_renamed) = (new, true);
                     }
-                    (id, was_renamed) = (new, true);
+                    // Nothing that it has read has changed. With the same start it keeps its age. One
+                    // that had locks has lost them, and must not overtake their next holder.
+                    _ if has_no_winner
+                        && self.settings.id.or(held).is_none()
+                        && given_up < GIVEN_UP_MAX =>
+                    {
+                        (id, given_up) = (remote.name_from(id.start), given_up + 1);
+                    }
+                    // The name is used up, so another attempt under it would end the same way.
+                    _ if has_no_winner && self.settings.id.is_some() => break Err(Error::GivenUp),
+                    _ => break answer,
                 }
-                // Nothing that it has read has changed. With the same start it keeps its age. One
-                // that had locks has lost them, and must not overtake their next holder.
-                _ if has_no_winner
-                    && self.settings.id.or(held).is_none()
-                    && given_up < GIVEN_UP_MAX =>
-                {
-                    (id, given_up) = (remote.name_from(id.start), given_up + 1);
-                }
-                // The name is used up, so another attempt under it would end the same way.
-                _ if has_no_winner && self.settings.id.is_some() => break Err(Error::GivenUp),
-                _ => break answer,
+            };
+            let v1::CommitResponse { commit_ts, pause_ms } = answer.map_err(lifetimes::explain)?;
+            if let Some(kept) = kept.filter(|kept| kept.id == id) {
+                kept.forget();
             }
-        };
-        let v1::CommitResponse { commit_ts, pause_ms } = answer.map_err(lifetimes::explain)?;
-        if let Some(kept) = kept.filter(|kept| kept.id == id) {
-            kept.forget();
-        }
-        let commit_ts = remote.heard(commit_ts);
-        rest(pause_ms).await;
-        Ok(commit_ts)
+            let commit_ts = remote.heard(commit_ts);
+            rest(pause_ms).await;
+            Ok(commit_ts)
+        })
     }
 
     /// Discards all writes; returns once the locks are released.
-    pub(crate) async fn rollback(mut self) {
-        let kept = self.moment.kept.take();
-        if let Some(kept) = kept.filter(|_| !self.locked.is_empty()) {
-            let id = kept.id;
-            kept.forget();
-            // If the call fails, the locks expire with their lease.
-            let _ = self.moment.remote().roll_back(id).await;
-        }
+    pub(crate) fn rollback(mut self) -> Boxed<'static, ()> {
+        Box::pin(async move {
+            let kept = self.moment.kept.take();
+            if let Some(kept) = kept.filter(|_| !self.locked.is_empty()) {
+                let id = kept.id;
+                kept.forget();
+                // If the call fails, the locks expire with their lease.
+                let _ = self.moment.remote().roll_back(id).await;
+            }
+        })
     }
 
     fn to_wire(&self, id: TxnId, read_ts: Option<Timestamp>) -> v1::CommitRequest {

@@ -1,4 +1,4 @@
-//! Long keys in errors, and many watches of one client.
+//! Long keys in errors, many watches of one client, and the size of its futures.
 
 use holm_client::{Batch, Error, KeyRange, Options, Touched, WatchFrom, limits};
 use server::Server;
@@ -76,4 +76,20 @@ async fn more_watches_than_a_connection_has_room_for_take_others() {
     drop((watches, rows, db));
     server.shutdown().await.unwrap();
     world.end().await;
+}
+
+/// They are copied into the futures of programs, and compiled again with each of those.
+#[tokio::test]
+async fn the_futures_of_calls_are_small() {
+    let world = World::new(Target::Embedded).await;
+    let db = &world.client;
+    let rows = db.keyspace("rows").await.unwrap();
+    let (txn, mut other) = (db.begin(), db.begin());
+    let sizes = [
+        size_of_val(&db.get(&rows, "a")),
+        size_of_val(&db.snapshot()),
+        size_of_val(&txn.get(&rows, "a")),
+        size_of_val(&other.delete_range(&rows, ..)),
+    ];
+    assert!(sizes.iter().all(|bytes| *bytes <= 512), "{sizes:?}");
 }
