@@ -20,6 +20,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use holm_client::limits::KEY_BYTES_MAX;
 use holm_client::{Batch, Database, Durability, Snapshot};
 use serde::{Deserialize, Serialize};
 
@@ -221,6 +222,11 @@ impl Target<'_> {
         let store = &self.store;
         let mut batch = Batch::new().label("import").durability(Durability::Buffered);
         for (key, row) in changes {
+            match check_key(&key, row.as_ref().map_or(0, |row| row.lease)) {
+                // It was never imported.
+                Err(_) if row.is_none() => continue,
+                checked => checked?,
+            }
             let before = self.attached.get(&key).copied().unwrap_or_default();
             let now = row.as_ref().map_or(0, |row| row.lease);
             let attached = |lease: i64| typed::encode(&(lease, key.clone()));
@@ -313,5 +319,33 @@ impl Target<'_> {
         store.keep_from(done.timestamp).await?;
         let (keys, leases, is_continued) = (self.keys, leases.len() as u64, self.is_continued);
         Ok(Imported { keys, leases, revision, is_continued })
+    }
+}
+
+/// Refuses a key that is too long for its row, or for the one that attaches it to its lease.
+fn check_key(key: &[u8], lease: i64) -> Result<()> {
+    let stored = if lease == 0 { row_key(key) } else { typed::encode(&(lease, key.to_vec())) };
+    if stored.len() <= KEY_BYTES_MAX {
+        return Ok(());
+    }
+    let start = String::from_utf8_lossy(&key[..key.len().min(80)]);
+    Err(ImportError::Source(format!(
+        "the key that begins with {start:?} takes {} bytes, and Holm's limit is {KEY_BYTES_MAX}: \
+         delete or shorten it in etcd, and import again",
+        stored.len()
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_is_too_long_is_named() {
+        let key = |len| [&b"/long/"[..], &vec![b'x'; len]].concat();
+        assert!(check_key(&key(16_300), 7).is_ok());
+        let refused = check_key(&key(16_400), 0).unwrap_err().to_string();
+        assert!(refused.starts_with("the key that begins with \"/long/xx"), "{refused}");
+        assert!(refused.len() < 300);
     }
 }

@@ -268,7 +268,9 @@ impl Watchers {
         let refused = self.api.admit(&self.caller, head, &keys).await.err();
         let refused = refused.map(|status| text_of(&status));
         let is_taken = |id: i64| self.watchers.contains_key(&id) || self.behind.contains_key(&id);
-        let wrong = if let Some(refused) = &refused {
+        let wrong = if request.start_revision < 0 {
+            "etcdserver: mvcc: required revision has been compacted"
+        } else if let Some(refused) = &refused {
             refused
         } else if span.is_empty() {
             "mvcc: watcher range is empty"
@@ -302,7 +304,7 @@ impl Watchers {
         }
         let next = match request.start_revision {
             0 => head.revision + 1,
-            start => start.max(1),
+            start => start,
         };
         if next < head.first_event() {
             return self.cancelled(id, 0, head.first_event()).await;

@@ -115,3 +115,13 @@ fn answers_are_those_of_etcd() {
         goldenscript::run(&mut calls, script.unwrap().path()).unwrap();
     }
 }
+
+/// Not in a script, because older versions of etcd take -1 and then lose events.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_from_a_negative_revision_is_refused() {
+    let server = Server::start().await;
+    let request = serde_json::json!({ "key": "a", "start_revision": "-1" });
+    let (first, _) = server.watch(None, request, 0).await;
+    assert_eq!(first["canceled"], true, "{first}");
+    assert_eq!(first["cancel_reason"], "etcdserver: mvcc: required revision has been compacted");
+}
