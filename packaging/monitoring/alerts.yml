@@ -44,6 +44,16 @@ groups:
             Copy its directory before anything else, then follow "Damage" on the manual's page
             "Troubleshooting". Suspect the disk.
 
+      # No request need fail for that: a node of a cluster goes on until the others can spare it.
+      - alert: HolmDiskProblem
+        expr: holm_disk_problem{job=~"holm.*"} > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged file, or cannot write its tables"
+          description: >-
+            Its page /readyz?verbose says which. In a cluster, `holm cluster` says what to do.
+
       # Clients repeat a few failures by themselves, as when another node takes over. One in twenty for five
       # minutes is more than that.
       - alert: HolmRequestsFail

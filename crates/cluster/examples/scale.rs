@@ -290,7 +290,10 @@ impl World {
                     self.push(WRITE, at, What::Input(Box::new(done)));
                 }
                 Output::Reply { id, response } => self.answered(at, id, response),
-                Output::Trace(_) | Output::Trouble(_) | Output::Difference(_) => {}
+                Output::Trace(_)
+                | Output::Trouble(_)
+                | Output::Damage(_)
+                | Output::Difference(_) => {}
             }
         }
     }

@@ -117,7 +117,7 @@ pub fn encode_request(request: &Request) -> Bytes {
             put_commit(&mut out, commit);
             10
         }
-        Request::End { txn, outcome } => {
+        Request::End { txn, outcome, .. } => {
             put_txn(&mut out, txn);
             put_varint(&mut out, committed_at(*outcome).unwrap_or_default().raw());
             11
@@ -337,7 +337,8 @@ pub fn decode_request(bytes: &Bytes) -> Result<Request> {
         10 => Request::Promise(decoder.commit()?),
         11 => {
             let txn = decoder.txn()?;
-            Request::End { txn, outcome: outcome_of(decoder.reader.varint()?) }
+            let outcome = outcome_of(decoder.reader.varint()?);
+            Request::End { txn, outcome, keys: KeyRange::all() }
         }
         12 => Request::CommitAll(decoder.list(Decoder::commit)?),
         13 => Request::Merge { at: decoder.bytes()? },
@@ -538,8 +539,8 @@ mod tests {
             Request::Change { voters: vec![ReplicaId(1), ReplicaId(9)], learners: vec![] },
             Request::Split { group: 300, at: key("k") },
             Request::Promise(commit.clone()),
-            Request::End { txn, outcome: Outcome::Committed(ts) },
-            Request::End { txn, outcome: Outcome::Aborted },
+            Request::End { txn, outcome: Outcome::Committed(ts), keys: KeyRange::all() },
+            Request::End { txn, outcome: Outcome::Aborted, keys: KeyRange::all() },
             Request::Decide { txn, outcome: Outcome::Committed(ts) },
             Request::CommitAll(vec![commit.clone(), commit.clone()]),
             Request::CommitAtOnce(vec![commit]),

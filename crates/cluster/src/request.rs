@@ -76,6 +76,9 @@ pub enum Request {
         txn: TxnId,
         /// How it has ended.
         outcome: Outcome,
+        /// The part that is meant, if it has committed: one that writes only other keys is left
+        /// alone. They are not among the bytes of the request, since each call has a key.
+        keys: KeyRange,
     },
     /// Ends the promise of the group with the record, which then ends the others. Any other promise
     /// lasts: it may be one of another part, if the groups were merged.

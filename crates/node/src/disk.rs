@@ -50,6 +50,8 @@ enum Work {
     /// Has the memtable sealed if its deletions would free much space. The newest write has this
     /// timestamp.
     DeletedSpace(Timestamp),
+    /// Gives freed memory back to the system.
+    Trim,
 }
 
 /// Work for the thread that reads for other nodes.
@@ -148,6 +150,7 @@ impl DiskThreads {
                             flushing.mailbox.put(Event::Look(Box::new(cluster::Node::seal)));
                         }
                     }
+                    Ok(Work::Trim) => env::heap::trim(),
                     Ok(Work::Identity) => flushing.save(),
                     Ok(Work::Segment) => {
                         // If that fails, the next writer that needs the segment tries again, and
@@ -231,6 +234,10 @@ impl DiskThreads {
     /// Has a quiet node give back the space of deleted rows: it may not fill its memtable for long.
     pub(crate) fn look_for_deleted_space(&self, newest_write: Timestamp) {
         self.put(Work::DeletedSpace(newest_write));
+    }
+
+    pub(crate) fn trim_heap(&self) {
+        self.put(Work::Trim);
     }
 
     fn put(&self, work: Work) {

@@ -46,6 +46,10 @@ const ROOM_TICKS: u64 = 5;
 /// Interval at which the memtable is searched for deletions that would free much space.
 const DELETED_TICKS: u64 = 5000;
 
+/// Time after the last change of the shards at which freed memory goes back to the system: each
+/// change makes all lists of shards anew.
+const TRIM_TICKS: u64 = 5000;
+
 /// Pause before a failed flush is repeated.
 const FLUSH_PAUSE_TICKS: u64 = 1000;
 
@@ -78,6 +82,8 @@ pub(crate) struct Driver {
     looked_at: Ticks,
     made_room_at: Ticks,
     deleted_at: Ticks,
+    /// When the heap is trimmed, if the shards have changed.
+    trims_at: Option<Ticks>,
     flush_after: Ticks,
     chunks: Chunks,
     troubles: Troubles,
@@ -128,6 +134,7 @@ impl Driver {
             looked_at: Ticks(0),
             made_room_at: Ticks(0),
             deleted_at: Ticks(0),
+            trims_at: None,
             flush_after: Ticks(0),
             chunks: Chunks::default(),
             troubles: Troubles::default(),
@@ -257,6 +264,9 @@ impl Driver {
                     tracing::warn!(event = "not_flushed", %error, "tables could not be written");
                     self.flush_after = now.after(FLUSH_PAUSE_TICKS);
                 }
+                // All nodes may be full at once, and still answer reads.
+                let failure = result.as_ref().err().filter(|error| !error.is_disk_full());
+                self.troubles.unflushed = failure.map(ToString::to_string);
                 self.step(now);
                 self.node.end_flush(now, result, &mut self.out);
                 self.disk.compact();
@@ -342,6 +352,7 @@ impl Driver {
                 }
                 Output::Trace(what) => tracing::debug!(event = "replica", what),
                 Output::Trouble(what) => self.troubles.log(&what, now),
+                Output::Damage(what) => self.troubles.add_damage(what, now),
                 Output::Difference(found) => differences::log(&found),
             }
         }
@@ -362,6 +373,9 @@ impl Driver {
         if now >= self.deleted_at.after(DELETED_TICKS) {
             self.deleted_at = now;
             self.disk.look_for_deleted_space(self.node.newest_write());
+        }
+        if self.trims_at.take_if(|at| *at <= now).is_some() {
+            self.disk.trim_heap();
         }
         if now >= self.flush_after
             && let Some(flush) = self.node.begin_flush()
@@ -401,6 +415,7 @@ impl Driver {
         if !is_new {
             return;
         }
+        self.trims_at = Some(now.after(TRIM_TICKS));
         let replicas = self.node.groups().filter(|group| *group != FIRST_GROUP);
         let replicas = replicas.filter_map(|group| self.node.replica(group));
         let members = replicas.flat_map(|it| it.raft().current_config().1.members());
@@ -513,6 +528,7 @@ impl Driver {
             weakest,
             differences: differences.collect(),
             commit_rounds: self.node.commit_rounds(),
+            disk_problem: self.disk_problem(),
         });
     }
 }

@@ -105,7 +105,15 @@ impl Listening {
     /// Returns true if a connection leads to this very node.
     fn is_own(&self, stream: &TcpStream) -> bool {
         let (Ok(there), Ok(here)) = (stream.peer_addr(), stream.local_addr()) else { return false };
-        there.port() == self.listen.port() && there.ip() == here.ip()
+        self.listens_at(here.ip(), there)
+    }
+
+    /// The same for the two ends of a connection. Other nodes may have this port at other addresses
+    /// of the same machine.
+    fn listens_at(&self, here: IpAddr, there: SocketAddr) -> bool {
+        let [listen, here, ip] = [self.listen.ip(), here, there.ip()].map(|ip| ip.to_canonical());
+        let is_local = ip == here || ip.is_loopback();
+        there.port() == self.listen.port() && (ip == listen || listen.is_unspecified() && is_local)
     }
 }
 
@@ -165,7 +173,8 @@ pub fn join(
     while goes_on(member.as_deref()) {
         let (mut own, mut failures) = (0, Vec::new());
         let asked = ask.take();
-        for address in asked.iter().chain(seeds) {
+        let redirect = asked.iter().map(|address| (address, false));
+        for (address, is_seed) in redirect.chain(seeds.iter().map(|seed| (seed, true))) {
             match ask_to_join(address, certs, clock, listening) {
                 Ok(Frame::Joined { node, database, addresses, recovery, .. }) => {
                     let is_made = false;
@@ -185,7 +194,8 @@ pub fn join(
                     }
                 }
                 Ok(_) => failures.push(format!("{address}: what answers there is no node")),
-                Err(None) => own += 1,
+                // The others may still take this node's earlier life for their leader.
+                Err(None) => own += usize::from(is_seed),
                 Err(Some(what)) => failures.push(what),
             }
         }
@@ -326,6 +336,20 @@ mod tests {
         assert!(joined.unwrap().is_none());
         follower.join().unwrap();
         assert_eq!(clock.0.into_inner(), ATTEMPTS - 1, "the first answer is followed at once");
+    }
+
+    #[test]
+    fn the_same_port_at_another_address_of_the_machine_is_another_node() {
+        let is_own = |listen: &str, here: &str, there: &str| {
+            let listening = Listening { listen: listen.parse().unwrap(), advertised: None };
+            listening.listens_at(here.parse().unwrap(), there.parse().unwrap())
+        };
+        assert!(!is_own("127.0.0.2:4656", "127.0.0.1", "127.0.0.1:4656"));
+        assert!(!is_own("10.0.0.2:4656", "10.0.0.1", "10.0.0.1:4656"));
+        assert!(!is_own("0.0.0.0:4656", "10.0.0.2", "10.0.0.1:4656"));
+        assert!(!is_own("0.0.0.0:4656", "10.0.0.1", "10.0.0.1:4657"));
+        assert!(is_own("127.0.0.2:4656", "127.0.0.1", "127.0.0.2:4656"));
+        assert!(is_own("[::]:4656", "10.0.0.1", "10.0.0.1:4656"));
     }
 
     #[test]

@@ -39,13 +39,14 @@ impl Node {
         let is_pair = status.members.len() == 2 && status.members.iter().all(MemberStatus::answers);
         let is_member = status.members.iter().any(|it| it.node == node);
         let is_whole = self.shared.placement().is_whole();
-        if is_pair && is_member && is_whole && needs(&status).is_some() {
+        let stands_by = is_pair && is_member && is_whole && needs(&status).is_some();
+        if stands_by {
             if status.leader == Some(node) {
                 let what = format!("node {node} leads: run `holm cluster lead` first");
                 return Err(Error::Refused(what));
             }
             // One of two copies. No node could take it, so it cannot be drained.
-            self.stand_by(node, at_most)?;
+            self.stand_by(node, at_most).map_err(|error| half_way(node, error))?;
             self.wait_until(at_most, || needs(&self.status()).is_none());
         }
         let checked = |status: &Status| {
@@ -58,7 +59,8 @@ impl Node {
                 ))
             })
         };
-        self.change_members(node, at_most, checked, is_gone)
+        let removed = self.change_members(node, at_most, checked, is_gone);
+        removed.map_err(|error| if stands_by { half_way(node, error) } else { error })
     }
 
     /// Takes the votes of a node away while it still answers, and gives them to no other.
@@ -159,6 +161,14 @@ impl Node {
             }
         }
     }
+}
+
+/// Adds to a refusal that the removal of one of two nodes has begun all the same.
+fn half_way(node: NodeId, error: Error) -> Error {
+    let Error::Refused(what) = error else { return error };
+    Error::Refused(format!(
+        "{what}. Node {node} may be drained already: ask again to remove it, or restart it to keep it"
+    ))
 }
 
 /// Returns true if a node is a member, and answers.

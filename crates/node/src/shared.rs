@@ -94,6 +94,7 @@ impl Shared {
                 weakest: None,
                 differences: Vec::new(),
                 commit_rounds: [0; 2],
+                disk_problem: None,
             }),
             saved: Mutex::new(Saved::Identity(identity.clone())),
             identity: Mutex::new(identity),

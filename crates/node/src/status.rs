@@ -27,6 +27,8 @@ pub struct Status {
     pub differences: Vec<(u64, Option<NodeId>)>,
     /// Transactions in several shards that this node has committed in one round, and in more.
     pub commit_rounds: [u64; 2],
+    /// The damage of this node's files, or why it cannot write tables.
+    pub disk_problem: Option<String>,
 }
 
 /// A node of the cluster. Only the leader knows its progress.

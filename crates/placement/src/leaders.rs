@@ -85,7 +85,14 @@ pub(crate) fn leaders_to_move<'r>(
         (count(own).saturating_sub(count(to)) / givers.max(1)).max(1)
     };
     // The first group stays: its leader issues the time, and all others ask it.
-    let mut replicas: Vec<_> = replicas.filter(|(group, _)| *group != FIRST_GROUP).collect();
+    let replicas = replicas.filter(|(group, _)| *group != FIRST_GROUP);
+    // Another leader would send the snapshot from its beginning, if it can read it at all.
+    let sends_snapshot = |replica: &Replica| {
+        let (raft, Ready { now, silent_ticks }) = (replica.raft(), ready);
+        raft.others().any(|other| other.gets_snapshot && raft.hears(other.id, silent_ticks, now))
+    };
+    let mut replicas: Vec<_> =
+        replicas.filter(|(_, replica)| is_drained(own) || !sends_snapshot(replica)).collect();
     let mut moves = Vec::new();
     while moves.len() < GIVEN_AT_ONCE {
         let heirs = replicas.iter().filter_map(|(group, replica)| {

@@ -426,6 +426,7 @@ mod tests {
         let (node, leader) = (NodeId(1), Some(NodeId(1)));
         let described = describe(&NodeStatus {
             commit_rounds: [0; 2],
+            disk_problem: None,
             node,
             leader,
             term: 4,

@@ -22,7 +22,7 @@ mod page;
 
 use std::array;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -72,6 +72,7 @@ pub(crate) struct Metrics {
     history: Mutex<History>,
     /// Commits in several shards that took one round, and more.
     commit_rounds: [AtomicU64; 2],
+    pub(crate) has_disk_problem: AtomicBool,
 }
 
 /// Counters of the answers of an operation.
@@ -105,8 +106,8 @@ impl Metrics {
             nanoseconds: AtomicU64::new(0),
         });
         let begun = Instant::now();
-        let (past, history, commit_rounds) = Default::default();
-        let metrics = Metrics { begun, operations, past, history, commit_rounds };
+        let (past, history, commit_rounds, has_disk_problem) = Default::default();
+        let metrics = Metrics { begun, operations, past, history, commit_rounds, has_disk_problem };
         metrics.tick(begun);
         metrics
     }

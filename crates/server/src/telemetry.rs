@@ -10,6 +10,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use holm::Db;
@@ -43,8 +44,10 @@ pub(crate) struct Telemetry {
 /// The data to check.
 pub(crate) enum Watched {
     Database(Db),
-    /// The directory of a node that does not lead.
-    Directory(PathBuf),
+    /// The first shard of a node that leads it, and what is wrong with the node's disk.
+    Shard(Db, Option<String>),
+    /// The same for the directory of any other node.
+    Directory(PathBuf, Option<String>),
     /// There is nothing to check any more.
     Over,
 }
@@ -88,8 +91,11 @@ impl Telemetry {
             if look.as_ref().is_none_or(JoinHandle::is_finished) {
                 let this = self.clone();
                 look = Some(tokio::task::spawn_blocking(move || match watched {
-                    Watched::Database(db) => this.look(&db),
-                    Watched::Directory(directory) => this.look_at_disk(&directory),
+                    Watched::Database(db) => this.look(&db, None),
+                    Watched::Shard(db, problem) => this.look(&db, problem),
+                    Watched::Directory(directory, problem) => {
+                        this.look_at_disk(&directory, problem)
+                    }
                     Watched::Over => {}
                 }));
             }
@@ -97,21 +103,22 @@ impl Telemetry {
     }
 
     /// Checks the disk of a node that does not lead.
-    fn look_at_disk(&self, directory: &Path) {
+    fn look_at_disk(&self, directory: &Path, problem: Option<String>) {
         let space = system::disk_space(directory).map_or(Finding::Well, space);
         let well = || Finding::Well;
         let (at, certificates) = (Instant::now(), self.certificates());
-        let now = Look { at, disk: well(), log: well(), space, place: well(), certificates };
+        let disk = Finding::problem(problem);
+        let now = Look { at, disk, log: well(), space, place: well(), certificates };
         self.found(now);
     }
 
     /// Checks the database.
-    pub(crate) fn look(&self, db: &Db) {
+    pub(crate) fn look(&self, db: &Db, problem: Option<String>) {
         // A sync without new commits costs nothing, and fails for ever once the log has failed.
         let failure = db.sync().err().filter(|_| !db.has_moved());
         let log = Finding::problem(failure.map(|error| error.to_string()));
         let stats = db.stats();
-        let disk = Finding::problem(stats.damage.or(stats.background_error));
+        let disk = Finding::problem(problem.or(stats.damage).or(stats.background_error));
         let space = system::disk_space(db.path()).map_or(Finding::Well, space);
         let (at, certificates) = (Instant::now(), self.certificates());
         self.found(Look { at, disk, log, space, place: place(db), certificates });
@@ -119,6 +126,7 @@ impl Telemetry {
 
     /// Stores the results of a check, and logs changes.
     fn found(&self, now: Look) {
+        self.metrics.has_disk_problem.store(now.disk != Finding::Well, Ordering::Relaxed);
         let before = self.health.update(now.clone());
         for (before, now) in [
             (before.disk, now.disk),

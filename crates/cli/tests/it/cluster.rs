@@ -279,6 +279,29 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     assert!(said.err.contains("there is no node 9: there are 1, 2, 4, 5"), "{said:?}");
 }
 
+fn spoil_first_tables(bed: &Bed) {
+    for table in std::fs::read_dir(bed.path.join("n1/tables")).unwrap() {
+        let table = std::fs::OpenOptions::new().write(true).open(table.unwrap().path()).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&table, b"spoiled", 9).unwrap();
+    }
+}
+
+/// It passed for ready.
+#[test]
+fn a_node_that_cannot_be_spared_says_that_it_is_damaged() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "n1", "put", "old", "1"]);
+    let mut first = node(&bed, "n1", &[]);
+    let _second = node(&bed, "n2", &["--join", &first.address]);
+    until(&bed, &first, |status| status["members"][1]["is_there"] == true);
+    spoil_first_tables(&bed);
+    assert_eq!(bed.holm(&["--db", &first.url(), "verify"], b"").code, 4);
+    let unwell = first.log_to("unwell");
+    assert!(unwell["problem"].as_str().unwrap().contains("damaged"), "{unwell}");
+    assert_eq!(first.page("/readyz").0, 503);
+    assert!(first.page("/metrics").1.contains("\nholm_disk_problem 1\n"));
+}
+
 /// The leader went on answering that the file was damaged, beside two good copies.
 #[test]
 fn a_node_that_reads_a_damaged_table_gets_its_data_from_the_others() {
@@ -289,10 +312,7 @@ fn a_node_that_reads_a_damaged_table_gets_its_data_from_the_others() {
     let join = [&often[..], &["--join", &first.address]].concat();
     let others = ["n2", "n3"].map(|name| node(&bed, name, &join));
     until(&bed, &first, can_lose(1));
-    for table in std::fs::read_dir(bed.path.join("n1/tables")).unwrap() {
-        let table = std::fs::OpenOptions::new().write(true).open(table.unwrap().path()).unwrap();
-        std::os::unix::fs::FileExt::write_all_at(&table, b"spoiled", 9).unwrap();
-    }
+    spoil_first_tables(&bed);
     assert_eq!(bed.holm(&["--db", &first.url(), "verify"], b"").code, 4);
     first.log_to("file_damaged");
     until(&bed, &others[0], |status| status.to_string().contains("node 1 has a damaged file"));

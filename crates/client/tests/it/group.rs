@@ -128,6 +128,7 @@ fn run(
                     Output::Reply { .. }
                     | Output::Trace(_)
                     | Output::Trouble(_)
+                    | Output::Damage(_)
                     | Output::Difference(_) => {}
                 }
             }

@@ -15,8 +15,8 @@
 
 use std::collections::BTreeMap;
 
-use base::Timestamp;
 use base::codec::{Reader, put_bytes, put_varint};
+use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{ReplicaId, Ticks};
 
@@ -296,7 +296,12 @@ impl Node {
             ASK => {
                 let Ok(key) = reader.bytes() else { return };
                 // A newer program may ask for something else. It gets no answer.
-                let Ok(request) = decode_request(&bytes.slice_ref(reader.rest())) else { return };
+                let Ok(mut request) = decode_request(&bytes.slice_ref(reader.rest())) else {
+                    return;
+                };
+                if let Request::End { keys, .. } = &mut request {
+                    *keys = KeyRange::point(key);
+                }
                 let Some(group) = self.group_for(key, &request) else {
                     let hint = self.calls.told_leader(key, &request);
                     let hint = hint.filter(|leader| *leader != self.options.id);
@@ -360,7 +365,8 @@ impl Node {
                 open.due = self.now.after(pause);
             }
             response => {
-                let Some(Open { purpose, is_repeated, .. }) = self.calls.open.remove(&id) else {
+                let Some(Open { purpose, request, is_repeated, .. }) = self.calls.open.remove(&id)
+                else {
                     return;
                 };
                 match purpose {
@@ -370,8 +376,10 @@ impl Node {
                     Purpose::Confirm { group, txn } => self.confirmed(group, txn, response, out),
                     Purpose::Outcome { group, txn } => self.end_here(group, txn, response, out),
                     Purpose::Part { group, txn } => {
-                        if let Response::Ended(Some(outcome)) = response {
-                            self.notify_replica(group, Request::End { txn, outcome }, out);
+                        if let Response::Ended(Some(outcome)) = response
+                            && let Request::HadPart { keys, .. } = request
+                        {
+                            self.notify_replica(group, Request::End { txn, outcome, keys }, out);
                         }
                     }
                     Purpose::Ending { group, txn, part } => {

@@ -42,7 +42,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use base::{Timestamp, key};
+use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use raft::Ticks;
 
@@ -287,7 +287,8 @@ impl Node {
         let outcome = Outcome::Aborted;
         for part in &open.parts[1..] {
             if let Some(key) = a_key_of(part) {
-                self.call(key, Request::End { txn: part.txn, outcome }, Purpose::Notice, out);
+                let end = Request::End { txn: part.txn, outcome, keys: KeyRange::point(&key) };
+                self.call(key, end, Purpose::Notice, out);
             }
         }
     }
@@ -338,7 +339,8 @@ impl Node {
         }
         let is_any = !overdue.is_empty() || !endings.is_empty();
         for (group, Ending { txn, ts, key, part }) in endings {
-            let end = Request::End { txn, outcome: Outcome::Committed(ts) };
+            let (outcome, keys) = (Outcome::Committed(ts), KeyRange::point(&key));
+            let end = Request::End { txn, outcome, keys };
             self.call(key, end, Purpose::Ending { group, txn, part }, out);
         }
         overdue.retain(|(group, promise)| !self.calls.asks_for(*group, &promise.txn));
@@ -426,13 +428,13 @@ impl Node {
                 self.call(key, request, Purpose::Part { group, txn }, out);
             }
             Response::Ended(Some(outcome)) => {
-                self.notify_replica(group, Request::End { txn, outcome }, out);
+                self.notify_replica(group, Request::End { txn, outcome, keys }, out);
             }
             // It is not unfinished, and can never commit any more. If it has committed, this
             // promise was made again by a late message.
             Response::Refused(Refusal::TooOld { .. }) => {
                 let outcome = Outcome::Aborted;
-                self.notify_replica(group, Request::End { txn, outcome }, out);
+                self.notify_replica(group, Request::End { txn, outcome, keys }, out);
             }
             other => {
                 let what = format!("it is not known how {txn:?} has ended: {other:?}");

@@ -47,7 +47,7 @@ impl Node {
     /// Returns true if a request ends a promise for which nothing waits. An aborted transaction
     /// does not count: it is about to come again, with the same keys.
     pub(super) fn can_postpone(&self, group: u64, request: &Request) -> bool {
-        let (Request::Decide { txn, outcome } | Request::End { txn, outcome }) = request else {
+        let (Request::Decide { txn, outcome } | Request::End { txn, outcome, .. }) = request else {
             return false;
         };
         let shard = self.replica(group).and_then(Replica::shard);

@@ -76,11 +76,18 @@ pub enum Output {
     Trace(String),
     /// The disk has refused something that is tried again. If it lasts, an operator has to act.
     Trouble(String),
+    /// A read has met a damaged table. From now on call [`Node::report_damage`] every few seconds.
+    Damage(String),
     /// Replicas of a group differ.
     Difference(Difference),
 }
 
 impl Output {
+    /// Returns the report of the damage that a read has met, if that is why it has failed.
+    pub(crate) fn damage(error: &storage::Error) -> Option<Output> {
+        matches!(error, storage::Error::Damaged { .. }).then(|| Output::Damage(error.to_string()))
+    }
+
     /// Returns a message that is needed at once.
     pub(super) fn send(group: u64, to: ReplicaId, bytes: Bytes) -> Output {
         Output::Send { group, to, bytes, may_wait: false }

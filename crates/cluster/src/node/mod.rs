@@ -36,10 +36,11 @@
 //! compaction that fails is tried again; if memory runs out meanwhile, commits are answered with
 //! `Busy`.
 //!
-//! Damage that the node meets ends it for good ([`Node::is_damaged`]): it may have lost
-//! entries that it acknowledged, and a voter that forgets can lose commits. Its directory is
-//! erased, and a node with a new id takes its place. Damage that other threads meet in tables does
-//! so once the node can be spared ([`Node::report_damage`]).
+//! Damage that keeps the node from opening, applying or flushing ends it ([`Node::is_damaged`]): it
+//! may have lost entries that it acknowledged, and a voter that forgets can lose commits. Its
+//! directory is erased, and a node with a new id takes its place. A table that only a read finds
+//! damaged does so once the node can be spared ([`Output::Damage`]): until then its vote and its
+//! log may be all that keeps a group alive.
 //!
 //! # Not here
 //! Threads, clocks, sockets.
@@ -79,7 +80,7 @@ use self::calls::{Calls, Purpose};
 use self::clearing::Clearing;
 pub use self::clearing::TableWrite;
 use self::commits::{Commits, Rounds};
-use self::compare::Comparison;
+use self::compare::{Comparison, Suspects};
 pub use self::compare::{DAMAGED, Difference, DigestRead};
 use self::ends::Ends;
 pub use self::io::{Input, Output};
@@ -119,6 +120,7 @@ pub struct Node {
     commits: Commits,
     ends: Ends,
     comparison: Comparison,
+    suspects: Suspects,
     waker: Waker,
     clock: Option<LeaseClock>,
     now: Ticks,

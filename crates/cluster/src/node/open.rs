@@ -27,7 +27,7 @@ use super::Node;
 use super::agenda::Agenda;
 use super::calls::Calls;
 use super::commits::Commits;
-use super::compare::Comparison;
+use super::compare::{Comparison, Suspects};
 use super::ends::Ends;
 use super::replicas::Replicas;
 use super::time::Questions;
@@ -80,6 +80,7 @@ impl Node {
             commits: Commits::default(),
             ends: Ends::new(postpone_ticks),
             comparison: Comparison::new(options.seed, compare_ticks, now),
+            suspects: Suspects::default(),
             waker: Waker::noop().clone(),
             clock: None,
             now,

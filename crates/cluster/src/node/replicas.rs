@@ -1,7 +1,7 @@
 //! The replicas of a node, by group and by key.
 //!
-//! Each is allocated alone: in the nodes of a tree, which are half empty, a replica of three
-//! kilobytes would take five and a half.
+//! Each is allocated alone: in the nodes of a tree, which are half empty, a replica of two
+//! kilobytes would take four.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

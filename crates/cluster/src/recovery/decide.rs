@@ -7,7 +7,7 @@
 //!   group 4: 3 4 5      nothing is left             its keys are lost
 //! ```
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{KeyRange, Timestamp, key};
@@ -85,18 +85,15 @@ impl Plan {
     /// Returns what becomes of each group, in the order of their keys.
     pub fn decide(&self) -> Vec<Group> {
         let newest = self.newest();
+        let outdated =
+            outdated(newest.iter().map(|(number, (_, copy))| (*number, *copy)).collect());
         let mut groups: Vec<_> = newest
             .iter()
             .map(|(number, (node, copy))| {
                 let nodes = copy.members();
-                // It lacks the split by which the other one got its keys.
-                let is_later = |other: &&Copy| {
-                    other.epoch > copy.epoch && other.keys_left.overlaps(&copy.keys_left)
-                };
-                let by = newest.iter().find(|(_, (_, other))| is_later(other));
-                let fate = match by {
+                let fate = match outdated.get(number) {
                     _ if self.is_led(*number) || self.can_elect(*number) => Fate::Whole,
-                    Some((by, _)) => Fate::Outdated { by: *by },
+                    Some(by) => Fate::Outdated { by: *by },
                     None => Fate::Forced(self.force(*number, *node, copy)),
                 };
                 Group { number: *number, keys: copy.keys.clone(), nodes, fate }
@@ -171,6 +168,28 @@ impl Plan {
         let (term, keyspaces) = (Term(term + TERMS_AHEAD), keyspaces.into_iter().collect());
         Forced { node, term, config, time, keyspaces }
     }
+}
+
+/// Returns the groups that lack a split by which another one got some of their keys, and the first
+/// such group.
+fn outdated(mut copies: Vec<(u64, &Copy)>) -> BTreeMap<u64, u64> {
+    copies.retain(|(_, copy)| !copy.keys_left.is_empty());
+    copies.sort_by_key(|(_, copy)| &copy.keys_left.start);
+    // Those that reach up to the current one: nearly always none.
+    let (mut open, mut outdated) = (Vec::<(u64, &Copy)>::new(), BTreeMap::new());
+    for (number, copy) in copies {
+        open.retain(|(_, before)| before.keys_left.overlaps(&copy.keys_left));
+        for (other, before) in &open {
+            let (old, by) = match before.epoch.cmp(&copy.epoch) {
+                Ordering::Less => (*other, number),
+                Ordering::Greater => (number, *other),
+                Ordering::Equal => continue,
+            };
+            outdated.entry(old).and_modify(|known: &mut u64| *known = by.min(*known)).or_insert(by);
+        }
+        open.push((number, copy));
+    }
+    outdated
 }
 
 /// Returns the ranges of keys that no group has.

@@ -103,6 +103,18 @@ fn only_what_cannot_elect_a_leader_is_forced_and_the_newest_log_wins() {
     check(&[3, 5, 6], &nodes, "2: whole");
 }
 
+/// Each node decides on the thread of its replicas, which must not stand still for long.
+#[test]
+fn a_plan_for_many_groups_is_decided() {
+    let group = |n: u64| format!("{} = 1/2/3 at 7.41 keys={n:05}..{:05} epoch=2", n + 4, n + 1);
+    let groups: Vec<_> = (0..30_000).map(group).collect();
+    let line = format!("1: 3 = 1/2/3 at 7.41 keys=00500.., {}", groups.join(", "));
+    let groups = plan(&[2, 3], &[&line]).decide();
+    assert_eq!(groups.iter().filter(|group| group.forced().is_some()).count(), 30_000);
+    let old = groups.iter().find(|group| group.number == 3).unwrap();
+    assert_eq!(old.fate, Fate::Outdated { by: 504 });
+}
+
 #[test]
 fn lost_keys_are_named_and_old_copies_do_not_come_back() {
     let nodes = ["1: 2 = 1/2/3 at 7.41 keys=..d, 4 = 1/4/5 at 2.2 keys=m.."];

@@ -168,7 +168,7 @@ impl Replica {
                 check_order(ts)?;
                 let state = self.state.split(&at, ts)?;
                 self.last_write_ts = ts;
-                self.offspring = Some(Offspring { group, state });
+                self.offspring = Some(Box::new(Offspring { group, state }));
             }
             Body::Freeze { ts } => {
                 check_order(ts)?;

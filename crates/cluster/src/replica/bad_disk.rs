@@ -1,4 +1,5 @@
-//! A leader with a full disk, or one much slower than those of the others, hands the leadership on.
+//! A leader hands the leadership on if its disk is full, cannot be read, or is much slower than
+//! those of the others.
 //!
 //! # Full
 //! Commits that add data are refused until there is space, and another node may have some. If the
@@ -8,6 +9,11 @@
 //! gets them again when there is space, and votes meanwhile.
 //!
 //! Both also hold if the memory is full because flushes fail, for whatever reason.
+//!
+//! # Unreadable
+//! If a snapshot or a request of the replica cannot be read, another voter has the same rows. That
+//! matters most while a lost node is replaced: the group needs this one's vote, and the new one its
+//! data. Here, too, a leadership that comes back stays for a while.
 //!
 //! # Slow
 //! Commits do not wait for a slow leader's disk, because a majority has them without it. But its
@@ -24,9 +30,10 @@
 //! The others can overtake a write only if their disks are faster. So if all are equally slow, the
 //! leadership stays.
 
-use raft::{Body, Message, ReplicaId, Role, Ticks};
+use raft::{Body, Message, Other, ReplicaId, Role, Ticks};
 
 use super::Replica;
+use crate::node::Output;
 
 /// A write is slow once it has been overtaken for this part of an election timeout.
 const SLOW_PART: u64 = 4;
@@ -34,8 +41,8 @@ const SLOW_PART: u64 = 4;
 /// Election timeouts for which writes have to be slow, without a fast one in between.
 const PATIENCE: u64 = 8;
 
-/// Election timeouts before a leader with a full disk hands the leadership on again.
-const FULL_PATIENCE: u64 = 30;
+/// Election timeouts before a leader with a full or unreadable disk hands the leadership on again.
+const RETURN_PATIENCE: u64 = 30;
 
 impl Replica {
     /// Hands the leadership on, if this disk is full.
@@ -46,12 +53,39 @@ impl Replica {
             self.was_full_at = None;
             return;
         }
-        let patience = FULL_PATIENCE * self.options.raft.election_timeout_ticks;
-        let has_left = self.was_full_at.is_some_and(|at| self.now < at.after(patience));
-        if let Some(heir) = heir.filter(|_| !has_left) {
+        if let Some(heir) = heir.filter(|_| !self.has_just_left(self.was_full_at)) {
             self.was_full_at = Some(self.now);
             self.raft_step(raft::Input::Transfer(heir));
         }
+    }
+
+    /// Records that a read has failed, and reports damage.
+    pub(super) fn could_not_read(&mut self, error: &storage::Error, out: &mut Vec<Output>) {
+        self.has_disk_failed = true;
+        self.is_unreadable = self.raft.role() == Role::Leader;
+        out.extend(Output::damage(error));
+    }
+
+    /// Hands the leadership to a voter with all the data, if a read has failed.
+    pub(super) fn leave_if_unreadable(&mut self) {
+        if !std::mem::take(&mut self.is_unreadable) || self.has_just_left(self.was_unreadable_at) {
+            return;
+        }
+        let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
+        let is_ready = |other: &Other| {
+            !other.gets_snapshot
+                && other.matched >= self.raft.base().index
+                && self.raft.hears(other.id, silent_ticks, self.now)
+        };
+        if let Some(heir) = self.heir_among(is_ready) {
+            self.was_unreadable_at = Some(self.now);
+            self.raft_step(raft::Input::Transfer(heir));
+        }
+    }
+
+    fn has_just_left(&self, left_at: Option<Ticks>) -> bool {
+        let patience = RETURN_PATIENCE * self.options.raft.election_timeout_ticks;
+        left_at.is_some_and(|at| self.now < at.after(patience))
     }
 
     /// Returns true if a message has entries that the log or the memory has no room for.
@@ -63,8 +97,12 @@ impl Replica {
 
     /// Returns the other voter with the longest log.
     fn heir(&self) -> Option<ReplicaId> {
+        self.heir_among(|_| true)
+    }
+
+    fn heir_among(&self, is_fit: impl Fn(&Other) -> bool) -> Option<ReplicaId> {
         let config = self.raft.current_config().1;
-        let voters = self.raft.others().filter(|other| config.is_voter(other.id));
+        let voters = self.raft.others().filter(|other| config.is_voter(other.id) && is_fit(other));
         voters.max_by_key(|other| other.matched).map(|other| other.id)
     }
 

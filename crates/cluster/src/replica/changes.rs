@@ -37,7 +37,7 @@ impl Replica {
 
     /// Returns the group that was split off by the entry that was applied last.
     pub(crate) fn take_offspring(&mut self) -> Option<Offspring> {
-        self.offspring.take()
+        self.offspring.take().map(|offspring| *offspring)
     }
 
     /// Ends the leader's log, whose last command was applied, and goes on with another one.

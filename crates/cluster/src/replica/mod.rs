@@ -55,7 +55,7 @@ mod snapshots;
 mod teller;
 mod time;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -131,12 +131,12 @@ pub struct Replica {
     raft_spare: Vec<raft::Output>,
     /// The term in which this replica leads.
     leads_in: Option<Term>,
-    leading: Option<Leading>,
+    leading: Option<Box<Leading>>,
     /// The last timestamp that this leader has issued, if a split has ended its log and it goes on
     /// in the same term.
     leads_on: Option<Timestamp>,
     /// The new group of the split that was applied last, until the node has made its replica.
-    offspring: Option<Offspring>,
+    offspring: Option<Box<Offspring>>,
     /// The group that was absorbed last, until the node has ended its replica.
     absorbed: Option<Absorbed>,
     /// The merge that this leader of a frozen group settles.
@@ -158,6 +158,9 @@ pub struct Replica {
     slow_since: Option<Ticks>,
     /// When this replica handed the leadership on because its disk was full.
     was_full_at: Option<Ticks>,
+    /// A read of this leader has failed, and when it last handed the leadership on for that.
+    is_unreadable: bool,
+    was_unreadable_at: Option<Ticks>,
     /// The newest cluster version that all members understand.
     members_version: u64,
     /// Asks the driver for a step, for transactions of the leader's shard.
@@ -270,6 +273,8 @@ impl Replica {
             heard_at: now,
             slow_since: None,
             was_full_at: None,
+            is_unreadable: false,
+            was_unreadable_at: None,
             members_version: 1,
             waker: Waker::noop().clone(),
             clock: None,
@@ -311,6 +316,12 @@ impl Replica {
         self.raft_spare.shrink_to_fit();
         self.queue.shrink_to_fit();
         self.outgoing.shrink_to_fit();
+        self.reads.shrink_to_fit();
+        self.time.shrink_to_fit();
+        self.known.shrink_to_fit();
+        self.leading.iter_mut().for_each(|leading| leading.shrink_to_fit());
+        release_if_empty(&mut self.state.promises);
+        release_if_empty(&mut self.state.unfinished);
     }
 
     /// Sets the time, before anything else of a step.
@@ -594,12 +605,19 @@ impl Replica {
     }
 }
 
+/// A tree that has become empty keeps a leaf with room for eleven entries.
+fn release_if_empty<K, V>(tree: &mut BTreeMap<K, V>) {
+    if tree.is_empty() {
+        *tree = BTreeMap::new();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_node_has_room_for_many_replicas() {
-        assert!(size_of::<Replica>() <= 3 << 10, "{} bytes", size_of::<Replica>());
+        assert!(size_of::<Replica>() <= 2300, "{} bytes", size_of::<Replica>());
     }
 }

@@ -32,8 +32,8 @@ use bytes::Bytes;
 use raft::Ticks;
 use transaction::{Error, Part, Promise, ReadSet, Shard, WriteSet, record};
 
-use super::Replica;
 use super::commits::{Answer, Taken};
+use super::{Replica, release_if_empty};
 use crate::codec::committed_at;
 use crate::command::{Body, Command, Write};
 use crate::node::Output;
@@ -80,6 +80,15 @@ pub(super) struct Known {
     finished_since: Ticks,
     /// Until then it makes no promises, because it is to be split.
     splits_until: Ticks,
+}
+
+impl Known {
+    /// Releases the memory of empty lists.
+    pub(super) fn shrink_to_fit(&mut self) {
+        release_if_empty(&mut self.promises);
+        release_if_empty(&mut self.parts);
+        self.finished.shrink_to_fit();
+    }
 }
 
 /// The longest time for a transaction to end before others ask for it, in election timeouts.
@@ -234,7 +243,27 @@ impl Replica {
         self.known.refusing.remove(txn);
     }
 
-    pub(super) fn end_promise(
+    /// Ends the promise of the part of a transaction that has some of these keys.
+    pub(super) fn end_part(
+        &self,
+        shard: &Arc<Shard>,
+        txn: &TxnId,
+        outcome: Outcome,
+        keys: &KeyRange,
+    ) -> transaction::Result<Taken> {
+        // The request may come again after a merge has brought the promise of another attempt. That
+        // one ends once its leader has asked the record about it.
+        let is_other = |(promise, _): (Promise, bool)| {
+            let writes = &promise.part.writes;
+            !writes.is_empty() && !writes.entries().any(|(key, _)| keys.contains(key))
+        };
+        if outcome != Outcome::Aborted && shard.promise_of(txn).is_some_and(is_other) {
+            return Ok(self.busy().into());
+        }
+        self.end_promise(shard, txn, outcome)
+    }
+
+    fn end_promise(
         &self,
         shard: &Arc<Shard>,
         txn: &TxnId,

@@ -21,7 +21,7 @@ use raft::{LogIndex, Role, Ticks};
 use storage::Visit;
 use storage::memtable::Direction;
 
-use super::Replica;
+use super::{Replica, release_if_empty};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::refusal::Refusal;
@@ -43,6 +43,13 @@ pub(super) struct Reads {
 }
 
 impl Reads {
+    /// Releases the memory of empty queues.
+    pub(super) fn shrink_to_fit(&mut self) {
+        release_if_empty(&mut self.asked);
+        self.indexed.shrink_to_fit();
+        self.timed.shrink_to_fit();
+    }
+
     pub(super) fn len(&self) -> usize {
         self.asked.len() + self.indexed.len() + self.timed.len()
     }
@@ -169,7 +176,7 @@ impl Replica {
         let response = match self.read(read_ts, &request) {
             Ok(response) => response,
             Err(error) => {
-                self.look_for_damage(&error);
+                self.could_not_read(&error, out);
                 // Other replicas may have the data.
                 Response::NotLeader { hint: None }
             }

@@ -223,7 +223,7 @@ impl Replica {
                 self.raft_step(raft::Input::SnapshotChunk { to, meta, offset, data, is_last });
             }
             Err(error) => {
-                self.look_for_damage(&error);
+                self.could_not_read(&error, out);
                 let what = format!("a snapshot of shard {} is not sent: {error}", self.group);
                 out.push(Output::Trouble(what));
                 self.raft_step(raft::Input::SnapshotFailed(to));

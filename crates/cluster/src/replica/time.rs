@@ -64,6 +64,17 @@ pub(super) struct Time {
     answers: Vec<Answer>,
 }
 
+impl Time {
+    /// Releases the memory of empty queues.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.next.shrink_to_fit();
+        self.asked.shrink_to_fit();
+        self.openings.shrink_to_fit();
+        self.questions.shrink_to_fit();
+        self.answers.shrink_to_fit();
+    }
+}
+
 /// A read at a timestamp that is not sure yet.
 #[derive(Debug)]
 struct Opening {
@@ -186,7 +197,7 @@ impl Replica {
     /// `ts`. Returns true if it did.
     pub(crate) fn time_reached(&mut self, ts: Timestamp, out: &mut Vec<Output>) -> bool {
         let is_enough = |it: &&Leading| it.awaited_time().is_some_and(|awaited| awaited <= ts);
-        let Some(leading) = self.leading.as_ref().filter(is_enough) else { return false };
+        let Some(leading) = self.leading.as_deref().filter(is_enough) else { return false };
         leading.set_time(ts);
         self.answer_visible(out);
         self.settle(out);

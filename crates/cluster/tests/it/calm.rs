@@ -77,7 +77,7 @@ impl Nodes {
                     }
                     Output::Difference(found) => self.found.push(found),
                     Output::Reply { id, response } => _ = self.replies.insert(id, response),
-                    Output::Trace(_) | Output::Trouble(_) => {}
+                    Output::Trace(_) | Output::Trouble(_) | Output::Damage(_) => {}
                 }
             }
         }

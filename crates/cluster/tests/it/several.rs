@@ -271,6 +271,32 @@ fn no_part_of_an_attempt_takes_place_if_another_one_has_committed() {
     }
 }
 
+/// The part with "n" has ended, and a merge has brought the promise of another attempt to its
+/// group. Then the request that has ended it comes again.
+#[test]
+fn the_end_of_one_part_commits_no_other() {
+    for is_apart in [false, true] {
+        let mut nodes = two_groups(7);
+        let leader = nodes.elect();
+        let to = if is_apart { nodes.others(leader)[0] } else { leader };
+        let second = leader_of(&mut nodes, SECOND);
+        nodes.call_group(second, SECOND, &Request::Transfer(to));
+        nodes.run(2 * ELECTION_TICKS);
+        assert_eq!(leader_of(&mut nodes, SECOND), to);
+        let parts = blind(&mut nodes, "1");
+        let promised = nodes.call_group(to, SECOND, &Request::Promise(parts[1].clone()));
+        let Some(Response::Promised { since }) = promised else { panic!("{promised:?}") };
+        let commit = Commit { after: since, promised: vec![key("n")], ..parts[0].clone() };
+        let committed = nodes.call(leader, &Request::Commit(commit));
+        assert!(matches!(committed, Some(Response::Committed { .. })), "{committed:?}");
+        nodes.run(10 * ELECTION_TICKS);
+        assert_eq!(newest(&mut nodes, SECOND, "z"), None);
+        let next = both(&mut nodes, 2, "2");
+        let next = nodes.call(leader, &Request::CommitAll(next));
+        assert!(matches!(next, Some(Response::Committed { .. })), "{next:?}");
+    }
+}
+
 #[test]
 fn no_attempt_commits_with_the_values_of_another_one() {
     let mut nodes = two_groups(7);

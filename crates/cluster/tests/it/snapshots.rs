@@ -29,13 +29,16 @@ struct Group {
     inputs: VecDeque<(usize, Input)>,
     late_are_away: bool,
     commits: u64,
+    /// The nodes that have reported damage.
+    damaged: Vec<usize>,
 }
 
 impl Group {
     fn new(seed: u64) -> Group {
         let disks: Vec<_> = REPLICAS.iter().map(|_| Arc::new(SimDisk::new())).collect();
         let nodes = disks.iter().zip(REPLICAS).map(|(disk, id)| open(disk, id, seed, 0)).collect();
-        Group { disks, nodes, now: 0, inputs: VecDeque::new(), late_are_away: true, commits: 0 }
+        let (inputs, damaged) = (VecDeque::new(), Vec::new());
+        Group { disks, nodes, now: 0, inputs, late_are_away: true, commits: 0, damaged }
     }
 
     fn restart(&mut self, at: usize, seed: u64) {
@@ -62,6 +65,7 @@ impl Group {
                     assert!(result.is_ok());
                     self.inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));
                 }
+                Output::Damage(_) => self.damaged.push(at),
                 Output::Reply { .. }
                 | Output::Trace(_)
                 | Output::Trouble(_)
@@ -162,6 +166,31 @@ fn a_leader_that_has_started_again_sends_a_snapshot_from_its_beginning() {
         assert_eq!(applied(receiver), applied(leader), "seed {seed}");
         assert!(applied(receiver).0 > 12, "seed {seed}: nothing is committed any more");
     }
+}
+
+/// The leader ended for good, when the group needed its vote most.
+#[test]
+fn a_leader_that_cannot_read_a_snapshot_has_another_one_send_it() {
+    let mut group = Group::new(7);
+    let leader = group.elect();
+    (0..10).for_each(|_| group.commit(leader));
+    let disk = &group.disks[leader];
+    for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with("node/tables")) {
+        disk.flip_bit(path, 9, 0).unwrap();
+    }
+    group.late_are_away = false;
+    for _ in 0..200 {
+        group.pass(100);
+        while group.step() || (0..REPLICAS.len()).any(|at| group.read(at)) {}
+    }
+    group.damaged.dedup();
+    assert_eq!(group.damaged, [leader]);
+    let heir = group.elect();
+    assert_ne!(heir, leader);
+    group.commit(heir);
+    group.elect();
+    let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
+    assert_eq!([leader, LATE[0], LATE[1]].map(applied), [applied(heir); 3]);
 }
 
 /// If one of two receivers needed a newer snapshot, that replaced the one that the other was still

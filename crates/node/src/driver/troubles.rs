@@ -14,8 +14,10 @@ const REPORT_EVERY_TICKS: u64 = 2000;
 pub(super) struct Troubles {
     log_after: Ticks,
     left_out: u64,
-    /// The first damage that other threads have met, and when it is reported again.
+    /// The first damage that a read has met, and when it is reported again.
     damage: Option<(String, Ticks)>,
+    /// Why the last flush has failed, if it has.
+    pub(super) unflushed: Option<String>,
 }
 
 impl Troubles {
@@ -43,6 +45,14 @@ impl Troubles {
 }
 
 impl Driver {
+    /// Returns what is wrong with the disk, if something is.
+    pub(super) fn disk_problem(&self) -> Option<String> {
+        let damage = self.troubles.damage.as_ref().map(|(what, _)| what);
+        // The replicas' own thread may have written the tables since.
+        let unflushed = self.troubles.unflushed.as_ref().filter(|_| self.node.wants_flush());
+        damage.or(unflushed).cloned()
+    }
+
     /// Reports damage, if there is any and it is time.
     pub(super) fn report_damage(&mut self, now: Ticks) {
         if let Some((what, due)) = &mut self.troubles.damage
@@ -50,6 +60,9 @@ impl Driver {
         {
             *due = now.after(REPORT_EVERY_TICKS);
             self.node.report_damage(now, what, &mut self.out);
+            // Others lead its shards from now on, and give it none back.
+            let addresses = self.shared.addresses();
+            self.shared.placement().drain(self.shared.node, &addresses);
         }
     }
 }

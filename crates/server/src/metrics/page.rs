@@ -88,6 +88,8 @@ fn process(page: &mut Page, shown: &Shown<'_>) {
     page.gauge("holm_process_open_files_max", "How many there may be.")
         .is(system::open_files_max());
     page.gauge("holm_disk_free_bytes", "Free space of the disk.").is(shown.status.disk_free_bytes);
+    page.gauge("holm_disk_problem", "1 if a file is damaged, or writes in the background fail.")
+        .is(u8::from(shown.metrics.has_disk_problem.load(Ordering::Relaxed)));
     if let Some(left) = shown.certificates_left {
         let what = "Time until the first certificate ends.";
         page.gauge("holm_process_certificates_left_seconds", what).is(left.as_secs());

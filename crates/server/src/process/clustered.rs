@@ -38,6 +38,9 @@ use crate::telemetry::Watched;
 /// Pause before a node that has failed is started again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
+/// Time in which the tasks that use a failed node end.
+const RELEASE_TIME: Duration = Duration::from_secs(30);
+
 /// Time for other nodes to take shards over before this one stops.
 const SHARDS_TIME: Duration = Duration::from_secs(2);
 
@@ -255,6 +258,14 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             // After a failure the database cannot be closed in order.
             Some(_) => drop(running.shutdown().await),
         }
+        // A split or a merge keeps the node, and so its directory, until it gives up.
+        let until = tokio::time::Instant::now() + RELEASE_TIME;
+        while failure.is_some()
+            && Arc::strong_count(&node) > 1
+            && tokio::time::Instant::now() < until
+        {
+            tokio::time::sleep(PAUSE).await;
+        }
         run_blocking(move || drop(node)).await?;
         if failure.is_some() {
             self.health.resume();
@@ -402,7 +413,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let (route, node) = (running.route(), Arc::downgrade(node));
         let (directory, observer) = (self.config.db.clone(), self.telemetry.clone());
         self.figures.show({
-            let (route, host) = (route.clone(), running.host());
+            let (route, host, node) = (route.clone(), running.host(), node.clone());
             move || {
                 let host = host.upgrade()?;
                 let (route, node) = (route.upgrade()?, node.upgrade()?);
@@ -419,9 +430,10 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let directory = self.config.db.clone();
         tokio::spawn(self.telemetry.clone().look_after(move || {
             let Some(route) = route.upgrade() else { return Watched::Over };
+            let problem = node.upgrade().and_then(|node| node.status().disk_problem);
             match route.service() {
-                Some(service) => Watched::Database(service.db.clone()),
-                None => Watched::Directory(directory.clone()),
+                Some(service) => Watched::Shard(service.db.clone(), problem),
+                None => Watched::Directory(directory.clone(), problem),
             }
         }));
     }

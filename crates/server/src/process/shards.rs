@@ -19,8 +19,8 @@ use crate::service::{Place, Service};
 /// What is kept while shards change: services with their sessions, connections and names.
 pub(super) struct Known {
     node: Arc<Node>,
-    options: Options,
-    environment: Environment,
+    /// Those of each shard. Each unopened copy has a handle.
+    options: Arc<(Options, Environment)>,
     certs: Option<Arc<NodeCerts>>,
     users: Arc<Users>,
     led: HashMap<u64, (Arc<Led>, Arc<gateway::Led>)>,
@@ -45,8 +45,7 @@ impl Known {
         let opening = Opening::default();
         Known {
             node,
-            options,
-            environment,
+            options: Arc::new((options, environment)),
             certs,
             users,
             led,
@@ -112,7 +111,7 @@ impl Known {
         if let Some((_, known)) = self.led.get(&view.group) {
             return Ok(Some(known.clone()));
         }
-        let (options, environment) = (self.options.clone(), self.environment.clone());
+        let (options, environment) = (*self.options).clone();
         let db = match view.group {
             node::FIRST_SHARD => {
                 let open = move |shard| Db::of_first_shard(shard, options, environment);
@@ -143,10 +142,11 @@ impl Known {
             return Some(known.clone());
         }
         let (node, host, keys) = (self.node.clone(), host.clone(), view.keys.clone());
-        let (options, environment) = (self.options.clone(), self.environment.clone());
+        let options = self.options.clone();
         let new = Arc::new(OwnCopy::new(move || {
             let rows = node.past_of(keys.clone());
-            let db = Db::of_shard(rows.clone(), options.clone(), environment.clone());
+            let (options, environment) = (*options).clone();
+            let db = Db::of_shard(rows.clone(), options, environment);
             let service = Service::new(db, place, host.clone());
             tokio::spawn(Service::look_after(Arc::downgrade(&service)));
             OpenCopy::new(service, rows)

@@ -81,6 +81,15 @@ pub(super) struct Leading {
 }
 
 impl Leading {
+    /// Releases the memory of empty queues.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.in_flight.shrink_to_fit();
+        self.pieces.shrink_to_fit();
+        self.rounds.shrink_to_fit();
+        self.ordered.shrink_to_fit();
+        self.blocked.requests.shrink_to_fit();
+    }
+
     /// Returns true if commits wait until the cluster's time has reached their timestamps.
     pub(super) fn awaits_time(&self) -> bool {
         self.awaited_time().is_some()
@@ -187,6 +196,7 @@ impl Replica {
             self.raise_version();
             self.leave_if_slow();
             self.leave_if_full();
+            self.leave_if_unreadable();
             self.propose_commits();
         }
         if !self.leading.as_ref().is_some_and(|leading| leading.log.is_complete()) {
@@ -268,7 +278,7 @@ impl Replica {
         let teller = (self.group == FIRST_GROUP).then(|| {
             Teller::new(log.clone(), shard.clone(), self.known_time(), self.state.ceiling)
         });
-        self.leading = Some(Leading {
+        self.leading = Some(Box::new(Leading {
             shard,
             teller,
             began_at: last,
@@ -282,7 +292,7 @@ impl Replica {
             flush: None,
             proposed_version: self.state.version,
             watermark_at: Timestamp::ZERO,
-        });
+        }));
     }
 
     /// Updates the end of the lease and the watermark for the threads that read.
@@ -299,7 +309,7 @@ impl Replica {
         let (epoch, term) = (self.state.epoch, self.raft.term());
         let next = self.state.version + 1;
         let is_due = |leading: &Leading| leading.proposed_version < next;
-        if next <= self.members_version && self.leading.as_ref().is_some_and(is_due) {
+        if next <= self.members_version && self.leading.as_deref().is_some_and(is_due) {
             let command = Command { epoch, term, body: Body::Version(next) }.encode();
             if self.propose(vec![command]).is_some()
                 && let Some(leading) = &mut self.leading
@@ -453,7 +463,7 @@ impl Replica {
             out.push(Output::Reply { id, response: Response::NotLeader { hint } });
         }
         self.forget_time(out);
-        (self.leads_on, self.merging) = (None, None);
+        (self.leads_on, self.merging, self.is_unreadable) = (None, None, false);
         let Some(leading) = self.leading.take() else { return };
         leading.end("another replica leads the group, or it was split");
         let proposed = leading.log.proposed();

@@ -67,7 +67,7 @@ impl Replica {
         request: Request,
         out: &mut Vec<Output>,
     ) {
-        let visible = self.leading.as_ref().map(Leading::visible);
+        let visible = self.leading.as_deref().map(Leading::visible);
         // An idle group falls behind the watermark, where no transaction can begin.
         let is_idle = visible.is_some_and(|visible| visible < self.engine.oldest_readable());
         let start = match &request {
@@ -112,7 +112,7 @@ impl Replica {
             Request::HadPart { txn, anchor, keys } => {
                 self.had_part(&shard, txn, anchor.as_deref(), keys).map(Taken::from)
             }
-            Request::End { txn, outcome } => self.end_promise(&shard, txn, *outcome),
+            Request::End { txn, outcome, keys } => self.end_part(&shard, txn, *outcome, keys),
             Request::Decide { txn, outcome } => self.end_record(&shard, txn, *outcome),
             Request::Status { txn, anchor, abort_if_absent } => {
                 match self.status(&shard, txn, anchor.as_deref(), *abort_if_absent) {
@@ -142,7 +142,7 @@ impl Replica {
             }
             _ => Ok(Response::Refused(Refusal::Unsupported).into()),
         };
-        let taken = taken.unwrap_or_else(|error| self.refusal(error).into());
+        let taken = taken.unwrap_or_else(|error| self.refusal(error, out).into());
         let not_leader = self.not_leader();
         // A promise that still waits is not wanted any more.
         let is_late = |waiting: &Request| match (&request, waiting) {
@@ -333,7 +333,7 @@ impl Replica {
     }
 
     pub(super) fn order_gc(&self, gc_ts: Timestamp) -> transaction::Result<Taken> {
-        let Some(Leading { shard, log, .. }) = &self.leading else {
+        let Some(Leading { shard, log, .. }) = self.leading.as_deref() else {
             return Ok(self.not_leader().into());
         };
         let pending = shard.order(self.stamp_ms(), |ts| log.append_gc(gc_ts, ts))?;
@@ -342,7 +342,7 @@ impl Replica {
 
     /// Gives the keys from `at` on to a new group.
     fn order_split(&self, group: u64, at: &Bytes) -> transaction::Result<Taken> {
-        let Some(Leading { shard, log, .. }) = &self.leading else {
+        let Some(Leading { shard, log, .. }) = self.leading.as_deref() else {
             return Ok(self.not_leader().into());
         };
         let keys = &self.state.keys;
@@ -380,7 +380,7 @@ impl Replica {
     }
 
     /// Returns the answer to a request that the shard has refused.
-    fn refusal(&mut self, error: Error) -> Response {
+    fn refusal(&mut self, error: Error, out: &mut Vec<Output>) -> Response {
         match &error {
             Error::Conflict(conflict) => {
                 let key = conflict.keyspace.id.encode(&conflict.key).into();
@@ -391,6 +391,11 @@ impl Replica {
             Error::MemoryFull { .. } => self.busy(),
             Error::Storage(storage) if matches!(**storage, storage::Error::DiskFull { .. }) => {
                 self.busy()
+            }
+            // Only reads meet damage, and those come before anything is ordered.
+            Error::Storage(storage) if matches!(**storage, storage::Error::Damaged { .. }) => {
+                self.could_not_read(storage, out);
+                Response::Unknown { hint: None }
             }
             Error::Storage(storage) => {
                 self.look_for_damage(storage);

@@ -18,33 +18,23 @@
 //!
 //! # Which one is wrong
 //! The right digest is that of most voters, and of most replicas that have answered. If there is
-//! none, the difference is reported, and nothing changes.
-//!
-//! A node with a wrong replica ends as a damaged one does: another node with a new id takes its
-//! place. A mistake that concerned several nodes must not erase them all. So the leader of the
-//! first group decides, and needs two reports with nothing else going on in between: the same
-//! leader, the same members, all of them there, and no other suspect. And each shard of the node
-//! must have a majority without it. A node that has met a damaged table reports itself.
-//!
-//! # Messages
-//! They are sent under the number [`super::TIME`]. Programs that do not know them yet do not
-//! answer, and then nothing is concluded. Numbers are varints, but for the digest.
-//!
-//! ```text
-//!   Question   | 3 | id | group | epoch | applied | timestamp | records from | bytes
-//!              | start: length, bytes | end: nothing, or the bytes up to the end |
-//!   Digest     | 4 | id | digest: u64 |
-//!   Differs    | 5 | node, or 0 if no digest is right | group |
-//!   Leave      | 6 | group |
-//! ```
+//! none, the difference is reported, and nothing changes. [`suspects`] says what becomes of a node
+//! with a wrong replica.
+
+mod messages;
+mod suspects;
 
 use std::collections::BTreeMap;
 
-use base::codec::{Reader, Truncated, put_bytes, put_u64, put_varint};
-use base::{KeyRange, Timestamp};
+use base::KeyRange;
+use base::codec::Truncated;
 use bytes::Bytes;
-use raft::{LogIndex, ReplicaId, Role, Term, Ticks};
+use raft::{ReplicaId, Ticks};
 
+pub(super) use self::messages::is_about;
+use self::messages::{Message, decode, encode_digest, encode_question};
+pub use self::suspects::DAMAGED;
+pub(super) use self::suspects::Suspects;
 use super::{Node, Output, TIME};
 use crate::ids::node_of;
 use crate::options::FIRST_GROUP;
@@ -70,20 +60,6 @@ const ANSWER_TIMEOUTS: u64 = 16;
 
 /// Time after which a question is sent again, because it or the answer may be lost.
 const REPEAT_TIMEOUTS: u64 = 4;
-
-/// Maximum number of entries that a node may lack while another one is taken out.
-const LAG_MAX: u64 = 256;
-
-/// Time for which a report of damage counts, in election timeouts: several more come in it.
-const DAMAGE_TIMEOUTS: u64 = 40;
-
-/// Takes the place of a group in the report of a node that has a damaged file.
-pub const DAMAGED: u64 = 0;
-
-const QUESTION: u8 = 3;
-const DIGEST: u8 = 4;
-const DIFFERS: u8 = 5;
-const LEAVE: u8 = 6;
 
 /// Replicas of a group that do not have the same rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,13 +120,6 @@ pub(super) struct Comparison {
     reading: Option<(ReplicaId, u64)>,
     /// Rises when rows are replaced or erased. What was read meanwhile is void.
     pub(super) replaced: u64,
-    suspect: Option<Suspect>,
-    /// The damage that this node has reported.
-    damage: Option<String>,
-    /// When nodes have last reported damage to this one.
-    damaged: BTreeMap<ReplicaId, Ticks>,
-    /// What was reported to this node: by group, the node with the wrong replica, and when.
-    reports: BTreeMap<u64, (Option<ReplicaId>, Ticks)>,
 }
 
 /// A part that is being compared.
@@ -170,16 +139,6 @@ struct Question {
     until: Ticks,
 }
 
-/// A node that was reported to the leader of the first group.
-struct Suspect {
-    node: ReplicaId,
-    /// The term, and the index of the configuration.
-    at: (Term, LogIndex),
-    since: Ticks,
-    /// Another group than the first would have no majority without it.
-    is_needed: bool,
-}
-
 impl Comparison {
     pub(super) fn new(seed: u64, every: u64, now: Ticks) -> Comparison {
         let first = now.after(every / FIRST_SHARE);
@@ -194,10 +153,6 @@ impl Comparison {
             asked: BTreeMap::new(),
             reading: None,
             replaced: 0,
-            suspect: None,
-            damage: None,
-            damaged: BTreeMap::new(),
-            reports: BTreeMap::new(),
         }
     }
 }
@@ -334,28 +289,6 @@ impl Node {
         out.push(Output::Difference(Difference { group, keys, digests, wrong }));
         true
     }
-
-    /// Asks for this node to be taken out, because another thread has met a damaged file. Call it
-    /// every few seconds from then on: the node goes on until it can be spared.
-    pub fn report_damage(&mut self, now: Ticks, what: &str, out: &mut Vec<Output>) {
-        self.now = self.now.max(now);
-        self.comparison.damage = Some(what.to_string());
-        self.report(Some(self.options.id), DAMAGED, out);
-    }
-
-    /// Reports a difference to the leader of the first group, with the node that has the wrong
-    /// replica, if that is known.
-    fn report(&mut self, node: Option<ReplicaId>, group: u64, out: &mut Vec<Output>) {
-        match self.replica(FIRST_GROUP).and_then(Replica::leader) {
-            Some(leader) if leader == self.options.id => self.take_report(node, group, out),
-            Some(to) => {
-                let node = node.map_or(0, |node| node.0);
-                let bytes = encode_numbers(DIFFERS, &[node, group]);
-                out.push(Output::send(TIME, to, bytes));
-            }
-            None => {}
-        }
-    }
 }
 
 /// Returns the nodes whose digests are not the right one; none if that is unknown.
@@ -426,13 +359,11 @@ impl Node {
                 self.was_measured(read.question, digest, out);
             }
             Ok(digest) => {
-                let mut bytes = vec![DIGEST];
-                put_varint(&mut bytes, read.question);
-                put_u64(&mut bytes, digest.hash);
-                out.push(Output::send(TIME, read.to, Bytes::from(bytes)));
+                out.push(Output::send(TIME, read.to, encode_digest(read.question, digest.hash)));
             }
             Err(error) => {
-                self.look_for_damage(&error);
+                self.has_disk_failed = true;
+                out.extend(Output::damage(&error));
                 out.push(Output::Trouble(format!("shard {} is not compared: {error}", read.group)));
             }
         }
@@ -471,206 +402,11 @@ impl Node {
             }
         }
     }
-
-    /// Ends this node for good, because one of its replicas is wrong.
-    fn leave(&mut self, group: u64) {
-        self.is_damaged = true;
-        let differs = || {
-            format!(
-                "its copy of shard {group} differs from those of most other nodes, and no checksum \
-                 shows it"
-            )
-        };
-        self.fail(self.comparison.damage.clone().unwrap_or_else(differs));
-    }
-}
-
-/// The side of the leader of the first group.
-impl Node {
-    /// Returns the groups whose replicas differ, and the node with the wrong one, if it is known.
-    /// Only the leader of the first group has them all.
-    pub fn differences(&self) -> impl Iterator<Item = (u64, Option<ReplicaId>)> {
-        // The next round has either found the difference again by then, or not.
-        let kept = self.comparison.every + self.comparison.every / 4;
-        let first = self.replica(FIRST_GROUP).filter(|first| first.role() == Role::Leader);
-        let is_member = move |node: &ReplicaId| first.is_some_and(|it| it.config().contains(*node));
-        let reports = self.comparison.reports.iter().filter(move |(_, (node, at))| {
-            first.is_some() && at.after(kept) > self.now && node.as_ref().is_none_or(is_member)
-        });
-        let damaged = self.damaged().filter(is_member).map(|node| (DAMAGED, Some(node)));
-        reports.map(|(group, (node, _))| (*group, *node)).chain(damaged)
-    }
-
-    /// Asks whether other groups than the first need the node that is about to be taken out, if
-    /// there is one. This node has no replicas of most of them, so its driver has to do this often.
-    pub fn weigh_suspect(&mut self, is_needed: impl FnOnce(ReplicaId) -> bool) {
-        if let Some(suspect) = &mut self.comparison.suspect {
-            suspect.is_needed = is_needed(suspect.node);
-        }
-    }
-
-    /// Returns the nodes that have reported damage lately.
-    fn damaged(&self) -> impl Iterator<Item = ReplicaId> {
-        let lasts = DAMAGE_TIMEOUTS * self.options.raft.election_timeout_ticks;
-        let reports = self.comparison.damaged.iter();
-        reports.filter(move |(_, at)| at.after(lasts) > self.now).map(|(node, _)| *node)
-    }
-
-    fn take_report(&mut self, node: Option<ReplicaId>, group: u64, out: &mut Vec<Output>) {
-        if let (Some(node), DAMAGED) = (node, group) {
-            self.comparison.damaged.insert(node, self.now);
-            return self.suspect(node, group, out);
-        }
-        let (now, every) = (self.now, self.comparison.every);
-        self.comparison.reports.retain(|_, (_, at)| at.after(2 * every) > now);
-        self.comparison.reports.insert(group, (node, now));
-        if let Some(node) = node {
-            self.suspect(node, group, out);
-        }
-    }
-
-    /// Takes out a node with a wrong replica, if it is the second report and the node can be
-    /// spared.
-    fn suspect(&mut self, node: ReplicaId, group: u64, out: &mut Vec<Output>) {
-        let Some(first) = self.replicas.get(&FIRST_GROUP).filter(|first| first.is_ready()) else {
-            return;
-        };
-        let at = (first.term(), first.raft().current_config().0);
-        let pause = self.comparison.every / DOUBT_SHARE;
-        let mut is_spared = self.can_spare(first, node);
-        match &mut self.comparison.suspect {
-            Some(known) if known.node == node && known.at == at => {
-                // Another group may have reported it just now.
-                if known.since.after(pause / 2) > self.now {
-                    return;
-                }
-                known.since = self.now;
-                is_spared &= !known.is_needed;
-            }
-            Some(known) if known.node != node && known.since.after(2 * pause) > self.now => return,
-            suspect => {
-                *suspect = Some(Suspect { node, at, since: self.now, is_needed: false });
-                return;
-            }
-        }
-        if !is_spared {
-            out.push(Output::Trace(format!("node {node} differs, and cannot be spared now")));
-        } else if node == self.options.id {
-            self.leave(group);
-        } else {
-            let bytes = encode_numbers(LEAVE, &[group]);
-            out.push(Output::send(TIME, node, bytes));
-        }
-    }
-
-    /// Returns true if all other nodes are there, and go on without this one.
-    fn can_spare(&self, first: &Replica, node: ReplicaId) -> bool {
-        let config = first.raft().current_config().1;
-        let needed = first.commit_index().0.saturating_sub(LAG_MAX);
-        let mut others = first.raft().others().filter(|other| node_of(other.id) != node);
-        // The successor would get its data from that one, which could end it as well.
-        !self.damaged().any(|other| other != node && config.contains(other))
-            && !config.is_joint()
-            && (config.voters.len() > 2 || !config.is_voter(node))
-            && others.all(|other| self.is_there(first, &other) && other.matched.0 >= needed)
-    }
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Message {
-    Question(u64, Part),
-    Digest(u64, u64),
-    Differs(Option<ReplicaId>, u64),
-    Leave(u64),
-}
-
-/// Returns true if a message is not about the time, but about comparisons.
-pub(super) fn is_about(bytes: &[u8]) -> bool {
-    bytes.first().is_some_and(|kind| (QUESTION..=LEAVE).contains(kind))
-}
-
-fn encode_numbers(kind: u8, numbers: &[u64]) -> Bytes {
-    let mut out = vec![kind];
-    numbers.iter().for_each(|number| put_varint(&mut out, *number));
-    Bytes::from(out)
-}
-
-fn encode_question(id: u64, part: &Part) -> Bytes {
-    let Part { group, epoch, applied, ts, records_from, keys, bytes } = part;
-    let mut out = vec![QUESTION];
-    let (ts, records_from, bytes) = (ts.raw(), records_from.raw(), bytes.unwrap_or_default());
-    for number in [id, *group, *epoch, applied.0, ts, records_from, bytes] {
-        put_varint(&mut out, number);
-    }
-    put_bytes(&mut out, &keys.start);
-    out.extend_from_slice(keys.end.as_deref().unwrap_or_default());
-    Bytes::from(out)
-}
-
-fn decode(bytes: &[u8]) -> Result<Message, Truncated> {
-    let mut reader = Reader::new(bytes);
-    Ok(match reader.u8()? {
-        QUESTION => {
-            let id = reader.varint()?;
-            let part = Part {
-                group: reader.varint()?,
-                epoch: reader.varint()?,
-                applied: LogIndex(reader.varint()?),
-                ts: Timestamp::from_raw(reader.varint()?),
-                records_from: Timestamp::from_raw(reader.varint()?),
-                bytes: Some(reader.varint()?),
-                keys: KeyRange {
-                    start: Bytes::copy_from_slice(reader.bytes()?),
-                    end: Some(reader.rest())
-                        .filter(|end| !end.is_empty())
-                        .map(Bytes::copy_from_slice),
-                },
-            };
-            Message::Question(id, part)
-        }
-        DIGEST => Message::Digest(reader.varint()?, reader.u64()?),
-        DIFFERS => {
-            let node = Some(ReplicaId(reader.varint()?)).filter(|node| node.0 > 0);
-            Message::Differs(node, reader.varint()?)
-        }
-        LEAVE => Message::Leave(reader.varint()?),
-        _ => return Err(Truncated),
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn messages_survive_the_round_trip_and_no_cut_is_taken_for_another() {
-        let part = Part {
-            group: 900,
-            epoch: 3,
-            applied: LogIndex(1 << 20),
-            ts: Timestamp::from_raw(1 << 45),
-            records_from: Timestamp::MAX,
-            keys: KeyRange::new("a", "b"),
-            bytes: Some(4 << 20),
-        };
-        let open = Part { keys: KeyRange { end: None, ..part.keys.clone() }, ..part.clone() };
-        let digest = [&[DIGEST, 7][..], &(1u64 << 50).to_le_bytes()].concat();
-        for (bytes, message) in [
-            (encode_question(300, &part), Message::Question(300, part)),
-            (encode_question(300, &open), Message::Question(300, open)),
-            (Bytes::from(digest), Message::Digest(7, 1 << 50)),
-            (encode_numbers(DIFFERS, &[300, 9]), Message::Differs(Some(ReplicaId(300)), 9)),
-            (encode_numbers(DIFFERS, &[0, 9]), Message::Differs(None, 9)),
-            (encode_numbers(LEAVE, &[300]), Message::Leave(300)),
-        ] {
-            assert!(is_about(&bytes));
-            assert_eq!(decode(&bytes).as_ref(), Ok(&message));
-            for len in 0..bytes.len() {
-                assert_ne!(decode(&bytes[..len]).as_ref(), Ok(&message), "cut at {len}");
-            }
-        }
-        assert!(decode(&[9, 1, 1]).is_err());
-    }
 
     #[test]
     fn the_right_digest_is_that_of_most_voters() {
