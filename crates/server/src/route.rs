@@ -281,6 +281,7 @@ impl Leader {
     /// Returns a client for calls about the cluster.
     fn cluster(&self) -> ClusterClient<Marked> {
         ClusterClient::with_interceptor(self.connections().channel.clone(), self.mark.clone())
+            .max_decoding_message_size(usize::MAX)
     }
 
     /// Forwards a small call.

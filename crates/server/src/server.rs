@@ -117,7 +117,9 @@ impl Server {
         };
         let route = Arc::new(Route::new(Served::Away(None)));
         let calls = Arc::new(ClusterCalls { host: host.clone(), part, route: route.clone() });
-        let cluster = ClusterServer::from_arc(calls.clone());
+        // The plan of a recovery has each copy of each shard.
+        let cluster = ClusterServer::from_arc(calls.clone())
+            .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX);
         let others = Arc::new([
             (CLUSTER, other(cluster)),
             ("grpc.health.v1.Health", other(HealthServer::new(GrpcHealth(health)))),

@@ -7,7 +7,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::bed::Bed;
 use crate::cluster::{three, wait_for};
-use crate::shards::{in_shards, in_three_shards, leaders, spread_evenly};
+use crate::shards::{in_shards, in_three_shards, leaders, with_admin};
 
 #[test]
 fn a_lock_moves_a_transaction_forward_if_its_reads_in_other_shards_are_the_same() {
@@ -180,28 +180,9 @@ async fn until_waiting<T>(admin: &Admin, count: usize, task: &JoinHandle<T>) {
     }
 }
 
-/// Runs a test through each node of a cluster with the shards 2, 3 (from `h`) and 4 (from `q`).
-fn with_admin(test: impl AsyncFn(Database, Keyspace, Admin)) {
-    let bed = Bed::new();
-    let nodes = three(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    for key in ["h", "q"] {
-        bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
-    }
-    spread_evenly(&bed, &nodes[0], 3);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for node in &nodes {
-        runtime.block_on(async {
-            let db = Database::open(&node.url()).await.unwrap();
-            let keys = db.keyspace("default").await.unwrap();
-            test(db, keys, Admin::new(&node.url()).unwrap()).await;
-        });
-    }
-}
-
 #[test]
 fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
-    with_admin(async |db, keys, admin| {
+    with_admin(&["h", "q"], async |db, keys, admin| {
         for (key, is_batch) in [("b", false), ("j", true), ("r", false), ("r", true)] {
             let mut holder = holding(&db, &keys, key).await;
             // Time for the other nodes to hear of the lock.
@@ -234,7 +215,7 @@ fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
 
 #[test]
 fn a_commit_in_several_shards_can_be_ended_for_a_deadlock() {
-    with_admin(async |db, keys, admin| {
+    with_admin(&["h", "q"], async |db, keys, admin| {
         let mut old = holding(&db, &keys, "r").await;
         let mut young = holding(&db, &keys, "b").await;
         let waiting = tokio::spawn({
@@ -254,7 +235,7 @@ fn a_commit_in_several_shards_can_be_ended_for_a_deadlock() {
 /// Only the youngest of a cycle ends it, and operations in one shard did not look for one.
 #[test]
 fn operations_in_one_shard_give_way_in_a_deadlock_over_several() {
-    with_admin(async |db, keys, admin| {
+    with_admin(&["h", "q"], async |db, keys, admin| {
         let first = holding(&db, &keys, "r").await;
         let mut second = holding(&db, &keys, "s").await;
         let mut third = holding(&db, &keys, "b").await;

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{
-    Answer, Batch, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId, WatchFrom,
+    Admin, Answer, Batch, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId,
+    WatchFrom,
 };
 use protocol::ids::home_of_client;
 use protocol::v1;
@@ -131,6 +132,11 @@ pub(crate) fn in_three_shards(test: impl AsyncFn(Database, Keyspace)) {
 
 /// The same with shards that begin at these keys.
 pub(crate) fn in_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace)) {
+    with_admin(splits, async |db, keys, _| test(db, keys).await);
+}
+
+/// The same for a test that also looks after the node.
+pub(crate) fn with_admin(splits: &[&str], test: impl AsyncFn(Database, Keyspace, Admin)) {
     let bed = Bed::new();
     // The third one commits in two phases: no client can tell, and both can meet.
     let nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
@@ -145,7 +151,7 @@ pub(crate) fn in_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace))
             let db = Database::open(&node.url()).await.unwrap();
             let keyspace = db.keyspace("default").await.unwrap();
             db.transact(async |txn| txn.delete_range(&keyspace, .."h").await).await.unwrap();
-            test(db, keyspace).await;
+            test(db, keyspace, Admin::new(&node.url()).unwrap()).await;
         });
     }
 }

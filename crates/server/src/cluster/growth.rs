@@ -33,6 +33,9 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a split that failed, for that shard.
 const AGAIN: Duration = Duration::from_secs(60);
 
+/// Takes the place of the limit of calls for merges, if shards are not split for their calls.
+const USUAL_CALLS: u64 = 100_000;
+
 /// What a shard may have before it is split.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
@@ -52,6 +55,13 @@ impl Limits {
             ShardSize::Above(bytes) => bytes,
             ShardSize::ByHand => u64::MAX,
         }
+    }
+
+    /// Returns the bytes and the calls far below which neighbours are merged; none if nothing would
+    /// split them again when they grow.
+    pub(super) fn of_merges(&self, nodes: usize) -> Option<(u64, u64)> {
+        let calls_per_s = if self.calls_per_s == u64::MAX { USUAL_CALLS } else { self.calls_per_s };
+        (!matches!(self.size, ShardSize::ByHand)).then(|| (self.bytes(nodes), calls_per_s))
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits
         let mut usage = node.shard_usage();
         // The first shard is on all nodes, and takes in only a shard that is, too.
         usage.retain(|shard, _| *shard != FIRST_SHARD || nodes <= limits.copies);
-        let most = (limits.bytes(nodes), limits.calls_per_s);
+        let Some(most) = limits.of_merges(nodes) else { return };
         let Some((left, right)) = small.look(&small_pairs(&order, &mergeable, &usage, most)) else {
             continue;
         };
@@ -109,6 +109,7 @@ impl Small {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::ShardSize;
 
     #[test]
     fn neighbours_are_small_with_little_data_and_few_calls() {
@@ -125,6 +126,15 @@ mod tests {
         check(&[7], &[(3, 0, 0), (9, 0, 0), (7, 0, 0)], &[(9, 7)]);
         // Shard 7 was not measured.
         check(&[9, 7], &[(3, 0, 0), (9, 0, 0)], &[(3, 9)]);
+    }
+
+    /// Without a limit every pair counted as small, and all shards were merged into one.
+    #[test]
+    fn a_limit_that_is_turned_off_makes_no_shard_small() {
+        let limits = |size, calls_per_s| Limits { size, copies: 3, calls_per_s }.of_merges(5);
+        assert_eq!(limits(ShardSize::ByHand, 500), None);
+        assert_eq!(limits(ShardSize::Above(900), 500), Some((900, 500)));
+        assert_eq!(limits(ShardSize::Above(900), u64::MAX), Some((900, 100_000)));
     }
 
     #[test]

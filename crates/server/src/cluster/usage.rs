@@ -101,8 +101,10 @@ fn per_call(cores_used: f64, calls_per_s: u64) -> f64 {
 
 /// Returns the shards that this node leads, with what they have done in the last seconds.
 fn led(route: &Route, seconds: f64) -> Vec<Led> {
-    let led = |shard, keys, service: &Service| {
-        let (calls_per_s, sampled) = service.load.take(seconds, service.db.parts());
+    let led = |shard, keys: KeyRange, service: &Service| {
+        let (calls_per_s, mut sampled) = service.load.take(seconds, service.db.parts());
+        // Any other key would have another shard split.
+        sampled.retain(|key| keys.contains(key));
         Led { keys, bytes: None, done: Done { shard, calls_per_s, keys: sampled } }
     };
     match &**route.now() {

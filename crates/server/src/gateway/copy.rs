@@ -75,8 +75,8 @@ struct Hold {
 struct Source {
     host: Arc<Host>,
     head: Head,
-    /// Until then it is tried again if they are somewhere else.
-    until: Instant,
+    /// Since when calls have failed, without any progress.
+    failing_since: Option<Instant>,
 }
 
 /// Repeats a call of the gateway while the shards change.
@@ -86,7 +86,7 @@ macro_rules! ask {
             let $gateway = $source.gateway()?;
             match $call.await {
                 Ok(answer) => {
-                    $source.until = Instant::now() + PATIENCE;
+                    $source.failing_since = None;
                     break answer;
                 }
                 Err(status) => $source.pause(status).await?,
@@ -99,7 +99,7 @@ macro_rules! ask {
 /// not exist.
 pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Checkpoint> {
     let unfinished = unfinished(&directory).map_err(|error| to_status(&error))?;
-    let mut source = Source { host, head: Head::default(), until: Instant::now() + PATIENCE };
+    let mut source = Source { host, head: Head::default(), failing_since: None };
     let ts = ask!(source, gateway => gateway.now(&source.head));
     let name = format!("copy-{}", ts.raw());
     let mut hold = Hold { name, ts, count: 0, set: Instant::now() };
@@ -133,13 +133,14 @@ impl Source {
         self.host.gateway().ok_or_else(interrupted)
     }
 
-    /// Waits a moment before the next attempt, if the shards have changed.
-    async fn pause(&self, status: Status) -> Answered<()> {
-        let has_moved = matches!(
-            kind_of(&status),
-            Some(Kind::NotLeader(_) | Kind::StaleEpoch(_) | Kind::Busy(_))
-        ) || status.code() == Code::Unavailable;
-        if !has_moved || Instant::now() >= self.until {
+    /// Waits a moment before the next attempt, if the shards have changed or a node is lost.
+    async fn pause(&mut self, status: Status) -> Answered<()> {
+        let may_pass = match kind_of(&status) {
+            Some(kind) => matches!(kind, Kind::NotLeader(_) | Kind::StaleEpoch(_) | Kind::Busy(_)),
+            // A connection has broken in the middle of a stream.
+            None => matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled),
+        } || status.code() == Code::Unavailable;
+        if !may_pass || self.failing_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
             return Err(status);
         }
         tokio::time::sleep(AGAIN).await;
@@ -225,20 +226,24 @@ impl Rows {
         loop {
             let rows = match &mut self.open {
                 Some(open) => open,
-                None => {
-                    let asked = || source.head.with(self.asked.clone());
-                    let open = ask!(source, gateway => gateway.scan(asked())).into_inner();
-                    self.open.insert(open)
-                }
+                // That is no progress yet, nor is an empty answer: a later shard may fail each time.
+                None => match source.gateway()?.scan(source.head.with(self.asked.clone())).await {
+                    Ok(open) => self.open.insert(open.into_inner()),
+                    Err(status) => {
+                        source.pause(status).await?;
+                        continue;
+                    }
+                },
             };
             match rows.next().await.transpose() {
-                Ok(None) => return Ok(None),
+                Ok(None) => {
+                    source.failing_since = None;
+                    return Ok(None);
+                }
                 Ok(Some(v1::ScanResponse { rows, .. })) => {
-                    if let Some(last) = rows.last() {
-                        let range = self.asked.range.get_or_insert_default();
-                        range.start = successor(&last.key);
-                    }
-                    source.until = Instant::now() + PATIENCE;
+                    let Some(last) = rows.last() else { continue };
+                    self.asked.range.get_or_insert_default().start = successor(&last.key);
+                    source.failing_since = None;
                     return Ok(Some(rows));
                 }
                 Err(status) => {

@@ -14,15 +14,11 @@ use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holm::{Conflict, Error, KeyspaceName, Touched, TxnId};
-use protocol::anchor::{of_writes, to_wire};
 use protocol::error::{to_status, with_cycle};
 use protocol::v1::database_server::Database;
-use protocol::v1::operation::Action;
-use protocol::v1::transaction_status_response::State;
 use protocol::v1::{
-    Anchor, CheckRequest, CommitRequest, CommitResponse, ExecuteRequest, ExecuteResponse, Keys,
-    LockKeysRequest, LockKeysResponse, MaybeValue, ReadSet, RollbackRequest, RunningTransaction,
-    TransactionStatusRequest, Waiter,
+    Anchor, CheckRequest, Keys, LockKeysRequest, LockKeysResponse, MaybeValue, ReadSet,
+    RollbackRequest, RunningTransaction, Waiter,
 };
 use tokio::time::Instant;
 use tonic::{Code, Response, Status};
@@ -65,11 +61,6 @@ impl Lockers {
 
 /// A key to lock: its position in the request, its keyspace, and the key.
 type Wanted<'a> = (usize, &'a str, &'a Bytes);
-
-/// Returns the key beside which the outcome of a commit is asked for.
-pub(super) fn anchor_of(asked: &CommitRequest) -> Option<Anchor> {
-    of_writes(&asked.writes).filter(|_| asked.anchored).map(to_wire)
-}
 
 fn rollback(TxnId { start, home, nonce }: TxnId) -> RollbackRequest {
     let id = Some(protocol::v1::TxnId { start: start.raw(), home, nonce });
@@ -209,7 +200,7 @@ impl Gateway {
     }
 
     /// Reports a deadlock; returns the status for its first transaction, which has to end.
-    async fn resolved(&self, circle: Circle) -> Status {
+    pub(super) async fn resolved(&self, circle: Circle) -> Status {
         let parties = circle.len();
         let wait = circle.first().and_then(|first| first.waits.clone()?.key);
         let waiter = |it: &RunningTransaction| Waiter { label: it.label.clone(), shard: it.shard };
@@ -219,65 +210,6 @@ impl Gateway {
         let id = self.keyspace(&keyspace).await.unwrap_or(KeyspaceId::CATALOGUE);
         let keyspace = KeyspaceName { id, name: Some(keyspace.into()) };
         with_cycle(to_status(&Error::Deadlock { keyspace, key, parties }), || cycle)
-    }
-
-    /// Has one shard commit a transaction. It may wait there for a lock, and have others elsewhere.
-    pub(super) async fn commit_in_one(
-        &self,
-        shard: &Shard,
-        head: &Head,
-        asked: CommitRequest,
-    ) -> Answered<Response<CommitResponse>> {
-        let (id, anchor) = (asked.id, anchor_of(&asked));
-        let circle = match self.unless_deadlock(txn_id(id), self.ask(shard, head, asked)).await {
-            Ok(committed) => return committed,
-            Err(circle) => circle,
-        };
-        // It may have got the lock in this moment.
-        match self.settle(head, id, anchor).await? {
-            Some(committed) => Ok(committed),
-            None => Err(self.resolved(circle).await),
-        }
-    }
-
-    /// Ends a commit because of a deadlock, and releases its locks. Returns its answer if it has
-    /// committed before that.
-    pub(super) async fn settle(
-        &self,
-        head: &Head,
-        id: Option<protocol::v1::TxnId>,
-        anchor: Option<Anchor>,
-    ) -> Answered<Option<Response<CommitResponse>>> {
-        let asked = TransactionStatusRequest { route: None, id, settle: true, anchor };
-        let ended = self.transaction_status(head.with(asked)).await;
-        self.note_locks(id);
-        self.release(txn_id(id));
-        let ended = ended.map_err(|_| moved())?.into_inner();
-        let committed = CommitResponse { commit_ts: ended.commit_ts, pause_ms: 0 };
-        Ok((ended.state() == State::Committed).then(|| Response::new(committed)))
-    }
-
-    /// Has one shard run operations. If they write several keys, they may hold the lock of one
-    /// while they wait for another, and so be part of a cycle through other shards.
-    pub(super) async fn execute_in_one(
-        &self,
-        shard: &Shard,
-        head: &Head,
-        asked: ExecuteRequest,
-    ) -> Answered<Response<ExecuteResponse>> {
-        if let [only] = &asked.operations[..]
-            && !matches!(only.action, Some(Action::DeleteRange(_)))
-        {
-            return self.ask(shard, head, asked).await;
-        }
-        match self.unless_deadlock(txn_id(asked.id), self.ask(shard, head, asked)).await {
-            Ok(executed) => executed,
-            Err(circle) => {
-                // The locks have ended with the call, and the client sends it again.
-                self.host.deadlocks.add(circle);
-                Err(Status::unavailable("it has given way in a deadlock: ask again"))
-            }
-        }
     }
 
     /// Returns the part of a read set that is in a shard.
@@ -299,7 +231,7 @@ impl Gateway {
     }
 
     /// Releases the locks of a transaction in all shards, if it has taken any.
-    fn release(&self, id: TxnId) {
+    pub(super) fn release(&self, id: TxnId) {
         if self.lockers.remove(&id) {
             let gateway = self.clone();
             // If a call fails, the locks end with their lease.

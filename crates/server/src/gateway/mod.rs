@@ -18,7 +18,7 @@
 //!   several shards ([`Led::settle`]).
 //! * A call is forwarded once: a node that cannot answer a forwarded call refuses it, and the
 //!   client repeats it.
-//!
+
 mod asked;
 mod calls;
 mod copy;
@@ -29,6 +29,7 @@ mod lifetimes;
 mod locks;
 mod map;
 mod merged;
+mod one;
 mod own_copy;
 mod rows;
 mod several;

@@ -17,8 +17,8 @@ use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::Held;
-use super::locks::anchor_of;
 use super::map::several_shards;
+use super::one::anchor_of;
 use super::{Gateway, Head, Shard};
 use crate::identity::Asks;
 use crate::observe::Operation;

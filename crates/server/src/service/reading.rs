@@ -132,7 +132,9 @@ impl Service {
         self.host.counts.reads.fetch_add(1, Ordering::Relaxed);
         let range = key_range(request.range.as_ref())?;
         let keyspace = self.followed(&request.keyspace)?;
-        self.load.note(|| Some(engine_key(&keyspace, &range.start)));
+        // A scan of a hashed keyspace reads in all shards, wherever they are split.
+        let is_sampled = keyspace.buckets().is_none() && !range.is_empty();
+        self.load.note(|| is_sampled.then(|| engine_key(&keyspace, &range.start)));
         let snapshot = self.snapshot(request.read_ts)?;
         let left = match request.limit {
             0 => usize::MAX,
