@@ -52,7 +52,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a damaged file, or cannot write its tables"
           description: >-
-            Its page /readyz?verbose says which. In a cluster, `holm cluster` says what to do.
+            Its page /readyz?verbose says which. Suspect the disk.
 
       # Clients repeat a few failures by themselves, as when another node takes over. One in twenty for five
       # minutes is more than that.

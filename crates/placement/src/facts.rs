@@ -6,9 +6,10 @@
 //! nodes. What later versions add stands at the end.
 //!
 //! ```text
-//!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
+//!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage | 1
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
-//!   usage  left out until the node has measured: crate::usage
+//!   usage  left out until the node has measured, as is what follows: crate::usage
+//!   1      if the node has a damaged file; otherwise 0, or nothing
 //! ```
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ pub(crate) struct Facts {
     pub(crate) drained: BTreeMap<NodeId, u64>,
     pub(crate) plans: BTreeMap<u64, Plan>,
     pub(crate) usage: Option<Usage>,
+    pub(crate) is_damaged: bool,
 }
 
 impl Reason {
@@ -67,7 +69,10 @@ impl Facts {
                 nodes.iter().for_each(|node| put_varint(&mut out, node.0));
             }
         }
-        self.usage.iter().for_each(|usage| usage.encode(&mut out));
+        if let Some(usage) = &self.usage {
+            usage.encode(&mut out);
+            out.extend(self.is_damaged.then_some(1));
+        }
         Bytes::from(out)
     }
 
@@ -99,7 +104,8 @@ impl Facts {
             plans.insert(group, Plan { was, nodes, why });
         }
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
-        Ok(Facts { zone, room, drained, plans, usage })
+        let is_damaged = reader.rest().first() == Some(&1);
+        Ok(Facts { zone, room, drained, plans, usage, is_damaged })
     }
 }
 
@@ -114,7 +120,7 @@ mod tests {
         let plan = Plan { was: ids([1, 2, 3]), nodes: ids([2, 3, 700]), why: Reason::Order };
         let drained = BTreeMap::from([(NodeId(1), 1 << 40)]);
         let (zone, plans) = ("a".to_string(), BTreeMap::from([(900, plan)]));
-        let older = Facts { zone, room: Room::Scarce, drained, plans, usage: None };
+        let older = Facts { zone, room: Room::Scarce, drained, plans, ..Facts::default() };
         let hot_key = "events/a".into();
         let shard = ShardUsage { bytes: 1 << 33, calls_per_s: 900, processors: 70_000, hot_key };
         let shards = BTreeMap::from([(900, shard)]);
@@ -124,6 +130,8 @@ mod tests {
         assert_eq!(Facts::decode(&bytes), Some(facts.clone()));
         let cut: Vec<_> = (0..bytes.len()).filter_map(|len| Facts::decode(&bytes[..len])).collect();
         assert_eq!(cut, [older], "only where the message of an older program ends");
+        let damaged = Facts { is_damaged: true, ..facts.clone() };
+        assert_eq!(Facts::decode(&damaged.encode()), Some(damaged));
         assert_eq!(Facts::decode(&[&bytes[..], b"more"].concat()), Some(facts));
     }
 }

@@ -66,15 +66,15 @@ pub(crate) fn heir(
 }
 
 /// Returns shards to give to other nodes, and those nodes: while this one leads at least two more
-/// than another, or if it is drained. Shards with little work go first, and none that the other
-/// node would give back because it is busy.
+/// than another, or if it is drained or damaged. Shards with little work go first, and none that
+/// the other node would give back because it is busy.
 pub(crate) fn leaders_to_move<'r>(
     own: NodeId,
     all: &[ShardView],
     replicas: impl Iterator<Item = (u64, &'r Replica)>,
     ready: Ready,
     layout: &Layout,
-    is_drained: impl Fn(NodeId) -> bool,
+    is_unfit: impl Fn(NodeId) -> bool,
 ) -> Vec<(u64, ReplicaId)> {
     let mut led = led(all);
     let before = led.clone();
@@ -92,20 +92,20 @@ pub(crate) fn leaders_to_move<'r>(
         raft.others().any(|other| other.gets_snapshot && raft.hears(other.id, silent_ticks, now))
     };
     let mut replicas: Vec<_> =
-        replicas.filter(|(_, replica)| is_drained(own) || !sends_snapshot(replica)).collect();
+        replicas.filter(|(_, replica)| is_unfit(own) || !sends_snapshot(replica)).collect();
     let mut moves = Vec::new();
     while moves.len() < GIVEN_AT_ONCE {
         let heirs = replicas.iter().filter_map(|(group, replica)| {
             let is_excluded =
-                |to| is_drained(to) || !is_drained(own) && layout.would_overload(*group, to);
+                |to| is_unfit(to) || !is_unfit(own) && layout.would_overload(*group, to);
             let (node, others) = heir(replica, &led, ready, is_excluded)?;
             let work = layout.shards.get(group).map_or(0, |shard| shard.processors());
             let to = NodeId(node_of(node).0);
-            let has_share = others >= count(to) + share(to) && !is_drained(own);
+            let has_share = others >= count(to) + share(to) && !is_unfit(own);
             (!has_share).then_some((others, work, *group, node))
         });
         let count = led.get(&own).copied().unwrap_or(0);
-        let next = heirs.min().filter(|(others, ..)| count >= others + 2 || is_drained(own));
+        let next = heirs.min().filter(|(others, ..)| count >= others + 2 || is_unfit(own));
         let Some((others, _, group, to)) = next else { break };
         led.insert(own, count.saturating_sub(1));
         led.insert(NodeId(to.0), others + 1);

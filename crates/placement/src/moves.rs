@@ -121,6 +121,16 @@ impl Placement {
         self.facts.drained.contains_key(&node)
     }
 
+    /// Returns true if others are to lead the shards of a node.
+    pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
+        self.is_drained(node) || self.facts_of(node).is_some_and(|facts| facts.is_damaged)
+    }
+
+    /// Records that this node has a damaged file. Its copies stay, and so does its vote.
+    pub fn set_damaged(&mut self) {
+        self.facts.is_damaged = true;
+    }
+
     /// Sets whether the disk of this node has room for more data.
     pub fn set_room(&mut self, room: Room) {
         self.facts.room = room;

@@ -183,9 +183,9 @@ impl Placer {
         }
         let led = node.groups().filter_map(|it| Some((it, node.replica(it)?)));
         let led = led.filter(|(_, replica)| replica.is_ready());
-        let (layout, is_drained) = (placement.layout(), |node| placement.is_drained(node));
+        let (layout, is_unfit) = (placement.layout(), |node| placement.is_unfit(node));
         let (own, ready) = (NodeId(node.id().0), self.ready(now));
-        for (group, to) in leaders_to_move(own, &self.all, led, ready, layout, is_drained) {
+        for (group, to) in leaders_to_move(own, &self.all, led, ready, layout, is_unfit) {
             self.balanced_at = now;
             out.push(Action::Ask { group, request: Request::Transfer(to) });
         }
@@ -200,8 +200,8 @@ impl Placer {
         now: Ticks,
         out: &mut Vec<Action>,
     ) {
-        let (led, is_drained) = (leaders::led(&self.all), |node| placement.is_drained(node));
-        let heir = node.replica(group).and_then(|it| heir(it, &led, self.ready(now), is_drained));
+        let (led, is_unfit) = (leaders::led(&self.all), |node| placement.is_unfit(node));
+        let heir = node.replica(group).and_then(|it| heir(it, &led, self.ready(now), is_unfit));
         if let Some((to, _)) = heir {
             // The others do not give it back before it has stopped.
             self.balanced_at = now.after(placement.ticks(HANDED_OVER_MS));

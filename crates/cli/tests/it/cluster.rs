@@ -288,18 +288,26 @@ fn spoil_first_tables(bed: &Bed) {
 
 /// It passed for ready.
 #[test]
-fn a_node_that_cannot_be_spared_says_that_it_is_damaged() {
+fn a_damaged_node_says_so_and_leads_no_shards_until_it_is_replaced() {
     let bed = Bed::new();
     bed.ok(&["--db", "n1", "put", "old", "1"]);
     let mut first = node(&bed, "n1", &[]);
-    let _second = node(&bed, "n2", &["--join", &first.address]);
-    until(&bed, &first, |status| status["members"][1]["is_there"] == true);
+    let _others = ["n2", "n3"].map(|name| node(&bed, name, &["--join", &first.address]));
+    until(&bed, &first, can_lose(1));
+    // Even leaderships would leave it one of these.
+    for key in ["p", "q", "r", "s", "t"] {
+        bed.ok(&["--db", &first.url(), "cluster", "split", key]);
+    }
     spoil_first_tables(&bed);
     assert_eq!(bed.holm(&["--db", &first.url(), "verify"], b"").code, 4);
     let unwell = first.log_to("unwell");
     assert!(unwell["problem"].as_str().unwrap().contains("damaged"), "{unwell}");
     assert_eq!(first.page("/readyz").0, 503);
     assert!(first.page("/metrics").1.contains("\nholm_disk_problem 1\n"));
+    wait_for(|| match crate::moves::shards(&bed, &first) {
+        all if all.len() == 5 && all.iter().all(|(_, leader, _)| *leader > 1) => Ok(()),
+        other => Err(format!("{other:?}").into()),
+    });
 }
 
 /// The leader went on answering that the file was damaged, beside two good copies.

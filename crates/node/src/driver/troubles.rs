@@ -60,9 +60,7 @@ impl Driver {
         {
             *due = now.after(REPORT_EVERY_TICKS);
             self.node.report_damage(now, what, &mut self.out);
-            // Others lead its shards from now on, and give it none back.
-            let addresses = self.shared.addresses();
-            self.shared.placement().drain(self.shared.node, &addresses);
+            self.shared.placement().set_damaged();
         }
     }
 }
