@@ -180,6 +180,32 @@ async fn until_waiting<T>(admin: &Admin, count: usize, task: &JoinHandle<T>) {
     }
 }
 
+/// They counted it among their open transactions for more than a minute.
+#[test]
+fn shards_that_a_commit_has_not_touched_forget_its_transaction() {
+    with_admin(&["h", "q"], async |db, keys, admin| {
+        let shards_with = async |id| {
+            let running = admin.transactions().await.unwrap();
+            running.iter().filter(|it| it.id == id).count()
+        };
+        let mut txn = holding(&db, &keys, "r").await;
+        let running = admin.transactions().await.unwrap();
+        let id = running.iter().find(|it| it.locks > 0).unwrap().id;
+        while shards_with(id).await < 2 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        txn.put(&keys, "r", "1").unwrap();
+        txn.commit().await.unwrap();
+        // A lease is ten seconds.
+        let forgotten = tokio::time::timeout(Duration::from_secs(7), async {
+            while shards_with(id).await > 0 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
+        forgotten.await.expect("all shards are told");
+    });
+}
+
 #[test]
 fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
     with_admin(&["h", "q"], async |db, keys, admin| {

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   begun ────────────── 1 s ───► reported every second ──► ended: dropped, or rolled back
-//!   holds a lock ───────────────► at once
+//!   holds a lock ───────────────► with the next report
 //! ```
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use base::Timestamp;
 use protocol::v1;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use types::{Result, TxnId};
 
 use super::{Remote, to_wire};
@@ -51,6 +51,8 @@ struct Reader {
     since: Instant,
     /// True once the server keeps state for the reader.
     is_known: bool,
+    /// True once it was reported: then each shard has state for it.
+    was_reported: bool,
 }
 
 impl Alive {
@@ -78,7 +80,7 @@ impl Kept {
     }
 
     fn note(remote: &Remote, id: TxnId, read_ts: Timestamp, is_known: bool) -> Kept {
-        let reader = Reader { id, read_ts, since: Instant::now(), is_known };
+        let reader = Reader { id, read_ts, since: Instant::now(), is_known, was_reported: false };
         let number = remote.next_number();
         remote.alive.state().readers.insert(number, reader);
         Kept { alive: remote.alive.clone(), number, id }
@@ -88,6 +90,15 @@ impl Kept {
     pub(crate) fn moved_to(&self, read_ts: Timestamp) {
         if let Some(reader) = self.alive.state().readers.get_mut(&self.number) {
             (reader.read_ts, reader.is_known) = (read_ts, true);
+        }
+    }
+
+    /// Unregisters a reader that has committed, which drops its state in the shards that it has
+    /// touched.
+    pub(crate) fn end_with_commit(self) {
+        let was_reported = self.alive.state().readers.get(&self.number).map(|it| it.was_reported);
+        if was_reported != Some(true) {
+            self.forget();
         }
     }
 
@@ -110,15 +121,27 @@ impl Drop for Kept {
 /// Reports open and ended readers to the server, for as long as the database is open.
 pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duration) {
     let every = (lease / TIMES_A_LEASE).clamp(Duration::from_millis(1), KEEP_FROM);
+    let mut due = Instant::now() + every;
     loop {
         // After a timeout as well as after a notification, there may be work.
-        let _ = timeout(every, alive.left.notified()).await;
+        let _ = timeout_at(due, alive.left.notified()).await;
         let Some(remote) = remote.upgrade() else { return };
         let gone = std::mem::take(&mut alive.state().gone);
-        for id in gone {
-            // If the rollback fails, the server drops the state when the lease expires.
-            let _ = remote.roll_back(id).await;
+        if !gone.is_empty() {
+            let remote = remote.clone();
+            // Apart, so that the report is not late.
+            tokio::spawn(async move {
+                for id in gone {
+                    // If the rollback fails, the server drops the state when the lease expires.
+                    let _ = remote.roll_back(id).await;
+                }
+            });
         }
+        // Not with each end: each reported transaction causes another one.
+        if Instant::now() < due {
+            continue;
+        }
+        due = Instant::now() + every;
         let transactions = alive.to_name();
         if transactions.is_empty() {
             continue;
@@ -147,7 +170,7 @@ impl Alive {
         let readers = state.readers.values_mut();
         let named = readers.filter(|reader| reader.is_known || reader.since.elapsed() > KEEP_FROM);
         let named = named.map(|reader| {
-            reader.is_known = true;
+            (reader.is_known, reader.was_reported) = (true, true);
             v1::LiveTransaction { id: Some(to_wire(reader.id)), read_ts: reader.read_ts.raw() }
         });
         named.take(protocol::ITEMS_MAX).collect()

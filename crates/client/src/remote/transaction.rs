@@ -535,7 +535,7 @@ impl Transaction {
             };
             let v1::CommitResponse { commit_ts, pause_ms } = answer.map_err(lifetimes::explain)?;
             if let Some(kept) = kept.filter(|kept| kept.id == id) {
-                kept.forget();
+                kept.end_with_commit();
             }
             let commit_ts = remote.heard(commit_ts);
             rest(pause_ms).await;
