@@ -102,7 +102,7 @@ impl Backups {
                 let begun = self.begin(
                     db,
                     &mut begin,
-                    can_watch,
+                    &mut can_watch,
                     stop.as_mut(),
                     &mut is_stopping,
                     &mut told,
@@ -135,7 +135,9 @@ impl Backups {
             match run.await {
                 Ok(()) => return Ok(()),
                 // The server has no watch left.
-                Err(error @ Error::Database(holm_client::Error::Invalid(_))) if can_watch => {
+                Err(error @ Error::Database(holm_client::Error::Invalid(_)))
+                    if can_watch && !is_stopping =>
+                {
                     can_watch = false;
                     told(Err(&error));
                 }
@@ -154,7 +156,7 @@ impl Backups {
         &'f self,
         db: &'f Database,
         options: &mut SaveOptions,
-        can_watch: bool,
+        can_watch: &mut bool,
         mut stop: Pin<&mut impl Future<Output = ()>>,
         is_stopping: &mut bool,
         told: &mut impl FnMut(std::result::Result<&Set, &Error>),
@@ -162,7 +164,7 @@ impl Backups {
         loop {
             let sets = self.sets().await?;
             let since = if options.is_full { None } else { self.since(db, &sets).await? };
-            let is_small = can_watch && spaces(db).await?.len() <= WATCHED_MAX;
+            let is_small = *can_watch && spaces(db).await?.len() <= WATCHED_MAX;
             let since = since.filter(|since| is_small && *since >= time::ago(AWAY_MAX));
             let at = match since {
                 Some(last) if !has_much_changed(db, last).await? => last,
@@ -201,6 +203,8 @@ impl Backups {
                 }
                 () = tokio::time::sleep(QUIET) => {}
             }
+            // The server may have a watch left by now.
+            *can_watch = true;
         }
     }
 }
