@@ -60,9 +60,9 @@ pub enum WideOutcome {
 
 impl WideCommit {
     /// Returns its parts, that beside the record first. `shards` are the keys of the shards that it
-    /// touches.
+    /// touches, in order.
     fn parts(&self, shards: &[KeyRange]) -> Vec<Commit> {
-        let whole = Commit {
+        let empty = Commit {
             txn: self.id,
             read_ts: self.read_ts,
             anchor: self.anchor.clone(),
@@ -72,23 +72,38 @@ impl WideCommit {
             isolation: Isolation::Serializable,
             is_blind: self.is_blind,
             is_at_once: false,
-            points: self.reads.points().cloned().collect(),
-            ranges: self.reads.ranges().to_vec(),
-            writes: self.writes.entries().cloned().collect(),
-        };
-        let record = self.anchor.clone().unwrap_or_else(|| key::all_data().start);
-        let (first, others): (Vec<&KeyRange>, Vec<_>) =
-            shards.iter().partition(|keys| keys.contains(&record));
-        let first = first.first().and_then(|keys| whole.part_in(keys));
-        // The first shard may have the record and nothing else.
-        let first = first.unwrap_or_else(|| Commit {
             points: Vec::new(),
             ranges: Vec::new(),
             writes: Vec::new(),
-            ..whole.clone()
-        });
-        let others = others.into_iter().filter_map(|keys| whole.part_in(keys));
-        std::iter::once(first).chain(others).collect()
+        };
+        let mut parts = vec![empty.clone(); shards.len()];
+        let ending_behind = |key: &[u8]| {
+            shards.partition_point(|keys| keys.end.as_ref().is_some_and(|end| **end <= *key))
+        };
+        let shard_of = |key: &[u8]| {
+            Some(ending_behind(key)).filter(|at| shards.get(*at).is_some_and(|it| it.contains(key)))
+        };
+        for key in self.reads.points() {
+            shard_of(key).into_iter().for_each(|at| parts[at].points.push(key.clone()));
+        }
+        for write in self.writes.entries() {
+            shard_of(&write.0).into_iter().for_each(|at| parts[at].writes.push(write.clone()));
+        }
+        for range in self.reads.ranges() {
+            let from = ending_behind(&range.start);
+            let common = shards[from..].iter().map(|keys| range.common(keys));
+            for (part, common) in
+                parts[from..].iter_mut().zip(common.take_while(|it| !it.is_empty()))
+            {
+                part.ranges.push(common);
+            }
+        }
+        let record = self.anchor.clone().unwrap_or_else(|| key::all_data().start);
+        // That shard may have the record and nothing else.
+        let first = shard_of(&record).map_or(empty, |at| parts.remove(at));
+        parts.retain(|it| !(it.points.is_empty() && it.ranges.is_empty() && it.writes.is_empty()));
+        parts.insert(0, first);
+        parts
     }
 
     fn outcome(&self, response: Response) -> WideOutcome {
@@ -164,5 +179,34 @@ impl Node {
     /// of the replicas.
     pub fn awaited_by(&self, id: TxnId, answer: impl FnOnce(Option<Awaited>) + Send + 'static) {
         self.shared.mailbox.put(Event::Look(Box::new(move |node| answer(node.awaited_by(&id)))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_shard_gets_its_part_of_a_large_commit() {
+        let key = |n: u32| Bytes::from(base::KeyspaceId(1).encode(&n.to_be_bytes()));
+        let range = |from, to| KeyRange { start: key(from), end: Some(key(to)) };
+        let mut commit = WideCommit { anchor: Some(key(750)), ..WideCommit::default() };
+        for n in (0..200_000).filter(|n| !(100..200).contains(n)) {
+            commit.writes.write(key(n), None).unwrap();
+        }
+        (0..100).chain(700..800).for_each(|n| commit.reads.add_point(key(n)));
+        commit.reads.add_range(range(250, 410));
+        let shards: Vec<_> = (0..2000).map(|n| range(100 * n, 100 * n + 100)).collect();
+        let parts = commit.parts(&shards);
+        assert_eq!(parts.len(), 1999, "the second shard has nothing");
+        let whole = Commit {
+            points: commit.reads.points().cloned().collect(),
+            ranges: commit.reads.ranges().to_vec(),
+            writes: commit.writes.entries().cloned().collect(),
+            ..parts[0].clone()
+        };
+        for (at, shard) in [(0, 7), (1, 0), (2, 2), (3, 3), (4, 4), (5, 5), (7, 8), (1998, 1999)] {
+            assert_eq!(Some(&parts[at]), whole.part_in(&shards[shard]).as_ref(), "shard {shard}");
+        }
     }
 }

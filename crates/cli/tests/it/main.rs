@@ -30,6 +30,7 @@ mod runner;
 mod served;
 mod shards;
 mod sim;
+mod stopped;
 mod transcript;
 mod users;
 #[path = "../../../transaction/src/tests/words.rs"]

@@ -1,10 +1,6 @@
 //! Nodes are taken out of clusters of real processes: never one that a shard needs. A shard that
 //! has stopped is reported, and not waited for.
 
-use std::time::Duration;
-
-use holm_client::Options;
-
 use crate::bed::Bed;
 use crate::cluster::{can_lose, node, three, until, wait_for};
 use crate::moves::shards;
@@ -54,20 +50,21 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     assert_eq!(run(&["scan"]), "r\t1\ns\t2\n");
 }
 
-/// Returns five nodes, of which the last two are killed, and the one that is left of shard 3.
-fn with_a_stopped_shard(bed: &Bed) -> (Vec<Served>, u64) {
-    let mut nodes = Vec::from(three(bed));
+#[test]
+fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
+    let bed = Bed::new();
+    let mut nodes = Vec::from(three(&bed));
     let join = ["--join".to_string(), nodes[0].address.clone()];
-    nodes.extend(["n4", "n5"].map(|name| node(bed, name, &[&join[0], &join[1]])));
+    nodes.extend(["n4", "n5"].map(|name| node(&bed, name, &[&join[0], &join[1]])));
     let url = nodes[0].url();
     let run = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
-    until(bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
+    until(&bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
     run(&["put", "r", "1"]);
     run(&["cluster", "split", "h"]);
     for to in [4, 5] {
         // The shard may just be going to its first nodes.
         wait_for(|| {
-            let on = until_on(bed, &nodes[0], |nodes| nodes.len() == 3);
+            let on = until_on(&bed, &nodes[0], |nodes| nodes.len() == 3);
             if on.contains(&to) {
                 return Ok(());
             }
@@ -76,35 +73,10 @@ fn with_a_stopped_shard(bed: &Bed) -> (Vec<Served>, u64) {
             Err(bed.holm(&order, b"").err.into())
         });
     }
-    let left = until_on(bed, &nodes[0], |nodes| nodes.len() == 3)[0];
-    until(bed, &nodes[0], can_lose(1));
+    let left = until_on(&bed, &nodes[0], |nodes| nodes.len() == 3)[0];
+    until(&bed, &nodes[0], can_lose(1));
     nodes[3..].iter_mut().for_each(kill);
-    until(bed, &nodes[0], can_lose(0));
-    (nodes, left)
-}
-
-/// Both asked again for ever, because the shard before it answered each time.
-#[test]
-fn a_checkpoint_and_a_scan_of_changes_give_up_on_a_stopped_shard() {
-    let bed = Bed::new();
-    let (nodes, left) = with_a_stopped_shard(&bed);
-    let url = nodes[left as usize % 3].url();
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let db = Options::new().timeout(Duration::from_secs(2)).open(&url).await.unwrap();
-        let (keys, now) = (db.keyspace("default").await.unwrap(), db.snapshot().await.unwrap());
-        let mut changes = now.changes(&keys, .., None);
-        let ended = tokio::time::timeout(Duration::from_secs(60), changes.next_page()).await;
-        assert!(ended.expect("it gives up").is_err());
-    });
-    let copy = bed.path.join("copy");
-    let said = bed.holm(&["--db", &url, "checkpoint", copy.to_str().unwrap()], b"");
-    assert!(said.code != 0 && !bed.path.join("copy.unfinished").exists(), "{said:?}");
-}
-
-#[test]
-fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
-    let bed = Bed::new();
-    let (mut nodes, left) = with_a_stopped_shard(&bed);
+    until(&bed, &nodes[0], can_lose(0));
     for gone in [left, 4] {
         let said = refused(&bed, &nodes[0], &["remove", &gone.to_string()]);
         assert!(said.contains("cannot leave now") && said.contains("shard 3"), "{said}");

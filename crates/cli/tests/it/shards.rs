@@ -663,3 +663,27 @@ fn the_longest_keys_are_bounds_of_ranges_and_shards_and_longer_ones_are_not() {
         assert_eq!(rows, format!("{{\"key\":\"{}\",\"value\":\"1\"}}\n", longest("m")));
     }
 }
+
+/// Their keys are read ahead, some hundred at a time.
+#[test]
+fn many_steps_in_several_shards_see_each_other() {
+    in_three_shards(async |db, keys| {
+        let name = |n: i64| format!("{}-many-{}", ["c", "j", "r"][n as usize % 3], n % 399);
+        let (mut clear, mut batch) = (Batch::new(), Batch::new());
+        for n in 0..399 {
+            clear = clear.put(&keys, name(n), n.to_string());
+        }
+        db.execute(clear).await.unwrap();
+        for n in 0..1000 {
+            batch = batch.add(&keys, name(n), 1000);
+        }
+        let sums = db.execute(batch).await.unwrap().answers;
+        for (n, sum) in (0..).zip(&sums) {
+            assert!(
+                matches!(sum, Answer::Sum(sum) if *sum == n % 399 + 1000 * (n / 399 + 1)),
+                "{n}"
+            );
+        }
+        assert_eq!(sums.len(), 1000);
+    });
+}

@@ -173,7 +173,7 @@ impl Database for Gateway {
         }
         let read_ts = asked.read_ts;
         let answers = parts.iter().map(|(at, (keys, _))| {
-            let part = BatchGetRequest { keys: keys.clone(), ..asked.clone() };
+            let part = BatchGetRequest { keys: keys.clone(), read_ts, route: asked.route };
             self.ask(&self.shards()[*at], &head, part)
         });
         let answers = futures_util::future::try_join_all(answers).await?;
@@ -279,6 +279,10 @@ impl Database for Gateway {
                 Some(Action::DeleteRange(range)) => touched.range(id, &range_of(Some(range))?)?,
                 None => {}
             }
+        }
+        // The record lies beside this key, even if it begins an empty range.
+        if let Some((keyspace, key)) = protocol::anchor::of_operations(&asked.operations) {
+            touched.key(self.keyspace(keyspace).await?, key)?;
         }
         let shards = touched.all()?;
         match shards[..] {

@@ -8,9 +8,10 @@
 //! A conflict ends the transaction: its client tries again under another name.
 //!
 //! # Invariants
-//! * The memory for the answer is reserved before the commit. What fails afterwards is no refusal.
+//! * The memory for the answer is reserved before the commit. What fails afterwards is no refusal:
+//!   the answer to a repeated request is made again then, and may have to be asked for once more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp, key};
@@ -36,6 +37,15 @@ use crate::admission::Permit;
 use crate::observe::Operation;
 use crate::service::{Answer, Answered, Call, Needs, answer_lost, is_blind, txn_id as named};
 
+/// Number of steps whose keys are read together, so that not each costs a round between nodes.
+const STEPS_AHEAD: usize = 256;
+
+/// Larger values are not kept: they would take the memory that the answer needs for them.
+const BYTES_AHEAD_MAX: usize = 1 << 20;
+
+/// Fewer keys are read one by one: single reads share a stream between the nodes, which is cheaper.
+const READS_AHEAD_MIN: usize = 8;
+
 /// The state of the steps.
 struct Steps<'g> {
     gateway: &'g Gateway,
@@ -46,6 +56,8 @@ struct Steps<'g> {
     answer: Answer,
     /// The memory reserved for rows that are not in the answer.
     rooms: Vec<Permit>,
+    /// The values that the next steps read, by the engine's keys, and their memory.
+    ahead: Option<(HashMap<Bytes, Option<Bytes>>, Permit)>,
 }
 
 /// The results of the steps, and the position of a failed check.
@@ -123,11 +135,18 @@ impl Gateway {
             Ok(ts) => ts,
             Err(failed) => return failed.end(call),
         };
-        match ts <= read_ts {
-            // It had committed before.
-            true => self.answer_again(head, &asked.operations, ts, call).await,
-            false => Ok(self.point_to(anchor, executed.end(ts, call)?)),
-        }
+        // An earlier attempt may be the one that has committed, even later, and have read more.
+        let has_result = |it: &v1::Operation| {
+            !matches!(it.action, Some(Action::Put(_) | Action::Delete(_) | Action::Check(_)))
+        };
+        let is_unsure = !asked.is_first && asked.operations.iter().any(has_result);
+        let answer = if ts <= read_ts || is_unsure {
+            drop(executed);
+            self.answer_again(head, &asked.operations, ts, call).await?
+        } else {
+            executed.end(ts, call)?
+        };
+        Ok(self.point_to(anchor, answer))
     }
 
     /// Returns the engine's keys that operations write, but for those of ranges.
@@ -195,12 +214,18 @@ impl Gateway {
             writes,
             answer: Answer::new(&self.host.semaphores.response_bytes),
             rooms: Vec::new(),
+            ahead: None,
         };
         let (mut results, mut failed_check) = (Vec::with_capacity(operations.len()), None);
         let mut keyspace = "";
         for (position, operation) in operations.iter().enumerate() {
             if !operation.keyspace.is_empty() {
                 keyspace = &operation.keyspace;
+            }
+            if position.is_multiple_of(STEPS_AHEAD) {
+                let next = &operations[position..operations.len().min(position + STEPS_AHEAD)];
+                steps.ahead = None;
+                steps.ahead = steps.read_ahead(keyspace, next).await;
             }
             let Some(action) = &operation.action else {
                 let what = format!("operation {position} says nothing that this server knows");
@@ -231,6 +256,43 @@ fn has_committed(status: &Status, ts: Timestamp) -> Status {
 }
 
 impl Steps<'_> {
+    /// Reads the keys of some steps in one call. If that fails, each step reads its own and reports
+    /// the error: a check may end them before.
+    async fn read_ahead<'o>(
+        &self,
+        mut keyspace: &'o str,
+        operations: &'o [v1::Operation],
+    ) -> Option<(HashMap<Bytes, Option<Bytes>>, Permit)> {
+        let (mut sets, mut engine_keys) = (Vec::<v1::Keys>::new(), Vec::new());
+        for operation in operations {
+            if !operation.keyspace.is_empty() {
+                keyspace = &operation.keyspace;
+            }
+            let Some(
+                Action::Get(key)
+                | Action::Check(v1::Check { key, .. })
+                | Action::Add(v1::Add { key, .. }),
+            ) = &operation.action
+            else {
+                continue;
+            };
+            engine_keys.push(self.gateway.names.find(keyspace)?.encode(key).into());
+            match sets.last_mut().filter(|set| set.keyspace == keyspace) {
+                Some(set) => set.keys.push(key.clone()),
+                None => sets.push(v1::Keys { keyspace: keyspace.into(), keys: vec![key.clone()] }),
+            }
+        }
+        if engine_keys.len() < READS_AHEAD_MIN {
+            return None;
+        }
+        let asked = v1::BatchGetRequest { route: None, keys: sets, read_ts: self.read_ts.raw() };
+        let values = self.gateway.batch_get(self.head.with(asked)).await.ok()?.into_inner().values;
+        let bytes = values.iter().filter_map(|it| it.value.as_ref()).map(Bytes::len).sum();
+        let bytes = Some(bytes).filter(|bytes| *bytes <= BYTES_AHEAD_MAX)?;
+        let room = self.gateway.host.semaphores.response_bytes.enter(bytes).ok()?;
+        Some((engine_keys.into_iter().zip(values.into_iter().map(|it| it.value)).collect(), room))
+    }
+
     /// Returns the result of a step, and whether it is a failed check.
     async fn step(
         &mut self,
@@ -307,6 +369,11 @@ impl Steps<'_> {
         let engine_key = engine_key(id, key, None)?;
         if let Some(own) = self.writes.get(&engine_key) {
             return Ok(own.clone());
+        }
+        if let Some(value) = self.ahead.as_ref().and_then(|(values, _)| values.get(&engine_key)) {
+            let value = value.clone();
+            self.reads.add_point(engine_key);
+            return Ok(value);
         }
         let asked = v1::GetRequest {
             keyspace: keyspace.to_string(),

@@ -18,13 +18,14 @@
 //!   transaction that deletes it has read both, so a later value is a conflict.
 //! * A row by key has a row by time with the same time.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use base::range::successor;
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use holm::lifetime_rows::{check_key, row_by_key, row_by_time, rows_from};
 use holm::{Due, Error, TxnId};
 use node::WideCommit;
@@ -36,8 +37,8 @@ use protocol::v1::error::Kind;
 use protocol::v1::{
     CommitRequest, GetRequest, GetResponse, OpenKeyspaceRequest, ReadSet, Write, WriteSet,
 };
-use tokio::time::Instant;
-use tonic::{Response, Status};
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Response, Status};
 
 use super::asked::Later;
 use super::map::Touched;
@@ -46,6 +47,12 @@ use crate::service::Answered;
 
 /// Number of keys that are deleted in one transaction.
 const KEYS_AT_ONCE: usize = 32;
+
+/// Number of earlier lifetimes that a commit looks up at once.
+const READS_AT_ONCE: usize = 64;
+
+/// Time to read a key that is due. A transaction that has written it may wait for a stopped shard.
+const READ_TIME: Duration = Duration::from_secs(2);
 
 /// How far back rows are looked at that were not due before: clocks differ, and commits take time.
 const SLACK_MS: u64 = 60_000;
@@ -125,11 +132,16 @@ impl Gateway {
         // The clock by which lifetimes end may be behind if the system's was set: not too early.
         let now_ms = self.lifetimes_ms(head).await?.max(read_ts.wall_ms());
         let mut given = Vec::with_capacity(3 * rows.len());
-        for (key, lifetime_ms) in rows {
+        let mut earlier = Vec::with_capacity(rows.len());
+        for some in rows.chunks(READS_AT_ONCE) {
+            let reads =
+                some.iter().map(|(key, _)| self.read(head, LIFETIMES, row_by_key(key), read_ts));
+            earlier.extend(try_join_all(reads).await?.into_iter().map(|row| {
+                row.value.and_then(|until| (&until[..]).try_into().map(u64::from_be_bytes).ok())
+            }));
+        }
+        for ((key, lifetime_ms), before) in rows.into_iter().zip(earlier) {
             let until_ms = now_ms.saturating_add(u64::try_from(lifetime_ms).unwrap_or(u64::MAX));
-            let before = self.read(head, LIFETIMES, row_by_key(&key), read_ts).await?.value;
-            let before =
-                before.and_then(|until| (&until[..]).try_into().map(u64::from_be_bytes).ok());
             // Of a lifetime that is renewed often, only the last end is of use.
             if let Some(before_ms) = before.filter(|before_ms| *before_ms != until_ms) {
                 given.push(Write { key: row_by_time(before_ms, &key).into(), value: None });
@@ -301,27 +313,33 @@ impl Gateway {
         let looks_at_all = !is_recent(known.looked_at_all, LOOK_AT_ALL_EVERY);
         let from_ms = if looks_at_all { 0 } else { now_ms.saturating_sub(SLACK_MS) };
         let wanted = rows.range(&rows_from(from_ms));
-        let mut is_more = false;
+        let (mut is_more, mut stuck) = (false, Stuck::default());
         for shard in self.shards()[within].iter().filter(led) {
             let At::Here(led) = &shard.at else { continue };
             let db = led.service.db.clone();
             db.learn_keyspace(LIFETIMES, rows.0);
-            let keys = shard.keys.common(&wanted);
-            if keys.is_empty() {
-                continue;
+            let mut keys = shard.keys.common(&wanted);
+            while !keys.is_empty() {
+                let (db, among, left) = (db.clone(), keys.clone(), stuck.keys);
+                let looking = tokio::task::spawn_blocking(move || db.find_due(among, now_ms));
+                let looked = looking.await.map_err(|error| Status::internal(error.to_string()))?;
+                let (due, next_ms) = looked.map_err(|error| failed(&error))?;
+                for some in due.chunks(KEYS_AT_ONCE) {
+                    self.end(&head, rows, some, &mut stuck).await?;
+                }
+                let Some(last) = due.last().filter(|_| next_ms <= now_ms) else { break };
+                if stuck.keys == left {
+                    is_more = true;
+                    break;
+                }
+                // The next search would begin with the keys that are left.
+                keys.start = successor(&rows.encode(&row_by_time(last.until_ms, &last.key)));
             }
-            let looking = tokio::task::spawn_blocking(move || db.find_due(keys, now_ms));
-            let looked = looking.await.map_err(|error| Status::internal(error.to_string()))?;
-            let (due, next_ms) = looked.map_err(|error| failed(&error))?;
-            for some in due.chunks(KEYS_AT_ONCE) {
-                self.end(&head, rows, some).await?;
-            }
-            is_more |= !due.is_empty() && next_ms <= now_ms;
         }
         if looks_at_all && !is_more {
             known.looked_at_all = Some(Instant::now());
         }
-        Ok(is_more)
+        stuck.why.filter(|_| !is_more).map_or(Ok(is_more), Err)
     }
 
     /// Deletes keys in one transaction, or in several if it conflicts with another.
@@ -330,14 +348,15 @@ impl Gateway {
         head: &'s Head,
         rows: KeyspaceId,
         due: &'s [Due],
+        stuck: &'s mut Stuck,
     ) -> Later<'s, Answered<()>> {
         Box::pin(async move {
-            match self.try_end(head, rows, due).await? {
+            match self.try_end(head, rows, due, stuck).await? {
                 // The next search meets a single one again.
                 Err(error) if error.is_retryable() && due.len() > 1 => {
                     let (some, others) = due.split_at(due.len() / 2);
-                    self.end(head, rows, some).await?;
-                    self.end(head, rows, others).await
+                    self.end(head, rows, some, stuck).await?;
+                    self.end(head, rows, others, stuck).await
                 }
                 Err(error) if !error.is_retryable() => Err(failed(&error)),
                 _ => Ok(()),
@@ -350,10 +369,31 @@ impl Gateway {
         head: &Head,
         rows: KeyspaceId,
         due: &[Due],
-    ) -> Answered<holm::Result<Timestamp>> {
+        stuck: &mut Stuck,
+    ) -> Answered<holm::Result<()>> {
+        let shards_of = |due: &Due| {
+            let shard_of = |key: &[u8]| self.find(key).map_or(0, |shard| shard.place.shard);
+            [shard_of(&due.key), shard_of(&rows.encode(&row_by_key(&due.key)))]
+        };
+        let asked: Vec<_> =
+            due.iter().filter(|it| !stuck.shards.contains(&shards_of(it))).collect();
+        stuck.keys += due.len() - asked.len();
+        if asked.is_empty() {
+            return Ok(Ok(()));
+        }
         let read_ts = self.now(head).await?;
-        let given = due.iter().map(|due| self.given(head, &due.key, read_ts));
-        let given = try_join_all(given).await?;
+        let given = asked.iter().map(|due| timeout(READ_TIME, self.given(head, &due.key, read_ts)));
+        let answers = join_all(given).await;
+        let mut known = Vec::with_capacity(asked.len());
+        for (due, given) in asked.into_iter().zip(answers) {
+            match given.unwrap_or_else(|_| Err(Status::deadline_exceeded("a key is not decided"))) {
+                Ok(given) => known.push((due, given)),
+                Err(status) => stuck.add(shards_of(due), status),
+            }
+        }
+        if known.is_empty() {
+            return Ok(Ok(()));
+        }
         let home = home_of_client(self.node.id().0);
         let id = TxnId { start: read_ts, home, nonce: RandomState::new().hash_one(read_ts.raw()) };
         let mut commit = WideCommit {
@@ -368,7 +408,7 @@ impl Gateway {
             touched.engine_key(&key)?;
             commit.writes.write(key.into(), value).map_err(|error| failed(&error))
         };
-        for (Due { until_ms, key }, given) in due.iter().zip(given) {
+        for (Due { until_ms, key }, given) in known {
             let (by_key, by_time) = (row_by_key(key), row_by_time(*until_ms, key));
             write(rows.encode(&by_time), None)?;
             match given {
@@ -388,7 +428,25 @@ impl Gateway {
             commit.reads.add_point(rows.encode(&by_key).into());
         }
         commit.anchor = commit.writes.entries().next().map(|(key, _)| key.clone());
-        Ok(self.drive(commit, &touched.all()?).await?.map_err(|failed| failed.error))
+        Ok(self.drive(commit, &touched.all()?).await?.map(drop).map_err(|failed| failed.error))
+    }
+}
+
+/// The keys that a search could not read. They keep no others from ending.
+#[derive(Default)]
+struct Stuck {
+    keys: usize,
+    /// The shards of a key and of its row that are not asked again in this search.
+    shards: HashSet<[u64; 2]>,
+    why: Option<Status>,
+}
+
+impl Stuck {
+    fn add(&mut self, shards: [u64; 2], why: Status) {
+        self.keys += 1;
+        let concerns_few = matches!(why.code(), Code::DataLoss | Code::DeadlineExceeded);
+        self.shards.extend((!concerns_few).then_some(shards));
+        self.why = Some(why);
     }
 }
 
