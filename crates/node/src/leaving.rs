@@ -167,7 +167,8 @@ impl Node {
 fn half_way(node: NodeId, error: Error) -> Error {
     let Error::Refused(what) = error else { return error };
     Error::Refused(format!(
-        "{what}. Node {node} may be drained already: ask again to remove it, or restart it to keep it"
+        "{what}. Node {node} may be drained already: ask again to remove it, or restart it to \
+         keep it"
     ))
 }
 

@@ -553,8 +553,8 @@ impl Remote {
             if begun.age_ms.is_some() {
                 return Ok(found);
             }
-            // An older server does not support ages, and has returned its newest timestamp. Timestamps
-            // have the time, if its clock was right.
+            // An older server does not support ages, and has returned its newest timestamp.
+            // Timestamps have the time, if its clock was right.
             let now_ms = SystemClock.wall_ms();
             if found.wall_ms() > now_ms {
                 return Err(Error::ClockSetBack { asked: age, since: Duration::ZERO });

@@ -393,7 +393,8 @@ impl Transaction {
                 self.locked.push(key.clone());
             }
             let locked = self.lock(&key).await.inspect_err(|_| {
-                // The server has rolled the transaction back, or it is unknown which keys are locked.
+                // The server has rolled the transaction back, or it is unknown which keys are
+                // locked.
                 self.is_finished = true;
                 *self.gathered() = Gathered::default();
             });
@@ -482,8 +483,8 @@ impl Transaction {
                 return Ok(read_ts.unwrap_or(remote.newest()));
             }
             check_label(self.settings.label.as_deref())?;
-            // A server releases the locks in the shards that a commit touches. The write of a locked
-            // key may have been taken back.
+            // A server releases the locks in the shards that a commit touches. The write of a
+            // locked key may have been taken back.
             for key in &self.locked {
                 let mut gathered = self.gathered();
                 if !gathered.writes.contains(key) {
@@ -500,8 +501,8 @@ impl Transaction {
             let answer_at = |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
             let (mut was_renamed, mut given_up) = (false, 0);
             let answer = loop {
-                // The program may have used its own name before. What was given up takes two rounds,
-                // which no shard refuses for a split or for the age of the name.
+                // The program may have used its own name before. What was given up takes two
+                // rounds, which no shard refuses for a split or for the age of the name.
                 let mut is_first = self.settings.id.is_none() && given_up == 0;
                 let send = |node: &Node| {
                     let is_first = std::mem::take(&mut is_first);
@@ -520,8 +521,8 @@ impl Transaction {
                         }
                         (id, was_renamed) = (new, true);
                     }
-                    // Nothing that it has read has changed. With the same start it keeps its age. One
-                    // that had locks has lost them, and must not overtake their next holder.
+                    // Nothing that it has read has changed. With the same start it keeps its age.
+                    // One that had locks has lost them, and must not overtake their next holder.
                     _ if has_no_winner
                         && self.settings.id.or(held).is_none()
                         && given_up < GIVEN_UP_MAX =>

@@ -226,7 +226,8 @@ impl Rows {
         loop {
             let rows = match &mut self.open {
                 Some(open) => open,
-                // That is no progress yet, nor is an empty answer: a later shard may fail each time.
+                // That is no progress yet, nor is an empty answer: a later shard may fail each
+                // time.
                 None => match source.gateway()?.scan(source.head.with(self.asked.clone())).await {
                     Ok(open) => self.open.insert(open.into_inner()),
                     Err(status) => {
