@@ -6,10 +6,9 @@ use std::path::Path;
 use holm_client::Database;
 use tokio::runtime::Runtime;
 
-use crate::bed::Bed;
-use crate::cluster::three_in;
 use crate::runner::{Runner, TWO_CONFLICTS, is_known, without_timestamps};
-use crate::shards::spread_evenly;
+use crate::served::Served;
+use crate::steady::on_steady_nodes;
 use crate::words::scripts_below;
 
 /// Keys at which shards begin: between any two keys that an anomaly is about, and inside the
@@ -28,17 +27,14 @@ fn is_same(script: &Path, expected: &str, answer: &str) -> bool {
 
 #[test]
 fn scripts_give_the_same_answers_over_shards() {
-    let bed = Bed::new();
-    let nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
-    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    for key in SPLITS {
-        bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
-    }
-    spread_evenly(&bed, &nodes[0], SPLITS.len() + 1);
+    on_steady_nodes(&SPLITS, run_scripts);
+}
+
+fn run_scripts(nodes: &[Served]) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../transaction/src/testscripts");
     let paths = ["anomaly", "phantom", "savepoint"].map(|kind| scripts_below(&root.join(kind)));
     let (runtime, mut failed) = (Runtime::new().unwrap(), Vec::new());
-    for node in &nodes {
+    for node in nodes {
         let db = runtime.block_on(Database::open(&node.url())).unwrap();
         let keys = runtime.block_on(db.keyspace("default")).unwrap();
         for path in paths.iter().flatten() {

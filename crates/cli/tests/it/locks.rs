@@ -7,11 +7,16 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::bed::Bed;
 use crate::cluster::{three, wait_for};
-use crate::shards::{in_shards, in_three_shards, leaders, with_admin};
+use crate::shards::{in_three_shards, leaders};
+use crate::steady::{commit, in_steady_shards};
+
+/// Time for the other nodes to hear of a lock, which no call shows. A commit in several shards that
+/// comes earlier does not wait for it.
+const HEARD: Duration = Duration::from_millis(250);
 
 #[test]
 fn a_lock_moves_a_transaction_forward_if_its_reads_in_other_shards_are_the_same() {
-    in_three_shards(async |db, keys| {
+    in_steady_shards(&["h", "q"], async |db, keys, _| {
         for changed in [None, Some("b"), Some("j5")] {
             let mut txn = db.begin();
             txn.get_for_update(&keys, "r").await.unwrap();
@@ -27,7 +32,7 @@ fn a_lock_moves_a_transaction_forward_if_its_reads_in_other_shards_are_the_same(
                 assert_eq!(locked.unwrap().as_deref(), Some(&b"new"[..]));
                 txn.get_for_update(&keys, "s").await.unwrap();
                 txn.put(&keys, "m", "newer").unwrap();
-                txn.commit().await.unwrap();
+                commit(txn).await.unwrap();
                 continue;
             };
             assert_eq!(locked.unwrap_err().as_conflict().unwrap().key, key);
@@ -61,7 +66,7 @@ fn a_lock_moves_a_transaction_forward_if_its_reads_in_other_shards_are_the_same(
 
 #[test]
 fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
-    in_shards(&["b", "h", "i", "q", "r"], async |db, keys| {
+    in_steady_shards(&["b", "h", "i", "q", "r"], async |db, keys, _| {
         for parties in 2..=6 {
             let wanted = ["a", "h", "q", "b", "i", "r"];
             let mut begun = Vec::new();
@@ -78,7 +83,7 @@ fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
                     let next = wanted[(n + 1) % parties];
                     txn.get_for_update(&keys, next).await?;
                     txn.put(&keys, next, "1")?;
-                    txn.commit().await
+                    commit(txn).await
                 });
             }
             let ended = running.join_all().await;
@@ -94,7 +99,7 @@ fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
 
 #[test]
 fn a_commit_that_waits_for_a_lock_can_be_part_of_a_deadlock() {
-    in_three_shards(async |db, keys| {
+    in_steady_shards(&["h", "q"], async |db, keys, _| {
         let mut begun = Vec::new();
         for key in ["r", "a", "s"] {
             let mut txn = db.transaction().label(key).begin();
@@ -183,7 +188,7 @@ async fn until_waiting<T>(admin: &Admin, count: usize, task: &JoinHandle<T>) {
 /// They counted it among their open transactions for more than a minute.
 #[test]
 fn shards_that_a_commit_has_not_touched_forget_its_transaction() {
-    with_admin(&["h", "q"], async |db, keys, admin| {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
         let shards_with = async |id| {
             let running = admin.transactions().await.unwrap();
             running.iter().filter(|it| it.id == id).count()
@@ -208,11 +213,10 @@ fn shards_that_a_commit_has_not_touched_forget_its_transaction() {
 
 #[test]
 fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
-    with_admin(&["h", "q"], async |db, keys, admin| {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
         for (key, is_batch) in [("b", false), ("j", true), ("r", false), ("r", true)] {
             let mut holder = holding(&db, &keys, key).await;
-            // Time for the other nodes to hear of the lock.
-            admin.transactions().await.unwrap();
+            tokio::time::sleep(HEARD).await;
             let writer = tokio::spawn({
                 let (db, keys) = (db.clone(), keys.clone());
                 async move {
@@ -229,7 +233,7 @@ fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
             // It keeps no other key meanwhile.
             holder.get(&keys, "z").await.unwrap();
             holder.put(&keys, key, "7").unwrap();
-            holder.commit().await.unwrap();
+            commit(holder).await.unwrap();
             writer.await.unwrap().unwrap();
             assert_eq!(db.get(&keys, key).await.unwrap().unwrap(), "8");
             // Its lock has ended with it, and not with a lease.
@@ -241,7 +245,7 @@ fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
 
 #[test]
 fn a_commit_in_several_shards_can_be_ended_for_a_deadlock() {
-    with_admin(&["h", "q"], async |db, keys, admin| {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
         let mut old = holding(&db, &keys, "r").await;
         let mut young = holding(&db, &keys, "b").await;
         let waiting = tokio::spawn({
@@ -249,6 +253,7 @@ fn a_commit_in_several_shards_can_be_ended_for_a_deadlock() {
             async move { old.get_for_update(&keys, "b").await.map(|_| old) }
         });
         until_waiting(&admin, 1, &waiting).await;
+        tokio::time::sleep(HEARD).await;
         young.put(&keys, "r", "young").unwrap();
         let explained = db.explain(&young.commit().await.unwrap_err());
         let cycle = r#"(each waited for the next: "b" in shard 4, "r" in shard 2)"#;
@@ -261,7 +266,7 @@ fn a_commit_in_several_shards_can_be_ended_for_a_deadlock() {
 /// Only the youngest of a cycle ends it, and operations in one shard did not look for one.
 #[test]
 fn operations_in_one_shard_give_way_in_a_deadlock_over_several() {
-    with_admin(&["h", "q"], async |db, keys, admin| {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
         let first = holding(&db, &keys, "r").await;
         let mut second = holding(&db, &keys, "s").await;
         let mut third = holding(&db, &keys, "b").await;

@@ -30,6 +30,7 @@ mod runner;
 mod served;
 mod shards;
 mod sim;
+mod steady;
 mod stopped;
 mod transcript;
 mod users;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 
 use crate::bed::Bed;
-use crate::cluster::three;
+use crate::cluster::{three, wait_for};
 use crate::served::Served;
 
 /// Returns the numbers of the shards, in order.
@@ -26,8 +26,11 @@ fn shards_are_merged_while_clients_write() {
         run(0, &["put", key, "1"]);
     }
     run(0, &["cluster", "split", "h", "q"]);
-    let all = shards(&bed, &nodes[0]);
-    assert_eq!(all.len(), 3);
+    // Another node may have made the second split, and tells of it a moment later.
+    let all = wait_for(|| {
+        let all = shards(&bed, &nodes[0]);
+        if all.len() == 3 { Ok(all) } else { Err(all.into()) }
+    });
     let is_merged = AtomicBool::new(false);
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {

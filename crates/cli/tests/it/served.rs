@@ -2,9 +2,11 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::thread;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use holm_client::Database;
 use serde_json::Value;
@@ -86,6 +88,22 @@ impl Served {
                 return read;
             }
         }
+    }
+
+    /// Kills the process; returns true if the rest of its log has an event in this time.
+    pub(crate) fn kill_and_find(&mut self, event: &str, time: Range<SystemTime>) -> bool {
+        const DAY_S: f64 = 86_400.0;
+        let _ = self.child.kill();
+        let [from, to] =
+            [time.start, time.end].map(|it| it.duration_since(UNIX_EPOCH).unwrap().as_secs_f64());
+        let lines = (&mut self.log).lines().map_while(Result::ok);
+        let events = lines.filter_map(|line| serde_json::from_str::<Value>(&line).ok());
+        events.filter(|read| read["event"] == event).any(|read| {
+            // As in 2026-12-17T09:30:00.123456Z.
+            let of_day = read["timestamp"].as_str().unwrap().split(['T', 'Z']).nth(1).unwrap();
+            let at = of_day.split(':').fold(0.0, |sum, it| 60.0 * sum + it.parse::<f64>().unwrap());
+            f64::rem_euclid(at - from, DAY_S) < to - from
+        })
     }
 
     /// Waits for the end of the process; returns its exit code.

@@ -1,0 +1,70 @@
+//! Clusters for tests that need each shard to keep its leader: a new one knows neither the locks
+//! nor the labels of transactions, and a node that stalls for a quarter of a second is replaced.
+//!
+//! Such a test begins again on a new cluster, but only if the logs show a new leader, or a commit
+//! was given up for being slow. Any other failure counts at once.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::SystemTime;
+
+use holm_client::{Admin, Database, Error, Keyspace, Timestamp, Transaction};
+
+use crate::bed::Bed;
+use crate::cluster::three_in;
+use crate::served::Served;
+use crate::shards::{leaders, spread_evenly};
+
+const ATTEMPTS: u32 = 3;
+
+/// Ends an attempt in which a commit took too long.
+struct GivenUp;
+
+/// Commits a transaction that has locks, which the client does not send again if it is given up.
+pub(crate) async fn commit(txn: Transaction) -> Result<Timestamp, Error> {
+    match txn.commit().await {
+        Err(Error::Conflict(it)) if it.winner_ts == it.read_ts => {
+            eprintln!("{it}");
+            resume_unwind(Box::new(GivenUp))
+        }
+        ended => ended,
+    }
+}
+
+/// Runs a test on three nodes, with shards that begin at these keys.
+pub(crate) fn on_steady_nodes(splits: &[&str], test: impl Fn(&[Served])) {
+    for attempt in 1..=ATTEMPTS {
+        let bed = Bed::new();
+        // The third one commits in two phases: no client can tell, and both can meet.
+        let mut nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
+        bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
+        for key in splits {
+            bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
+        }
+        spread_evenly(&bed, &nodes[0], splits.len() + 1);
+        let began = SystemTime::now();
+        let Err(failure) = catch_unwind(AssertUnwindSafe(|| test(&nodes[..]))) else { return };
+        // An election may be under way.
+        leaders(&bed, &nodes[0], splits.len() + 1);
+        let ended = SystemTime::now();
+        let was_disturbed = failure.is::<GivenUp>()
+            || nodes.iter_mut().any(|node| node.kill_and_find("leads", began..ended));
+        if !was_disturbed || attempt == ATTEMPTS {
+            resume_unwind(failure);
+        }
+    }
+}
+
+/// The same through each node.
+pub(crate) fn in_steady_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace, Admin)) {
+    on_steady_nodes(splits, |nodes| {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        for node in nodes {
+            runtime.block_on(async {
+                let db = Database::open(&node.url()).await.unwrap();
+                let keyspace = db.keyspace("default").await.unwrap();
+                db.transact(async |txn| txn.delete_range(&keyspace, .."h").await).await.unwrap();
+                test(db, keyspace, Admin::new(&node.url()).unwrap()).await;
+            });
+        }
+    });
+}
