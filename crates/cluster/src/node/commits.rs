@@ -218,7 +218,8 @@ impl Node {
         // What began before the first split has its record in the first group, wherever the anchor
         // is now.
         let anchor = anchor.clone().filter(|_| first.is_none_or(|first| txn.start > first));
-        let (key, status) = (record_key(anchor.as_ref()), status_of(*txn, anchor));
+        let key = record_key(anchor.as_ref());
+        let status = Request::Status { txn: *txn, anchor, abort_if_absent: true };
         self.call(key, status, Purpose::Commit { txn: number }, out);
     }
 
@@ -344,13 +345,17 @@ impl Node {
             self.call(key, end, Purpose::Ending { group, txn, part }, out);
         }
         overdue.retain(|(group, promise)| !self.calls.asks_for(*group, &promise.txn));
-        for (group, Overdue { txn, since, others, anchor }) in overdue {
+        for (group, Overdue { txn, since, others, anchor, may_abort }) in overdue {
             match others {
                 Some(keys) => self.ask_others(group, txn, since, keys, out),
                 None => {
                     let key = record_key(anchor.as_ref());
-                    let purpose = Purpose::Outcome { group, txn };
-                    self.call(key, status_of(txn, anchor), purpose, out);
+                    let purpose = match may_abort {
+                        true => Purpose::Outcome { group, txn },
+                        false => Purpose::Look { group, txn },
+                    };
+                    let status = Request::Status { txn, anchor, abort_if_absent: may_abort };
+                    self.call(key, status, purpose, out);
                 }
             }
         }
@@ -407,6 +412,23 @@ impl Node {
         }
     }
 
+    /// Ends the promise of a group of this node if a look has found its record. No other answer
+    /// counts: "too old" need not be in the log.
+    pub(super) fn looked(
+        &mut self,
+        group: u64,
+        txn: TxnId,
+        response: Response,
+        out: &mut Vec<Output>,
+    ) {
+        if let Response::Ended(Some(_)) = response
+            && let Some(replica) = self.touch(group)
+        {
+            replica.note_left_over(&txn);
+            self.end_here(group, txn, response, out);
+        }
+    }
+
     /// Ends the promise of a group of this node, whose transaction has ended.
     pub(super) fn end_here(
         &mut self,
@@ -457,8 +479,4 @@ fn a_key_of(part: &Commit) -> Option<Bytes> {
     let written = part.writes.first().map(|(key, _)| key);
     let read = || part.points.first().or(part.ranges.first().map(|range| &range.start));
     written.or_else(read).cloned()
-}
-
-fn status_of(txn: TxnId, anchor: Option<Bytes>) -> Request {
-    Request::Status { txn, anchor, abort_if_absent: true }
 }

@@ -11,6 +11,10 @@
 //! group with the record has only promised its part, too, its leader asks the others to confirm
 //! theirs. A group that has no promise then refuses the part for good.
 //!
+//! That question may abort a transaction that is only slow, so it comes late. Before, the leader
+//! looks once whether the record is there already: nothing else tells it of a promise that a
+//! repeated commit has made after the end.
+//!
 //! The group with the record remembers which transactions have parts elsewhere, and its leader ends
 //! the promises. Only then may the record expire: a promise that still asks for it was made too
 //! late.
@@ -51,6 +55,8 @@ pub(crate) struct Overdue {
     pub(crate) others: Option<Vec<Bytes>>,
     /// The key beside which its outcome is recorded, if it is not in the first group.
     pub(crate) anchor: Option<Bytes>,
+    /// False if it is too early to abort it: the record is only looked for.
+    pub(crate) may_abort: bool,
 }
 
 /// The end of a promise in another group, of a transaction that has committed here.
@@ -66,8 +72,7 @@ pub(crate) struct Ending {
 /// What a leader knows of promises.
 #[derive(Debug, Default)]
 pub(super) struct Known {
-    /// Since when it has known of each promise of the group, or has last asked how it ended.
-    promises: BTreeMap<TxnId, Ticks>,
+    promises: BTreeMap<TxnId, Watched>,
     /// About how long the slowest of the last promises took to end.
     lasted_ticks: u64,
     /// The parts that have not ended of each unfinished transaction.
@@ -82,6 +87,16 @@ pub(super) struct Known {
     splits_until: Ticks,
 }
 
+/// A promise of the group.
+#[derive(Debug)]
+struct Watched {
+    /// Since when the leader has known of it, or has last asked how it ended.
+    since: Ticks,
+    has_looked: bool,
+    /// The look has found the record. So its age says nothing about the time that others need.
+    is_left_over: bool,
+}
+
 impl Known {
     /// Releases the memory of empty lists.
     pub(super) fn shrink_to_fit(&mut self) {
@@ -93,6 +108,9 @@ impl Known {
 
 /// The longest time for a transaction to end before others ask for it, in election timeouts.
 const PATIENCE_MAX: u64 = 8;
+
+/// The record of a promise is looked for after this part of an election timeout, at the earliest.
+const LOOK_DIVISOR: u64 = 8;
 
 /// Number of finished transactions that are forgotten together, without waiting for more.
 const FINISHED_MAX: usize = 64;
@@ -306,27 +324,33 @@ impl Replica {
             self.known.promises.clear();
             return Vec::new();
         }
-        let (now, patience) = (self.now, self.patience());
+        let (now, patience, look_ticks) = (self.now, self.patience(), self.look_ticks());
         let hurried = self.shard().map(|shard| shard.take_hurried()).unwrap_or_default();
         let (promises, lasted) = (&self.state.promises, &mut self.known.lasted_ticks);
-        self.known.promises.retain(|txn, since| {
+        self.known.promises.retain(|txn, watched| {
             let is_open = promises.contains_key(txn);
-            if !is_open {
-                *lasted = (now.0 - since.0).max(*lasted - *lasted / 8);
+            if !is_open && !watched.is_left_over {
+                *lasted = (now.0 - watched.since.0).max(*lasted - *lasted / 8);
             }
             is_open
         });
         let (mut overdue, mut is_any_late) = (Vec::new(), false);
         for (txn, (since, part)) in promises {
-            let asked_at = self.known.promises.entry(*txn).or_insert(now);
-            let is_late = asked_at.after(patience) <= now;
-            if is_late {
-                (*asked_at, *lasted, is_any_late) = (now, patience.max(*lasted), true);
+            let new = Watched { since: now, has_looked: false, is_left_over: false };
+            let watched = self.known.promises.entry(*txn).or_insert(new);
+            let is_late = watched.since.after(patience) <= now;
+            let may_abort = is_late || hurried.contains(txn);
+            if !may_abort && (watched.has_looked || now < watched.since.after(look_ticks)) {
+                continue;
             }
-            if is_late || hurried.contains(txn) {
-                let others = elsewhere(&part.writes).map(|(_, _, keys)| keys);
+            watched.has_looked = true;
+            if is_late {
+                (watched.since, *lasted, is_any_late) = (now, patience.max(*lasted), true);
+            }
+            let others = elsewhere(&part.writes).map(|(_, _, keys)| keys);
+            if may_abort || others.is_none() {
                 let (txn, since, anchor) = (*txn, *since, part.anchor.clone());
-                overdue.push(Overdue { txn, since, others, anchor });
+                overdue.push(Overdue { txn, since, others, anchor, may_abort });
             }
         }
         if is_any_late {
@@ -335,9 +359,16 @@ impl Replica {
         overdue
     }
 
+    /// Records that a look has found the record of a promise.
+    pub(crate) fn note_left_over(&mut self, txn: &TxnId) {
+        self.known.promises.get_mut(txn).into_iter().for_each(|it| it.is_left_over = true);
+    }
+
     /// Returns when a promise is overdue next.
     pub(super) fn overdue_at(&self) -> Option<Ticks> {
-        let first = self.known.promises.values().min().map(|first| first.after(self.patience()));
+        let (patience, look_ticks) = (self.patience(), self.look_ticks());
+        let due = |it: &Watched| it.since.after(if it.has_looked { patience } else { look_ticks });
+        let first = self.known.promises.values().map(due).min();
         let is_waiting = !self.known.finished.is_empty();
         let forgets = is_waiting.then(|| self.forgets_at(FINISHED_TIMEOUTS));
         first.into_iter().chain(forgets).min().filter(|_| self.leading.is_some())
@@ -408,6 +439,13 @@ impl Replica {
         if self.propose(vec![command]).is_none() {
             (self.known.finished, self.known.finished_since) = (txns, self.now);
         }
+    }
+
+    /// Returns after how long the record of a promise is looked for: later than others have ended,
+    /// so that a busy cluster gets no more to do.
+    fn look_ticks(&self) -> u64 {
+        let least = self.options.raft.election_timeout_ticks / LOOK_DIVISOR;
+        (least + self.known.lasted_ticks).min(self.patience())
     }
 
     /// Returns how long a transaction may take between its first promise and its end, before others

@@ -242,6 +242,23 @@ fn a_repeated_blind_write_changes_nothing() {
     }
 }
 
+/// Found by seeds 6051863 and 6065527 of the worlds: nothing tells the group of a late promise how
+/// the transaction has ended, and each such promise lasted longer than the one before.
+#[test]
+fn a_repeated_commit_holds_no_key_for_long() {
+    let mut nodes = two_groups(7);
+    let (leader, second) = (nodes.elect(), leader_of(&mut nodes, SECOND));
+    let parts = blind(&mut nodes, "1");
+    let committed = nodes.call(leader, &Request::CommitAtOnce(parts.clone()));
+    assert!(matches!(committed, Some(Response::Committed { .. })), "{committed:?}");
+    for _ in 0..8 {
+        nodes.run(ELECTION_TICKS / 4);
+        let replica = nodes.stage.node(second).and_then(|node| node.node().replica(SECOND));
+        assert!(!replica.and_then(Replica::shard).expect("it leads").has_promises());
+        assert_eq!(nodes.call(leader, &Request::CommitAll(parts.clone())), committed);
+    }
+}
+
 /// Returns a transaction that writes "a" and "z", and has read nothing.
 fn blind(nodes: &mut Group, value: &'static str) -> Vec<Commit> {
     let parts = both(nodes, 1, value).into_iter();
