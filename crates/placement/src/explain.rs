@@ -109,6 +109,7 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
 fn stuck(layout: &Layout, shard: &Placed, node: Option<NodeId>) -> String {
     let others = layout.nodes.iter().filter(|(node, _)| !shard.voters.contains(node));
     let others = others.map(|(node, it)| match it.is_up {
+        true if it.is_damaged => format!("node {node} has a damaged file"),
         true => format!("node {node} is drained"),
         false => format!("node {node} does not answer"),
     });

@@ -135,6 +135,9 @@ fn order(
         Some(node) if node.is_drained => {
             return Err(format!("node {to} is drained: start it again first"));
         }
+        Some(node) if node.is_damaged => {
+            return Err(format!("node {to} has a damaged file: wait until it has its data anew"));
+        }
         Some(_) => {}
     }
     match placed.leader {
@@ -207,6 +210,10 @@ mod tests {
         check(7, [6, 5], "is not on node 6: it is on nodes 1, 2 and 3");
         check(7, [1, 4], "node 4 does not answer");
         check(7, [1, 5], "node 5 is drained");
+        let mut damaged = layout(None);
+        damaged.nodes.entry(NodeId(6)).and_modify(|node| node.is_damaged = true);
+        let refused = order(&damaged, 7, NodeId(1), NodeId(6), |_| true).unwrap_err();
+        assert!(refused.contains("node 6 has a damaged file"), "{refused}");
         check(7, [1, 9], "there is no node 9");
         check(FIRST_GROUP, [1, 6], "is on all nodes");
         let old = order(&layout(None), 7, NodeId(1), NodeId(6), |_| false);

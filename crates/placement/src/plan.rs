@@ -104,12 +104,20 @@ pub(crate) struct Candidate {
     pub(crate) zone: String,
     pub(crate) is_up: bool,
     pub(crate) is_drained: bool,
+    pub(crate) is_damaged: bool,
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
     pub(crate) capacity_bytes: u64,
     pub(crate) cores: u64,
     /// None if it has not told.
     pub(crate) processors: Option<u64>,
+}
+
+impl Candidate {
+    /// Returns true if it can get more copies and work.
+    fn is_usable(&self) -> bool {
+        self.is_up && !self.is_drained && !self.is_damaged
+    }
 }
 
 /// A shard, where it is and where it goes.
@@ -232,7 +240,7 @@ impl Layout {
         if self.nodes.values().any(|node| node.zone.is_empty()) {
             return Next::Stay;
         }
-        let usable = self.nodes.values().filter(|node| node.is_up && !node.is_drained);
+        let usable = self.nodes.values().filter(|node| node.is_usable());
         let zones = self.zones(voters);
         let mut others = usable.map(|node| &*node.zone).filter(|zone| !zones.contains(zone));
         if zones.len() >= self.copies || others.next().is_none() {

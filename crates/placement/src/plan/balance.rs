@@ -75,7 +75,7 @@ type Movable<'l> = BTreeMap<NodeId, BTreeMap<&'l [NodeId], Vec<(u64, &'l Placed)
 impl Layout {
     /// Returns what each node has that can take shards.
     pub(crate) fn held(&self) -> BTreeMap<NodeId, Held> {
-        let usable = self.nodes.iter().filter(|(_, node)| node.is_up && !node.is_drained);
+        let usable = self.nodes.iter().filter(|(_, node)| node.is_usable());
         let mut all: BTreeMap<_, _> = usable.map(|(node, _)| (*node, Held::default())).collect();
         for shard in self.shards.values() {
             for node in shard.nodes() {

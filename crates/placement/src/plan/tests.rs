@@ -145,8 +145,8 @@ fn what_a_drained_or_lost_node_had_goes_to_all_others() {
     assert_eq!(twice, 0);
 }
 
-/// Nodes as "1a 2b 3", with `!` for drained and `?` for silent ones, `%` and `#` for disks that are
-/// fuller and fuller.
+/// Nodes as "1a 2b 3", with `!` for drained, `?` for silent and `*` for damaged ones, `%` and `#`
+/// for disks that are fuller and fuller.
 fn layout(nodes: &str) -> Layout {
     let node = |text: &str| {
         let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -157,8 +157,10 @@ fn layout(nodes: &str) -> Layout {
             () if rest.contains('%') => Room::Scarce,
             () => Room::Enough,
         };
-        let zone = rest.trim_matches(['!', '?', '%', '#']).to_string();
-        (NodeId(number.parse().unwrap()), Candidate { zone, is_up, is_drained, room, ..up("") })
+        let zone = rest.trim_matches(['!', '?', '*', '%', '#']).to_string();
+        let is_damaged = rest.contains('*');
+        let node = Candidate { zone, is_up, is_drained, is_damaged, room, ..up("") };
+        (NodeId(number.parse().unwrap()), node)
     };
     let nodes = nodes.split(' ').map(node).collect();
     Layout { copies: 3, nodes, ..Layout::default() }
@@ -192,6 +194,10 @@ fn a_shard_stays_until_there_is_a_reason() {
     check("1 2 3! 4? 5!", &[1, 2, 3], &[], "stuck 3");
     check("1 2 3! 4%", &[1, 2, 3], &[], "Drained 1 2 4");
     check("1 2 3! 4% 5", &[1, 2, 3], &[], "Drained 1 2 5");
+    // A damaged node keeps its copies, and gets no more.
+    check("1 2 3* 4", &[1, 2, 3], &[], "Stay");
+    check("1 2 3! 4* 5%", &[1, 2, 3], &[], "Drained 1 2 5");
+    check("1a 2a 3b 4c*", &[1, 2, 3], &[], "Stay");
     // A silent node is waited for: an operator says whether it is lost.
     check("1 2 3? 4", &[1, 2, 3], &[], "Stay");
     // Zones count once each node has one.
@@ -370,6 +376,7 @@ fn a_busy_node_gives_work_to_those_that_stay_below_it() {
     // An older program tells nothing.
     let untold = |it: &mut Layout| it.nodes.get_mut(&NodeId(3)).unwrap().processors = None;
     check(changed(untold), "3 on nodes 1, 3 and 4");
+    check(changed(|it| it.nodes.values_mut().skip(2).for_each(|node| node.is_damaged = true)), "");
 }
 
 #[test]
