@@ -46,6 +46,9 @@ const HOLD_AGAIN: Duration = Duration::from_secs(10 * 60);
 const PATIENCE: Duration = Duration::from_secs(30);
 const AGAIN: Duration = Duration::from_millis(100);
 
+/// What a call gets on top of that for each shard: a scan passes those without rows in silence.
+const PER_SHARD: Duration = Duration::from_secs(2);
+
 /// Answers that are read ahead of the disk.
 const AHEAD: usize = 4;
 
@@ -84,7 +87,7 @@ macro_rules! ask {
     ($source:expr, $gateway:ident => $call:expr) => {
         loop {
             let $gateway = $source.gateway()?;
-            match $call.await {
+            match $source.in_time($call).await? {
                 Ok(answer) => {
                     $source.failing_since = None;
                     break answer;
@@ -131,6 +134,19 @@ pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Che
 impl Source {
     fn gateway(&self) -> Answered<Arc<Gateway>> {
         self.host.gateway().ok_or_else(interrupted)
+    }
+
+    /// Returns the result of a call, unless that waits for a shard which has stopped.
+    async fn in_time<T>(&self, call: impl Future<Output = T>) -> Answered<T> {
+        let limit = PATIENCE + PER_SHARD * self.gateway()?.shards().len() as u32;
+        tokio::time::timeout(limit, call).await.map_err(|_| {
+            let what = format!(
+                "the copy got no answer for {} s, perhaps because a transaction waits for a shard \
+                 that has stopped: see `holm cluster status`, and begin again",
+                limit.as_secs()
+            );
+            to_status(&Error::Server { what })
+        })
     }
 
     /// Waits a moment before the next attempt, if the shards have changed or a node is lost.
@@ -228,15 +244,18 @@ impl Rows {
                 Some(open) => open,
                 // That is no progress yet, nor is an empty answer: a later shard may fail each
                 // time.
-                None => match source.gateway()?.scan(source.head.with(self.asked.clone())).await {
-                    Ok(open) => self.open.insert(open.into_inner()),
-                    Err(status) => {
-                        source.pause(status).await?;
-                        continue;
+                None => {
+                    let (gateway, asked) = (source.gateway()?, self.asked.clone());
+                    match source.in_time(gateway.scan(source.head.with(asked))).await? {
+                        Ok(open) => self.open.insert(open.into_inner()),
+                        Err(status) => {
+                            source.pause(status).await?;
+                            continue;
+                        }
                     }
-                },
+                }
             };
-            match rows.next().await.transpose() {
+            match source.in_time(rows.next()).await?.transpose() {
                 Ok(None) => {
                     source.failing_since = None;
                     return Ok(None);

@@ -5,7 +5,8 @@
 //!                                                                                     all shards
 //! ```
 //!
-//! A conflict ends the transaction: its client tries again under another name.
+//! A conflict ends the transaction: its client tries again under another name. Then the keys are
+//! locked first, or one that others write all the time would make it lose for ever.
 //!
 //! # Invariants
 //! * The memory for the answer is reserved before the commit. What fails afterwards is no refusal:
@@ -91,6 +92,7 @@ impl Gateway {
     ) -> Answered<Response<v1::ExecuteResponse>> {
         check_items("operations", asked.operations.len()).map_err(|error| to_status(&error))?;
         let written = of_operations(&asked.operations);
+        let writes_any = written.is_some();
         let anchor = self.anchor(asked.id.as_ref(), asked.anchored, written).await?;
         let Admitted { message: asked, mut call } =
             self.admit(head, Operation::Execute, Needs::New, asked)?;
@@ -99,9 +101,14 @@ impl Gateway {
         // Before the reads, which would be outdated by the holders. After a deadlock it goes on
         // without locks: operations do not end with one.
         let mut held = Held::new(self, asked.id, &asked.label);
-        held.wait(shards, head, || (self.named_keys(&asked.operations), asked.encoded_len()))
-            .await?;
-        let read_ts = match asked.id.filter(|_| asked.operations.iter().all(is_blind)) {
+        let has_reads = !asked.operations.iter().all(is_blind);
+        let may_have_lost = !asked.is_first && has_reads && asked.id.is_some() && writes_any;
+        let keys = || (self.named_keys(&asked.operations, may_have_lost), asked.encoded_len());
+        match may_have_lost {
+            true => held.lock(shards, head, keys).await?,
+            false => held.wait(shards, head, keys).await?,
+        };
+        let read_ts = match asked.id.filter(|_| !has_reads) {
             // The shard with its record asks for the time.
             Some(id) => Timestamp::from_raw(id.start),
             None => self.now(head).await?,
@@ -149,8 +156,8 @@ impl Gateway {
         Ok(self.point_to(anchor, answer))
     }
 
-    /// Returns the engine's keys that operations write, but for those of ranges.
-    fn named_keys(&self, operations: &[v1::Operation]) -> Vec<Bytes> {
+    /// Returns the engine's keys that operations write, or also read, but for those of ranges.
+    fn named_keys(&self, operations: &[v1::Operation], with_read: bool) -> Vec<Bytes> {
         let mut keyspace = None;
         let keys = operations.iter().filter_map(|operation| {
             if !operation.keyspace.is_empty() {
@@ -160,6 +167,9 @@ impl Gateway {
                 Action::Put(v1::Write { key, .. })
                 | Action::Add(v1::Add { key, .. })
                 | Action::Delete(key) => Some(keyspace?.encode(key).into()),
+                Action::Get(key) | Action::Check(v1::Check { key, .. }) if with_read => {
+                    Some(keyspace?.encode(key).into())
+                }
                 _ => None,
             }
         });

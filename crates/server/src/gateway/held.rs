@@ -8,6 +8,8 @@
 //! This comes before the promises. A commit that waited with those would keep the holder of the
 //! lock from reading their keys. Shards without locks are not asked ([`node::Node::note_locks`]).
 //!
+//! A batch that has lost a conflict locks all keys that it names, held or not, before it reads.
+//!
 //! # Invariants
 //! * Only fairness depends on this: if a shard fails to answer, the commit goes on. So does one
 //!   that is sent again after it has waited, because the shard takes its name for ended.
@@ -30,6 +32,8 @@ pub(super) struct Held<'g> {
     gateway: &'g Gateway,
     id: Option<v1::TxnId>,
     label: String,
+    /// False if it also locks keys that no other transaction has locked.
+    only_held: bool,
     /// The shards in which it may have some.
     shards: Vec<u64>,
 }
@@ -42,7 +46,20 @@ impl Drop for Held<'_> {
 
 impl<'g> Held<'g> {
     pub(super) fn new(gateway: &'g Gateway, id: Option<v1::TxnId>, label: &str) -> Held<'g> {
-        Held { gateway, id, label: label.to_string(), shards: Vec::new() }
+        Held { gateway, id, label: label.to_string(), only_held: true, shards: Vec::new() }
+    }
+
+    /// Locks keys, so that others wait with their writes. The rest is as in [`Held::wait`].
+    pub(super) async fn lock(
+        &mut self,
+        shards: &[&Shard],
+        head: &Head,
+        keys: impl FnOnce() -> (Vec<Bytes>, usize),
+    ) -> Answered<Option<Status>> {
+        self.only_held = false;
+        let locked = self.wait(shards, head, keys).await;
+        self.only_held = true;
+        locked
     }
 
     /// Waits until no other transaction holds the lock of a key that this one writes. `written`
@@ -59,8 +76,9 @@ impl<'g> Held<'g> {
         head: &Head,
         written: impl FnOnce() -> (Vec<Bytes>, usize),
     ) -> Answered<Option<Status>> {
-        let gateway = self.gateway;
-        let has_locks = |shard: &&&Shard| gateway.node.may_have_locks(shard.place.shard);
+        let (gateway, only_held) = (self.gateway, self.only_held);
+        let has_locks =
+            |shard: &&&Shard| !only_held || gateway.node.may_have_locks(shard.place.shard);
         let shards: Vec<_> = shards.iter().filter(has_locks).collect();
         if shards.is_empty() {
             return Ok(None);
@@ -70,6 +88,7 @@ impl<'g> Held<'g> {
         let _room = room.map_err(|error| to_status(&error))?;
         // In one order, so that commits do not end each other.
         written.sort_unstable();
+        written.dedup();
         for shard in shards {
             let from = written.partition_point(|key| *key < shard.keys.start);
             let count = written[from..].partition_point(|key| shard.keys.contains(key));
@@ -78,7 +97,7 @@ impl<'g> Held<'g> {
                 continue;
             }
             let (id, label) = (self.id, self.label.clone());
-            let asked = LockKeysRequest { id, label, keys, only_held: true, ..Default::default() };
+            let asked = LockKeysRequest { id, label, keys, only_held, ..Default::default() };
             self.shards.push(shard.place.shard);
             match gateway.lock_held(shard, head, asked).await {
                 Ok(taken) if taken.get_ref().values.is_empty() => _ = self.shards.pop(),
@@ -124,7 +143,9 @@ impl Gateway {
         head: &Head,
         mut asked: LockKeysRequest,
     ) -> Answered<Response<LockKeysResponse>> {
-        if let At::Here(led) = &shard.at {
+        if let At::Here(led) = &shard.at
+            && asked.only_held
+        {
             let name = txn_id(asked.id);
             for Keys { keyspace, keys } in &mut asked.keys {
                 let id = self.keyspace(keyspace).await?;
