@@ -26,6 +26,11 @@ use crate::route::{Route, Served, no_leader};
 /// Time limit for a split.
 const SPLIT_TIME: Duration = Duration::from_secs(10);
 
+/// For how long this node waits to hear of a shard that another one has split off, and how often it
+/// looks.
+const NEWS_TIME: Duration = Duration::from_secs(1);
+const NEWS_AGAIN: Duration = Duration::from_millis(2);
+
 /// Pause before the next leader of a shard is asked to split it.
 const AGAIN: Duration = Duration::from_millis(50);
 
@@ -110,6 +115,11 @@ pub(super) async fn split(
             return Err(no_leader("no node leads the shard: ask again".into()));
         }
         tokio::time::sleep(AGAIN).await;
+    }
+    // The caller may list the shards next. The new one can also be merged before it is seen.
+    let until = Instant::now() + NEWS_TIME;
+    while !has(route, shard) && Instant::now() < until {
+        tokio::time::sleep(NEWS_AGAIN).await;
     }
     Ok(shard)
 }
