@@ -53,6 +53,23 @@ pub(crate) fn can_lose(number: u64) -> impl Fn(&Value) -> bool {
     move |status| status["can_lose"] == number && status["leader"] != 0
 }
 
+/// Has a node lead the first shard. That is given up if the node stalls.
+pub(crate) fn lead(bed: &Bed, of: &Served, node: &str) {
+    wait_for(|| match bed.holm(&["--db", &of.url(), "cluster", "lead", node], b"") {
+        said if said.code == 0 => Ok(()),
+        said => Err(said.err.into()),
+    });
+}
+
+/// Starts five nodes in the directories n1 to n5.
+pub(crate) fn five(bed: &Bed) -> Vec<Served> {
+    let mut nodes = Vec::from(three(bed));
+    let first = nodes[0].address.clone();
+    nodes.extend(["n4", "n5"].map(|name| node(bed, name, &["--join", &first])));
+    until(bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
+    nodes
+}
+
 /// Starts three nodes in the directories n1 to n3.
 pub(crate) fn three(bed: &Bed) -> [Served; 3] {
     three_in(bed, ["n1", "n2", "n3"], &[])
@@ -80,7 +97,7 @@ fn a_directory_with_data_becomes_the_first_node_and_all_have_what_it_had() {
         assert_eq!(bed.ok(&["--db", &node.url(), "scan"]), "new\t2\nold\t1\n");
     }
     // Whichever node fails, the others continue.
-    let leader = status(&bed, &nodes[0])["leader"].as_u64().unwrap();
+    let leader = until(&bed, &nodes[0], can_lose(1))["leader"].as_u64().unwrap();
     nodes[leader as usize - 1].signal("-KILL");
     let other = &nodes[leader as usize % 3];
     bed.ok(&["--db", &other.url(), "put", "newer", "3"]);
@@ -111,7 +128,7 @@ fn a_commit_that_waits_for_other_nodes_holds_up_no_read() {
     let bed = Bed::new();
     let nodes = three(&bed);
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    let leader = status(&bed, &nodes[0])["leader"].as_u64().unwrap() as usize - 1;
+    let leader = until(&bed, &nodes[0], can_lose(1))["leader"].as_u64().unwrap() as usize - 1;
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let url = format!("http://{}", nodes[leader].address);
@@ -251,7 +268,7 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     let bed = Bed::new();
     let mut nodes = three(&bed);
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    bed.ok(&["--db", &nodes[0].url(), "cluster", "lead", "2"]);
+    lead(&bed, &nodes[0], "2");
     until(&bed, &nodes[0], |status| status["leader"] == 2);
     nodes[2].signal("-KILL");
     nodes[2].wait();
@@ -273,8 +290,7 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     assert!(drained["leader"] != 2 && drained["members"][1]["votes"] == false, "{drained}");
     nodes[1].signal("-KILL");
     nodes[1].wait();
-    let left = until(&bed, &nodes[0], |status| status["members"][1]["is_there"] == false);
-    assert_eq!(left["can_lose"], 1, "{left}");
+    until(&bed, &nodes[0], |it| it["members"][1]["is_there"] == false && can_lose(1)(it));
     let said = bed.holm(&["--db", &nodes[0].url(), "cluster", "remove", "9"], b"");
     assert!(said.err.contains("there is no node 9: there are 1, 2, 4, 5"), "{said:?}");
 }

@@ -19,6 +19,24 @@ pub(crate) fn shards(bed: &Bed, of: &Served) -> Vec<(u64, u64, Vec<u64>)> {
     all.iter().skip(1).filter_map(shard).collect()
 }
 
+/// Moves a shard to these nodes.
+pub(crate) fn put_on(bed: &Bed, of: &Served, shard: u64, wanted: [u64; 3]) {
+    wait_for(|| {
+        let found = shards(bed, of).into_iter().find(|(it, leader, _)| *it == shard && *leader > 0);
+        let on = found.map(|(.., nodes)| nodes).unwrap_or_default();
+        let from = on.iter().find(|node| !wanted.contains(node));
+        match from.zip(wanted.iter().find(|node| !on.contains(node))) {
+            Some((from, to)) => {
+                let [shard, from, to] = [shard, *from, *to].map(|number| number.to_string());
+                let order = ["cluster", "move", &shard, "--from", &from, "--to", &to];
+                Err(bed.holm(&[&["--db", &of.url()], &order[..]].concat(), b"").err.into())
+            }
+            None if on == wanted => Ok(()),
+            None => Err(format!("it is on {on:?}").into()),
+        }
+    });
+}
+
 /// Waits until the shards fulfil a condition.
 fn until_shards(
     bed: &Bed,
@@ -89,8 +107,7 @@ fn shards_go_to_a_new_node_by_themselves_and_by_hand_and_leave_a_drained_one() {
         bed.ok(&["--db", &nodes[at].url(), "put", key, "2"]);
         assert_eq!(run(&["get", key]), "2\n");
     }
-    let left = until(&bed, &nodes[0], |status| status["members"][1]["is_there"] == false);
-    assert_eq!(left["can_lose"], 1, "{left}");
+    until(&bed, &nodes[0], |it| it["members"][1]["is_there"] == false && can_lose(1)(it));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! has stopped is reported, and not waited for.
 
 use crate::bed::Bed;
-use crate::cluster::{can_lose, node, three, until, wait_for};
+use crate::cluster::{can_lose, five, lead, node, three, until, wait_for};
 use crate::moves::shards;
 use crate::served::Served;
 
@@ -41,7 +41,7 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     assert!(said.contains("would stop without node 2, because node 3"), "{said}");
     run(&["cluster", "remove", "3"]);
     until_on(&bed, &first, |nodes| nodes == [1, 2]);
-    run(&["cluster", "lead", "1"]);
+    lead(&bed, &first, "1");
     let said = refused(&bed, &first, &["remove", "1"]);
     assert!(said.contains("node 1 leads"), "{said}");
     run(&["cluster", "remove", "2"]);
@@ -53,12 +53,9 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
 #[test]
 fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
     let bed = Bed::new();
-    let mut nodes = Vec::from(three(&bed));
-    let join = ["--join".to_string(), nodes[0].address.clone()];
-    nodes.extend(["n4", "n5"].map(|name| node(&bed, name, &[&join[0], &join[1]])));
+    let mut nodes = five(&bed);
     let url = nodes[0].url();
     let run = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
-    until(&bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
     run(&["put", "r", "1"]);
     run(&["cluster", "split", "h"]);
     for to in [4, 5] {

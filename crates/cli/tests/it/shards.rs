@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{
-    Admin, Answer, Batch, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId,
-    WatchFrom,
+    Answer, Batch, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId, WatchFrom,
 };
 use protocol::ids::home_of_client;
 use protocol::v1;
@@ -14,12 +13,13 @@ use protocol::v1::database_client::DatabaseClient;
 use protocol::v1::operation::Action;
 use serde_json::Value;
 use tokio::task::JoinSet;
-use tonic::Code;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 
 use crate::bed::Bed;
 use crate::cluster::{PATIENCE, can_lose, node, three, three_in, until, wait_for};
 use crate::served::Served;
+use crate::steady::{commit, in_steady_shards};
 
 /// Waits until each shard has a leader, and returns the leaders.
 pub(crate) fn leaders(bed: &Bed, of: &Served, shards: usize) -> Vec<u64> {
@@ -132,11 +132,6 @@ pub(crate) fn in_three_shards(test: impl AsyncFn(Database, Keyspace)) {
 
 /// The same with shards that begin at these keys.
 pub(crate) fn in_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace)) {
-    with_admin(splits, async |db, keys, _| test(db, keys).await);
-}
-
-/// The same for a test that also looks after the node.
-pub(crate) fn with_admin(splits: &[&str], test: impl AsyncFn(Database, Keyspace, Admin)) {
     let bed = Bed::new();
     // The third one commits in two phases: no client can tell, and both can meet.
     let nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
@@ -151,7 +146,7 @@ pub(crate) fn with_admin(splits: &[&str], test: impl AsyncFn(Database, Keyspace,
             let db = Database::open(&node.url()).await.unwrap();
             let keyspace = db.keyspace("default").await.unwrap();
             db.transact(async |txn| txn.delete_range(&keyspace, .."h").await).await.unwrap();
-            test(db, keyspace, Admin::new(&node.url()).unwrap()).await;
+            test(db, keyspace).await;
         });
     }
 }
@@ -182,7 +177,9 @@ fn a_client_that_has_met_the_leaders_of_shards_needs_its_first_node_no_more() {
             txn.get_for_update(&keys, locked).await.unwrap();
             txn.put(&keys, first, "1").unwrap();
             txn.put(&keys, locked, "1").unwrap();
-            txn.commit().await.unwrap();
+            // One that is slow is given up, and has to release them as well.
+            let ended = txn.commit().await;
+            assert!(matches!(ended, Ok(_) | Err(Error::Conflict(_))), "{ended:?}");
             // Without that, it takes the ten seconds of a lease.
             let next = tokio::time::timeout(Duration::from_secs(8), db.put(&keys, locked, "2"));
             next.await.expect("the lock is free").unwrap();
@@ -268,14 +265,14 @@ fn transactions_of_many_clients_over_several_shards_take_place_one_after_the_oth
 
 #[test]
 fn a_transaction_in_one_of_several_shards_is_as_in_a_whole_database() {
-    in_three_shards(async |db, keys| {
+    in_steady_shards(&["h", "q"], async |db, keys, _| {
         // A transaction holds locks in all shards until it ends.
         let mut txn = db.begin();
         txn.get_for_update(&keys, "r").await.unwrap();
         txn.get_for_update(&keys, "j").await.unwrap();
         txn.put(&keys, "j", "1").unwrap();
         txn.delete(&keys, "r").unwrap();
-        txn.commit().await.unwrap();
+        commit(txn).await.unwrap();
         let mut txn = db.begin();
         assert_eq!(txn.get_for_update(&keys, "j").await.unwrap().as_deref(), Some(&b"1"[..]));
         txn.rollback().await;
@@ -435,6 +432,54 @@ fn lifetimes_end_in_all_shards() {
     });
 }
 
+/// It lost each time against the writers of one of its keys, until its time was up.
+#[test]
+fn a_batch_in_several_shards_gets_its_turn_at_a_hot_key() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let url = nodes[0].url();
+    bed.ok(&["--db", &url, "put", "r", "0"]);
+    bed.ok(&["--db", &url, "cluster", "split", "h"]);
+    leaders(&bed, &nodes[0], 2);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let db = Database::open(&url).await.unwrap();
+        let keys = db.keyspace("default").await.unwrap();
+        let (is_done, mut others) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+        for _ in 0..6 {
+            let (db, keys, is_done) = (db.clone(), keys.clone(), is_done.clone());
+            others.spawn(async move {
+                while !is_done.load(Ordering::Relaxed) {
+                    db.put(&keys, "r", "0").await.unwrap();
+                }
+            });
+        }
+        for _ in 0..10 {
+            db.execute(Batch::new().add(&keys, "a", 1).add(&keys, "r", 1)).await.unwrap();
+            db.execute(Batch::new().add(&keys, "a", 1).get(&keys, "r")).await.unwrap();
+        }
+        is_done.store(true, Ordering::Relaxed);
+        others.join_all().await;
+    });
+    assert_eq!(bed.ok(&["--db", &url, "get", "a"]), "20\n");
+}
+
+/// Repeats a call of the protocol as clients do: the leader of a shard may change at any time.
+async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
+    for _ in 0..PATIENCE.as_millis() / 50 {
+        match call().await {
+            Err(status) if status.code() == Code::Unavailable => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    call().await
+}
+
+async fn now(client: &mut DatabaseClient<Channel>) -> u64 {
+    let begun = patiently(async || client.begin(v1::BeginRequest::default()).await);
+    begun.await.unwrap().get_ref().read_ts
+}
+
 /// The client of Rust never sends these.
 #[test]
 fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
@@ -443,20 +488,27 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
     let url = nodes[0].url();
     ["a", "b", "r", "s"].iter().for_each(|key| _ = bed.ok(&["--db", &url, "put", key, "1"]));
     bed.ok(&["--db", &url, "cluster", "split", "h"]);
-    leaders(&bed, &nodes[0], 2);
+    // Then no leadership is about to move: the next leader would not know of a rollback.
+    wait_for(|| match leaders(&bed, &nodes[0], 2) {
+        both if both[0] != both[1] => Ok(()),
+        both => Err(both.into()),
+    });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let address = Endpoint::from_shared(format!("http://{}", nodes[0].address)).unwrap();
         let mut client = DatabaseClient::new(address.connect().await.unwrap());
         let (keyspace, since) = ("default".to_string(), Some(0));
         let scan =
             v1::ScanRequest { keyspace, since, limit: 1, reverse: true, ..Default::default() };
-        let (mut batches, mut keys) = (client.scan(scan).await.unwrap().into_inner(), Vec::new());
-        while let Some(batch) = batches.message().await.unwrap() {
-            keys.extend(batch.rows.into_iter().map(|row| row.key));
-        }
-        assert_eq!(keys, ["a", "b", "r", "s"]);
+        let keys = patiently(async || {
+            let (mut batches, mut keys) = (client.scan(scan.clone()).await?.into_inner(), vec![]);
+            while let Some(batch) = batches.message().await? {
+                keys.extend(batch.rows.into_iter().map(|row| row.key));
+            }
+            Ok(keys)
+        });
+        assert_eq!(keys.await.unwrap(), ["a", "b", "r", "s"]);
 
-        let start = client.begin(v1::BeginRequest::default()).await.unwrap().get_ref().read_ts;
+        let start = now(&mut client).await;
         let ends = |key: &'static str| v1::Write { key: key.into(), value: Some("1".into()) };
         let writes = ["default/b", "default/r", "default/missing"].map(ends).into();
         let asked = v1::CommitRequest {
@@ -465,15 +517,18 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             anchored: true,
             ..Default::default()
         };
-        client.commit(asked).await.unwrap();
+        patiently(async || client.commit(asked.clone()).await).await.unwrap();
 
         // A lock call that its rollback has overtaken, in shards that have had no locks.
         let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 2 });
-        client.rollback(v1::RollbackRequest { id, route: None }).await.unwrap();
         for key in ["a", "s"] {
             let keys = vec![v1::Keys { keyspace: "default".into(), keys: vec![key.into()] }];
             let late = v1::LockKeysRequest { id, keys, number: 1, ..Default::default() };
-            assert_eq!(client.lock_keys(late).await.unwrap_err().code(), Code::FailedPrecondition);
+            let locked = patiently(async || {
+                client.rollback(v1::RollbackRequest { id, route: None }).await?;
+                client.lock_keys(late.clone()).await
+            });
+            assert_eq!(locked.await.unwrap_err().code(), Code::FailedPrecondition);
         }
     });
     wait_for(|| match bed.ok(&["--db", &url, "scan"]) {
@@ -506,7 +561,7 @@ fn operations_that_are_sent_twice_take_place_once() {
             let connection = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
             let mut client = DatabaseClient::new(connection);
             let start = match answers.first() {
-                None => client.begin(v1::BeginRequest::default()).await.unwrap().get_ref().read_ts,
+                None => now(&mut client).await,
                 Some((start, _)) => *start,
             };
             let asked = v1::ExecuteRequest {
@@ -515,16 +570,8 @@ fn operations_that_are_sent_twice_take_place_once() {
                 anchored: true,
                 ..Default::default()
             };
-            // A shard that was just split may have no leader for a moment.
-            let answer = loop {
-                match client.execute(asked.clone()).await {
-                    Ok(answer) => break answer.into_inner(),
-                    Err(status) if status.code() == Code::Unavailable => {}
-                    Err(status) => panic!("{status}"),
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            };
-            answers.push((start, answer));
+            let answer = patiently(async || client.execute(asked.clone()).await).await;
+            answers.push((start, answer.unwrap().into_inner()));
         }
         let (first, last) = (&answers[0].1, &answers[3].1);
         assert!(answers[1..3].iter().all(|(_, again)| again == first), "{answers:?}");

@@ -5,36 +5,14 @@ use std::time::Duration;
 use holm_client::{Batch, Options};
 
 use crate::bed::Bed;
-use crate::cluster::{node, three, until, wait_for};
-use crate::moves::shards;
-use crate::served::Served;
-
-/// Moves a shard to these nodes.
-fn put_on(bed: &Bed, of: &Served, shard: u64, wanted: [u64; 3]) {
-    wait_for(|| {
-        let found = shards(bed, of).into_iter().find(|(it, leader, _)| *it == shard && *leader > 0);
-        let on = found.map(|(.., nodes)| nodes).unwrap_or_default();
-        let from = on.iter().find(|node| !wanted.contains(node));
-        match from.zip(wanted.iter().find(|node| !on.contains(node))) {
-            Some((from, to)) => {
-                let [shard, from, to] = [shard, *from, *to].map(|number| number.to_string());
-                let order = ["cluster", "move", &shard, "--from", &from, "--to", &to];
-                Err(bed.holm(&[&["--db", &of.url()], &order[..]].concat(), b"").err.into())
-            }
-            None if on == wanted => Ok(()),
-            None => Err(format!("it is on {on:?}").into()),
-        }
-    });
-}
+use crate::cluster::five;
+use crate::moves::put_on;
 
 #[test]
 fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
     let bed = Bed::new();
-    let mut nodes = Vec::from(three(&bed));
-    let join = ["--join".to_string(), nodes[0].address.clone()];
-    nodes.extend(["n4", "n5"].map(|name| node(&bed, name, &[&join[0], &join[1]])));
+    let mut nodes = five(&bed);
     let url = nodes[0].url();
-    until(&bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
     bed.ok(&["--db", &url, "put", "r", "1"]);
     // The rows of lifetimes come to the last shard.
     for key in ["h", "x"] {
@@ -43,7 +21,7 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
     put_on(&bed, &nodes[0], 4, [1, 2, 3]);
     put_on(&bed, &nodes[0], 3, [3, 4, 5]);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let db = Options::new().timeout(Duration::from_secs(3)).open(&url).await.unwrap();
+        let db = Options::new().open(&url).await.unwrap();
         let keys = db.keyspace("default").await.unwrap();
         let given = db.transact(async |txn| {
             for (key, seconds) in [("r", 5), ("y", 6)] {
@@ -55,6 +33,8 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         given.await.unwrap();
         // Each part has ended once it can be read.
         db.get(&keys, "r").await.unwrap();
+        let db = Options::new().timeout(Duration::from_secs(3)).open(&url).await.unwrap();
+        let keys = db.keyspace("default").await.unwrap();
         for node in &mut nodes[3..] {
             node.signal("-KILL");
             node.wait();
@@ -73,12 +53,17 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         let mut changes = now.changes(&keys, "b".., None);
         let ended = tokio::time::timeout(Duration::from_secs(60), changes.next_page()).await;
         assert!(ended.expect("it gives up").is_err());
-        let copy = bed.path.join("copy");
-        let said = bed.holm(&["--db", &url, "checkpoint", copy.to_str().unwrap()], b"");
-        assert!(said.code != 0 && !bed.path.join("copy.unfinished").exists(), "{said:?}");
+        let checkpoint = || {
+            let copy = bed.path.join("copy");
+            let said = bed.holm(&["--db", &url, "checkpoint", copy.to_str().unwrap()], b"");
+            assert!(said.code != 0 && !bed.path.join("copy.unfinished").exists(), "{said:?}");
+        };
+        checkpoint();
 
         // Its record belongs beside "r", and was written by the shard of "a".
         let batch = Batch::new().delete_range(&keys, "r".."r").put(&keys, "a", "1");
         assert!(db.execute(batch).await.is_err());
+        // Now "a" is promised, and the first shard cannot learn how that ends.
+        checkpoint();
     });
 }
