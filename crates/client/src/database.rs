@@ -19,7 +19,7 @@ use crate::embedded::run_blocking;
 use crate::keyspace::Keyspace;
 use crate::options::Options;
 #[cfg(feature = "remote")]
-use crate::remote::{self, Remote, transaction::Moment};
+use crate::remote::{self, Remote, moment::Moment};
 use crate::snapshot::{self, Snapshot};
 use crate::transaction::{Settings, Transaction, TransactionBuilder};
 use crate::url::{self, Place};

@@ -10,7 +10,7 @@ use crate::changed::ChangedRows;
 use crate::embedded;
 use crate::keyspace::Keyspace;
 #[cfg(feature = "remote")]
-use crate::remote::{self, transaction::Moment};
+use crate::remote::{self, moment::Moment};
 use crate::scan::{Scan, Source};
 
 /// A read-only view of the database at one timestamp. It never blocks, is never blocked, and never

@@ -39,6 +39,7 @@ pub(crate) mod http;
 mod keyspaces;
 mod leader;
 mod losses;
+pub(crate) mod moment;
 mod names;
 pub(crate) mod nodes;
 mod overlay;

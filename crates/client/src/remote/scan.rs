@@ -7,9 +7,10 @@ use base::KeyRange;
 use types::{Result, WriteSet};
 
 use super::Boxed;
+use super::moment::Moment;
 use super::overlay::{Merged, Overlay};
 use super::pages::{Page, Pages};
-use super::transaction::{Moment, Transaction};
+use super::transaction::Transaction;
 use crate::scan::{Asked, Row};
 
 /// Where the rows are read.

@@ -2,11 +2,10 @@
 //! and sends both in one commit.
 //!
 //! # Invariants
-//! * All reads use one timestamp, which the first answer chooses. Concurrent reads wait for it.
 //! * Reads enter the read set before the caller sees their result: a key at once, a range as far as
 //!   rows were taken from it.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::key::{self, PREFIX_BYTES};
@@ -16,13 +15,12 @@ use bytes::Bytes;
 use protocol::error::complete;
 use protocol::lifetimes::{self, LIFETIMES};
 use protocol::v1;
-use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 use types::check::{check_key, check_label, check_value};
 use types::{Durability, Error, Result, Savepoint, TxnId};
 use types::{ReadSet, WriteSet};
 
-use super::alive::Kept;
+use super::moment::Moment;
 use super::nodes::Node;
 use super::{Boxed, Remote, to_wire};
 use crate::keyspace::Keyspace;
@@ -32,106 +30,6 @@ use crate::transaction::Settings;
 /// How often a commit in several shards is sent under a new name, after it was given up for an
 /// older transaction. Each time there is one fewer of those.
 const GIVEN_UP_MAX: u32 = 64;
-
-/// The read timestamp of a transaction or snapshot, chosen by its first read.
-pub(crate) struct Moment {
-    remote: Arc<Remote>,
-    ts: OnceCell<Timestamp>,
-    /// Registers the timestamp with the server, so that the data stays readable however long it
-    /// takes.
-    kept: OnceLock<Kept>,
-    /// Any server with a copy may answer reads.
-    is_nearby: bool,
-}
-
-impl Moment {
-    /// Returns a moment whose timestamp the first read will choose.
-    pub(crate) fn unchosen(remote: Arc<Remote>) -> Moment {
-        Moment { remote, ts: OnceCell::new(), kept: OnceLock::new(), is_nearby: false }
-    }
-
-    /// Returns a moment with a given timestamp.
-    pub(crate) fn at(remote: Arc<Remote>, ts: Timestamp) -> Moment {
-        let kept = OnceLock::from(Kept::new(&remote, ts));
-        Moment { remote, ts: OnceCell::new_with(Some(ts)), kept, is_nearby: false }
-    }
-
-    /// Has reads be answered by the server in use, and not by the leader of the shard.
-    pub(crate) fn nearby(self) -> Moment {
-        Moment { is_nearby: true, ..self }
-    }
-
-    /// Returns a key's value with its commit timestamp.
-    pub(crate) fn read_key<'a>(
-        &'a self,
-        keyspace: &'a Keyspace,
-        key: Bytes,
-    ) -> Boxed<'a, Result<Option<(Timestamp, Bytes)>>> {
-        Box::pin(async move {
-            let remote = &self.remote;
-            match self.is_nearby {
-                true => self.read(|ts| remote.get_from(None, keyspace, key, ts)).await,
-                false => self.read(|ts| remote.get(keyspace, key, ts)).await,
-            }
-        })
-    }
-
-    pub(crate) fn remote(&self) -> &Arc<Remote> {
-        &self.remote
-    }
-
-    /// Returns the timestamp, if it is chosen.
-    pub(crate) fn get(&self) -> Option<Timestamp> {
-        self.ts.get().copied()
-    }
-
-    /// Runs a read at the timestamp. `read` takes the timestamp, or 0 for the newest, and returns
-    /// the one that was read at.
-    pub(crate) async fn read<T, F>(&self, read: impl FnOnce(Timestamp) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<(T, Timestamp)>>,
-    {
-        if let Some(ts) = self.ts.get() {
-            return Ok(read(*ts).await?.0);
-        }
-        let (mut read, mut first) = (Some(read), None);
-        let chosen = self.ts.get_or_try_init(async || {
-            let read = read.take().expect("a moment is chosen once");
-            let (value, ts) = read(Timestamp::ZERO).await?;
-            first = Some(value);
-            Ok::<_, Error>(ts)
-        });
-        let ts = *chosen.await?;
-        match (first, read) {
-            (Some(value), _) => {
-                self.kept.get_or_init(|| Kept::new(&self.remote, ts));
-                Ok(value)
-            }
-            // A concurrent read has chosen the timestamp.
-            (None, Some(read)) => Ok(read(ts).await?.0),
-            (None, None) => Err(Error::Finished),
-        }
-    }
-
-    /// Registers the id with the server, which then keeps the locks and the data at the timestamp.
-    fn keep_as(&mut self, id: TxnId, read_ts: Timestamp) {
-        match self.kept.get() {
-            Some(kept) if kept.id == id => kept.moved_to(read_ts),
-            _ => self.kept = OnceLock::from(Kept::known(&self.remote, id, read_ts)),
-        }
-    }
-
-    /// Returns the timestamp, after choosing it if nothing was read yet.
-    pub(crate) fn choose(&self) -> Boxed<'_, Result<Timestamp>> {
-        Box::pin(async move {
-            self.read(|ts| async move {
-                let ts = if ts == Timestamp::ZERO { self.remote.now().await? } else { ts };
-                Ok((ts, ts))
-            })
-            .await
-        })
-    }
-}
 
 /// The buffered reads and writes.
 #[derive(Default)]
@@ -425,8 +323,7 @@ impl Transaction {
         self.lock_calls = request.number;
         let v1::LockKeysResponse { read_ts, values } = answer?;
         let read_ts = remote.heard(read_ts);
-        self.moment.ts = OnceCell::new_with(Some(read_ts));
-        self.moment.keep_as(id, read_ts);
+        self.moment.move_to(id, read_ts);
         Ok(value_of(&self.keys_to_wire(key)?, &request.keys, values))
     }
 
