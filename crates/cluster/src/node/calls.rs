@@ -386,7 +386,7 @@ impl Node {
                         if let Response::Ended(Some(outcome)) = response
                             && let Request::HadPart { keys, .. } = request
                         {
-                            self.notify_replica(group, Request::End { txn, outcome, keys }, out);
+                            self.end_as_told(group, txn, (outcome, keys), out);
                         }
                     }
                     Purpose::Ending { group, txn, part } => {

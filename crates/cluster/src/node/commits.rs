@@ -412,6 +412,20 @@ impl Node {
         }
     }
 
+    /// Ends the promise of a group of this node, as the record has told.
+    pub(super) fn end_as_told(
+        &mut self,
+        group: u64,
+        txn: TxnId,
+        (outcome, keys): (Outcome, KeyRange),
+        out: &mut Vec<Output>,
+    ) {
+        if let Some(replica) = self.touch(group) {
+            replica.note_outcome(&txn, outcome);
+        }
+        self.notify_replica(group, Request::End { txn, outcome, keys }, out);
+    }
+
     /// Ends the promise of a group of this node if a look has found its record. No other answer
     /// counts: "too old" need not be in the log.
     pub(super) fn looked(
@@ -421,10 +435,7 @@ impl Node {
         response: Response,
         out: &mut Vec<Output>,
     ) {
-        if let Response::Ended(Some(_)) = response
-            && let Some(replica) = self.touch(group)
-        {
-            replica.note_left_over(&txn);
+        if let Response::Ended(Some(_)) = response {
             self.end_here(group, txn, response, out);
         }
     }
@@ -449,9 +460,7 @@ impl Node {
                 let request = Request::HadPart { txn, anchor, keys };
                 self.call(key, request, Purpose::Part { group, txn }, out);
             }
-            Response::Ended(Some(outcome)) => {
-                self.notify_replica(group, Request::End { txn, outcome, keys }, out);
-            }
+            Response::Ended(Some(outcome)) => self.end_as_told(group, txn, (outcome, keys), out),
             // It is not unfinished, and can never commit any more. If it has committed, this
             // promise was made again by a late message.
             Response::Refused(Refusal::TooOld { .. }) => {

@@ -93,7 +93,7 @@ struct Watched {
     /// Since when the leader has known of it, or has last asked how it ended.
     since: Ticks,
     has_looked: bool,
-    /// The look has found the record. So its age says nothing about the time that others need.
+    /// It is no part of a commit. So its age says nothing about the time that commits need.
     is_left_over: bool,
 }
 
@@ -359,9 +359,13 @@ impl Replica {
         overdue
     }
 
-    /// Records that a look has found the record of a promise.
-    pub(crate) fn note_left_over(&mut self, txn: &TxnId) {
-        self.known.promises.get_mut(txn).into_iter().for_each(|it| it.is_left_over = true);
+    /// Records what the record says of a promise.
+    pub(crate) fn note_outcome(&mut self, txn: &TxnId, outcome: Outcome) {
+        if let Some(watched) = self.known.promises.get_mut(txn)
+            && let Some((since, _)) = self.state.promises.get(txn)
+        {
+            watched.is_left_over = committed_at(outcome).is_none_or(|ts| ts < *since);
+        }
     }
 
     /// Returns when a promise is overdue next.
