@@ -352,9 +352,8 @@ impl Placement {
             plan.was.clone_from(&plan.nodes);
             return Some(plan).filter(|plan| plan.why == Reason::Order);
         }
-        let is_usable = |node: NodeId| {
-            self.layout.nodes.get(&node).is_some_and(|node| node.is_up && !node.is_drained)
-        };
+        let is_usable =
+            |node: NodeId| self.layout.nodes.get(&node).is_some_and(Candidate::is_usable);
         // Also those that have lost their vote since the plan was made.
         let awaited = plan.nodes.iter().copied().filter(|node| !voters.contains(node));
         let are_usable = awaited.chain(plan.new_nodes()).all(is_usable);

@@ -115,7 +115,7 @@ pub(crate) struct Candidate {
 
 impl Candidate {
     /// Returns true if it can get more copies and work.
-    fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         self.is_up && !self.is_drained && !self.is_damaged
     }
 }
