@@ -50,8 +50,6 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
     // A shard that begins in the middle of a bucket.
     let said = events(&urls[0], &["cluster", "split", &key(200)]);
     assert!(said.contains(&format!("begins with events/{}", key(200))), "{said}");
-    // Another node may have made the split, and tells of it a moment later.
-    leaders(&bed, &nodes[0], SHARDS + 2);
     let listed = bed.ok(&["--db", &urls[0], "cluster", "shards"]);
     assert!(listed.contains("events/ in bucket 56"), "{listed}");
     assert!(listed.contains(&format!("events/{} in bucket", key(200))), "{listed}");

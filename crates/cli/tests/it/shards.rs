@@ -445,11 +445,14 @@ fn a_batch_in_several_shards_gets_its_turn_at_a_hot_key() {
         let db = Database::open(&url).await.unwrap();
         let keys = db.keyspace("default").await.unwrap();
         let (is_done, mut others) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-        for _ in 0..6 {
+        for other in 0..6 {
             let (db, keys, is_done) = (db.clone(), keys.clone(), is_done.clone());
             others.spawn(async move {
                 while !is_done.load(Ordering::Relaxed) {
-                    db.put(&keys, "r", "0").await.unwrap();
+                    match other % 2 {
+                        0 => _ = db.put(&keys, "r", "0").await.unwrap(),
+                        _ => _ = db.execute(Batch::new().add(&keys, "r", 1)).await.unwrap(),
+                    }
                 }
             });
         }

@@ -57,13 +57,22 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
             let copy = bed.path.join("copy");
             let said = bed.holm(&["--db", &url, "checkpoint", copy.to_str().unwrap()], b"");
             assert!(said.code != 0 && !bed.path.join("copy.unfinished").exists(), "{said:?}");
+            said.err
         };
         checkpoint();
 
         // Its record belongs beside "r", and was written by the shard of "a".
         let batch = Batch::new().delete_range(&keys, "r".."r").put(&keys, "a", "1");
         assert!(db.execute(batch).await.is_err());
-        // Now "a" is promised, and the first shard cannot learn how that ends.
-        checkpoint();
+        // Now "a" is promised, and the first shard cannot learn how that ends. A call that waited
+        // for it kept its other locks for ever.
+        let batch = Batch::new().put(&keys, "a", "2").add(&keys, "b", 1).put(&keys, "y", "2");
+        assert!(db.execute(batch).await.is_err());
+        let mut txn = db.begin();
+        assert!(txn.get_for_update(&keys, "a").await.is_err());
+        drop(txn);
+        bed.ok(&["--db", &url, "put", "b", "1"]);
+        let said = checkpoint();
+        assert!(said.contains("the copy got no answer"), "{said}");
     });
 }

@@ -344,6 +344,13 @@ impl Asked for LockKeysRequest {
     fn moment(&self) -> Moment {
         moment(self.read_ts)
     }
+
+    /// So it waits for promises before it has any lock, and only as long as its caller does.
+    fn reads(&self, id_of: &dyn Fn(&str) -> Option<KeyspaceId>) -> Vec<KeyRange> {
+        let sets = self.keys.iter().filter_map(|set| Some((id_of(&set.keyspace)?, &set.keys)));
+        let keys = sets.flat_map(|(id, keys)| keys.iter().map(move |key| id.encode(key)));
+        keys.map(|key| KeyRange::point(&key)).collect()
+    }
 }
 
 impl Asked for CheckRequest {

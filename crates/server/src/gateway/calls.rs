@@ -6,7 +6,6 @@ use std::ops::Range;
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use holm::Error;
 use protocol::error::to_status;
 use protocol::ids;
@@ -25,7 +24,7 @@ use super::several::txn_id;
 use super::{Gateway, Led, Shard};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader};
-use crate::service::{Answered, key_range, moved};
+use crate::service::{Answered, key_range};
 
 impl Gateway {
     /// Returns the shards that a transaction touches.
@@ -298,21 +297,8 @@ impl Database for Gateway {
         request: Request<CheckRequest>,
     ) -> Result<Response<CheckResponse>, Status> {
         let (head, asked) = self.enter(Operation::Check, request)?;
-        let written = asked
-            .written
-            .iter()
-            .flat_map(|Keys { keyspace, keys }| keys.iter().map(|key| (&**keyspace, &key[..])));
-        let mut shards = self.touched(&asked.reads, written.collect()).await?.all()?;
-        // A node that forwards the call asks the other shards itself.
-        if let Some(named) = asked.route.filter(|route| route.shard != 0) {
-            shards.retain(|shard| shard.place.shard == named.shard);
-            if shards.is_empty() {
-                return Err(moved());
-            }
-        }
-        // Each looks for everything: what it finds of other shards is true as well.
-        let answers = shards.iter().map(|shard| self.ask(shard, &head, asked.clone()));
-        let answers = join_all(answers).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let answers = self.check_in_shards(&head, &asked).await?;
+        let answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         let through_ts = answers.iter().map(|answer| answer.get_ref().through_ts).min();
         Ok(Response::new(CheckResponse { through_ts: through_ts.unwrap_or_default() }))
     }

@@ -142,6 +142,7 @@ impl Gateway {
             Ok(ts) => ts,
             Err(failed) => return failed.end(call),
         };
+        drop(held);
         // An earlier attempt may be the one that has committed, even later, and have read more.
         let has_result = |it: &v1::Operation| {
             !matches!(it.action, Some(Action::Put(_) | Action::Delete(_) | Action::Check(_)))

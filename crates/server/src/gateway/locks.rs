@@ -141,13 +141,13 @@ impl Gateway {
         asked: &LockKeysRequest,
         through_ts: u64,
     ) -> Answered<()> {
+        if asked.reads.is_empty() {
+            return Ok(());
+        }
         let (read_ts, reads) = (asked.read_ts, asked.reads.clone());
         let check = CheckRequest { read_ts, reads, through_ts, ..Default::default() };
         // The keys are locked, so after any other failure the client has to begin again.
-        let shards = self.touched(&asked.reads, Vec::new()).await.and_then(|it| it.all());
-        let shards = shards.map_err(|_| moved())?;
-        let shards = shards.iter().filter(|_| !asked.reads.is_empty());
-        for answer in join_all(shards.map(|shard| self.ask(shard, head, check.clone()))).await {
+        for answer in self.check_in_shards(head, &check).await.map_err(|_| moved())? {
             let ended = match answer {
                 Ok(answer) if answer.get_ref().through_ts == through_ts => continue,
                 // An older program.

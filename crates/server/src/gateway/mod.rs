@@ -21,6 +21,7 @@
 
 mod asked;
 mod calls;
+mod checks;
 mod copy;
 mod execute;
 mod feeds;

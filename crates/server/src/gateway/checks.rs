@@ -1,0 +1,127 @@
+//! Asks shards whether a running transaction has lost already. Each gets only what lies in it, so
+//! the cost does not grow with the keys times the shards.
+
+use std::collections::{BTreeMap, HashMap};
+
+use base::KeyspaceId;
+use futures_util::future::join_all;
+use protocol::v1::{CheckRequest, CheckResponse, Keys, ReadSet};
+use tonic::Response;
+
+use super::calls::range_of;
+use super::map::Map;
+use super::{Gateway, Head};
+use crate::service::{Answered, moved};
+
+impl Gateway {
+    /// Returns the answers of all shards that a transaction touches, or of the one that is named.
+    pub(super) async fn check_in_shards(
+        &self,
+        head: &Head,
+        asked: &CheckRequest,
+    ) -> Answered<Vec<Answered<Response<CheckResponse>>>> {
+        let mut ids = HashMap::new();
+        let read = asked.reads.iter().map(|set| &*set.keyspace);
+        for name in read.chain(asked.written.iter().map(|set| &*set.keyspace)) {
+            ids.insert(name, self.keyspace(name).await?);
+        }
+        let mut parts = parts(&self.map, asked, |name| ids[name])?;
+        // A node that forwards the call asks the other shards itself.
+        if let Some(named) = asked.route.filter(|route| route.shard != 0) {
+            parts.retain(|at, _| self.shards()[*at].place.shard == named.shard);
+            if parts.is_empty() {
+                return Err(moved());
+            }
+        }
+        let asked = parts.into_iter().map(|(at, part)| self.ask(&self.shards()[at], head, part));
+        Ok(join_all(asked).await)
+    }
+}
+
+/// Returns the requests by the positions of their shards; one for the first if there is no key.
+fn parts(
+    map: &Map,
+    asked: &CheckRequest,
+    id_of: impl Fn(&str) -> KeyspaceId,
+) -> Answered<BTreeMap<usize, CheckRequest>> {
+    let &CheckRequest { route, read_ts, through_ts, .. } = asked;
+    let has_read = asked.has_read || !asked.reads.is_empty();
+    let empty = || CheckRequest { route, read_ts, has_read, through_ts, ..Default::default() };
+    let mut parts = BTreeMap::new();
+    for ReadSet { keyspace, keys, ranges } in &asked.reads {
+        let (id, mut sets) = (id_of(keyspace), BTreeMap::<_, ReadSet>::new());
+        for key in keys {
+            sets.entry(map.find(&id.encode(key))?).or_default().keys.push(key.clone());
+        }
+        for range in ranges {
+            let keys = range_of(Some(range))?;
+            let shards = if keys.is_empty() { 0..0 } else { map.within(&id.range(&keys))? };
+            shards.for_each(|at| sets.entry(at).or_default().ranges.push(range.clone()));
+        }
+        for (at, set) in sets {
+            let set = ReadSet { keyspace: keyspace.clone(), ..set };
+            parts.entry(at).or_insert_with(empty).reads.push(set);
+        }
+    }
+    for Keys { keyspace, keys } in &asked.written {
+        let (id, mut sets) = (id_of(keyspace), BTreeMap::<_, Vec<_>>::new());
+        for key in keys {
+            sets.entry(map.find(&id.encode(key))?).or_default().push(key.clone());
+        }
+        for (at, keys) in sets {
+            let set = Keys { keyspace: keyspace.clone(), keys };
+            parts.entry(at).or_insert_with(empty).written.push(set);
+        }
+    }
+    if parts.is_empty() {
+        map.first()?;
+        parts.insert(0, empty());
+    }
+    Ok(parts)
+}
+
+#[cfg(test)]
+mod tests {
+    use base::KeyRange;
+    use bytes::Bytes;
+    use protocol::v1;
+
+    use super::*;
+    use crate::gateway::{At, Shard};
+    use crate::service::Place;
+
+    #[test]
+    fn each_shard_gets_what_lies_in_it() {
+        let id = KeyspaceId(7);
+        let shard = |(shard, (start, end)): (u64, (&str, &str))| Shard {
+            place: Place { shard, epoch: 1 },
+            keys: id.range(&KeyRange::from(start..end)),
+            leader: 0,
+            nodes: Vec::new(),
+            at: At::Nowhere,
+            copy: None,
+        };
+        let bounds = [("a", "h"), ("h", "q"), ("q", "t"), ("t", "z")];
+        let map = Map::new((2..).zip(bounds).map(shard).collect());
+        let range = v1::KeyRange { start: "c".into(), end: Some("k".into()) };
+        let keys = |keys: &[&'static str]| keys.iter().map(|key| Bytes::from(*key)).collect();
+        let read = |names| {
+            vec![ReadSet { keyspace: "k".into(), keys: keys(names), ranges: vec![range.clone()] }]
+        };
+        let written = vec![Keys { keyspace: "k".into(), keys: keys(&["u"]) }];
+        let asked = CheckRequest {
+            read_ts: 9,
+            reads: read(&["b", "j", "d"]),
+            written: written.clone(),
+            ..Default::default()
+        };
+        // Without `has_read`, the last shard would take the write for a blind one.
+        let part = CheckRequest { read_ts: 9, has_read: true, ..Default::default() };
+        let expected = [
+            (0, CheckRequest { reads: read(&["b", "d"]), ..part.clone() }),
+            (1, CheckRequest { reads: read(&["j"]), ..part.clone() }),
+            (3, CheckRequest { written, ..part }),
+        ];
+        assert_eq!(parts(&map, &asked, |_| id).unwrap(), expected.into());
+    }
+}
