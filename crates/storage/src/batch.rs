@@ -18,12 +18,20 @@ const FORMAT: u8 = 1;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 
-/// Encodes writes. `bytes_hint` is the approximate length of the result.
+/// Most bytes of a write beside its key and value: the kind, and lengths below 2 MiB and 256 MiB.
+const WRITE_HEADER_BYTES_MAX: usize = 1 + 3 + 4;
+
+/// Most bytes before the first write.
+const HEADER_BYTES_MAX: usize = 1 + 10;
+
+/// Encodes writes. If `bytes_hint` is at least the length of their keys and values, the result is
+/// allocated once.
 pub fn encode_batch<'a>(
     writes: impl ExactSizeIterator<Item = (&'a [u8], Value<'a>)>,
     bytes_hint: usize,
 ) -> Vec<u8> {
-    let mut out = Vec::with_capacity(bytes_hint + 16);
+    let headers = HEADER_BYTES_MAX + WRITE_HEADER_BYTES_MAX * writes.len();
+    let mut out = Vec::with_capacity(headers + bytes_hint);
     out.push(FORMAT);
     put_varint(&mut out, writes.len() as u64);
     for (key, value) in writes {
@@ -99,6 +107,15 @@ mod tests {
         let mut read = Vec::new();
         assert_eq!(decode_batch(&bytes, |key, value| read.push((key, value))), Ok(3));
         assert_eq!(read, writes);
+    }
+
+    /// A batch that outgrew its memory was copied once more at its end.
+    #[test]
+    fn a_batch_fits_the_memory_that_was_reserved_for_it() {
+        let (key, value) = ([7; 200], [7; 20_000]);
+        let writes = std::iter::repeat_n((&key[..], Value::Put(&value)), 100);
+        let bytes = encode_batch(writes, 100 * (key.len() + value.len()));
+        assert!(bytes.capacity() < bytes.len() + bytes.len() / 100, "{}", bytes.capacity());
     }
 
     #[test]

@@ -164,7 +164,10 @@ impl Inner {
 
     /// Copies the node's separators and children.
     pub(super) fn parts<'g>(&'g self, guard: &'g Guard) -> Parts<'g> {
-        let mut parts = Parts::default();
+        // One more, because most copies are for a split below.
+        let len = self.len() + 1;
+        let mut parts =
+            Parts { separators: Vec::with_capacity(len), children: Vec::with_capacity(len) };
         for at in 0..self.len() {
             let separator = if at == 0 { &[][..] } else { self.separator(at) };
             parts.push(separator, self.child(at, guard));
