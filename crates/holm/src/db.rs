@@ -433,9 +433,9 @@ impl Db {
         self.settle_beside(id, None)
     }
 
-    /// Ends the lock waits of all transactions that have this interrupt, current and future ones:
-    /// they fail with `Finished` and release their locks. Used by the server when a client
-    /// disconnects.
+    /// Ends the waits for locks and promises of all transactions that have this interrupt, current
+    /// and future ones: they fail with `Finished` and release their locks. Used by the server when
+    /// a client disconnects.
     #[doc(hidden)]
     pub fn interrupt(&self, interrupt: &Interrupt) {
         self.inner.shard.interrupt(interrupt);

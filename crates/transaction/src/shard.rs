@@ -467,9 +467,10 @@ impl Shard {
         }
     }
 
-    /// Ends the lock waits of all transactions that have this interrupt.
+    /// Ends the waits for locks and promises of all transactions that have this interrupt.
     pub fn interrupt(&self, interrupt: &Interrupt) {
         self.locks.interrupt(interrupt);
+        self.sequencer.wake_interrupted();
     }
 
     fn note(&self, error: storage::Error) -> Error {

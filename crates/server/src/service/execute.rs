@@ -215,6 +215,7 @@ impl Service {
             let attempt;
             (attempt, trial) = self
                 .for_client(pass, call, move |interrupt| {
+                    txn.set_interrupt(interrupt.clone());
                     trial.interrupt = Some(interrupt);
                     // The call counts all of this as work.
                     let attempt = trial.attempt(txn, &keys, &mut Clock::start(false));

@@ -37,7 +37,7 @@ use storage::sync::{AtomicBool, Mutex, Ordering, lock, wait};
 use super::{Commit, Listed, Order, Placed, Sequencer, log_failed};
 use crate::eval::{Footprint, Verdict, evaluate};
 use crate::log::Appended;
-use crate::{ReadSet, Result, TxnId, WriteSet};
+use crate::{Error, Interrupt, ReadSet, Result, TxnId, WriteSet};
 
 /// Bytes of commits that are kept for watches while a promise is open. Beyond that they read them
 /// from the history.
@@ -436,34 +436,51 @@ impl Sequencer {
     /// As [`Sequencer::poll_settled`], for a thread that may wait.
     ///
     /// # Errors
-    /// As [`Sequencer::poll_settled`].
-    pub(crate) fn wait_settled(&self, ranges: &[KeyRange], ts: Timestamp) -> Result<()> {
+    /// As [`Sequencer::wait_ended`].
+    pub(crate) fn wait_settled(
+        &self,
+        ranges: &[KeyRange],
+        ts: Timestamp,
+        interrupt: Option<&Interrupt>,
+    ) -> Result<()> {
+        self.wait_for_ends(|promise| promise.may_write(ranges, ts), interrupt)
+    }
+
+    /// Waits until a transaction has no promise here.
+    ///
+    /// # Errors
+    /// `LogFailed` if the log has failed meanwhile; `Finished` if the wait was interrupted.
+    pub(crate) fn wait_ended(&self, txn: TxnId, interrupt: Option<&Interrupt>) -> Result<()> {
+        self.wait_for_ends(|promise| promise.part.txn == txn, interrupt)
+    }
+
+    fn wait_for_ends(
+        &self,
+        is_it: impl Fn(&Promise) -> bool,
+        interrupt: Option<&Interrupt>,
+    ) -> Result<()> {
         if !self.has_promises() {
             return Ok(());
         }
         let mut order = lock(&self.order);
-        while order.promises.want(|promise| promise.may_write(ranges, ts)) {
+        while order.promises.want(&is_it) {
             if order.failed {
                 return Err(log_failed());
+            }
+            // A promise lasts as long as another shard of its transaction is stopped.
+            if interrupt.is_some_and(Interrupt::is_set) {
+                return Err(Error::Finished);
             }
             order = wait(&self.moved, order);
         }
         Ok(())
     }
 
-    /// Waits until a transaction has no promise here.
-    ///
-    /// # Errors
-    /// `LogFailed` if the log has failed meanwhile.
-    pub(crate) fn wait_ended(&self, txn: TxnId) -> Result<()> {
-        let mut order = lock(&self.order);
-        while order.promises.want_of(&txn) {
-            if order.failed {
-                return Err(log_failed());
-            }
-            order = wait(&self.moved, order);
-        }
-        Ok(())
+    /// Has the threads that wait for promises look at their interrupts.
+    pub(crate) fn wake_interrupted(&self) {
+        // A thread that has not seen its interrupt holds the lock until it sleeps.
+        drop(lock(&self.order));
+        self.moved.notify_all();
     }
 
     /// Polls until a transaction has no promise here.

@@ -15,8 +15,8 @@ use storage::{BulkTables, Engine, Error as StorageError, Result, Value};
 
 use super::{begin, engine, key, put};
 use crate::{
-    Appended, CommitLog, Error, Ordered, Outcome, Part, Promise, Shard, TransactionOptions, TxnId,
-    WriteSet,
+    Appended, CommitLog, Error, Interrupt, Ordered, Outcome, Part, Promise, Shard, Transaction,
+    TransactionOptions, TxnId, WriteSet,
 };
 
 /// A log whose entries are applied once a majority has them: as soon as a thread waits for one,
@@ -213,18 +213,66 @@ fn the_next_leader_knows_which_of_the_unconfirmed_commits_took_place() {
     }
 }
 
-/// A server tries such a commit again once the promise has ended. It did so for ever, without a
-/// pause.
-#[test]
-fn nothing_waits_for_a_promise_after_the_leadership() {
+/// Returns a shard in which a transaction has promised to write the key `a`.
+fn lead_with_promise() -> (Arc<ReplicatedLog>, Arc<Shard>) {
     let (log, shard) = lead(&engine(&SimDisk::new()), Timestamp::ZERO);
     let mut writes = WriteSet::default();
     writes.write(key("a"), Some(Bytes::from_static(b"1"))).unwrap();
     let part = Arc::new(Part { writes: Arc::new(writes), ..Part::default() });
-    shard.adopt(
-        [Promise { since: Timestamp::from_raw(1), part }].into_iter(),
-        std::task::Waker::noop(),
-    );
+    shard.adopt([Promise { since: Timestamp::from_raw(1), part }].into_iter(), Waker::noop());
+    (log, shard)
+}
+
+/// Its client had left, and it kept a thread and its locks until a stopped shard was back.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the wait takes a thread")]
+fn an_interrupt_ends_the_wait_for_a_promise_and_releases_the_locks() {
+    let waits: [fn(Transaction) -> crate::Result<()>; 2] = [
+        |mut txn| txn.get_for_update(key("a")).map(drop),
+        |mut txn| txn.delete(key("a")).and_then(|()| txn.commit(0)).map(drop),
+    ];
+    for wait in waits {
+        let ((_, shard), interrupt) = (lead_with_promise(), Interrupt::default());
+        let mut txn = begin(&shard);
+        txn.set_interrupt(interrupt.clone());
+        txn.get_for_update(key("b")).unwrap();
+        let waiting = std::thread::spawn(move || wait(txn));
+        while shard.take_wanted().is_empty() {
+            std::thread::yield_now();
+        }
+        shard.interrupt(&interrupt);
+        assert!(matches!(waiting.join().unwrap(), Err(Error::Finished)));
+        let locked = begin(&shard).poll_lock(&key("b"), &mut Context::from_waker(Waker::noop()));
+        assert!(matches!(locked, Poll::Ready(Ok(()))));
+    }
+}
+
+/// Commits in several shards can pass a lock that was taken a moment before.
+#[test]
+fn a_locked_key_that_is_written_all_the_same_makes_its_holder_lose() {
+    let (_, shard) = lead(&engine(&SimDisk::new()), Timestamp::ZERO);
+    let mut holders = ["a", "b"].map(|name| {
+        let mut holder = begin(&shard);
+        holder.get_for_update(key(name)).unwrap();
+        holder.delete(key(name)).unwrap();
+        holder
+    });
+    let mut passing = shard.begin(TransactionOptions { ignores_locks: true, ..Default::default() });
+    for name in ["a", "b", "c"] {
+        passing.put(key(name), Bytes::from_static(b"1")).unwrap();
+    }
+    passing.commit(0).unwrap();
+    let moved = holders[1].get_for_update(key("c"));
+    assert!(matches!(moved, Err(Error::Conflict(it)) if it.key == "b"));
+    let [first, _] = holders;
+    assert!(matches!(first.commit(0), Err(Error::Conflict(it)) if it.key == "a"));
+}
+
+/// A server tries such a commit again once the promise has ended. It did so for ever, without a
+/// pause.
+#[test]
+fn nothing_waits_for_a_promise_after_the_leadership() {
+    let (log, shard) = lead_with_promise();
     let commit = || {
         let mut txn = begin(&shard);
         txn.put(key("a"), Bytes::from_static(b"2")).unwrap();

@@ -211,7 +211,7 @@ impl Transaction {
         self.options.anchor = anchor;
     }
 
-    /// Changes the signal that ends waits for locks.
+    /// Changes the signal that ends waits for locks and promises.
     pub fn set_interrupt(&mut self, interrupt: Interrupt) {
         self.options.interrupt = Some(interrupt);
     }
@@ -232,7 +232,8 @@ impl Transaction {
             return Ok(own.clone());
         }
         // The newest value depends on how transactions end that have promised to write it.
-        self.shard.sequencer().wait_settled(&[KeyRange::point(&key)], Timestamp::MAX)?;
+        let settled = self.wait_settled_at(&[KeyRange::point(&key)], Timestamp::MAX);
+        settled.inspect_err(|_| self.finish())?;
         // A transaction that took no lock may have written the key and not be visible yet. This is
         // checked first, because commits that become visible meanwhile are stored.
         let hidden = self.shard.sequencer().hidden_write(&key);
@@ -438,7 +439,7 @@ impl Transaction {
                 Ordered::Blocked(blocked) => self = *blocked,
             }
             if let Some(blocker) = self.waits_for.take() {
-                self.shard.sequencer().wait_ended(blocker)?;
+                self.shard.sequencer().wait_ended(blocker, self.options.interrupt.as_ref())?;
             }
             if let Some(winner_ts) = self.conflicts_with.take() {
                 self.shard.wait_visible(winner_ts)?;
@@ -678,7 +679,7 @@ impl Transaction {
         let reads = self.reads.borrow();
         let read = reads.points().chain([key]).map(|key| KeyRange::point(key));
         let read: Vec<_> = read.chain(reads.ranges().iter().cloned()).collect();
-        self.shard.sequencer().wait_settled(&read, newest.ts())?;
+        self.wait_settled_at(&read, newest.ts())?;
         let none = WriteSet::default();
         let footprint = Footprint { reads: &reads, writes: &none, blind: false, record: None };
         let newer = if self.read_untracked.get() {

@@ -65,9 +65,13 @@ impl Transaction {
     /// As [`Transaction::poll_settled`], for a thread that may wait.
     ///
     /// # Errors
-    /// `LogFailed`.
+    /// `LogFailed`; `Finished` if the wait was interrupted.
     pub fn wait_settled(&self, ranges: &[KeyRange]) -> Result<()> {
-        self.shard.sequencer().wait_settled(ranges, self.read_ts())
+        self.wait_settled_at(ranges, self.read_ts())
+    }
+
+    pub(super) fn wait_settled_at(&self, ranges: &[KeyRange], ts: Timestamp) -> Result<()> {
+        self.shard.sequencer().wait_settled(ranges, ts, self.options.interrupt.as_ref())
     }
 
     pub(super) fn is_promised(&self) -> bool {
