@@ -4,26 +4,12 @@
 //!   transaction  pages        state of a transaction and a scan       (use what is below)
 //!        │         │
 //!        ▼         ▼
-//!   Remote::call ── failure ── nodes        one call, sent until it is answered
+//!   commit                                  exactly once, whatever is lost
+//!        │
+//!   call ── failure ── nodes                one call, sent until it is answered
 //!        │
 //!   alive                                   keeps long transactions alive on the server
 //! ```
-//!
-//! # Exactly once
-//! A commit has an id, and the server commits at most once under it. After a lost reply the client
-//! therefore sends the same commit again. If the server refuses the repetition, the first attempt
-//! may still be in flight. The client then asks the server to settle the transaction, and returns
-//! that outcome.
-//!
-//! ```text
-//!   Commit #7 ──────► committed @9          Commit #7 ───► (stuck somewhere)
-//!       ✗ ◄────────── (reply lost)          Commit #7 ───► refused: the memory is full
-//!   Commit #7 ──────► known: @9             settle #7 ───► aborted ───────► "the memory is full"
-//!       ◄──────────── @9                               └─► committed @9  ──► @9
-//! ```
-//!
-//! The same holds for a status that no Holm server made: a proxy or library may have rejected the
-//! answer of a commit that succeeded.
 //!
 //! # Not here
 //! The times that a server has opened its database have no numbers. So a clock that was set back
@@ -31,6 +17,8 @@
 
 pub(crate) mod alive;
 pub(crate) mod batch;
+mod call;
+mod commit;
 mod execute;
 pub(crate) mod failure;
 mod greeting;
@@ -61,29 +49,22 @@ use std::time::Duration;
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use env::{Clock, SeededRandom, SystemClock};
-use protocol::LEADER;
 use protocol::error::complete;
 use protocol::lifetimes::{self, LIFETIMES};
 use protocol::shards::Shards;
-use protocol::small::LedShards;
-use protocol::v1::transaction_status_response::State;
 use protocol::{ids, v1};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::{Response, Status};
-use tracing::Instrument;
-use types::{Error, Outcome, Result, TxnId};
+use tokio::time::Instant;
+use tonic::Response;
+use types::{Error, Result, TxnId};
 
 use self::alive::Alive;
-use self::failure::{Meaning, Next, Progress, meaning};
-use self::greeting::silence;
 use self::leader::Heard;
 use self::losses::Losses;
 use self::names::Anchors;
 use self::nodes::{Node, Nodes, Transport};
 use self::stream::{Open, Patience, received};
 use crate::keyspace::Keyspace;
-use crate::observe::Call;
 use crate::options::Options;
 
 /// How long a new watch is retried on a server that is busy.
@@ -127,71 +108,6 @@ struct Database {
     lease: Duration,
 }
 
-/// A call in progress, from its first attempt to its last.
-pub(crate) struct Pending<'r> {
-    remote: &'r Remote,
-    name: &'static str,
-    began: Instant,
-    /// Time limit for one answer.
-    patience: Duration,
-    /// How long the call is retried on a server that is busy.
-    busy_max: Duration,
-    /// Where the first attempt goes, if another node is nearer to its keys than that in use.
-    near: Option<Arc<Node>>,
-    /// When the first of the latest attempts that reached no server failed; `None` if the last
-    /// attempt reached one.
-    absent_since: Option<Instant>,
-    progress: Progress,
-}
-
-impl Pending<'_> {
-    fn left(&self) -> Duration {
-        let Options { timeout, reconnect_timeout, .. } = self.remote.options;
-        let left = timeout.saturating_sub(self.began.elapsed());
-        self.absent_since
-            .map_or(left, |since| left.min(reconnect_timeout.saturating_sub(since.elapsed())))
-    }
-
-    fn begin_attempt(&mut self) {
-        self.progress.attempts += 1;
-        self.progress.is_short = self.left() < self.patience;
-    }
-
-    /// Records whether the attempt reached a server.
-    fn note_absence(&mut self, failed: &Meaning) {
-        let Meaning::Unsent(error) = failed else {
-            self.absent_since = None;
-            return;
-        };
-        self.absent_since.get_or_insert_with(Instant::now);
-        if let Some(observer) = &self.remote.options.observer {
-            observer.found_nobody(&self.so_far(Some(error)));
-        }
-    }
-
-    fn so_far<'c>(&self, failure: Option<&'c Error>) -> Call<'c> {
-        let (took, attempts) = (self.began.elapsed(), self.progress.attempts.max(1));
-        Call { name: self.name, took, attempts, failure }
-    }
-
-    /// Restarts the time limit of the call.
-    fn begin_anew(&mut self) {
-        (self.began, self.progress) = (Instant::now(), Progress::default());
-    }
-
-    /// Reports the call to the observer, and returns its result.
-    fn end<T>(self, result: Result<T>) -> Result<T> {
-        // The next message of an open stream does not count as a call.
-        let was_made = self.progress.attempts > 0 || result.is_err();
-        if let Some(observer) = &self.remote.options.observer
-            && was_made
-        {
-            observer.call_ended(&self.so_far(result.as_ref().err()));
-        }
-        result
-    }
-}
-
 impl Remote {
     /// Connects to one of the servers.
     ///
@@ -227,159 +143,6 @@ impl Remote {
         })
     }
 
-    async fn answer<A>(
-        &self,
-        node: &Node,
-        limit: Duration,
-        asked: impl Future<Output = std::result::Result<Response<A>, Status>>,
-    ) -> std::result::Result<A, Meaning> {
-        match timeout(limit, asked).await {
-            Ok(Ok(answer)) => {
-                if let Some(leader) = answer.metadata().get(LEADER).and_then(|it| it.to_str().ok())
-                {
-                    self.hear_of_leader(leader);
-                }
-                if let Some(LedShards(shards)) = LedShards::in_answer(&answer) {
-                    self.hear_of_shards(shards);
-                }
-                Ok(answer.into_inner())
-            }
-            Ok(Err(status)) => {
-                self.losses.note(&status);
-                Err(meaning(&status, &node.address))
-            }
-            Err(_) => Err(Meaning::silent(&node.address, limit)),
-        }
-    }
-
-    fn begin_call(&self, name: &'static str) -> Pending<'_> {
-        let patience = self.options.answer_timeout;
-        Pending {
-            remote: self,
-            name,
-            began: Instant::now(),
-            patience,
-            busy_max: self.options.timeout,
-            near: None,
-            absent_since: None,
-            progress: Progress::default(),
-        }
-    }
-
-    /// Sends a request until it is answered or the call's time limit is over. `send` makes the
-    /// request again for each attempt.
-    async fn attempt<A, F>(
-        &self,
-        pending: &mut Pending<'_>,
-        mut send: impl FnMut(&Node) -> F,
-    ) -> Result<A>
-    where
-        F: Future<Output = std::result::Result<Response<A>, Status>>,
-    {
-        let span = tracing::debug_span!("holm", call = pending.name);
-        // What is rare is boxed, because the future of each call has room for all of it.
-        let answered = async {
-            loop {
-                let node = pending.near.take().unwrap_or_else(|| self.nodes.in_use());
-                pending.begin_attempt();
-                let met = match node.is_known.load(Ordering::Acquire) {
-                    true => Ok(()),
-                    false => Box::pin(self.meet(&node, pending.left())).await,
-                };
-                // The request itself was not sent yet, whatever the greeting failed with.
-                let met = match met {
-                    Err(Meaning::Silent(error)) => {
-                        let silence = Box::pin(silence(error, pending.began.elapsed()));
-                        Err(Meaning::Unsent(pending.progress.unanswered(silence.await)))
-                    }
-                    Err(Meaning::Lost(error) | Meaning::Proxied(error)) => {
-                        Err(Meaning::Unsent(error))
-                    }
-                    Err(Meaning::Failed(error) | Meaning::Barred(error)) => {
-                        Err(Meaning::Refused(error))
-                    }
-                    met => met,
-                };
-                if met.is_ok() {
-                    pending.absent_since = None;
-                }
-                let limit = pending.patience.min(pending.left());
-                let failed = match met {
-                    Ok(()) => match self.answer(&node, limit, send(&node)).await {
-                        Ok(answer) => return Ok(answer),
-                        Err(failed) => failed,
-                    },
-                    Err(failed) => failed,
-                };
-                Box::pin(self.recover(pending, &node, failed)).await?;
-            }
-        };
-        answered.instrument(span).await
-    }
-
-    /// Pauses before the next attempt, or returns the error if there is to be none.
-    async fn recover(&self, pending: &mut Pending<'_>, node: &Node, failed: Meaning) -> Result<()> {
-        let is_behind = matches!(failed, Meaning::Refused(Error::InTheFuture { .. }));
-        if is_behind || matches!(failed, Meaning::Unsent(_) | Meaning::Lost(_) | Meaning::Silent(_))
-        {
-            // By the time that the address responds again, another server may listen there.
-            node.has_failed();
-        }
-        if !matches!(failed, Meaning::Refused(_) | Meaning::Failed(_) | Meaning::Busy(..)) {
-            // It may lead nothing any more, and not know who does.
-            self.shards.forget(|near| near.address == node.address);
-        }
-        pending.note_absence(&failed);
-        let left = match failed {
-            Meaning::Busy(..) => pending.busy_max.saturating_sub(pending.began.elapsed()),
-            _ => pending.left(),
-        };
-        match pending.progress.after(failed, left.min(pending.left()), self.random()) {
-            Next::End(error) => Err(error),
-            Next::Again(pause, whom) => {
-                tracing::debug!(call = pending.name, to = node.address, ?whom, "asks again");
-                self.nodes.turn_to(whom, node);
-                if !pause.is_zero() {
-                    sleep(pause).await;
-                }
-                Ok(())
-            }
-        }
-    }
-
-    /// Returns the node that leads the shard with a key, if it is known and responds.
-    fn near(&self, keyspace: &str, key: &[u8]) -> Option<Arc<Node>> {
-        self.shards.near(keyspace, key).filter(|node| node.is_known.load(Ordering::Acquire))
-    }
-
-    /// Makes a call that is safe to repeat.
-    pub(crate) async fn call<A, F>(
-        &self,
-        name: &'static str,
-        send: impl FnMut(&Node) -> F,
-    ) -> Result<A>
-    where
-        F: Future<Output = std::result::Result<Response<A>, Status>>,
-    {
-        self.call_near(None, name, send).await
-    }
-
-    /// As [`Remote::call`], with the node to ask first.
-    async fn call_near<A, F>(
-        &self,
-        near: Option<Arc<Node>>,
-        name: &'static str,
-        send: impl FnMut(&Node) -> F,
-    ) -> Result<A>
-    where
-        F: Future<Output = std::result::Result<Response<A>, Status>>,
-    {
-        let mut pending = self.begin_call(name);
-        pending.near = near;
-        let answer = self.attempt(&mut pending, send).await;
-        pending.end(answer)
-    }
-
     /// Locks keys for a transaction. `all` are all keys that it holds or wants: after a lost
     /// answer, the next attempt releases its locks and takes all of them again, because the server
     /// may still be waiting for the first attempt. `request.number` is the number of the
@@ -412,128 +175,6 @@ impl Remote {
         });
         let locked = locked.await;
         pending.end(locked)
-    }
-
-    /// Commits a transaction with an id exactly once; see the module. `answer_at` makes the answer
-    /// for a commit timestamp, in case the server's own answer is lost.
-    ///
-    /// # Errors
-    /// The server's refusal: nothing was written, and nothing will be. `OutcomeUnknown` if the
-    /// outcome could not be determined in time.
-    pub(crate) async fn commit<A, F>(
-        &self,
-        name: &'static str,
-        (id, anchor): (TxnId, Option<v1::Anchor>),
-        send: impl FnMut(&Node) -> F,
-        answer_at: impl Fn(Timestamp) -> A,
-    ) -> Result<A>
-    where
-        F: Future<Output = std::result::Result<Response<A>, Status>>,
-    {
-        let mut pending = self.begin_call(name);
-        pending.near = anchor.as_ref().and_then(|it| self.near(&it.keyspace, &it.key));
-        let answer_at = |ts| Some(answer_at(ts));
-        let named = (id, anchor);
-        let answer = self.commit_once(&mut pending, named, send, |_| None, answer_at).await;
-        pending.end(answer)
-    }
-
-    /// `unsure` returns the commit timestamp of an answer if the server may have no record of the
-    /// transaction: one that wrote nothing leaves none, and a late attempt of it might still write
-    /// something. `answer_at` makes the answer for a commit timestamp, if the client can make it
-    /// without the server.
-    async fn commit_once<A, F>(
-        &self,
-        pending: &mut Pending<'_>,
-        (id, anchor): (TxnId, Option<v1::Anchor>),
-        mut send: impl FnMut(&Node) -> F,
-        unsure: impl Fn(&A) -> Option<Timestamp>,
-        answer_at: impl Fn(Timestamp) -> Option<A>,
-    ) -> Result<A>
-    where
-        F: Future<Output = std::result::Result<Response<A>, Status>>,
-    {
-        let mut was_committed = false;
-        loop {
-            let answer = self.attempt(pending, &mut send).await;
-            let ts = answer.as_ref().ok().and_then(&unsure);
-            if !pending.progress.is_in_doubt || answer.is_ok() && ts.is_none() {
-                return answer;
-            }
-            let unknown = |what: String| {
-                anchor.iter().for_each(|anchor| self.anchors.remember(id, anchor.clone()));
-                Err(Error::OutcomeUnknown { id, what })
-            };
-            let what = || match &answer {
-                Ok(_) => "an earlier attempt may be on its way".to_string(),
-                Err(refused) => refused.to_string(),
-            };
-            if pending.progress.is_late {
-                return unknown(what());
-            }
-            match Box::pin(self.ask_status(pending, id, anchor.clone(), true)).await {
-                // Now the transaction is settled, so the answer is final.
-                Ok(Some(Outcome::Aborted)) => return answer,
-                Ok(Some(Outcome::Committed(there))) if Some(there) == ts => return answer,
-                Ok(Some(Outcome::Committed(timestamp))) => {
-                    if let Some(answer) = answer_at(timestamp) {
-                        return Ok(answer);
-                    }
-                    // The transaction has committed, so a repetition gets the answer of the first
-                    // attempt. If that fails again, the answer itself is what does not get through.
-                    if was_committed || pending.left().is_zero() {
-                        return Err(Error::AnswerLost { timestamp, what: what() });
-                    }
-                    was_committed = true;
-                }
-                Ok(None) => return unknown(what()),
-                Err(error) => return unknown(error.to_string()),
-            }
-        }
-    }
-
-    /// Returns the outcome of a transaction.
-    pub(crate) fn outcome(&self, id: TxnId, settle: bool) -> Boxed<'_, Result<Option<Outcome>>> {
-        Box::pin(async move {
-            let mut pending = self.begin_call("transaction_status");
-            let anchor = self.anchors.find(id);
-            let outcome = self.ask_status(&mut pending, id, anchor, settle).await;
-            pending.end(outcome)
-        })
-    }
-
-    /// Returns the outcome of a transaction, after aborting it if it has not committed.
-    pub(crate) async fn settle(&self, id: TxnId) -> Result<Outcome> {
-        let settled = self.outcome(id, true).await?;
-        settled.ok_or_else(|| Error::Server { what: "it settled nothing".into() })
-    }
-
-    async fn ask_status(
-        &self,
-        pending: &mut Pending<'_>,
-        id: TxnId,
-        anchor: Option<v1::Anchor>,
-        settle: bool,
-    ) -> Result<Option<Outcome>> {
-        let id = Some(to_wire(id));
-        let request = v1::TransactionStatusRequest { route: None, id, settle, anchor };
-        // A server or proxy without room for a commit usually has room for this small call.
-        let throttled = std::mem::take(&mut pending.progress.throttled);
-        let status = self.attempt(pending, |node| {
-            let (mut client, request) = (node.client(), request.clone());
-            async move { client.transaction_status(request).await }
-        });
-        let status = status.await;
-        pending.progress.throttled = throttled;
-        let status = status?;
-        Ok(match status.state() {
-            State::Open => None,
-            State::Committed => {
-                self.heard(status.commit_ts);
-                Some(Outcome::Committed(Timestamp::from_raw(status.commit_ts)))
-            }
-            State::Aborted => Some(Outcome::Aborted),
-        })
     }
 
     /// Returns the newest timestamp.

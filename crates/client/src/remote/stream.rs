@@ -11,9 +11,10 @@ use tokio_stream::StreamExt;
 use tonic::{Response, Status, Streaming};
 use types::Result;
 
+use super::Remote;
+use super::call::Pending;
 use super::failure::{Meaning, meaning};
 use super::nodes::{Lease, Node, Transport};
-use super::{Pending, Remote};
 
 /// Time after which a break of a stream counts as a new failure, so that the call's time limit
 /// restarts.

@@ -5,7 +5,8 @@ use protocol::v1::operation::Action;
 use server::{Server, ServerOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tonic::Code;
+use tonic::{Code, Status};
+use types::Outcome;
 use types::storage::Error as StorageError;
 
 use super::failure::Whom;
