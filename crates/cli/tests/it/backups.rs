@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::bed::{Bed, Said};
 use crate::cluster::{three, wait_for};
 use crate::served::Served;
-use crate::shards::leaders;
+use crate::sharded::leaders;
 
 /// Writes rows of a kilobyte that do not compress.
 fn fill(bed: &Bed, db: &str, rows: u64) {

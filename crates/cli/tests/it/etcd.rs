@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::bed::Bed;
 use crate::cluster::{can_lose, node, three_in, until, wait_for};
-use crate::shards::leaders;
+use crate::sharded::leaders;
 
 fn post(address: &str, path: &str, body: &Value) -> Value {
     let (mut stream, body) = (TcpStream::connect(address).unwrap(), body.to_string());

@@ -7,7 +7,7 @@ use holm_client::{Answer, Batch, Database, Error, KeyRange, Keyspace, WatchFrom}
 
 use crate::bed::Bed;
 use crate::cluster::{PATIENCE, three, wait_for};
-use crate::shards::leaders;
+use crate::sharded::leaders;
 
 /// Shards of 64 buckets on three nodes.
 const SHARDS: usize = 8;

@@ -7,7 +7,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::bed::Bed;
 use crate::cluster::{three, wait_for};
-use crate::shards::{in_three_shards, leaders};
+use crate::sharded::{in_three_shards, leaders};
 use crate::steady::{commit, in_steady_shards};
 
 /// Time for the other nodes to hear of a lock, which no call shows. A commit in several shards that

@@ -21,6 +21,7 @@ mod merges;
 mod monitoring;
 mod moves;
 mod open_files;
+mod raw_calls;
 mod readme;
 mod recover;
 mod released;
@@ -28,6 +29,7 @@ mod removals;
 #[path = "../../../client/tests/it/runner.rs"]
 mod runner;
 mod served;
+mod sharded;
 mod shards;
 mod sim;
 mod steady;

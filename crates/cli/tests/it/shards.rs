@@ -5,46 +5,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{
-    Answer, Batch, Database, Durability, Error, KeyRange, Keyspace, Outcome, TxnId, WatchFrom,
+    Answer, Batch, Database, Durability, Error, KeyRange, Outcome, TxnId, WatchFrom,
 };
-use protocol::ids::home_of_client;
-use protocol::v1;
-use protocol::v1::database_client::DatabaseClient;
-use protocol::v1::operation::Action;
-use serde_json::Value;
 use tokio::task::JoinSet;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, can_lose, node, three, three_in, until, wait_for};
+use crate::cluster::{PATIENCE, can_lose, node, three, until, wait_for};
 use crate::served::Served;
+use crate::sharded::{in_three_shards, leaders, spread, three_with_shards};
 use crate::steady::{commit, in_steady_shards};
-
-/// Waits until each shard has a leader, and returns the leaders.
-pub(crate) fn leaders(bed: &Bed, of: &Served, shards: usize) -> Vec<u64> {
-    wait_for(|| {
-        let said = bed.holm(&["--db", &of.url(), "cluster", "shards", "-o", "json"], b"");
-        let seen: Value = serde_json::from_slice(&said.out).unwrap_or_default();
-        let found = seen["shards"].as_array().cloned().unwrap_or_default();
-        let leaders: Vec<_> = found.iter().filter_map(|it| it["leader"].as_u64()).collect();
-        if leaders.len() == shards && !leaders.contains(&0) { Ok(leaders) } else { Err(seen) }
-    })
-}
-
-/// Waits until each of three nodes leads one of three shards.
-fn spread(bed: &Bed, of: &Served) {
-    spread_evenly(bed, of, 3);
-}
-
-/// Waits until each of three nodes leads a third of the shards.
-pub(crate) fn spread_evenly(bed: &Bed, of: &Served, shards: usize) {
-    wait_for(|| {
-        let leaders = leaders(bed, of, shards);
-        let led = |node| leaders.iter().filter(|leader| **leader == node).count();
-        if [1, 2, 3].map(led) == [shards / 3; 3] { Ok(()) } else { Err(leaders.into()) }
-    });
-}
 
 #[test]
 fn a_database_in_shards_answers_at_every_node_as_a_whole_one() {
@@ -124,42 +93,10 @@ fn a_new_keyspace_is_split_before_it_has_rows() {
     assert_eq!(rows, "a\nh\nr\n");
 }
 
-/// Runs a test on a database whose keys `a` to `z` are in the shards 2, 3 (from `h`) and 4 (from
-/// `q`), through each node.
-pub(crate) fn in_three_shards(test: impl AsyncFn(Database, Keyspace)) {
-    in_shards(&["h", "q"], test);
-}
-
-/// The same with shards that begin at these keys.
-pub(crate) fn in_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace)) {
-    let bed = Bed::new();
-    // The third one commits in two phases: no client can tell, and both can meet.
-    let nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
-    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    for key in splits {
-        bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
-    }
-    spread_evenly(&bed, &nodes[0], splits.len() + 1);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for node in &nodes {
-        runtime.block_on(async {
-            let db = Database::open(&node.url()).await.unwrap();
-            let keyspace = db.keyspace("default").await.unwrap();
-            db.transact(async |txn| txn.delete_range(&keyspace, .."h").await).await.unwrap();
-            test(db, keyspace).await;
-        });
-    }
-}
-
 #[test]
 fn a_client_that_has_met_the_leaders_of_shards_needs_its_first_node_no_more() {
     let bed = Bed::new();
-    let [first, _second, _third] = three(&bed);
-    bed.ok(&["--db", &first.url(), "put", "a", "1"]);
-    for key in ["h", "q"] {
-        bed.ok(&["--db", &first.url(), "cluster", "split", key]);
-    }
-    spread(&bed, &first);
+    let [first, _second, _third] = three_with_shards(&bed, &["h", "q"]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let db = Database::open(&first.url()).await.unwrap();
@@ -466,124 +403,6 @@ fn a_batch_in_several_shards_gets_its_turn_at_a_hot_key() {
     assert_eq!(bed.ok(&["--db", &url, "get", "a"]), "20\n");
 }
 
-/// Repeats a call of the protocol as clients do: the leader of a shard may change at any time.
-async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
-    for _ in 0..PATIENCE.as_millis() / 50 {
-        match call().await {
-            Err(status) if status.code() == Code::Unavailable => {}
-            answer => return answer,
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    call().await
-}
-
-async fn now(client: &mut DatabaseClient<Channel>) -> u64 {
-    let begun = patiently(async || client.begin(v1::BeginRequest::default()).await);
-    begun.await.unwrap().get_ref().read_ts
-}
-
-/// The client of Rust never sends these.
-#[test]
-fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
-    let bed = Bed::new();
-    let nodes = three(&bed);
-    let url = nodes[0].url();
-    ["a", "b", "r", "s"].iter().for_each(|key| _ = bed.ok(&["--db", &url, "put", key, "1"]));
-    bed.ok(&["--db", &url, "cluster", "split", "h"]);
-    // Then no leadership is about to move: the next leader would not know of a rollback.
-    wait_for(|| match leaders(&bed, &nodes[0], 2) {
-        both if both[0] != both[1] => Ok(()),
-        both => Err(both.into()),
-    });
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let address = Endpoint::from_shared(format!("http://{}", nodes[0].address)).unwrap();
-        let mut client = DatabaseClient::new(address.connect().await.unwrap());
-        let (keyspace, since) = ("default".to_string(), Some(0));
-        let scan =
-            v1::ScanRequest { keyspace, since, limit: 1, reverse: true, ..Default::default() };
-        let keys = patiently(async || {
-            let (mut batches, mut keys) = (client.scan(scan.clone()).await?.into_inner(), vec![]);
-            while let Some(batch) = batches.message().await? {
-                keys.extend(batch.rows.into_iter().map(|row| row.key));
-            }
-            Ok(keys)
-        });
-        assert_eq!(keys.await.unwrap(), ["a", "b", "r", "s"]);
-
-        let start = now(&mut client).await;
-        let ends = |key: &'static str| v1::Write { key: key.into(), value: Some("1".into()) };
-        let writes = ["default/b", "default/r", "default/missing"].map(ends).into();
-        let asked = v1::CommitRequest {
-            id: Some(v1::TxnId { start, home: home_of_client(7), nonce: 1 }),
-            writes: vec![v1::WriteSet { keyspace: "/lifetimes".into(), writes }],
-            anchored: true,
-            ..Default::default()
-        };
-        patiently(async || client.commit(asked.clone()).await).await.unwrap();
-
-        // A lock call that its rollback has overtaken, in shards that have had no locks.
-        let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 2 });
-        for key in ["a", "s"] {
-            let keys = vec![v1::Keys { keyspace: "default".into(), keys: vec![key.into()] }];
-            let late = v1::LockKeysRequest { id, keys, number: 1, ..Default::default() };
-            let locked = patiently(async || {
-                client.rollback(v1::RollbackRequest { id, route: None }).await?;
-                client.lock_keys(late.clone()).await
-            });
-            assert_eq!(locked.await.unwrap_err().code(), Code::FailedPrecondition);
-        }
-    });
-    wait_for(|| match bed.ok(&["--db", &url, "scan"]) {
-        left if left == "a\t1\ns\t1\n" => Ok(()),
-        left => Err(left.into()),
-    });
-}
-
-#[test]
-fn operations_that_are_sent_twice_take_place_once() {
-    let bed = Bed::new();
-    let nodes = three(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    bed.ok(&["--db", &nodes[0].url(), "cluster", "split", "h"]);
-    leaders(&bed, &nodes[0], 2);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
-        let add = |key: &'static str, delta| v1::Operation {
-            keyspace: "default".into(),
-            action: Some(Action::Add(v1::Add { key: key.into(), delta })),
-        };
-        // The same steps would fail on what they have written.
-        let spoil = |nonce| {
-            let write = v1::Write { key: "b".into(), value: Some("no number".into()) };
-            (nonce == 2).then(|| v1::Operation { action: Some(Action::Put(write)), ..add("b", 0) })
-        };
-        let mut answers = Vec::new();
-        for (nonce, node) in [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1)] {
-            let address = format!("http://{}", nodes[node].address);
-            let connection = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
-            let mut client = DatabaseClient::new(connection);
-            let start = match answers.first() {
-                None => now(&mut client).await,
-                Some((start, _)) => *start,
-            };
-            let asked = v1::ExecuteRequest {
-                id: Some(v1::TxnId { start, home: home_of_client(7), nonce }),
-                operations: [add("b", -5), add("r", 5)].into_iter().chain(spoil(nonce)).collect(),
-                anchored: true,
-                ..Default::default()
-            };
-            let answer = patiently(async || client.execute(asked.clone()).await).await;
-            answers.push((start, answer.unwrap().into_inner()));
-        }
-        let (first, last) = (&answers[0].1, &answers[3].1);
-        assert!(answers[1..3].iter().all(|(_, again)| again == first), "{answers:?}");
-        assert_eq!(answers[4].1, *last);
-        assert!(last.commit_ts > first.commit_ts && last.results != first.results, "{answers:?}");
-    });
-    assert_eq!(bed.ok(&["--db", &nodes[0].url(), "get", "r"]), "10\n");
-}
-
 /// As on a directory, where they cannot conflict.
 #[test]
 fn transactions_that_only_write_the_same_keys_all_commit() {
@@ -621,12 +440,7 @@ fn transactions_that_only_write_the_same_keys_all_commit() {
 #[test]
 fn each_node_lists_the_sizes_of_all_shards() {
     let bed = Bed::new();
-    let nodes = three(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    for key in ["h", "q"] {
-        bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
-    }
-    spread(&bed, &nodes[0]);
+    let nodes = three_with_shards(&bed, &["h", "q"]);
     for node in &nodes {
         // A leader may change once more meanwhile.
         wait_for(|| {
@@ -671,11 +485,8 @@ fn a_watch_reaches_over_shards_that_begin_in_another_keyspace() {
 #[test]
 fn the_position_of_a_watch_in_an_idle_shard_follows_the_cluster() {
     let bed = Bed::new();
-    let nodes = three(&bed);
+    let nodes = three_with_shards(&bed, &["h", "q"]);
     let first = &nodes[0].url();
-    bed.ok(&["--db", first, "put", "a", "1"]);
-    bed.ok(&["--db", first, "cluster", "split", "h", "q"]);
-    spread_evenly(&bed, &nodes[0], 3);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let db = Database::open(first).await.unwrap();
         let rows = db.keyspace("default").await.unwrap();

@@ -10,9 +10,8 @@ use std::time::SystemTime;
 use holm_client::{Admin, Database, Error, Keyspace, Timestamp, Transaction};
 
 use crate::bed::Bed;
-use crate::cluster::three_in;
 use crate::served::Served;
-use crate::shards::{leaders, spread_evenly};
+use crate::sharded::{leaders, three_with_shards, through_each};
 
 const ATTEMPTS: u32 = 3;
 
@@ -34,13 +33,7 @@ pub(crate) async fn commit(txn: Transaction) -> Result<Timestamp, Error> {
 pub(crate) fn on_steady_nodes(splits: &[&str], test: impl Fn(&[Served])) {
     for attempt in 1..=ATTEMPTS {
         let bed = Bed::new();
-        // The third one commits in two phases: no client can tell, and both can meet.
-        let mut nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
-        bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-        for key in splits {
-            bed.ok(&["--db", &nodes[0].url(), "cluster", "split", key]);
-        }
-        spread_evenly(&bed, &nodes[0], splits.len() + 1);
+        let mut nodes = three_with_shards(&bed, splits);
         let began = SystemTime::now();
         let Err(failure) = catch_unwind(AssertUnwindSafe(|| test(&nodes[..]))) else { return };
         // An election may be under way.
@@ -57,14 +50,8 @@ pub(crate) fn on_steady_nodes(splits: &[&str], test: impl Fn(&[Served])) {
 /// The same through each node.
 pub(crate) fn in_steady_shards(splits: &[&str], test: impl AsyncFn(Database, Keyspace, Admin)) {
     on_steady_nodes(splits, |nodes| {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        for node in nodes {
-            runtime.block_on(async {
-                let db = Database::open(&node.url()).await.unwrap();
-                let keyspace = db.keyspace("default").await.unwrap();
-                db.transact(async |txn| txn.delete_range(&keyspace, .."h").await).await.unwrap();
-                test(db, keyspace, Admin::new(&node.url()).unwrap()).await;
-            });
-        }
+        through_each(nodes, async |db, keys, node| {
+            test(db, keys, Admin::new(&node.url()).unwrap()).await;
+        });
     });
 }

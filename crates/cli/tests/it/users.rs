@@ -6,7 +6,7 @@ use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair,
 use crate::bed::{Bed, Said};
 use crate::cluster::{three, wait_for};
 use crate::served::Served;
-use crate::shards::leaders;
+use crate::sharded::leaders;
 
 const PASSWORD: &str = "correct horse";
 

@@ -1,0 +1,131 @@
+//! Calls of the protocol that the client of Rust never makes, on clusters with several shards.
+
+use std::time::Duration;
+
+use protocol::ids::home_of_client;
+use protocol::v1;
+use protocol::v1::database_client::DatabaseClient;
+use protocol::v1::operation::Action;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
+
+use crate::bed::Bed;
+use crate::cluster::{PATIENCE, three, wait_for};
+use crate::sharded::leaders;
+
+/// Repeats a call of the protocol as clients do: the leader of a shard may change at any time.
+async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
+    for _ in 0..PATIENCE.as_millis() / 50 {
+        match call().await {
+            Err(status) if status.code() == Code::Unavailable => {}
+            answer => return answer,
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    call().await
+}
+
+async fn now(client: &mut DatabaseClient<Channel>) -> u64 {
+    let begun = patiently(async || client.begin(v1::BeginRequest::default()).await);
+    begun.await.unwrap().get_ref().read_ts
+}
+
+#[test]
+fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let url = nodes[0].url();
+    ["a", "b", "r", "s"].iter().for_each(|key| _ = bed.ok(&["--db", &url, "put", key, "1"]));
+    bed.ok(&["--db", &url, "cluster", "split", "h"]);
+    // Then no leadership is about to move: the next leader would not know of a rollback.
+    wait_for(|| match leaders(&bed, &nodes[0], 2) {
+        both if both[0] != both[1] => Ok(()),
+        both => Err(both.into()),
+    });
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let address = Endpoint::from_shared(format!("http://{}", nodes[0].address)).unwrap();
+        let mut client = DatabaseClient::new(address.connect().await.unwrap());
+        let (keyspace, since) = ("default".to_string(), Some(0));
+        let scan =
+            v1::ScanRequest { keyspace, since, limit: 1, reverse: true, ..Default::default() };
+        let keys = patiently(async || {
+            let (mut batches, mut keys) = (client.scan(scan.clone()).await?.into_inner(), vec![]);
+            while let Some(batch) = batches.message().await? {
+                keys.extend(batch.rows.into_iter().map(|row| row.key));
+            }
+            Ok(keys)
+        });
+        assert_eq!(keys.await.unwrap(), ["a", "b", "r", "s"]);
+
+        let start = now(&mut client).await;
+        let ends = |key: &'static str| v1::Write { key: key.into(), value: Some("1".into()) };
+        let writes = ["default/b", "default/r", "default/missing"].map(ends).into();
+        let asked = v1::CommitRequest {
+            id: Some(v1::TxnId { start, home: home_of_client(7), nonce: 1 }),
+            writes: vec![v1::WriteSet { keyspace: "/lifetimes".into(), writes }],
+            anchored: true,
+            ..Default::default()
+        };
+        patiently(async || client.commit(asked.clone()).await).await.unwrap();
+
+        // A lock call that its rollback has overtaken, in shards that have had no locks.
+        let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 2 });
+        for key in ["a", "s"] {
+            let keys = vec![v1::Keys { keyspace: "default".into(), keys: vec![key.into()] }];
+            let late = v1::LockKeysRequest { id, keys, number: 1, ..Default::default() };
+            let locked = patiently(async || {
+                client.rollback(v1::RollbackRequest { id, route: None }).await?;
+                client.lock_keys(late.clone()).await
+            });
+            assert_eq!(locked.await.unwrap_err().code(), Code::FailedPrecondition);
+        }
+    });
+    wait_for(|| match bed.ok(&["--db", &url, "scan"]) {
+        left if left == "a\t1\ns\t1\n" => Ok(()),
+        left => Err(left.into()),
+    });
+}
+
+#[test]
+fn operations_that_are_sent_twice_take_place_once() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
+    bed.ok(&["--db", &nodes[0].url(), "cluster", "split", "h"]);
+    leaders(&bed, &nodes[0], 2);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let add = |key: &'static str, delta| v1::Operation {
+            keyspace: "default".into(),
+            action: Some(Action::Add(v1::Add { key: key.into(), delta })),
+        };
+        // The same steps would fail on what they have written.
+        let spoil = |nonce| {
+            let write = v1::Write { key: "b".into(), value: Some("no number".into()) };
+            (nonce == 2).then(|| v1::Operation { action: Some(Action::Put(write)), ..add("b", 0) })
+        };
+        let mut answers = Vec::new();
+        for (nonce, node) in [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1)] {
+            let address = format!("http://{}", nodes[node].address);
+            let connection = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+            let mut client = DatabaseClient::new(connection);
+            let start = match answers.first() {
+                None => now(&mut client).await,
+                Some((start, _)) => *start,
+            };
+            let asked = v1::ExecuteRequest {
+                id: Some(v1::TxnId { start, home: home_of_client(7), nonce }),
+                operations: [add("b", -5), add("r", 5)].into_iter().chain(spoil(nonce)).collect(),
+                anchored: true,
+                ..Default::default()
+            };
+            let answer = patiently(async || client.execute(asked.clone()).await).await;
+            answers.push((start, answer.unwrap().into_inner()));
+        }
+        let (first, last) = (&answers[0].1, &answers[3].1);
+        assert!(answers[1..3].iter().all(|(_, again)| again == first), "{answers:?}");
+        assert_eq!(answers[4].1, *last);
+        assert!(last.commit_ts > first.commit_ts && last.results != first.results, "{answers:?}");
+    });
+    assert_eq!(bed.ok(&["--db", &nodes[0].url(), "get", "r"]), "10\n");
+}
