@@ -38,8 +38,8 @@ use crate::replica::{Offspring, Replica};
 use crate::state::{FIRST_TERM, Kept, ReplicaState, parts_of, state_key};
 
 /// Maximum number of messages that are kept for groups that the node does not know yet: requests
-/// for votes after some splits.
-const EARLY_MAX: usize = 64;
+/// for votes after some splits. Further groups ask again, and get their turn later.
+const EARLY_MAX: usize = 1024;
 
 /// Time that a split gets to arrive here after such a request, in election timeouts. After that, a
 /// snapshot has brought this node past the split.
@@ -95,8 +95,13 @@ impl Node {
             known.bytes = bytes.clone();
             return known.since.after(patience) <= self.now;
         }
-        self.early.truncate(EARLY_MAX - 1);
-        self.early.push_front(Early { group, from, bytes: bytes.clone(), since: self.now });
+        // Only one that is no longer asked for gives way, or none might stay until it is overdue.
+        if self.early.len() == EARLY_MAX {
+            self.early.pop_back_if(|oldest| oldest.since.after(2 * patience) <= self.now);
+        }
+        if self.early.len() < EARLY_MAX {
+            self.early.push_front(Early { group, from, bytes: bytes.clone(), since: self.now });
+        }
         false
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster::{FIRST_GROUP, Input, Node, Output, ReplicaOptions, Request, VERSION};
 use env::{SeededRandom, SimDisk};
-use raft::{ReplicaId, Ticks};
+use raft::{Body, LogIndex, Message, Position, ReplicaId, Term, Ticks};
 
 use crate::crashes::{blind, key};
 
@@ -284,4 +284,22 @@ fn a_snapshot_is_given_up_if_its_receiver_stays_away() {
     run(&mut group, 200, true);
     let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
     assert_eq!(LATE.map(applied), [applied(leader); 2]);
+}
+
+/// A snapshot has taken a node past the splits that made these groups. Each request pushed an older
+/// one out, so that none got old enough to be answered, and the groups had no leaders.
+#[test]
+fn a_node_votes_in_any_number_of_groups_that_it_does_not_know() {
+    let mut node = open(&Arc::new(SimDisk::new()), 1, 7, 0);
+    let timeout = ReplicaOptions::small(ReplicaId(1), &REPLICAS, 7).raft.election_timeout_ticks;
+    let (from, last) = (ReplicaId(2), Position { index: LogIndex(9), term: Term(3) });
+    let message = Message { from, to: ReplicaId(1), term: Term(3), body: Body::PreVote { last } };
+    let mut bytes = Vec::new();
+    raft::codec::encode_message(&message, &mut bytes);
+    let groups = FIRST_GROUP + 1..FIRST_GROUP + 1100;
+    for round in 0..10 {
+        let ask = |group| Input::Message { group, from, bytes: bytes.clone().into() };
+        node.step_all(Ticks(round * timeout), groups.clone().map(ask), &mut Vec::new());
+    }
+    assert_eq!(groups.filter(|group| node.replica(*group).is_none()).count(), 0);
 }
