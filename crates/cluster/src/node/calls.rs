@@ -48,8 +48,8 @@ pub(super) enum Purpose {
     Commit { txn: u64 },
     /// A group of this node wants to know how a transaction has ended.
     Outcome { group: u64, txn: TxnId },
-    /// The same, if it has ended already.
-    Look { group: u64, txn: TxnId },
+    /// The same, without aborting one that has not ended.
+    OutcomeSoFar { group: u64, txn: TxnId },
     /// It has committed: the group wants to know whether with the part that is promised here.
     Part { group: u64, txn: TxnId },
     /// A group of this node has the record of a transaction, and wants to know whether all parts of
@@ -183,7 +183,7 @@ impl Node {
     fn send_call(&mut self, id: u64, out: &mut Vec<Output>) {
         let Some(mut open) = self.calls.open.remove(&id) else { return };
         match open.purpose {
-            Purpose::Notice | Purpose::Look { .. } | Purpose::Part { .. }
+            Purpose::Notice | Purpose::OutcomeSoFar { .. } | Purpose::Part { .. }
                 if open.tries >= NOTICES_MAX =>
             {
                 return;
@@ -381,7 +381,9 @@ impl Node {
                     }
                     Purpose::Confirm { group, txn } => self.confirmed(group, txn, response, out),
                     Purpose::Outcome { group, txn } => self.end_here(group, txn, response, out),
-                    Purpose::Look { group, txn } => self.looked(group, txn, response, out),
+                    Purpose::OutcomeSoFar { group, txn } => {
+                        self.end_if_recorded(group, txn, response, out)
+                    }
                     Purpose::Part { group, txn } => {
                         if let Response::Ended(Some(outcome)) = response
                             && let Request::HadPart { keys, .. } = request

@@ -352,7 +352,7 @@ impl Node {
                     let key = record_key(anchor.as_ref());
                     let purpose = match may_abort {
                         true => Purpose::Outcome { group, txn },
-                        false => Purpose::Look { group, txn },
+                        false => Purpose::OutcomeSoFar { group, txn },
                     };
                     let status = Request::Status { txn, anchor, abort_if_absent: may_abort };
                     self.call(key, status, purpose, out);
@@ -426,9 +426,9 @@ impl Node {
         self.notify_replica(group, Request::End { txn, outcome, keys }, out);
     }
 
-    /// Ends the promise of a group of this node if a look has found its record. No other answer
+    /// Ends the promise of a group of this node if its record was found early. No other answer
     /// counts: "too old" need not be in the log.
-    pub(super) fn looked(
+    pub(super) fn end_if_recorded(
         &mut self,
         group: u64,
         txn: TxnId,

@@ -12,8 +12,8 @@
 //! theirs. A group that has no promise then refuses the part for good.
 //!
 //! That question may abort a transaction that is only slow, so it comes late. Before, the leader
-//! looks once whether the record is there already: nothing else tells it of a promise that a
-//! repeated commit has made after the end.
+//! asks once in a way that aborts nothing, whether the record is there already: nothing else tells
+//! it of a promise that a repeated commit has made after the end.
 //!
 //! The group with the record remembers which transactions have parts elsewhere, and its leader ends
 //! the promises. Only then may the record expire: a promise that still asks for it was made too
@@ -92,7 +92,8 @@ pub(super) struct Known {
 struct Watched {
     /// Since when the leader has known of it, or has last asked how it ended.
     since: Ticks,
-    has_looked: bool,
+    /// It has asked for the record at least once.
+    has_asked: bool,
     /// It is no part of a commit. So its age says nothing about the time that commits need.
     is_left_over: bool,
 }
@@ -109,8 +110,8 @@ impl Known {
 /// The longest time for a transaction to end before others ask for it, in election timeouts.
 const PATIENCE_MAX: u64 = 8;
 
-/// The record of a promise is looked for after this part of an election timeout, at the earliest.
-const LOOK_DIVISOR: u64 = 8;
+/// The early question for the record of a promise waits at least this part of an election timeout.
+const EARLY_DIVISOR: u64 = 8;
 
 /// Number of finished transactions that are forgotten together, without waiting for more.
 const FINISHED_MAX: usize = 64;
@@ -324,7 +325,7 @@ impl Replica {
             self.known.promises.clear();
             return Vec::new();
         }
-        let (now, patience, look_ticks) = (self.now, self.patience(), self.look_ticks());
+        let (now, patience, early_ticks) = (self.now, self.patience(), self.early_ticks());
         let hurried = self.shard().map(|shard| shard.take_hurried()).unwrap_or_default();
         let (promises, lasted) = (&self.state.promises, &mut self.known.lasted_ticks);
         self.known.promises.retain(|txn, watched| {
@@ -336,14 +337,14 @@ impl Replica {
         });
         let (mut overdue, mut is_any_late) = (Vec::new(), false);
         for (txn, (since, part)) in promises {
-            let new = Watched { since: now, has_looked: false, is_left_over: false };
+            let new = Watched { since: now, has_asked: false, is_left_over: false };
             let watched = self.known.promises.entry(*txn).or_insert(new);
             let is_late = watched.since.after(patience) <= now;
             let may_abort = is_late || hurried.contains(txn);
-            if !may_abort && (watched.has_looked || now < watched.since.after(look_ticks)) {
+            if !may_abort && (watched.has_asked || now < watched.since.after(early_ticks)) {
                 continue;
             }
-            watched.has_looked = true;
+            watched.has_asked = true;
             if is_late {
                 (watched.since, *lasted, is_any_late) = (now, patience.max(*lasted), true);
             }
@@ -370,8 +371,8 @@ impl Replica {
 
     /// Returns when a promise is overdue next.
     pub(super) fn overdue_at(&self) -> Option<Ticks> {
-        let (patience, look_ticks) = (self.patience(), self.look_ticks());
-        let due = |it: &Watched| it.since.after(if it.has_looked { patience } else { look_ticks });
+        let (patience, early_ticks) = (self.patience(), self.early_ticks());
+        let due = |it: &Watched| it.since.after(if it.has_asked { patience } else { early_ticks });
         let first = self.known.promises.values().map(due).min();
         let is_waiting = !self.known.finished.is_empty();
         let forgets = is_waiting.then(|| self.forgets_at(FINISHED_TIMEOUTS));
@@ -445,10 +446,10 @@ impl Replica {
         }
     }
 
-    /// Returns after how long the record of a promise is looked for: later than others have ended,
+    /// Returns when the early question for the record of a promise is due: after others have ended,
     /// so that a busy cluster gets no more to do.
-    fn look_ticks(&self) -> u64 {
-        let least = self.options.raft.election_timeout_ticks / LOOK_DIVISOR;
+    fn early_ticks(&self) -> u64 {
+        let least = self.options.raft.election_timeout_ticks / EARLY_DIVISOR;
         (least + self.known.lasted_ticks).min(self.patience())
     }
 
