@@ -55,6 +55,14 @@ enum Set {
 /// Resolves `HOST:PORT` to an address.
 type Lookup = fn(&str) -> Result<SocketAddr, String>;
 
+/// The default of `shard-calls`: as its text in [`SETTINGS`], and as the number that merges go by if
+/// the setting is empty.
+const SHARD_CALLS_TEXT: &str = "100000";
+pub(crate) const SHARD_CALLS_DEFAULT: u64 = match u64::from_str_radix(SHARD_CALLS_TEXT, 10) {
+    Ok(calls) => calls,
+    Err(_) => panic!("the default is a number"),
+};
+
 /// All settings. The manual has the same table, and a test compares them.
 pub static SETTINGS: [Setting; 25] = [
     Setting {
@@ -130,7 +138,7 @@ pub static SETTINGS: [Setting; 25] = [
     Setting {
         name: "shard-calls",
         form: "NUMBER",
-        default: "100000",
+        default: SHARD_CALLS_TEXT,
         what: "The number of calls a second above which a shard of a cluster is split where half \
                of them are; empty: you split by hand",
         set: Set::Text(|config, text, _| shard_calls(text).map(|it| config.shard_calls = it)),

@@ -20,7 +20,7 @@ use tonic::Status;
 use super::busy::{Busy, Done};
 use super::shards;
 use super::usage::{Led, Meter};
-use crate::config::ShardSize;
+use crate::config::{SHARD_CALLS_DEFAULT, ShardSize};
 use crate::gateway::At;
 use crate::route::{Route, Served, no_leader};
 
@@ -33,16 +33,14 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a split that failed, for that shard.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// Takes the place of the limit of calls for merges, if shards are not split for their calls.
-const USUAL_CALLS: u64 = 100_000;
-
 /// What a shard may have before it is split.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) size: ShardSize,
     /// On how many nodes each shard is, if there are so many.
     pub(crate) copies: usize,
-    pub(crate) calls_per_s: u64,
+    /// None if shards are not split for their calls.
+    pub(crate) calls_per_s: Option<u64>,
 }
 
 impl Limits {
@@ -60,7 +58,7 @@ impl Limits {
     /// Returns the bytes and the calls far below which neighbours are merged; none if nothing would
     /// split them again when they grow.
     pub(super) fn of_merges(&self, nodes: usize) -> Option<(u64, u64)> {
-        let calls_per_s = if self.calls_per_s == u64::MAX { USUAL_CALLS } else { self.calls_per_s };
+        let calls_per_s = self.calls_per_s.unwrap_or(SHARD_CALLS_DEFAULT);
         (!matches!(self.size, ShardSize::ByHand)).then(|| (self.bytes(nodes), calls_per_s))
     }
 }
@@ -90,7 +88,7 @@ pub(crate) async fn split_the_large(
         }
         let large = largest(&led, &refused).filter(|(_, bytes)| *bytes > limits.bytes(nodes));
         let done = led.into_iter().map(|shard| shard.done).collect();
-        if let Some((done, at)) = busy.look(done, limits.calls_per_s) {
+        if let Some((done, at)) = busy.look(done, limits.calls_per_s.unwrap_or(u64::MAX)) {
             let Done { shard, calls_per_s, .. } = done;
             match split_at(&route, &node, &at).await {
                 Ok(()) => {
@@ -195,7 +193,7 @@ mod tests {
 
     #[test]
     fn shards_are_small_where_that_spreads_the_data() {
-        let mut limits = Limits { size: ShardSize::Auto, copies: 3, calls_per_s: 1 };
+        let mut limits = Limits { size: ShardSize::Auto, copies: 3, calls_per_s: None };
         assert_eq!([3, 4].map(|nodes| limits.bytes(nodes)), [4 << 30, 256 << 20]);
         limits.size = ShardSize::Above(1 << 30);
         assert_eq!([3, 4].map(|nodes| limits.bytes(nodes)), [1 << 30; 2]);

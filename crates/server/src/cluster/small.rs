@@ -132,9 +132,9 @@ mod tests {
     #[test]
     fn a_limit_that_is_turned_off_makes_no_shard_small() {
         let limits = |size, calls_per_s| Limits { size, copies: 3, calls_per_s }.of_merges(5);
-        assert_eq!(limits(ShardSize::ByHand, 500), None);
-        assert_eq!(limits(ShardSize::Above(900), 500), Some((900, 500)));
-        assert_eq!(limits(ShardSize::Above(900), u64::MAX), Some((900, 100_000)));
+        assert_eq!(limits(ShardSize::ByHand, Some(500)), None);
+        assert_eq!(limits(ShardSize::Above(900), Some(500)), Some((900, 500)));
+        assert_eq!(limits(ShardSize::Above(900), None), Some((900, 100_000)));
     }
 
     #[test]

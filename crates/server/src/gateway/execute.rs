@@ -31,7 +31,7 @@ use transaction::check::add_to_counter;
 use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
-use super::held::Held;
+use super::held::{Held, Which};
 use super::several::{Admitted, engine_key, keys_of, label};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
@@ -104,10 +104,8 @@ impl Gateway {
         let has_reads = !asked.operations.iter().all(is_blind);
         let may_have_lost = !asked.is_first && has_reads && asked.id.is_some() && writes_any;
         let keys = || (self.named_keys(&asked.operations, may_have_lost), asked.encoded_len());
-        match may_have_lost {
-            true => held.lock(shards, head, keys).await?,
-            false => held.wait(shards, head, keys).await?,
-        };
+        let which = if may_have_lost { Which::All } else { Which::Held };
+        held.lock(which, shards, head, keys).await?;
         let read_ts = match asked.id.filter(|_| !has_reads) {
             // The shard with its record asks for the time.
             Some(id) => Timestamp::from_raw(id.start),
@@ -126,7 +124,7 @@ impl Gateway {
         let id = named(asked.id).map_err(|error| to_status(&error))?;
         let is_range = |it: &v1::Operation| matches!(it.action, Some(Action::DeleteRange(_)));
         if asked.operations.iter().any(is_range) {
-            held.wait(shards, head, || keys_of(&reads, &writes)).await?;
+            held.lock(Which::Held, shards, head, || keys_of(&reads, &writes)).await?;
         }
         let commit = WideCommit {
             id,

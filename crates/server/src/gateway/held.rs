@@ -8,7 +8,8 @@
 //! This comes before the promises. A commit that waited with those would keep the holder of the
 //! lock from reading their keys. Shards without locks are not asked ([`node::Node::note_locks`]).
 //!
-//! A batch that has lost a conflict locks all keys that it names, held or not, before it reads.
+//! A batch that is not sent for the first time may have lost a conflict. It locks all keys that it
+//! names, held or not, before it reads.
 //!
 //! # Invariants
 //! * Only fairness depends on this: if a shard fails to answer, the commit goes on. So does one
@@ -27,13 +28,20 @@ use super::several::txn_id;
 use super::{At, Gateway, Head, Shard};
 use crate::service::Answered;
 
+/// Which of its keys a commit locks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Which {
+    /// Those that other transactions have locked, so that it waits for them.
+    Held,
+    /// All, so that others wait with their writes.
+    All,
+}
+
 /// The locks that a commit has waited for. They are released when this is dropped.
 pub(super) struct Held<'g> {
     gateway: &'g Gateway,
     id: Option<v1::TxnId>,
     label: String,
-    /// False if it also locks keys that no other transaction has locked.
-    only_held: bool,
     /// The shards in which it may have some.
     shards: Vec<u64>,
 }
@@ -46,53 +54,40 @@ impl Drop for Held<'_> {
 
 impl<'g> Held<'g> {
     pub(super) fn new(gateway: &'g Gateway, id: Option<v1::TxnId>, label: &str) -> Held<'g> {
-        Held { gateway, id, label: label.to_string(), only_held: true, shards: Vec::new() }
+        Held { gateway, id, label: label.to_string(), shards: Vec::new() }
     }
 
-    /// Locks keys, so that others wait with their writes. The rest is as in [`Held::wait`].
-    pub(super) async fn lock(
-        &mut self,
-        shards: &[&Shard],
-        head: &Head,
-        keys: impl FnOnce() -> (Vec<Bytes>, usize),
-    ) -> Answered<Option<Status>> {
-        self.only_held = false;
-        let locked = self.wait(shards, head, keys).await;
-        self.only_held = true;
-        locked
-    }
-
-    /// Waits until no other transaction holds the lock of a key that this one writes. `written`
-    /// returns the engine's keys and the memory that waits with them, in bytes. It is called only
-    /// if one of the shards may have locks.
+    /// Takes the locks of keys, in line with other transactions. `keys` returns the engine's keys
+    /// and the memory that waits with them, in bytes. It is called only if a shard is asked.
     ///
     /// Returns the status of a deadlock, if this transaction was chosen to end it.
     ///
     /// # Errors
     /// `Busy` if there is no such memory.
-    pub(super) async fn wait(
+    pub(super) async fn lock(
         &mut self,
+        which: Which,
         shards: &[&Shard],
         head: &Head,
-        written: impl FnOnce() -> (Vec<Bytes>, usize),
+        keys: impl FnOnce() -> (Vec<Bytes>, usize),
     ) -> Answered<Option<Status>> {
-        let (gateway, only_held) = (self.gateway, self.only_held);
+        let (gateway, only_held) = (self.gateway, which == Which::Held);
         let has_locks =
             |shard: &&&Shard| !only_held || gateway.node.may_have_locks(shard.place.shard);
         let shards: Vec<_> = shards.iter().filter(has_locks).collect();
         if shards.is_empty() {
             return Ok(None);
         }
-        let (mut written, bytes) = written();
+        let (mut all, bytes) = keys();
         let room = gateway.host.semaphores.request_bytes.enter(bytes);
         let _room = room.map_err(|error| to_status(&error))?;
         // In one order, so that commits do not end each other.
-        written.sort_unstable();
-        written.dedup();
+        all.sort_unstable();
+        all.dedup();
         for shard in shards {
-            let from = written.partition_point(|key| *key < shard.keys.start);
-            let count = written[from..].partition_point(|key| shard.keys.contains(key));
-            let keys = gateway.by_keyspace(&written[from..from + count]);
+            let from = all.partition_point(|key| *key < shard.keys.start);
+            let count = all[from..].partition_point(|key| shard.keys.contains(key));
+            let keys = gateway.by_keyspace(&all[from..from + count]);
             if keys.is_empty() {
                 continue;
             }

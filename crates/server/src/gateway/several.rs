@@ -16,7 +16,7 @@ use transaction::check::{check_key, check_value};
 use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
-use super::held::Held;
+use super::held::{Held, Which};
 use super::map::several_shards;
 use super::one::anchor_of;
 use super::{Gateway, Head, Shard};
@@ -116,7 +116,7 @@ impl Gateway {
         let mut held = Held::new(self, id, &asked.label);
         let commit = self.gather(asked, anchor.clone(), &mut call).await?;
         let written = || keys_of(&commit.reads, &commit.writes);
-        if let Some(deadlock) = held.wait(shards, head, written).await? {
+        if let Some(deadlock) = held.lock(Which::Held, shards, head, written).await? {
             // An earlier request may have committed it, or be about to.
             return self.settle(head, id, named_anchor).await?.ok_or(deadlock);
         }

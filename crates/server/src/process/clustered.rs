@@ -401,7 +401,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let limits = Limits {
             size: self.config.shard_size,
             copies: self.config.replicas,
-            calls_per_s: self.config.shard_calls.unwrap_or(u64::MAX),
+            calls_per_s: self.config.shard_calls,
         };
         let directory = self.config.db.clone();
         tokio::spawn(split_the_large(running.route(), Arc::downgrade(node), limits, directory));
