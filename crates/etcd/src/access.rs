@@ -20,9 +20,10 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-use holm_client::{Answer, Batch, KeyRange, Keyspace, Result, Transaction};
+use holm_client::{Answer, Batch, KeyRange, Keyspace, Result, Scan, Transaction};
 
-use crate::store::{HEAD, Store};
+use crate::row::Record;
+use crate::store::{HEAD, Store, read, write};
 
 /// Bytes of rows that are remembered.
 const KNOWN_BYTES_MAX: usize = 32 << 20;
@@ -59,7 +60,37 @@ impl Store {
 pub(crate) type Row = (Place, Vec<u8>);
 
 /// A range of rows.
-pub(crate) type Range = (Place, KeyRange);
+pub(crate) type Range = (Place, KeyRange, Values);
+
+/// Whether the users' values are needed. Those of a range may be more than the memory holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Values {
+    Needed,
+    /// Records may come without them. Only for [`Place::Rows`].
+    Unneeded,
+}
+
+impl Values {
+    pub(crate) fn needed_if(is_needed: bool) -> Values {
+        if is_needed { Values::Needed } else { Values::Unneeded }
+    }
+
+    /// Returns the rows of a scan.
+    async fn collect(self, mut scan: Scan<'_>) -> Result<Vec<(Bytes, Bytes)>> {
+        let mut rows = Vec::new();
+        while let Some(row) = scan.try_next().await? {
+            rows.push(match self {
+                Values::Needed => row.into_parts(),
+                Values::Unneeded => {
+                    let record = Record { value: Vec::new(), ..read(row.value())? };
+                    // A copy, because the key may share its memory with values.
+                    (Bytes::copy_from_slice(row.key()), write(&record)?.into())
+                }
+            });
+        }
+        Ok(rows)
+    }
+}
 
 /// What has to be read before requests can be evaluated.
 #[derive(Default)]
@@ -80,7 +111,7 @@ pub(crate) trait Access {
     async fn get(&mut self, place: Place, key: Vec<u8>) -> Result<Option<Bytes>>;
 
     /// Returns the rows of a range.
-    async fn scan(&mut self, place: Place, range: KeyRange) -> Result<Vec<(Bytes, Bytes)>>;
+    async fn scan(&mut self, range: Range) -> Result<Vec<(Bytes, Bytes)>>;
 
     /// Returns how many of these reads found nothing because the rows are not known yet.
     fn unknown(&self) -> usize;
@@ -118,9 +149,8 @@ impl Access for Locked<'_> {
         self.txn.get(self.store.keyspace(place), key).await
     }
 
-    async fn scan(&mut self, place: Place, range: KeyRange) -> Result<Vec<(Bytes, Bytes)>> {
-        let rows = self.txn.scan(self.store.keyspace(place), range).collect().await?;
-        Ok(rows.into_iter().map(holm_client::Row::into_parts).collect())
+    async fn scan(&mut self, (place, keys, values): Range) -> Result<Vec<(Bytes, Bytes)>> {
+        values.collect(self.txn.scan(self.store.keyspace(place), keys)).await
     }
 
     fn unknown(&self) -> usize {
@@ -216,9 +246,9 @@ impl Known {
         for range in wanted.ranges {
             // Several requests may want the same.
             let Entry::Vacant(new) = self.ranges.entry(range) else { continue };
-            let (place, keys) = new.key();
-            let rows = now.scan(store.keyspace(*place), keys.clone()).collect().await?;
-            new.insert(rows.into_iter().map(holm_client::Row::into_parts).collect());
+            let (place, keys, values) = new.key();
+            let rows = values.collect(now.scan(store.keyspace(*place), keys.clone())).await?;
+            new.insert(rows);
         }
         Ok(())
     }
@@ -301,13 +331,12 @@ impl Access for Draft<'_> {
         Ok(known.cloned().flatten())
     }
 
-    async fn scan(&mut self, place: Place, range: KeyRange) -> Result<Vec<(Bytes, Bytes)>> {
-        let range = (place, range);
+    async fn scan(&mut self, range: Range) -> Result<Vec<(Bytes, Bytes)>> {
         let Some(rows) = self.known.ranges.get(&range) else {
             self.wanted.ranges.push(range);
             return Ok(Vec::new());
         };
-        let is_in = |(written, key): &&Row| *written == place && range.1.contains(key);
+        let is_in = |(written, key): &&Row| *written == range.0 && range.1.contains(key);
         let written: Vec<&Row> = self.last.keys().filter(is_in).collect();
         if written.is_empty() {
             return Ok(rows.clone());

@@ -10,7 +10,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
 use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+    DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
     SerializeOptions,
 };
 use serde_json::{Value, json};
@@ -114,7 +114,8 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
         }
         _ => {}
     }
-    let known = path.strip_prefix("/v3/").and_then(|rest| {
+    let known = ["/v3/", "/v3beta/"].iter().find_map(|api| path.strip_prefix(api));
+    let known = known.and_then(|rest| {
         let (_, method) = METHODS.iter().find(|(path, _)| *path == rest)?;
         let (service, name) = method.split_once('/')?;
         let service = POOL.get_service_by_name(service)?;
@@ -198,6 +199,8 @@ fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let read = |value: Result<Value, serde_json::Error>| {
         let read = value.and_then(|value| {
+            let mut value = if value.is_null() { json!({}) } else { value };
+            join_lines(&mut value, &Kind::Message(input.clone()));
             DynamicMessage::deserialize_with_options(input.clone(), value, &options)
         });
         read.map_err(|error| Status::invalid_argument(error.to_string()))
@@ -206,6 +209,23 @@ fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
         return Ok(vec![DynamicMessage::new(input.clone())]);
     }
     serde_json::Deserializer::from_slice(body).into_iter::<Value>().map(read).collect()
+}
+
+/// Removes line breaks from fields with bytes: programs for Base64 make lines of 76 characters.
+fn join_lines(value: &mut Value, kind: &Kind) {
+    match (value, kind) {
+        (Value::String(text), Kind::Bytes) => text.retain(|it| it != '\n' && it != '\r'),
+        (Value::Array(values), _) => values.iter_mut().for_each(|value| join_lines(value, kind)),
+        (Value::Object(fields), Kind::Message(message)) => {
+            for (name, value) in fields {
+                let field = message.get_field_by_name(name);
+                if let Some(field) = field.or_else(|| message.get_field_by_json_name(name)) {
+                    join_lines(value, &field.kind());
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 fn to_json(output: &MessageDescriptor, message: &Bytes) -> Result<Value, Status> {

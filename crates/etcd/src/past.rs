@@ -15,15 +15,16 @@ use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::read::{Selection, user_key};
 use crate::refusal::{self, failed};
 use crate::row::{Deleted, Head, Record};
-use crate::span::{Span, row_key};
+use crate::span::{Span, is_too_long, row_key};
 use crate::store::{HEAD, Store, before, read};
 
 impl Store {
     /// Answers a request for one key, as it is now, in one call.
     pub(crate) async fn look_up(&self, request: &RangeRequest) -> Result<(Head, RangeResponse)> {
-        let batch = Batch::new()
-            .get(&self.revisions, typed::encode(&HEAD))
-            .get(&self.rows, row_key(&request.key));
+        let mut batch = Batch::new().get(&self.revisions, typed::encode(&HEAD));
+        if !is_too_long(&request.key) {
+            batch = batch.get(&self.rows, row_key(&request.key));
+        }
         let mut answers = self.db.execute(batch).await?.answers.into_iter();
         let mut next = || match answers.next() {
             Some(Answer::Value(value)) => value,

@@ -27,7 +27,8 @@ pub(crate) struct Selection<'r> {
 impl<'r> Selection<'r> {
     pub(crate) fn new(request: &'r RangeRequest) -> Selection<'r> {
         // As etcd does: only an order makes it look at more rows than the limit.
-        let is_plain = request.sort_order == i32::from(SortOrder::None)
+        let is_plain = (request.sort_order == i32::from(SortOrder::None)
+            || order_of(request).is_none())
             && request.min_mod_revision == 0
             && request.max_mod_revision == 0
             && request.min_create_revision == 0
@@ -62,10 +63,54 @@ impl<'r> Selection<'r> {
         record: impl FnOnce() -> Result<Record>,
     ) -> Result<()> {
         self.count += 1;
-        if self.rows.len() < self.most {
-            self.rows.push(record()?.into_key_value(key()?));
+        if self.rows.len() >= self.most {
+            return Ok(());
+        }
+        let mut record = record()?;
+        if !self.is_within_filters(&record) {
+            return Ok(());
+        }
+        if !self.needs_values() {
+            record.value = Vec::new();
+        }
+        self.rows.push(record.into_key_value(key()?));
+        // So the memory follows the answer, and not the range. One more says that there are more.
+        if let Some(limit) = self.limit()
+            && self.rows.len() / 2 > limit
+        {
+            self.sort();
+            self.rows.truncate(limit + 1);
         }
         Ok(())
+    }
+
+    /// Returns true if the answer has values, or depends on them.
+    pub(crate) fn needs_values(&self) -> bool {
+        let RangeRequest { count_only, keys_only, sort_target, .. } = *self.request;
+        !count_only && (!keys_only || sort_target == i32::from(SortTarget::Value))
+    }
+
+    fn is_within_filters(&self, row: &Record) -> bool {
+        let request = self.request;
+        let is_within = |number: i64, min: i64, max: i64| {
+            (min == 0 || number >= min) && (max == 0 || number <= max)
+        };
+        is_within(row.modified, request.min_mod_revision, request.max_mod_revision)
+            && is_within(row.create, request.min_create_revision, request.max_create_revision)
+    }
+
+    fn limit(&self) -> Option<usize> {
+        usize::try_from(self.request.limit).ok().filter(|limit| *limit > 0)
+    }
+
+    /// Puts the rows in the order of the answer; equal ones stay in the order of their keys.
+    fn sort(&mut self) {
+        if let Some((target, order)) = order_of(self.request) {
+            self.rows.sort_by(|a, b| match order {
+                SortOrder::Descend => compare(target, b, a),
+                _ => compare(target, a, b),
+            });
+        }
     }
 
     /// Returns true if further rows do not change the answer.
@@ -87,30 +132,11 @@ impl<'r> Selection<'r> {
 
     /// Returns the answer at a revision.
     pub(crate) fn answer(mut self, revision: i64) -> RangeResponse {
-        let request = self.request;
-        let is_within = |number: i64, min: i64, max: i64| {
-            (min == 0 || number >= min) && (max == 0 || number <= max)
-        };
-        self.rows.retain(|row| {
-            is_within(row.mod_revision, request.min_mod_revision, request.max_mod_revision)
-                && is_within(
-                    row.create_revision,
-                    request.min_create_revision,
-                    request.max_create_revision,
-                )
-        });
-        if let Some((target, order)) = order_of(request) {
-            self.rows.sort_by(|a, b| match order {
-                SortOrder::Descend => compare(target, b, a),
-                _ => compare(target, a, b),
-            });
-        }
-        let limit = usize::try_from(request.limit).unwrap_or(0);
-        let more = limit > 0 && self.rows.len() > limit;
-        if more {
-            self.rows.truncate(limit);
-        }
-        if request.keys_only {
+        self.sort();
+        let limit = self.limit().unwrap_or(usize::MAX);
+        let more = self.rows.len() > limit;
+        self.rows.truncate(limit);
+        if self.request.keys_only {
             self.rows.iter_mut().for_each(|row| row.value.clear());
         }
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
@@ -164,6 +190,33 @@ mod tests {
         let answer = selection.answer(9);
         let keys = answer.kvs.iter().map(|row| String::from_utf8_lossy(&row.key).to_string());
         (keys.collect(), answer.more, answer.count)
+    }
+
+    #[test]
+    fn no_more_is_held_than_about_the_answer() {
+        let fill = |request: &RangeRequest| {
+            let (mut selection, mut most) = (Selection::new(request), 0);
+            for number in 0..200 {
+                let (value, version) = (vec![7; 100], number % 50);
+                let record = Record { value, create: 1, modified: 1, order: 0, version, lease: 0 };
+                selection.add(|| Ok(vec![number as u8]), || Ok(record)).unwrap();
+                most = most.max(selection.rows.iter().map(|row| row.value.capacity()).sum());
+            }
+            let answer = selection.answer(1);
+            (most, answer.kvs.iter().map(|row| row.key[0]).take(5).collect::<Vec<_>>(), answer.more)
+        };
+        let keys = RangeRequest { keys_only: true, ..RangeRequest::default() };
+        assert_eq!(fill(&keys), (0, vec![0, 1, 2, 3, 4], false));
+        let sorted = |sort_target: SortTarget, sort_order: SortOrder| RangeRequest {
+            limit: 5,
+            sort_target: sort_target.into(),
+            sort_order: sort_order.into(),
+            ..RangeRequest::default()
+        };
+        let first = sorted(SortTarget::Key, SortOrder::Ascend);
+        assert_eq!(fill(&first), (600, vec![0, 1, 2, 3, 4], true));
+        let most_written = sorted(SortTarget::Version, SortOrder::Descend);
+        assert_eq!(fill(&most_written), (1100, vec![49, 99, 149, 199, 48], true));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The ranges of the protocol, and of the rows behind them.
 
 use base::KeyRange;
+use base::limits::KEY_BYTES_MAX;
+use base::range::successor;
 use bytes::Bytes;
 
 /// A key, or a range of keys.
@@ -64,13 +66,24 @@ impl Span {
     pub(crate) fn rows(&self) -> KeyRange {
         let start = row_key(&self.start);
         let end = match &self.end {
-            End::Single => base::range::successor(&start),
+            End::Single => successor(&start),
             End::Before(end) => row_key(end).max(start.clone()).into(),
             // All keys are of one type, which the next number ends.
             End::Open => Bytes::from_static(&[2]),
         };
-        KeyRange { start: start.into(), end: Some(end) }
+        KeyRange { start: shortened(start.into()), end: Some(shortened(end)) }
     }
+}
+
+/// Returns a bound that the database takes, and that has the same rows on each side.
+fn shortened(bound: Bytes) -> Bytes {
+    if bound.len() > KEY_BYTES_MAX { successor(&bound[..KEY_BYTES_MAX]) } else { bound }
+}
+
+/// Returns true if a key is too long for a row, so that there is none.
+pub(crate) fn is_too_long(key: &[u8]) -> bool {
+    // Zeros take two bytes.
+    key.len() > KEY_BYTES_MAX / 4 && row_key(key).len() > KEY_BYTES_MAX
 }
 
 /// Returns the key of a row.

@@ -11,7 +11,7 @@ use crate::Member;
 use crate::accounts::Accounts;
 use crate::pages::Pages;
 use crate::row::{Head, Lease, Node, Record, Revisions};
-use crate::span::row_key;
+use crate::span::{is_too_long, row_key};
 
 /// The name of the hold that keeps the past.
 const HOLD: &str = "etcd";
@@ -105,6 +105,9 @@ impl Store {
     }
 
     pub(crate) async fn record(&self, at: &Snapshot, key: &[u8]) -> Result<Option<Record>> {
+        if is_too_long(key) {
+            return Ok(None);
+        }
         at.get(&self.rows, row_key(key)).await?.map(|bytes| read(&bytes)).transpose()
     }
 

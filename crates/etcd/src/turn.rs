@@ -22,7 +22,7 @@ use holm_client::Error;
 use tonic::Status;
 
 pub(crate) use self::compare::{holds, holds_for_none};
-use crate::access::{Access, Place};
+use crate::access::{Access, Place, Values};
 use crate::accounts::Change;
 use crate::locks::new_id;
 use crate::login::Caller;
@@ -35,7 +35,7 @@ use crate::proto::etcdserverpb::{
 use crate::read::{Selection, user_key};
 use crate::refusal;
 use crate::row::{Deleted, Head, Lease, Record, Revisions};
-use crate::span::{Span, row_key};
+use crate::span::{Span, is_too_long, row_key};
 use crate::store::{HEAD, Store, read, write};
 
 /// The shortest and the longest lease, in seconds.
@@ -378,7 +378,7 @@ impl<'t, A: Access> Turn<'t, A> {
 
     /// Returns the keys that end with a lease.
     async fn attached(&mut self, lease: i64) -> Done<Vec<Vec<u8>>> {
-        let rows = self.rows.scan(Place::Attached, typed::prefix(&lease)).await?;
+        let rows = self.rows.scan((Place::Attached, typed::prefix(&lease), Values::Needed)).await?;
         let keys = rows.into_iter().map(|(key, _)| typed::decode::<(i64, Vec<u8>)>(&key));
         Ok(keys.flatten().map(|(_, key)| key).collect())
     }
@@ -399,6 +399,9 @@ impl<'t, A: Access> Turn<'t, A> {
     }
 
     async fn record(&mut self, key: &[u8]) -> Done<Option<Record>> {
+        if is_too_long(key) {
+            return Ok(None);
+        }
         if let Some(known) = self.known.get(key) {
             return Ok(known.clone());
         }
@@ -409,14 +412,14 @@ impl<'t, A: Access> Turn<'t, A> {
     }
 
     /// Returns the rows of a range, in order.
-    async fn records(&mut self, span: &Span) -> Done<Vec<(Vec<u8>, Record)>> {
+    async fn records(&mut self, span: &Span, values: Values) -> Done<Vec<(Vec<u8>, Record)>> {
         if span.is_single() {
             let record = self.record(&span.start).await?;
             return Ok(record.map(|record| (span.start.clone(), record)).into_iter().collect());
         }
         let mut found = Vec::new();
         if !span.is_empty() {
-            for (key, value) in self.rows.scan(Place::Rows, span.rows()).await? {
+            for (key, value) in self.rows.scan((Place::Rows, span.rows(), values)).await? {
                 found.push((user_key(&key)?, read(&value)?));
             }
         }
@@ -424,6 +427,9 @@ impl<'t, A: Access> Turn<'t, A> {
     }
 
     async fn put(&mut self, request: &PutRequest) -> Done<PutResponse> {
+        if is_too_long(&request.key) {
+            return Err(refusal::REQUEST_TOO_LARGE.into());
+        }
         let old = self.record(&request.key).await?;
         if old.is_none() && (request.ignore_value || request.ignore_lease) {
             return Err(refusal::KEY_NOT_FOUND.into());
@@ -442,6 +448,10 @@ impl<'t, A: Access> Turn<'t, A> {
             return Err(refusal::LEASE_NOT_FOUND.into());
         }
         let revision = self.head.revision + 1;
+        if old.is_none() && !self.changing.is_empty() {
+            // A key has one change in a revision: the last one.
+            self.deleted.retain(|it| it.revision != revision || it.key != request.key);
+        }
         let record = Record {
             value,
             create: kept.map_or(revision, |old| old.create),
@@ -485,7 +495,8 @@ impl<'t, A: Access> Turn<'t, A> {
     }
 
     async fn delete(&mut self, request: &DeleteRangeRequest) -> Done<DeleteRangeResponse> {
-        let records = self.records(&Span::new(&request.key, &request.range_end)).await?;
+        let span = Span::new(&request.key, &request.range_end);
+        let records = self.records(&span, Values::needed_if(request.prev_kv)).await?;
         let mut response =
             DeleteRangeResponse { deleted: records.len() as i64, ..DeleteRangeResponse::default() };
         for (key, record) in records {
@@ -510,7 +521,9 @@ impl<'t, A: Access> Turn<'t, A> {
             return Ok(response);
         }
         let mut selection = Selection::new(request);
-        for (key, record) in self.records(&Span::new(&request.key, &request.range_end)).await? {
+        let span = Span::new(&request.key, &request.range_end);
+        let values = Values::needed_if(selection.needs_values());
+        for (key, record) in self.records(&span, values).await? {
             selection.add(|| Ok(key), || Ok(record))?;
         }
         Ok(selection.answer(self.revision_then()))
@@ -536,7 +549,8 @@ impl<'t, A: Access> Turn<'t, A> {
     }
 
     async fn compare(&mut self, compare: &Compare) -> Done<bool> {
-        let rows = self.records(&Span::new(&compare.key, &compare.range_end)).await?;
+        let span = Span::new(&compare.key, &compare.range_end);
+        let rows = self.records(&span, Values::needed_if(compare::needs_values(compare))).await?;
         Ok(match rows.is_empty() {
             true => holds_for_none(compare),
             false => rows.iter().all(|(_, record)| holds(compare, record)),

@@ -90,7 +90,10 @@ fn written(operations: &[RequestOp]) -> Result<Written, Status> {
     let mut all = Written::default();
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
     for request in requests() {
-        if let RequestDeleteRange(delete) = request {
+        // As in etcd, a range without an end does not count: it can be cleared and filled anew.
+        if let RequestDeleteRange(delete) = request
+            && delete.range_end != [0]
+        {
             all.deleted.push(Span::new(&delete.key, &delete.range_end));
         }
     }

@@ -24,13 +24,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::{Status, Streaming};
 
 use crate::accounts::Right;
-use crate::feed::{Commit, Event};
+use crate::feed::{Commit, Event, is_over};
 use crate::interests::Interest;
 use crate::login::Caller;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::proto::mvccpb;
+use crate::refusal::failed;
 use crate::row::Head;
 use crate::services::Api;
 use crate::span::Span;
@@ -408,6 +409,11 @@ async fn catch_up(api: &Api, out: &Sender, mut watcher: Watcher) -> Option<Caugh
             // It goes on behind what was sent.
             Err(Error::TooOld { .. }) => return Some(Err(watcher.id)),
             Err(_) if out.is_closed() => return None,
+            // Trying again would keep the client waiting for ever.
+            Err(error) if is_over(&error) => {
+                let _ = out.send(Err(failed(&error))).await;
+                return None;
+            }
             Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
         }
     }

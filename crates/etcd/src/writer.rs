@@ -4,6 +4,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
+use base::limits::KEY_BYTES_MAX;
 use futures_util::FutureExt;
 use holm_client::{Error, Result};
 use tokio::runtime::Handle;
@@ -155,7 +156,7 @@ async fn decide(
 ) -> Result<Option<Replies>> {
     let mut unknown = HashSet::new();
     let mut want = |place, key: Vec<u8>| {
-        if !known.has(place, &key) {
+        if key.len() <= KEY_BYTES_MAX && !known.has(place, &key) {
             unknown.insert((place, key));
         }
     };
@@ -270,7 +271,7 @@ mod tests {
     use holm_client::{Database, WatchFrom};
 
     use super::*;
-    use crate::access::Access;
+    use crate::access::{Access, Values};
     use crate::feed::Event;
     use crate::proto::etcdserverpb::compare::CompareResult;
     use crate::proto::etcdserverpb::{
@@ -335,16 +336,39 @@ mod tests {
         assert_eq!(left().await, None);
     }
 
+    /// Deleting a range took three times its size of memory.
+    #[tokio::test]
+    async fn a_deletion_keeps_no_values_that_it_does_not_return() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store(&directory).await;
+        let put = PutRequest { key: "a".into(), value: vec![7; 5000], ..PutRequest::default() };
+        Writer::start(store.clone()).ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        for prev_kv in [false, true] {
+            let delete = DeleteRangeRequest { key: vec![0], range_end: vec![0], prev_kv };
+            let asked = Asked { caller: Caller::Server, ask: Ask::Delete(delete) };
+            let (mut known, mut wanted) = (Known::default(), Wanted::default());
+            let Ok(mut turn) = Turn::begin(&store, known.draft(&mut wanted)).await else {
+                panic!("it does not begin")
+            };
+            assert!(turn.answer(&asked).await.is_ok());
+            drop(turn);
+            let range = wanted.ranges[0].clone();
+            known.read(&store, wanted).await.unwrap();
+            let rows = known.draft(&mut Wanted::default()).scan(range).await.unwrap();
+            assert_eq!(rows[0].1.len() > 5000, prev_kv);
+        }
+    }
+
     /// A range holds as long as nothing has changed.
     #[tokio::test]
     async fn a_range_is_read_again_after_a_change() {
         let directory = tempfile::tempdir().unwrap();
         let store = store(&directory).await;
         let (writer, mut known) = (Writer::start(store.clone()), Known::default());
-        let all = || (Place::Rows, holm_client::KeyRange::all());
+        let all = || (Place::Rows, holm_client::KeyRange::all(), Values::Needed);
         let count = async |known: &Known| {
-            let ((place, range), mut wanted) = (all(), Wanted::default());
-            let rows = known.draft(&mut wanted).scan(place, range).await.unwrap().len();
+            let mut wanted = Wanted::default();
+            let rows = known.draft(&mut wanted).scan(all()).await.unwrap().len();
             (wanted.len() == 0).then_some(rows)
         };
         let range = || Wanted { rows: Vec::new(), ranges: vec![all()] };

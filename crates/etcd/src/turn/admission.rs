@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Ask, Done, Turn};
-use crate::access::{Access, Place};
+use crate::access::{Access, Place, Values};
 use crate::accounts::{Accounts, Change, Right};
 use crate::login::Caller;
 use crate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
@@ -45,7 +45,7 @@ impl<A: Access> Turn<'_, A> {
             return Ok(known);
         }
         let before = self.rows.unknown();
-        let rows = self.rows.scan(Place::Accounts, accounts_range()).await?;
+        let rows = self.rows.scan((Place::Accounts, accounts_range(), Values::Needed)).await?;
         self.know_since(before)?;
         let accounts = Arc::new(accounts_in(rows)?);
         if self.head.accounts == self.began.accounts {

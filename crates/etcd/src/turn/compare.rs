@@ -18,24 +18,20 @@ pub(crate) fn holds_for_none(compare: &Compare) -> bool {
 
 /// Returns true if a comparison holds for a row.
 pub(crate) fn holds(compare: &Compare, row: &Record) -> bool {
-    let number = match &compare.target_union {
-        Some(
-            TargetUnion::Version(number)
-            | TargetUnion::CreateRevision(number)
-            | TargetUnion::ModRevision(number)
-            | TargetUnion::Lease(number),
-        ) => *number,
-        _ => 0,
-    };
-    let order = match target(compare) {
-        CompareTarget::Version => row.version.cmp(&number),
-        CompareTarget::Create => row.create.cmp(&number),
-        CompareTarget::Mod => row.modified.cmp(&number),
-        CompareTarget::Lease => row.lease.cmp(&number),
-        CompareTarget::Value => match &compare.target_union {
-            Some(TargetUnion::Value(value)) => row.value.cmp(value),
-            _ => row.value[..].cmp(&[]),
-        },
+    let order = match (target(compare), &compare.target_union) {
+        (CompareTarget::Version, Some(TargetUnion::Version(number))) => row.version.cmp(number),
+        (CompareTarget::Create, Some(TargetUnion::CreateRevision(number))) => {
+            row.create.cmp(number)
+        }
+        (CompareTarget::Mod, Some(TargetUnion::ModRevision(number))) => row.modified.cmp(number),
+        (CompareTarget::Lease, Some(TargetUnion::Lease(number))) => row.lease.cmp(number),
+        (CompareTarget::Value, Some(TargetUnion::Value(value))) => row.value.cmp(value),
+        // The field of another target counts as none.
+        (CompareTarget::Version, _) => row.version.cmp(&0),
+        (CompareTarget::Create, _) => row.create.cmp(&0),
+        (CompareTarget::Mod, _) => row.modified.cmp(&0),
+        (CompareTarget::Lease, _) => row.lease.cmp(&0),
+        (CompareTarget::Value, _) => row.value[..].cmp(&[]),
     };
     match CompareResult::try_from(compare.result).unwrap_or(CompareResult::Equal) {
         CompareResult::Equal => order.is_eq(),
@@ -43,4 +39,9 @@ pub(crate) fn holds(compare: &Compare, row: &Record) -> bool {
         CompareResult::Less => order.is_lt(),
         CompareResult::NotEqual => order.is_ne(),
     }
+}
+
+/// Returns true if a comparison is one of values.
+pub(super) fn needs_values(compare: &Compare) -> bool {
+    target(compare) == CompareTarget::Value
 }

@@ -155,6 +155,15 @@ impl Server {
         String::from_utf8(body.to_vec()).unwrap()
     }
 
+    /// Posts a text as it is; returns the answer like [`Server::call`].
+    pub(crate) async fn post(&self, path: &str, text: &str) -> Value {
+        let body = Full::new(Bytes::from(text.to_string()));
+        let asked = Request::post(path).header("host", "test").body(body).unwrap();
+        let answer = self.connect().await.send_request(asked).await.unwrap();
+        let body = answer.into_body().collect().await.unwrap().to_bytes();
+        shown(serde_json::from_slice(&body).unwrap())
+    }
+
     async fn connect(&self) -> hyper::client::conn::http1::SendRequest<Full<Bytes>> {
         let stream = TcpStream::connect(self.address).await.unwrap();
         let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;

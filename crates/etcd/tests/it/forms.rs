@@ -1,0 +1,55 @@
+//! Requests in forms that etcd takes, and that do not fit a script.
+
+use serde_json::json;
+
+use crate::server::Server;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_may_have_lines_of_base64_an_earlier_path_or_be_null() {
+    let server = Server::start().await;
+    let put = r#"{"success": [{"requestPut": {"key": "YQ==\n", "value": "b25l\r\ndHdv"}}]}"#;
+    assert_eq!(server.post("/v3/kv/txn", put).await["succeeded"], true);
+    let found = server.post("/v3beta/kv/range", r#"{"key": "YQ=="}"#).await;
+    assert_eq!(found["kvs"][0]["value"], "onetwo");
+    assert_eq!(server.post("/v3/lease/leases", "null").await["header"]["revision"], "2");
+}
+
+/// A watch with such a bound never caught up, and said nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_are_too_long_for_rows_are_absent_and_can_be_bounds() {
+    let server = Server::start().await;
+    let long = "m".repeat(20_000);
+    for key in ["a", &long[..16_000], "z"] {
+        server.call("kv/put", None, json!({ "key": key, "value": "1" })).await;
+    }
+    let put = server.call("kv/put", None, json!({ "key": long })).await;
+    assert_eq!(put["message"], "etcdserver: request is too large");
+    for path in ["kv/range", "kv/deleterange"] {
+        let absent = server.call(path, None, json!({ "key": long })).await;
+        assert_eq!(absent, json!({ "header": { "revision": "4" } }));
+    }
+    for (key, end, count) in [("a", &long[..], "2"), (&long[..], "\0", "1")] {
+        let range = json!({ "key": key, "range_end": end, "count_only": true });
+        assert_eq!(server.call("kv/range", None, range).await["count"], count);
+    }
+    let watch = json!({ "key": "a", "range_end": long, "start_revision": "1" });
+    let (_, events) = server.watch(None, watch, 2).await;
+    assert_eq!(events[1]["kv"]["mod_revision"], "3");
+}
+
+/// etcd tells of the deletion of `b` as well.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_a_transaction_deletes_and_puts_has_one_event() {
+    let server = Server::start().await;
+    for key in ["a", "b"] {
+        server.call("kv/put", None, json!({ "key": key, "value": "1" })).await;
+    }
+    let all = json!({ "key": "\0", "range_end": "\0" });
+    let steps = json!([{ "request_delete_range": all }, { "request_put": { "key": "b" } }]);
+    server.call("kv/txn", None, json!({ "success": steps })).await;
+    server.call("kv/put", None, json!({ "key": "c" })).await;
+    let watch = json!({ "key": "\0", "range_end": "\0", "start_revision": "4" });
+    let (_, events) = server.watch(None, watch, 3).await;
+    let told: Vec<_> = events.iter().map(|it| json!([it["type"], it["kv"]["key"]])).collect();
+    assert_eq!(json!(told), json!([["DELETE", "a"], [null, "b"], [null, "c"]]));
+}
