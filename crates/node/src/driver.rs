@@ -47,7 +47,7 @@ const ROOM_TICKS: u64 = 5;
 const DELETED_TICKS: u64 = 5000;
 
 /// Time after the last change of the shards at which freed memory goes back to the system: each
-/// change makes all lists of shards anew.
+/// change makes all lists of shards anew, and many changes leave long buffers.
 const TRIM_TICKS: u64 = 5000;
 
 /// Pause before a failed flush is repeated.
@@ -375,6 +375,8 @@ impl Driver {
             self.disk.look_for_deleted_space(self.node.newest_write());
         }
         if self.trims_at.take_if(|at| *at <= now).is_some() {
+            self.inputs.shrink_to_fit();
+            self.out.shrink_to_fit();
             self.disk.trim_heap();
         }
         if now >= self.flush_after

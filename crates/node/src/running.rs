@@ -239,7 +239,7 @@ impl Node {
 
     /// Returns the address of another node, if it is known.
     pub fn address_of(&self, node: NodeId) -> Option<String> {
-        self.shared.addresses().of(node).map(|place| place.address.clone())
+        self.shared.address_of(node)
     }
 
     /// Takes over a connection from another node, after [`crate::PREFACE`] was read from it.

@@ -127,6 +127,10 @@ impl Shared {
         self.identity().addresses.clone()
     }
 
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
+        self.identity().addresses.of(node).map(|place| place.address.clone())
+    }
+
     /// Adds addresses that other nodes know; returns true if any was new. They are durable after
     /// [`Shared::save`].
     pub(crate) fn learn(&self, addresses: &Addresses) -> bool {

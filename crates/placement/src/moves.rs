@@ -15,7 +15,7 @@
 //!
 //! A node is drained until it starts again: then its address has a later time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cluster::{FIRST_GROUP, Replica, Request, node_of};
@@ -42,6 +42,10 @@ const HELD_MS: u64 = 10_000;
 
 /// Time for which a node is busy before it gives work away, and again after that: three measures.
 const BUSY_MS: u64 = 15_000;
+
+/// The voters and learners of shards for which no node has room now. That is so for all shards on
+/// the same nodes, and finding it out takes a pass over all shards.
+type Waiting = BTreeSet<[Vec<NodeId>; 2]>;
 
 /// What another node has announced.
 #[derive(Debug, Default)]
@@ -218,6 +222,7 @@ impl Placement {
             }
             balance.extend(self.balance(now));
         }
+        let mut waiting = Waiting::new();
         for group in node.groups().filter(|group| *group != FIRST_GROUP) {
             let Some(replica) = led(group) else { continue };
             let config = replica.raft().current_config().1;
@@ -229,7 +234,7 @@ impl Placement {
                 next_members(replica, &voters, &learners)
             } else {
                 if is_due {
-                    self.decide(group, config, &balance, now);
+                    self.decide(group, config, &balance, &mut waiting, now);
                 }
                 let plan = self.facts.plans.get(&group);
                 plan.and_then(|plan| next_members(replica, &plan.nodes, &[]))
@@ -385,7 +390,14 @@ impl Placement {
     }
 
     /// Begins to move a shard that this node leads, if there is a reason.
-    fn decide(&mut self, group: u64, config: &Config, balance: &[(u64, Plan)], now: Ticks) {
+    fn decide(
+        &mut self,
+        group: u64,
+        config: &Config,
+        balance: &[(u64, Plan)],
+        waiting: &mut Waiting,
+        now: Ticks,
+    ) {
         let known = self.facts.plans.get(&group);
         if known.is_some_and(|plan| !plan.is_done()) {
             return;
@@ -396,12 +408,19 @@ impl Placement {
         if is_busy && config.learners.is_empty() {
             return;
         }
-        let (voters, learners) = (sorted(&config.voters), sorted(&config.learners));
-        let is_next = |(of, plan): &&(u64, Plan)| *of == group && plan.was == voters;
-        let next = match self.layout.next(group, &voters, &learners) {
+        let members = [&config.voters, &config.learners].map(|ids| sorted(ids));
+        if waiting.contains(&members) {
+            return;
+        }
+        let [voters, learners] = &members;
+        let is_next = |(of, plan): &&(u64, Plan)| *of == group && plan.was == *voters;
+        let next = match self.layout.next(group, voters, learners) {
             Next::Go(plan) => Some(plan),
             Next::Stay => balance.iter().find(is_next).map(|(_, plan)| plan.clone()),
-            _ => None,
+            Next::Wait | Next::Stuck(_) => {
+                waiting.insert(members);
+                return;
+            }
         };
         let is_placed = known.is_some();
         let next = next.filter(|plan| {

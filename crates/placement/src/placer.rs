@@ -213,7 +213,9 @@ impl Placer {
     pub fn weakest(&self, placement: &Placement, nodes: &[NodeId], now: Ticks) -> Option<Weakest> {
         let known = &placement.layout().nodes;
         let is_up = |node: &NodeId| known.get(node).is_none_or(|known| known.is_up);
-        let known = weakest(&self.all, |node| nodes.contains(&node) && is_up(&node));
+        // Few, and it is asked for each copy of each shard.
+        let absent: Vec<_> = nodes.iter().copied().filter(|node| !is_up(node)).collect();
+        let known = weakest(&self.all, |node| nodes.contains(&node) && !absent.contains(&node));
         let unled = self.unled.lasting(placement.ticks(UNLED_MS), now);
         // The known one first, because it names the nodes to start.
         known.into_iter().chain(unled).min_by_key(|shard| shard.has_majority)

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use crate::v1;
 
 /// Maximum number of shards to remember. With more, all are learnt anew.
-const SHARDS_MAX: usize = 10_000;
+const SHARDS_MAX: usize = 100_000;
 
 /// The shards that other nodes lead, by their first keys. `N` is the way to a node.
 #[derive(Debug)]

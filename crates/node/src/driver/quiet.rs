@@ -62,8 +62,9 @@ impl Driver {
             raft.is_some_and(|raft| raft.is_quiet() && is_it(raft))
         };
         let quiet: Vec<u64> = self.node.groups().filter(is_quiet).collect();
-        for group in quiet {
-            self.node.step(now, Input::Wake { group }, &mut self.out);
+        if !quiet.is_empty() {
+            let wakes = quiet.into_iter().map(|group| Input::Wake { group });
+            self.node.step_all(now, wakes, &mut self.out);
         }
     }
 }
