@@ -10,6 +10,7 @@
 //! A client therefore needs only one reachable address. A call is forwarded once: if a node gets a
 //! forwarded call and does not lead, it refuses it, and the client repeats it.
 
+use std::collections::HashSet;
 use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -463,11 +464,11 @@ impl Route {
 
     /// Routes calls elsewhere from now on. Returns the services that are out of use.
     pub(crate) fn turn_to(&self, served: Served) -> Vec<Arc<Service>> {
-        let now = served.services();
+        let kept: HashSet<_> = served.services().iter().map(Arc::as_ptr).collect();
         let before = self.now.swap(Arc::new(served));
         self.changes.send_replace(());
         let mut gone = before.services();
-        gone.retain(|service| !now.iter().any(|kept| Arc::ptr_eq(kept, service)));
+        gone.retain(|service| !kept.contains(&Arc::as_ptr(service)));
         gone
     }
 

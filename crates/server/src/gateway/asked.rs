@@ -33,6 +33,8 @@ pub(super) enum Moment {
     /// As `Newest`, for a commit that has read nothing: it finds out itself whether the shard still
     /// has the same leader, so no majority has to be asked for that.
     Later,
+    /// As `Newest`, unless this timestamp can be read already: then an idle shard is not woken.
+    Past(Timestamp),
     /// A timestamp can be read.
     At(Timestamp),
 }
@@ -177,7 +179,6 @@ macro_rules! plain {
 }
 
 plain! {
-    KeepAliveRequest KeepAliveResponse keep_alive Newest,
     RollbackRequest RollbackResponse rollback Any,
     SetHoldRequest SetHoldResponse set_hold Newest,
     ReleaseHoldRequest ReleaseHoldResponse release_hold Newest,
@@ -206,6 +207,19 @@ of_first! {
     HelloRequest HelloResponse hello,
     OpenKeyspaceRequest Keyspace open_keyspace,
     ListKeyspacesRequest ListKeyspacesResponse list_keyspaces,
+}
+
+impl Asked for KeepAliveRequest {
+    one_answer!(keep_alive, KeepAliveResponse);
+    routed!();
+
+    /// Every shard gets this, each second.
+    fn moment(&self) -> Moment {
+        let read = self.transactions.iter().map(|live| live.read_ts);
+        // Zero stands for the newest.
+        let last = read.map(|ts| if ts == 0 { Timestamp::MAX } else { Timestamp::from_raw(ts) });
+        last.max().map_or(Moment::Any, Moment::Past)
+    }
 }
 
 impl Asked for BeginRequest {

@@ -15,7 +15,7 @@ use std::task::Poll;
 
 use base::{KeyRange, key};
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use protocol::error::to_status;
 use protocol::v1;
@@ -24,7 +24,7 @@ use tonic::Response;
 use tonic::metadata::MetadataValue;
 use transaction::WAITING_BYTES_MAX;
 
-use super::asked::Messages;
+use super::asked::{Asked, Messages};
 use super::rows::part;
 use super::{At, Gateway, Head};
 use crate::admission::Permit;
@@ -35,6 +35,9 @@ const PATIENCE: Duration = Duration::from_millis(10);
 
 /// Number of changes of a shard that wait for other shards before its feed is read on.
 const WAITING_MAX: usize = 64;
+
+/// Number of shards that a watch asks at once. Each call counts against the limits of a node.
+const ASKED_AT_ONCE: usize = 16;
 
 struct Feed {
     /// The position of the shard.
@@ -80,6 +83,10 @@ const PROGRESS_MS: u64 = 5000;
 /// The least interval at which a client is told the position.
 const PROGRESS_EVERY_MIN: Duration = Duration::from_millis(10);
 
+/// The same for each shard, because all of them are asked. A backup that followed a thousand idle
+/// shards five times a second took half a processor of each node.
+const PROGRESS_PER_SHARD: Duration = Duration::from_millis(2);
+
 impl Gateway {
     /// Has the watches of the shards that this node leads follow the time of the cluster. Otherwise
     /// they would keep the old versions of the whole node, and the position in an idle shard would
@@ -111,23 +118,24 @@ impl Gateway {
         let mut eager = head.clone();
         eager.metadata.insert(EAGER, MetadataValue::from(shards.len()));
         let is_hashed = key::decode(&keys.start).is_some_and(|(id, _)| id.buckets().is_some());
-        let mut feeds = Vec::new();
         let progress_ms = u64::from(asked.progress_ms);
-        for shard in shards {
+        let of_shard = |shard: usize| {
             // In a hashed keyspace each shard may have any key.
             let range = match is_hashed {
                 true => asked.range.clone(),
                 false => Some(part(keys, &self.shards()[shard].keys)),
             };
-            let asked = v1::WatchRequest { after: told, range, progress_ms: 0, ..asked.clone() };
-            let changes = self.ask(&self.shards()[shard], &eager, asked).await;
-            let changes = changes.map(Response::into_inner)?;
-            feeds.push(Feed { shard, changes, told: 0, waiting: VecDeque::new(), asked: 0 });
-        }
+            (shard, v1::WatchRequest { after: told, range, progress_ms: 0, ..asked.clone() })
+        };
+        let opened = self.ask_each(&eager, shards.clone().map(of_shard).collect()).await?;
+        let feed =
+            |(shard, changes)| Feed { shard, changes, told: 0, waiting: VecDeque::new(), asked: 0 };
+        let feeds: Vec<_> = shards.zip(opened).map(feed).collect();
         let mut ticks = interval(PATIENCE);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let progress = (progress_ms > 0).then(|| {
-            let every = Duration::from_millis(progress_ms).max(PROGRESS_EVERY_MIN);
+            let least = (PROGRESS_PER_SHARD * feeds.len() as u32).max(PROGRESS_EVERY_MIN);
+            let every = Duration::from_millis(progress_ms).max(least);
             let mut progress = interval(every);
             progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
             progress
@@ -149,6 +157,24 @@ impl Gateway {
             Ok(feeds.next().await?.map(|next| (next, feeds)))
         })
         .boxed())
+    }
+
+    /// Gives requests to the shards at their positions, and returns the answers in order.
+    async fn ask_each<M: Asked>(
+        &self,
+        head: &Head,
+        requests: Vec<(usize, M)>,
+    ) -> Answered<Vec<M::Answer>> {
+        let mut answers = Vec::with_capacity(requests.len());
+        let mut requests = requests.into_iter().peekable();
+        while requests.peek().is_some() {
+            let mut asked = Vec::new();
+            for (shard, request) in requests.by_ref().take(ASKED_AT_ONCE) {
+                asked.push(self.ask(&self.shards()[shard], head, request));
+            }
+            answers.extend(try_join_all(asked).await?.into_iter().map(Response::into_inner));
+        }
+        Ok(answers)
     }
 }
 
@@ -250,9 +276,9 @@ impl Feeds {
 
     /// Moves the feeds on that have said nothing up to a timestamp.
     async fn ask_quiet(&mut self, ts: u64) -> Answered<()> {
+        let mut reads = Vec::new();
         for feed in self.feeds.iter_mut().filter(|feed| feed.told < ts && feed.asked < ts) {
             feed.asked = ts;
-            let shard = &self.gateway.shards()[feed.shard];
             // The shard may have none of the keyspace's lower keys, so no key is read.
             let none = v1::KeyRange { start: Bytes::new(), end: Some(Bytes::new()) };
             let read = v1::ScanRequest {
@@ -261,8 +287,8 @@ impl Feeds {
                 read_ts: ts,
                 ..Default::default()
             };
-            self.gateway.ask(shard, &Head::default(), read).await?;
+            reads.push((feed.shard, read));
         }
-        Ok(())
+        self.gateway.ask_each(&Head::default(), reads).await.map(drop)
     }
 }

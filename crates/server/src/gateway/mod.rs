@@ -334,6 +334,8 @@ impl Gateway {
         }
         match message.moment() {
             Moment::Any => {}
+            Moment::Past(ts) if ts <= led.sure() => {}
+            Moment::Past(_) => _ = led.reach_newest(&self.node).await?,
             Moment::Later => led.pass_newest(&self.node).await?,
             Moment::At(ts) => {
                 led.reach(ts, &self.node).await?;

@@ -168,11 +168,11 @@ impl Service {
 
     /// Releases idle resources and expired transactions, for as long as the service exists.
     pub(crate) async fn look_after(service: Weak<Service>) {
-        let Some(lease) = service.upgrade().map(|service| service.host.limits.lease) else {
-            return;
-        };
-        let mut ticks = tokio::time::interval(lease / SWEEPS_PER_LEASE);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let of_host = |service: Arc<Service>| (service.host.started, service.host.limits.lease);
+        let Some((started, lease)) = service.upgrade().map(of_host) else { return };
+        // In step with all other shards, so that an idle node is woken once for them.
+        let mut ticks = tokio::time::interval_at(started.into(), lease / SWEEPS_PER_LEASE);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
             let Some(service) = service.upgrade() else { return };

@@ -41,8 +41,12 @@ pub(crate) const EAGER: &str = "holm-eager";
 /// looks for a new position all the time, even if nothing waits in it.
 const FEEDS_PER_WATCH: usize = 16;
 
-/// The interval of its positions.
+/// The least interval of its positions.
 const EAGER_PROGRESS_EVERY: Duration = Duration::from_millis(10);
+
+/// The interval for each shard of a merged watch, so that an idle one costs no more with a thousand
+/// shards than with a hundred. Asking a shard for its position takes about as long.
+const EAGER_PROGRESS_PER_SHARD: Duration = Duration::from_micros(100);
 
 /// Counts a client's watch.
 ///
@@ -80,11 +84,15 @@ impl Service {
                 })?
             }
         };
-        let progress_every = match request.progress_ms {
-            _ if merged.is_some() => EAGER_PROGRESS_EVERY,
-            0 => PROGRESS_EVERY,
-            ms => Duration::from_millis(ms.into()).max(EAGER_PROGRESS_EVERY),
+        let progress_every = match (merged, request.progress_ms) {
+            (Some(shards), _) => {
+                let shards = u32::try_from(shards).unwrap_or(u32::MAX);
+                (EAGER_PROGRESS_PER_SHARD * shards).min(PROGRESS_EVERY)
+            }
+            (None, 0) => PROGRESS_EVERY,
+            (None, ms) => Duration::from_millis(ms.into()),
         };
+        let progress_every = progress_every.max(EAGER_PROGRESS_EVERY);
         let feed = self.open_feed(request, merged.unwrap_or(1), progress_every, place);
         feed.map_err(|error| status_in_stream(&self.db, &error))
     }
