@@ -55,8 +55,8 @@ enum Set {
 /// Resolves `HOST:PORT` to an address.
 type Lookup = fn(&str) -> Result<SocketAddr, String>;
 
-/// The default of `shard-calls`: as its text in [`SETTINGS`], and as the number that merges go by if
-/// the setting is empty.
+/// The default of `shard-calls`: as its text in [`SETTINGS`], and as the number that merges go by
+/// if the setting is empty.
 const SHARD_CALLS_TEXT: &str = "100000";
 pub(crate) const SHARD_CALLS_DEFAULT: u64 = match u64::from_str_radix(SHARD_CALLS_TEXT, 10) {
     Ok(calls) => calls,
