@@ -211,7 +211,7 @@ fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
     serde_json::Deserializer::from_slice(body).into_iter::<Value>().map(read).collect()
 }
 
-/// Removes line breaks from fields with bytes: programs for Base64 make lines of 76 characters.
+/// Removes line breaks from fields with bytes: `base64` wraps its output at 76 characters.
 fn join_lines(value: &mut Value, kind: &Kind) {
     match (value, kind) {
         (Value::String(text), Kind::Bytes) => text.retain(|it| it != '\n' && it != '\r'),

@@ -95,7 +95,7 @@ impl Node {
             known.bytes = bytes.clone();
             return known.since.after(patience) <= self.now;
         }
-        // Only one that is no longer asked for gives way, or none might stay until it is overdue.
+        // A request stays until it is long overdue. If new ones pushed it out, it never would be.
         if self.early.len() == EARLY_MAX {
             self.early.pop_back_if(|oldest| oldest.since.after(2 * patience) <= self.now);
         }

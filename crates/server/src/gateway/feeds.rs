@@ -83,8 +83,8 @@ const PROGRESS_MS: u64 = 5000;
 /// The least interval at which a client is told the position.
 const PROGRESS_EVERY_MIN: Duration = Duration::from_millis(10);
 
-/// The same for each shard, because all of them are asked. A backup that followed a thousand idle
-/// shards five times a second took half a processor of each node.
+/// That interval for each shard of the watch, because each position takes a call to all of them.
+/// Asking a thousand idle shards five times a second takes half a processor of each of three nodes.
 const PROGRESS_PER_SHARD: Duration = Duration::from_millis(2);
 
 impl Gateway {
