@@ -377,7 +377,12 @@ impl Judge {
                 "{id} counts {upto} as committed, which is of an older term than {}",
                 raft.term()
             );
-            self.reached_quorum(id, upto, term, raft.current_config().1)?;
+            let (since, config) = raft.current_config();
+            // It may have appended another configuration after the commit, in the same step.
+            let before = self.ledgers[node].config.as_ref().filter(|_| since > upto);
+            if before.is_none_or(|before| self.reached_quorum(id, upto, term, before).is_err()) {
+                self.reached_quorum(id, upto, term, config)?;
+            }
             // A leader that has committed a joint configuration may have left it in the same step.
             // An earlier leader may have committed it, too.
             for entry in
