@@ -24,6 +24,7 @@ use crate::deadlocks::Deadlocks;
 use crate::gateway::Gateway;
 use crate::health::Health;
 use crate::identity::Users;
+use crate::idle::IdleTimeouts;
 use crate::observe::{Observe, Operation};
 use crate::options::{Holding, Limits, ServerOptions};
 
@@ -47,6 +48,8 @@ pub(crate) struct Host {
     pub(crate) semaphores: Semaphores,
     pub(crate) health: Arc<Health>,
     pub(crate) connections: Arc<Connections>,
+    /// What scans and watches hold. They may outlast the service of their shard.
+    pub(crate) idle: Arc<IdleTimeouts>,
     /// Calls that have arrived and are not answered yet, including rejected ones.
     pub(crate) open_calls: AtomicUsize,
     /// The address that clients are told to connect to.
@@ -153,6 +156,7 @@ impl Host {
             ),
         };
         let host = Host {
+            idle: Arc::new(IdleTimeouts::new(limits.idle)),
             limits,
             semaphores,
             health,
@@ -269,12 +273,16 @@ impl Host {
         }
     }
 
-    /// Advances the clock of the connections, for ever.
-    pub(crate) async fn look_after(connections: Arc<Connections>, lease: Duration) {
-        let mut ticks = tokio::time::interval(lease / TICKS_PER_LEASE);
-        loop {
-            ticks.tick().await;
-            connections.tick();
+    /// Advances the clock of the connections, and releases what idle clients hold, for ever.
+    pub(crate) fn look_after(&self) -> impl Future<Output = ()> + use<> {
+        let (connections, idle) = (self.connections.clone(), self.idle.clone());
+        let mut ticks = tokio::time::interval(self.limits.lease / TICKS_PER_LEASE);
+        async move {
+            loop {
+                ticks.tick().await;
+                connections.tick();
+                idle.sweep(tokio::time::Instant::now());
+            }
         }
     }
 }

@@ -25,8 +25,8 @@ pub(crate) struct Lent<T>(Arc<Mutex<Loan<T>>>);
 
 struct Loan<T> {
     thing: Option<T>,
-    /// When the resource is taken back; `None` while the client waits for new data.
-    until: Option<Instant>,
+    /// When the resource is taken back.
+    until: Instant,
 }
 
 trait GiveUp: Send + Sync {
@@ -36,7 +36,7 @@ trait GiveUp: Send + Sync {
 impl<T: Send> GiveUp for Mutex<Loan<T>> {
     fn give_up(&self, now: Instant) {
         let mut loan = self.lock().unwrap_or_else(PoisonError::into_inner);
-        if loan.until.is_some_and(|until| until <= now) {
+        if loan.until <= now {
             let thing = loan.thing.take();
             // Dropping it may take a while, so the lock is released first.
             drop(loan);
@@ -52,31 +52,32 @@ impl IdleTimeouts {
 
     /// Lends a resource until it has been idle for too long.
     pub(crate) fn lend<T: Send + 'static>(&self, thing: T) -> Lent<T> {
-        let until = Some(Instant::now() + self.patience);
+        let until = Instant::now() + self.patience;
         let loan = Arc::new(Mutex::new(Loan { thing: Some(thing), until }));
         let known: Arc<dyn GiveUp> = loan.clone();
         self.lock().push(Arc::downgrade(&known));
         Lent(loan)
     }
 
-    /// Uses a lent resource, and creates it again if it was taken back. `use_it` returns its
-    /// result, and whether the client now waits for new data.
+    /// Uses a lent resource, and creates it again if it was taken back. A client that is not idle
+    /// uses it again `within` some time, even if it only waits for new data.
     ///
     /// # Errors
     /// The error of `make`.
     pub(crate) fn with<T, R, E>(
         &self,
         lent: &Lent<T>,
+        within: Duration,
         make: impl FnOnce() -> Result<T, E>,
-        use_it: impl FnOnce(&mut T) -> (R, bool),
+        use_it: impl FnOnce(&mut T) -> R,
     ) -> Result<R, E> {
         let mut loan = lent.0.lock().unwrap_or_else(PoisonError::into_inner);
         if loan.thing.is_none() {
             loan.thing = Some(make()?);
         }
         let thing = loan.thing.as_mut().expect("it was there or has just been made");
-        let (result, is_waiting) = use_it(thing);
-        loan.until = (!is_waiting).then(|| Instant::now() + self.patience);
+        let result = use_it(thing);
+        loan.until = Instant::now() + within + self.patience;
         Ok(result)
     }
 
@@ -105,18 +106,18 @@ mod tests {
     async fn what_nobody_uses_is_taken_back_and_made_anew() {
         let idle = IdleTimeouts::new(Duration::from_secs(60));
         let lent = idle.lend(1);
-        let read = |is_waiting: bool| {
-            idle.with(&lent, || Ok::<_, ()>(2), |thing| (*thing, is_waiting)).unwrap()
+        let read = |within| {
+            idle.with(&lent, Duration::from_secs(within), || Ok::<_, ()>(2), |it| *it).unwrap()
         };
         tokio::time::advance(Duration::from_secs(59)).await;
         idle.sweep(Instant::now());
-        assert_eq!(read(true), 1);
+        assert_eq!(read(541), 1);
         tokio::time::advance(Duration::from_secs(600)).await;
         idle.sweep(Instant::now());
-        assert_eq!(read(false), 1, "its client was waiting");
-        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(read(5), 1, "its client was waiting");
+        tokio::time::advance(Duration::from_secs(65)).await;
         idle.sweep(Instant::now());
-        assert_eq!(read(false), 2);
+        assert_eq!(read(0), 2);
         drop(lent);
         idle.sweep(Instant::now());
         assert!(idle.lock().is_empty());

@@ -129,8 +129,7 @@ impl Server {
         let dispatch = Dispatch { host: host.clone(), route: route.clone(), others };
         let (phase, phases) = watch::channel(Phase::Serving);
         let accepting = tokio::spawn(accept(listener, dispatch, nodes, phases));
-        let looking = Host::look_after(host.connections.clone(), host.limits.lease);
-        let _tasks = Tasks { accepting, looking_after: tokio::spawn(looking) };
+        let _tasks = Tasks { accepting, looking_after: tokio::spawn(host.look_after()) };
         let calls = Arc::downgrade(&calls);
         Ok(Running { address, host, route, calls, phase, gone, _tasks })
     }

@@ -342,7 +342,7 @@ impl Gateway {
         stuck.why.filter(|_| !is_more).map_or(Ok(is_more), Err)
     }
 
-    /// Deletes keys in one transaction, or in several if it conflicts with another.
+    /// Deletes keys in one transaction, or in several if that fails.
     fn end<'s>(
         &'s self,
         head: &'s Head,
@@ -351,30 +351,37 @@ impl Gateway {
         stuck: &'s mut Stuck,
     ) -> Later<'s, Answered<()>> {
         Box::pin(async move {
-            match self.try_end(head, rows, due, stuck).await? {
-                // The next search meets a single one again.
-                Err(error) if error.is_retryable() && due.len() > 1 => {
+            match (self.try_end(head, rows, due, stuck).await?, due) {
+                (Ok(()), _) => {}
+                // The next search meets it again.
+                (Err(None), [_]) => {}
+                (Err(Some(why)), [one]) => stuck.add(self.shards_of(one, rows), why),
+                (Err(_), _) => {
                     let (some, others) = due.split_at(due.len() / 2);
                     self.end(head, rows, some, stuck).await?;
-                    self.end(head, rows, others, stuck).await
+                    self.end(head, rows, others, stuck).await?;
                 }
-                Err(error) if !error.is_retryable() => Err(failed(&error)),
-                _ => Ok(()),
             }
+            Ok(())
         })
     }
 
+    /// Returns the shards of a key and of its row.
+    fn shards_of(&self, due: &Due, rows: KeyspaceId) -> [u64; 2] {
+        let shard_of = |key: &[u8]| self.find(key).map_or(0, |shard| shard.place.shard);
+        [shard_of(&due.key), shard_of(&rows.encode(&row_by_key(&due.key)))]
+    }
+
+    /// Deletes keys in one transaction. The inner error is why that has failed; `None` for a
+    /// conflict.
     async fn try_end(
         &self,
         head: &Head,
         rows: KeyspaceId,
         due: &[Due],
         stuck: &mut Stuck,
-    ) -> Answered<holm::Result<()>> {
-        let shards_of = |due: &Due| {
-            let shard_of = |key: &[u8]| self.find(key).map_or(0, |shard| shard.place.shard);
-            [shard_of(&due.key), shard_of(&rows.encode(&row_by_key(&due.key)))]
-        };
+    ) -> Answered<Result<(), Option<Status>>> {
+        let shards_of = |due: &Due| self.shards_of(due, rows);
         let asked: Vec<_> =
             due.iter().filter(|it| !stuck.shards.contains(&shards_of(it))).collect();
         stuck.keys += due.len() - asked.len();
@@ -428,11 +435,15 @@ impl Gateway {
             commit.reads.add_point(rows.encode(&by_key).into());
         }
         commit.anchor = commit.writes.entries().next().map(|(key, _)| key.clone());
-        Ok(self.drive(commit, &touched.all()?).await?.map(drop).map_err(|failed| failed.error))
+        Ok(match self.drive(commit, &touched.all()?).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(lost)) => Err((!lost.error.is_retryable()).then(|| failed(&lost.error))),
+            Err(status) => Err(Some(status)),
+        })
     }
 }
 
-/// The keys that a search could not read. They keep no others from ending.
+/// The keys that a search could not read or delete. They keep no others from ending.
 #[derive(Default)]
 struct Stuck {
     keys: usize,

@@ -19,7 +19,7 @@ use tonic::Response;
 
 use super::asked::Messages;
 use super::{Gateway, Head};
-use crate::service::Answered;
+use crate::service::{Answered, moved};
 
 /// Rows in an answer, at most: as many as a shard sends at once.
 const ROWS_MAX: usize = 512;
@@ -115,9 +115,9 @@ impl Merged {
     /// Waits for the next row of each shard.
     async fn fetch(&mut self) -> Answered<()> {
         let mut missing = Vec::new();
-        for at in self.wanted.drain(..) {
+        while let Some(at) = self.wanted.pop() {
             match self.parts[at].rows.pop_front() {
-                Some(row) => drop(self.heads.insert(row.key.clone(), (at, row))),
+                Some(row) => self.add_head(at, row)?,
                 None => missing.push(at),
             }
         }
@@ -127,8 +127,13 @@ impl Merged {
         let parts = self.parts.iter_mut().enumerate().filter(|(at, _)| missing.contains(at));
         let fetched = parts.map(|(at, part)| async move { part.next().await.map(|row| (at, row)) });
         for (at, row) in try_join_all(fetched).await? {
-            self.heads.extend(row.map(|row| (row.key.clone(), (at, row))));
+            row.into_iter().try_for_each(|row| self.add_head(at, row))?;
         }
         Ok(())
+    }
+
+    /// Takes the next row of a shard. If two have the same key, one of them has been split.
+    fn add_head(&mut self, part: usize, row: v1::Row) -> Answered<()> {
+        self.heads.insert(row.key.clone(), (part, row)).map_or(Ok(()), |_| Err(moved()))
     }
 }

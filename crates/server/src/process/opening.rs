@@ -41,8 +41,8 @@ pub(super) struct Opening {
     failures: u32,
     /// When the next attempt is due; `None` if that is not later than now.
     again: Option<Instant>,
-    /// An attempt that takes long.
-    attempt: Option<JoinHandle<holm::Result<Db>>>,
+    /// An attempt that takes long, and the shard that it opens.
+    attempt: Option<(Arc<Shard>, JoinHandle<holm::Result<Db>>)>,
 }
 
 impl Opening {
@@ -61,9 +61,10 @@ impl Opening {
             let shard = shard.clone();
             tokio::task::spawn_blocking(move || open(shard))
         };
-        let mut attempt = self.attempt.take().unwrap_or_else(begin);
+        let known = self.attempt.take().filter(|(of, _)| Arc::ptr_eq(of, shard));
+        let mut attempt = known.map_or_else(begin, |(_, attempt)| attempt);
         let Ok(opened) = timeout(PATIENCE, &mut attempt).await else {
-            (self.attempt, self.again) = (Some(attempt), Some(Instant::now()));
+            (self.attempt, self.again) = (Some((shard.clone(), attempt)), Some(Instant::now()));
             return Ok(None);
         };
         let error = match opened.map_err(io::Error::other)? {

@@ -40,7 +40,6 @@ use crate::admission::Permit;
 use crate::connection::leave;
 use crate::host::Host;
 use crate::identity::{Asks, Caller};
-use crate::idle::IdleTimeouts;
 use crate::message::Room;
 use crate::observe::{Clock, Finished, Observe, Operation, Stage, code_of_dropped};
 use crate::sessions::Sessions;
@@ -90,7 +89,6 @@ pub(crate) struct Service {
     place: Place,
     pub(crate) host: Arc<Host>,
     pub(crate) sessions: Arc<Sessions>,
-    pub(crate) idle: Arc<IdleTimeouts>,
     throttle: Throttle,
     pub(crate) load: Load,
     /// Number of further commits without concurrent calls until the server assumes a single client.
@@ -118,7 +116,6 @@ impl Service {
             db,
             place,
             sessions: Arc::new(Sessions::new(host.limits.lease, host.limits.sessions)),
-            idle: Arc::new(IdleTimeouts::new(host.limits.idle)),
             host,
             throttle: Throttle::new(),
             load: Load::default(),
@@ -166,7 +163,7 @@ impl Service {
         call.end(answer)
     }
 
-    /// Releases idle resources and expired transactions, for as long as the service exists.
+    /// Ends expired transactions, for as long as the service exists.
     pub(crate) async fn look_after(service: Weak<Service>) {
         let of_host = |service: Arc<Service>| (service.host.started, service.host.limits.lease);
         let Some((started, lease)) = service.upgrade().map(of_host) else { return };
@@ -179,7 +176,6 @@ impl Service {
             // The tick may be late, and it returns the planned time.
             let now = tokio::time::Instant::now();
             service.sessions.give_up(now);
-            service.idle.sweep(now);
             service.has_read_lately(now);
             // The client of the transaction that was ended may have gone.
             service.tell_deadlocks();

@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use base::limits::TRANSACTION_BYTES_MAX;
 use base::range::successor;
@@ -150,7 +151,7 @@ impl Service {
             plan: Plan { keyspace, range, is_reverse, keys_only, left, since },
             batches: 0,
             db: self.db.clone(),
-            idle: self.idle.clone(),
+            idle: self.host.idle.clone(),
             host: Arc::downgrade(&self.host),
             call: None,
         })
@@ -278,7 +279,7 @@ impl Rows {
             View::Own(snapshot) => plan.read(&self.db, snapshot)?,
             View::Lent(lent) => {
                 let again = || self.db.at(self.read_ts);
-                self.idle.with(lent, again, |snapshot| (plan.read(&self.db, snapshot), false))??
+                self.idle.with(lent, Duration::ZERO, again, |it| plan.read(&self.db, it))??
             }
         };
         if self.db.has_moved() {

@@ -116,13 +116,13 @@ impl Service {
         let mut progress = tokio::time::interval(progress_every);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Changes {
-            watch: self.idle.lend(watch),
+            watch: self.host.idle.lend(watch),
             source,
             told: begin,
             has_begun: false,
             progress,
             confirming: None,
-            idle: self.idle.clone(),
+            idle: self.host.idle.clone(),
             call: None,
             guard: None,
             _place: place,
@@ -195,16 +195,9 @@ impl Stream for Changes {
             return Poll::Ready(Some(Ok(feed.tell(feed.told, Vec::new()))));
         }
         // After a long pause of the client, the watch is opened again at its position.
-        let (source, told) = (&feed.source, feed.told);
-        let next = feed.idle.with(
-            &feed.watch,
-            || source.open(Some(told)),
-            |watch| {
-                let next = watch.poll_change(cx);
-                let is_waiting = next.is_pending();
-                (next, is_waiting)
-            },
-        );
+        // It is polled with each tick, unless the client has stopped reading.
+        let (open, every) = (|| feed.source.open(Some(feed.told)), feed.progress.period());
+        let next = feed.idle.with(&feed.watch, every, open, |watch| watch.poll_change(cx));
         let next = match next {
             Ok(next) => next,
             Err(error) => Poll::Ready(Err(error)),
@@ -231,8 +224,8 @@ impl Stream for Changes {
                 }
             }
             ready!(feed.progress.poll_tick(cx));
-            let skip = |watch: &mut Watch| (watch.skip_quiet(), true);
-            let ts = feed.idle.with(&feed.watch, || Err(()), skip).unwrap_or(feed.told);
+            let ts = feed.idle.with(&feed.watch, every, || Err(()), |watch| watch.skip_quiet());
+            let ts = ts.unwrap_or(feed.told);
             if ts > feed.told {
                 let db = feed.source.db.clone();
                 let confirm = async move { db.confirm_newest().await.ok().map(|()| ts) };
