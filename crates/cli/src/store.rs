@@ -38,7 +38,7 @@ pub(crate) enum Store {
 #[derive(Clone)]
 pub(crate) struct Server {
     db: holm_client::Database,
-    admin: holm_client::Admin,
+    pub(crate) admin: holm_client::Admin,
 }
 
 /// A keyspace of a store.
@@ -270,21 +270,10 @@ impl Store {
         }
     }
 
-    /// Splits the shard that has a key; returns the number of the new one.
-    ///
-    /// # Errors
-    /// `Invalid` for a directory or a standalone server.
-    pub(crate) fn split_shard(&self, keyspace: &str, key: &[u8]) -> Result<u64> {
-        match self {
-            Store::Directory(_) => Err(Error::Invalid("a directory has no shards".into())),
-            Store::Server(server) => server.wait(server.admin.split_shard(keyspace, key)),
-        }
-    }
-
     /// Splits the shard that has a bucket of a hashed keyspace; returns the number of the new one.
     ///
     /// # Errors
-    /// As [`Store::split_shard`].
+    /// `Invalid` for a directory or a standalone server.
     pub(crate) fn split_bucket(&self, keyspace: &str, bucket: u32) -> Result<u64> {
         match self {
             Store::Directory(_) => Err(Error::Invalid("a directory has no shards".into())),

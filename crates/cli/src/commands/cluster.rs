@@ -1,6 +1,7 @@
 //! `holm cluster`: the nodes of a cluster, its leader, and its shards.
 
 mod recover;
+pub(crate) mod split;
 mod transactions;
 
 use std::time::Duration;
@@ -154,12 +155,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                 if keys.is_empty() {
                     keys.push(Vec::new());
                 }
-                for key in keys {
-                    let shard = admin.split_shard(&context.target.keyspace, &key).await?;
-                    let keyspace = context.target.keyspace.clone();
-                    say_split(context, shard, &keyspace, &key)?;
-                }
-                Ok(())
+                let keyspace = context.target.keyspace.clone();
+                split::split_at(context, &admin, &keyspace, keys).await
             }
         }
     })
@@ -169,17 +166,6 @@ fn done(context: &mut Context, what: &str) -> Result {
     match context.output.is_json() {
         true => context.output.json(&json!({ "done": true })),
         false => context.output.line(what),
-    }
-}
-
-/// Prints the number and the first key of a new shard.
-pub(crate) fn say_split(context: &mut Context, shard: u64, keyspace: &str, key: &[u8]) -> Result {
-    match context.output.is_json() {
-        true => context.output.json(&json!({ "shard": shard })),
-        false => {
-            let start = text::escape(key);
-            context.output.line(&format!("shard {shard} begins with {keyspace}/{start}"))
-        }
     }
 }
 

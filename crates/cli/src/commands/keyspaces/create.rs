@@ -1,5 +1,7 @@
 //! `holm keyspaces create`: a new keyspace, and its shards on a cluster.
 
+use std::collections::HashSet;
+
 use clap::builder::RangedI64ValueParser;
 use holm::KeyspaceOptions;
 use holm::limits::BUCKETS_MAX;
@@ -7,7 +9,7 @@ use serde_json::json;
 use transaction::check::check_key_bytes;
 
 use super::super::Context;
-use super::super::cluster::{first_key, say_split};
+use super::super::cluster::{first_key, split};
 use crate::exit::{Failure, Result, say};
 use crate::form::Text;
 use crate::store::{Keyspace, Store};
@@ -122,12 +124,10 @@ fn split_keys(context: &mut Context, db: &Store, keyspace: &str, split_at: Vec<T
     let mut keys: Vec<_> = split_at.into_iter().map(|key| key.0).chain([Vec::new()]).collect();
     keys.sort();
     keys.dedup();
-    for key in keys {
-        if !shards.iter().any(|shard| first_key(shard) == Some((keyspace, &key[..]))) {
-            say_split(context, db.split_shard(keyspace, &key)?, keyspace, &key)?;
-        }
-    }
-    Ok(())
+    let known: HashSet<_> = shards.iter().filter_map(first_key).collect();
+    keys.retain(|key| !known.contains(&(keyspace, &key[..])));
+    let Store::Server(server) = db else { return Ok(()) };
+    server.wait(split::split_at(context, &server.admin, keyspace, keys))
 }
 
 #[cfg(test)]
