@@ -13,6 +13,7 @@
 mod members;
 mod pace;
 mod quiet;
+mod telling;
 mod troubles;
 
 use std::collections::HashMap;
@@ -20,11 +21,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use cluster::{FIRST_GROUP, Input, Output, Replica, Request, Response, VERSION, node_of};
-use placement::{ANNOUNCED, Action, Addresses, NodeId, Placer, decode_addresses};
+use cluster::{FIRST_GROUP, Input, Output, Replica, Request, Response, VERSION};
+use placement::{ANNOUNCED, Action, Addresses, NodeId, Placer, Weakest, decode_addresses};
 use raft::{Config, ReplicaId, Ticks};
 
 use self::pace::Chunks;
+use self::quiet::Wakes;
 use self::troubles::Troubles;
 use crate::differences;
 use crate::disk::DiskThreads;
@@ -32,7 +34,6 @@ use crate::mailbox::{Answer, Event};
 use crate::outgoing::Outgoing;
 use crate::presence::{self, Presence};
 use crate::shared::Shared;
-use crate::status::{MemberStatus, Status};
 use crate::wire::Frame;
 use crate::{Cause, Leadership, Options, recovery};
 
@@ -45,10 +46,6 @@ const ROOM_TICKS: u64 = 5;
 
 /// Interval at which the memtable is searched for deletions that would free much space.
 const DELETED_TICKS: u64 = 5000;
-
-/// Time after the last change of the shards at which freed memory goes back to the system: each
-/// change makes all lists of shards anew, and many changes leave long buffers.
-const TRIM_TICKS: u64 = 5000;
 
 /// Pause before a failed flush is repeated.
 const FLUSH_PAUSE_TICKS: u64 = 1000;
@@ -76,9 +73,11 @@ pub(crate) struct Driver {
     placer: Placer,
     /// Which of the nodes are there that have shards together with this one.
     presence: Presence,
-    /// The nodes that were not heard of late, and when quiet shards with them were last woken.
-    silent: Vec<NodeId>,
-    woken_at: Ticks,
+    wakes: Wakes,
+    /// The list of shards is not made anew before this.
+    lists_at: Ticks,
+    /// The shard that can lose the fewest nodes; `None` if that has to be found out again.
+    weakest: Option<Option<Weakest>>,
     looked_at: Ticks,
     made_room_at: Ticks,
     deleted_at: Ticks,
@@ -129,8 +128,9 @@ impl Driver {
             leadership: Leadership::Unknown,
             placer,
             presence,
-            silent: Vec::new(),
-            woken_at: Ticks(0),
+            wakes: Wakes::default(),
+            lists_at: Ticks(0),
+            weakest: None,
             looked_at: Ticks(0),
             made_room_at: Ticks(0),
             deleted_at: Ticks(0),
@@ -175,7 +175,9 @@ impl Driver {
             if let Some(failed) = self.failure() {
                 return Some(failed);
             }
-            self.tell_shards();
+            if now >= self.lists_at {
+                self.tell_shards();
+            }
             self.tell_leadership();
             if self.node.awaits_flush() || now >= self.made_room_at.after(ROOM_TICKS) {
                 self.made_room_at = now;
@@ -215,7 +217,9 @@ impl Driver {
         }
         let now = self.shared.now();
         let chunk = Some(self.chunks.after).filter(|after| *after > looked_at);
-        let due = [self.node.next_deadline(), self.presence.next_deadline(), chunk, unsent];
+        let listed = (self.node.has_news() || self.placer.has_news()).then_some(self.lists_at);
+        let others = self.presence.next_deadline();
+        let due = [self.node.next_deadline(), others, chunk, unsent, listed];
         let due = due.into_iter().flatten().min();
         let due = due.map(|due| due.0.saturating_sub(now.0));
         let due = due.map_or(SLEEP_MAX, Duration::from_millis);
@@ -249,12 +253,12 @@ impl Driver {
                 self.outgoing.is_near(node);
                 self.step(now);
                 // It may have started again, and not know what is committed.
-                self.end_quiet_with(&[node], true, now);
+                self.end_quiet_with(&[node], now);
             }
             Event::Linked(node) => {
                 self.told = None;
                 self.step(now);
-                self.end_quiet_with(&[node], true, now);
+                self.end_quiet_with(&[node], now);
             }
             Event::Written { ticket, result } => {
                 self.inputs.push(Input::DiskDone { ticket, result });
@@ -290,10 +294,10 @@ impl Driver {
                 self.ask(group, id, request);
             }
             Event::Damaged(what) => self.troubles.add_damage(what, now),
-            Event::HandOver { group } => {
+            Event::HandOver { groups } => {
                 let mut actions = Vec::new();
                 let placement = self.shared.placement();
-                self.placer.hand_over(&self.node, &placement, group, now, &mut actions);
+                self.placer.hand_over(&self.node, &placement, &groups, now, &mut actions);
                 drop(placement);
                 self.act(actions);
             }
@@ -304,6 +308,7 @@ impl Driver {
                 self.given_up = recovery.map(|recovery| recovery.lost).unwrap_or_default();
                 // Before the answer: from then on they must not be told the time, either.
                 self.outgoing.end(&self.given_up);
+                self.placer.forget(&self.given_up);
                 answer(taken);
             }
             Event::Look(look) => {
@@ -386,46 +391,6 @@ impl Driver {
         }
     }
 
-    /// Calls `on_leadership` if the leader has changed.
-    fn tell_leadership(&mut self) {
-        let leadership = match (self.replica().shard(), self.replica().leader()) {
-            (Some(shard), _) => Leadership::Here(shard.clone()),
-            (None, Some(leader)) if leader != self.replica().id() => {
-                Leadership::At(NodeId(leader.0))
-            }
-            _ => Leadership::Unknown,
-        };
-        if leadership != self.leadership {
-            self.shared.set_teller(self.node.teller().cloned());
-            self.shared.set_first_leader(self.replica().leader().map(|id| NodeId(id.0)));
-            self.leadership = leadership.clone();
-            (self.options.on_leadership)(leadership);
-        }
-    }
-
-    /// Calls `on_shards` if the shards or their leaders have changed, and tells the other nodes of
-    /// those that this one leads.
-    fn tell_shards(&mut self) {
-        if !self.node.take_news() && !self.placer.has_news() {
-            return;
-        }
-        let (now, mut actions) = (self.shared.now(), Vec::new());
-        let mut placement = self.shared.placement();
-        let is_new = self.placer.look_at_shards(&mut self.node, &mut placement, now, &mut actions);
-        drop(placement);
-        self.act(actions);
-        if !is_new {
-            return;
-        }
-        self.trims_at = Some(now.after(TRIM_TICKS));
-        let replicas = self.node.groups().filter(|group| *group != FIRST_GROUP);
-        let replicas = replicas.filter_map(|group| self.node.replica(group));
-        let members = replicas.flat_map(|it| it.raft().current_config().1.members());
-        let members = members.map(|id| NodeId(node_of(id).0)).collect();
-        self.presence.set_shards(self.placer.shards(), members, now);
-        (self.options.on_shards)(self.placer.shards().to_vec());
-    }
-
     fn act(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
@@ -464,6 +429,8 @@ impl Driver {
             self.change_members(&config, &addresses, now);
         }
         if is_time {
+            self.tell_shards();
+            self.weakest = None;
             let (mut placement, mut actions) = (self.shared.placement(), Vec::new());
             self.placer.place(
                 &mut self.node,
@@ -488,50 +455,6 @@ impl Driver {
         let groups = self.node.groups().filter(|group| for_all || *group == FIRST_GROUP);
         let groups: Vec<u64> = groups.collect();
         groups.into_iter().for_each(|group| self.node.set_members_version(group, version));
-    }
-
-    fn tell_status(&self, config: &Config, addresses: &Addresses, now: Ticks) {
-        let last = self.replica().raft().last().index;
-        let others: HashMap<_, _> =
-            self.replica().raft().others().map(|other| (other.id, other)).collect();
-        let members = config.members().into_iter().map(|id| {
-            let (node, other) = (NodeId(id.0), others.get(&id));
-            let is_here = id == self.replica().id();
-            MemberStatus {
-                node,
-                address: addresses.of(node).map(|place| place.address.clone()),
-                is_voter: config.is_voter(id),
-                behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
-                has_answered: is_here || other.is_some_and(|other| other.has_answered),
-                silent_ms: other.map_or(0, |other| now.0.saturating_sub(other.heard_at.0)),
-                gets_snapshot: other.is_some_and(|other| other.gets_snapshot),
-                failure: if is_here { None } else { self.outgoing.failure(node) },
-            }
-        });
-        let leader = self.replica().leader().map(|leader| NodeId(leader.0));
-        let (term, members) = (self.replica().term().0, members.collect());
-        let (node, highest) = (self.shared.node, NodeId(config.highest_id.0));
-        let version = self.replica().version();
-        let before = self.shared.version();
-        if version > before && before > 0 {
-            tracing::info!(event = "cluster_version", version, "all nodes run a newer program");
-        }
-        let nodes: Vec<_> = config.members().iter().map(|id| NodeId(id.0)).collect();
-        let weakest = self.placer.weakest(&self.shared.placement(), &nodes, now);
-        let differences = self.node.differences();
-        let differences = differences.map(|(shard, at)| (shard, at.map(|at| NodeId(at.0))));
-        self.shared.set_status(Status {
-            node,
-            leader,
-            term,
-            version,
-            highest,
-            members,
-            weakest,
-            differences: differences.collect(),
-            commit_rounds: self.node.commit_rounds(),
-            disk_problem: self.disk_problem(),
-        });
     }
 }
 

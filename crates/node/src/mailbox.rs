@@ -30,8 +30,8 @@ pub(crate) enum Event {
     Linked(NodeId),
     /// A request to the replica of a group.
     Request { group: u64, request: Request, answer: Answer<Response> },
-    /// This node is about to stop, and another one should lead a group.
-    HandOver { group: u64 },
+    /// Other nodes should lead these groups.
+    HandOver { groups: Vec<u64> },
     /// A new node wants to join.
     Join { place: Place, version: u64, answer: Answer<Frame> },
     /// A step of the recovery of shards that have lost most of their nodes.

@@ -100,6 +100,7 @@ pub(crate) fn take(
             if accepted() != plan.id() {
                 return Err(format!("node {} has not accepted this plan", shared.node));
             }
+            node.give_keys_up(plan.lost_keys());
             for group in plan.decide() {
                 if let Some(forced) = group.forced().filter(|it| it.node == node.id()) {
                     let (shard, term) = (group.number, forced.term.0);

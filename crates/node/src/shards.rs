@@ -129,9 +129,13 @@ impl Node {
         }
     }
 
-    /// Has another node lead a shard, before this one stops. If none is ready, the others elect one
-    /// afterwards.
-    pub fn hand_over_shard(&self, shard: u64) {
-        self.shared.mailbox.put(Event::HandOver { group: shard });
+    /// Has other nodes lead some shards, as far as they are ready.
+    pub fn hand_over_shards(&self, shards: Vec<u64>) {
+        self.shared.mailbox.put(Event::HandOver { groups: shards });
+    }
+
+    /// Tells the other nodes that this one is about to stop: they give it no shards to lead.
+    pub fn begin_to_stop(&self) {
+        self.shared.placement().set_stopping();
     }
 }

@@ -17,7 +17,7 @@
 //!
 //! Programs ignore messages whose first byte they do not know.
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap};
 
 use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use base::{KeyRange, Timestamp};
@@ -108,6 +108,13 @@ impl Announced {
         }
     }
 
+    /// Forgets what some nodes have told: they may have been ahead of all that are left.
+    pub(crate) fn forget(&mut self, nodes: &[NodeId]) {
+        let before = self.shards.len();
+        self.shards.retain(|_, view| view.leader.is_none_or(|leader| !nodes.contains(&leader)));
+        self.is_new |= self.shards.len() < before;
+    }
+
     /// Returns the leader of a shard, if it has named the voters and a node is not among them.
     pub(crate) fn leader_without(&self, group: u64, node: NodeId) -> Option<NodeId> {
         let ShardView { voters, leader, .. } = self.shards.get(&group)?;
@@ -183,16 +190,12 @@ fn latest_epochs(views: &[ShardView]) -> Vec<(Bytes, u64)> {
 /// absorbed while it was away, and the groups that have their keys now are on other nodes. `all`
 /// are the shards of the cluster, in order, and `own` those of which this node has a replica.
 pub(crate) fn left_behind(own: &[ShardView], all: &[ShardView], node: NodeId) -> Vec<u64> {
-    let ends: BTreeSet<_> = own.iter().filter_map(|left| left.keys.end.as_ref()).collect();
     let is_it = |view: &&ShardView| {
         let start = &view.keys.start;
-        // A replica that ends there may still have to apply the merge, and needs this one then.
-        let is_needed = ends.contains(start);
         let after = all.partition_point(|other| other.keys.start <= *start);
         let now = after.checked_sub(1).map(|at| &all[at]);
         let now = now.filter(|now| now.keys.contains(start) && now.group != view.group);
         !view.keys.is_empty()
-            && !is_needed
             && now.is_some_and(|now| {
                 // A learner is not announced, and may be getting a snapshot from before the merge.
                 let is_here = now.voters.iter().any(|(voter, _)| *voter == node)
@@ -267,6 +270,18 @@ mod tests {
             "a2 c9 d5 e5 f4 k2 z0",
         );
         check(&[], "");
+    }
+
+    #[test]
+    fn a_split_that_only_lost_nodes_had_is_forgotten() {
+        let mut announced = Announced::default();
+        let split = [view(2, ("a", "m"), [2, 5], 3), view(4, ("m", "z"), [2, 2], 3)];
+        announced.hear(NodeId(3), &encode(split.iter()));
+        let own = [view(2, ("a", "z"), [1, 1_000_005], 1)];
+        assert_eq!(shown(&announced.merge(&own)), "2:a..m@3 4:m..z@3");
+        announced.forget(&[NodeId(2), NodeId(3)]);
+        assert!(announced.is_new);
+        assert_eq!(shown(&announced.merge(&own)), "2:a..z@1");
     }
 
     #[test]

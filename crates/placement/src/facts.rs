@@ -6,10 +6,11 @@
 //! nodes. What later versions add stands at the end.
 //!
 //! ```text
-//!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage | 1
+//!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
+//!   | is damaged | stops
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
-//!   1      if the node has a damaged file; otherwise 0, or nothing
+//!   flags  a byte each, 1 or 0; nothing means 0
 //! ```
 
 use std::collections::BTreeMap;
@@ -34,6 +35,8 @@ pub(crate) struct Facts {
     pub(crate) plans: BTreeMap<u64, Plan>,
     pub(crate) usage: Option<Usage>,
     pub(crate) is_damaged: bool,
+    /// It hands its shards over, and is about to end.
+    pub(crate) is_stopping: bool,
 }
 
 impl Reason {
@@ -71,7 +74,9 @@ impl Facts {
         }
         if let Some(usage) = &self.usage {
             usage.encode(&mut out);
-            out.extend(self.is_damaged.then_some(1));
+            if self.is_damaged || self.is_stopping {
+                out.extend([self.is_damaged, self.is_stopping].map(u8::from));
+            }
         }
         Bytes::from(out)
     }
@@ -104,8 +109,8 @@ impl Facts {
             plans.insert(group, Plan { was, nodes, why });
         }
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
-        let is_damaged = reader.rest().first() == Some(&1);
-        Ok(Facts { zone, room, drained, plans, usage, is_damaged })
+        let [is_damaged, is_stopping] = [0, 1].map(|at| reader.rest().get(at) == Some(&1));
+        Ok(Facts { zone, room, drained, plans, usage, is_damaged, is_stopping })
     }
 }
 
@@ -132,6 +137,8 @@ mod tests {
         assert_eq!(cut, [older], "only where the message of an older program ends");
         let damaged = Facts { is_damaged: true, ..facts.clone() };
         assert_eq!(Facts::decode(&damaged.encode()), Some(damaged));
+        let stopping = Facts { is_stopping: true, ..facts.clone() };
+        assert_eq!(Facts::decode(&stopping.encode()), Some(stopping));
         assert_eq!(Facts::decode(&[&bytes[..], b"more"].concat()), Some(facts));
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! [`crate::plan`] decides which nodes those are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::{FIRST_GROUP, Replica, node_of};
-use raft::{LogIndex, ReplicaId, Ticks};
+use raft::{LogIndex, Ticks};
 
 use crate::addresses::NodeId;
 use crate::plan::{GIVEN_AT_ONCE, Layout};
@@ -14,6 +14,9 @@ use crate::view::ShardView;
 /// Maximum lag, in entries, of a replica that can get a vote or take over. It receives them while
 /// that is done.
 pub const LAG_MAX: u64 = 256;
+
+/// With many shards, a node gives more than [`GIVEN_AT_ONCE`] away at once: one of so many.
+const GIVEN_SHARE: usize = 50;
 
 /// When a replica counts as ready to take over.
 #[derive(Debug, Clone, Copy)]
@@ -49,68 +52,115 @@ pub(crate) fn led(all: &[ShardView]) -> BTreeMap<NodeId, usize> {
     led
 }
 
-/// Returns the voter of a group that can take it over and leads the fewest shards, and how many
-/// those are.
-pub(crate) fn heir(
-    replica: &Replica,
-    led: &BTreeMap<NodeId, usize>,
-    ready: Ready,
-    is_excluded: impl Fn(NodeId) -> bool,
-) -> Option<(ReplicaId, usize)> {
+/// Returns the other voters of a group that can take it over.
+pub(crate) fn heirs(replica: &Replica, ready: Ready) -> impl Iterator<Item = NodeId> + use<> {
     let own = NodeId(node_of(replica.replica_id()).0);
-    let others = voters(replica, ready)
-        .into_iter()
-        .filter(|(node, is_ready)| *is_ready && *node != own && !is_excluded(*node));
-    let counted = others.map(|(node, _)| (led.get(&node).copied().unwrap_or(0), node));
-    counted.min().map(|(count, node)| (ReplicaId(node.0), count))
+    let others = voters(replica, ready).into_iter().filter(move |(node, _)| *node != own);
+    others.filter_map(|(node, is_ready)| is_ready.then_some(node))
 }
 
-/// Returns shards to give to other nodes, and those nodes: while this one leads at least two more
-/// than another, or if it is drained or damaged. Shards with little work go first, and none that
-/// the other node would give back because it is busy.
-pub(crate) fn leaders_to_move<'r>(
+/// For each node, the shards that it could take over from this one: their work, and their groups.
+pub(crate) type Offers = BTreeMap<NodeId, Vec<(u64, u64)>>;
+
+/// Returns which of these replicas, which lead, other nodes could take over. Not those that the
+/// other node would give back because it is busy, unless this one is unfit.
+pub(crate) fn offers<'r>(
     own: NodeId,
-    all: &[ShardView],
     replicas: impl Iterator<Item = (u64, &'r Replica)>,
     ready: Ready,
     layout: &Layout,
     is_unfit: impl Fn(NodeId) -> bool,
-) -> Vec<(u64, ReplicaId)> {
-    let mut led = led(all);
-    let before = led.clone();
+) -> Offers {
+    // Another leader would send the snapshot from its beginning, if it can read it at all.
+    let sends_snapshot = |replica: &Replica| {
+        let (raft, Ready { now, silent_ticks }) = (replica.raft(), ready);
+        raft.others().any(|other| other.gets_snapshot && raft.hears(other.id, silent_ticks, now))
+    };
+    let (mut offers, must_give) = (Offers::new(), is_unfit(own));
+    for (group, replica) in replicas {
+        // The first group stays: its leader issues the time, and all others ask it.
+        if group == FIRST_GROUP || !must_give && sends_snapshot(replica) {
+            continue;
+        }
+        let work = layout.shards.get(&group).map_or(0, |shard| shard.processors());
+        for to in heirs(replica, ready) {
+            if !is_unfit(to) && (must_give || !layout.would_overload(group, to)) {
+                offers.entry(to).or_default().push((work, group));
+            }
+        }
+    }
+    offers
+}
+
+/// Returns shards to give to other nodes, and those nodes: while this one leads at least two more
+/// than another, or if it `must_give` all away. Shards with little work go first.
+pub(crate) fn leaders_to_move(
+    own: NodeId,
+    before: BTreeMap<NodeId, usize>,
+    mut offers: Offers,
+    must_give: bool,
+) -> Vec<(u64, NodeId)> {
     let count = |node: NodeId| before.get(&node).copied().unwrap_or(0);
     // Others that lead more than a node give to it at the same time.
     let share = |to: NodeId| {
         let givers = before.values().filter(|led| **led > count(to) + 1).count();
         (count(own).saturating_sub(count(to)) / givers.max(1)).max(1)
     };
-    // The first group stays: its leader issues the time, and all others ask it.
-    let replicas = replicas.filter(|(group, _)| *group != FIRST_GROUP);
-    // Another leader would send the snapshot from its beginning, if it can read it at all.
-    let sends_snapshot = |replica: &Replica| {
-        let (raft, Ready { now, silent_ticks }) = (replica.raft(), ready);
-        raft.others().any(|other| other.gets_snapshot && raft.hears(other.id, silent_ticks, now))
-    };
-    let mut replicas: Vec<_> =
-        replicas.filter(|(_, replica)| is_unfit(own) || !sends_snapshot(replica)).collect();
-    let mut moves = Vec::new();
-    while moves.len() < GIVEN_AT_ONCE {
-        let heirs = replicas.iter().filter_map(|(group, replica)| {
-            let is_excluded =
-                |to| is_unfit(to) || !is_unfit(own) && layout.would_overload(*group, to);
-            let (node, others) = heir(replica, &led, ready, is_excluded)?;
-            let work = layout.shards.get(group).map_or(0, |shard| shard.processors());
-            let to = NodeId(node_of(node).0);
-            let has_share = others >= count(to) + share(to) && !is_unfit(own);
-            (!has_share).then_some((others, work, *group, node))
+    offers.retain(|to, _| must_give || count(own) >= count(*to) + 2);
+    // The next one last.
+    offers.values_mut().for_each(|shards| shards.sort_unstable_by(|a, b| b.cmp(a)));
+    let mut takers: Vec<_> = offers.into_iter().map(|(to, it)| (to, count(to), it)).collect();
+    let at_once = GIVEN_AT_ONCE.max(before.values().sum::<usize>() / GIVEN_SHARE);
+    let (mut moves, mut given) = (Vec::new(), BTreeSet::new());
+    while moves.len() < at_once {
+        let left = count(own).saturating_sub(moves.len());
+        takers.retain_mut(|(to, led, shards)| {
+            while shards.pop_if(|(_, group)| given.contains(group)).is_some() {}
+            !shards.is_empty() && (must_give || left >= *led + 2 && *led < count(*to) + share(*to))
         });
-        let count = led.get(&own).copied().unwrap_or(0);
-        let next = heirs.min().filter(|(others, ..)| count >= others + 2 || is_unfit(own));
-        let Some((others, _, group, to)) = next else { break };
-        led.insert(own, count.saturating_sub(1));
-        led.insert(NodeId(to.0), others + 1);
-        replicas.retain(|(of, _)| *of != group);
-        moves.push((group, to));
+        let next = takers.iter_mut().min_by_key(|(_, led, shards)| (*led, shards.last().copied()));
+        let Some((to, led, shards)) = next else { break };
+        let Some((_, group)) = shards.pop() else { break };
+        *led += 1;
+        given.insert(group);
+        moves.push((group, *to));
     }
     moves
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many shards node 1 gives to each of the others, which could take any.
+    fn given(led: [usize; 3], must_give: bool) -> [usize; 2] {
+        let shards: Vec<_> = (0..led[0] as u64).map(|group| (0, group)).collect();
+        let offers = [2, 3].map(|to| (NodeId(to), shards.clone())).into();
+        let led = (1..).map(NodeId).zip(led).collect();
+        let moves = leaders_to_move(NodeId(1), led, offers, must_give);
+        let groups: BTreeSet<_> = moves.iter().map(|(group, _)| group).collect();
+        assert_eq!(groups.len(), moves.len(), "each goes to one node");
+        [2, 3].map(|node| moves.iter().filter(|(_, to)| to.0 == node).count())
+    }
+
+    #[test]
+    fn a_node_gives_until_it_leads_at_most_one_more_than_the_others() {
+        assert_eq!(given([4, 3, 3], false), [0, 0]);
+        assert_eq!(given([9, 0, 0], false), [3, 3]);
+        assert_eq!(given([6, 6, 0], false), [0, 3], "the second node gives as many");
+        assert_eq!(given([4, 3, 5], true), [3, 1]);
+    }
+
+    #[test]
+    fn with_more_shards_more_are_given_at_once() {
+        assert_eq!(given([300, 0, 0], false), [8, 8]);
+        assert_eq!(given([10_000, 0, 0], false), [100, 100]);
+    }
+
+    #[test]
+    fn shards_with_little_work_go_first() {
+        let offers = [(NodeId(2), vec![(90, 5), (10, 6), (50, 7)])].into();
+        let moves = leaders_to_move(NodeId(1), [(NodeId(1), 4)].into(), offers, false);
+        assert_eq!(moves, [(6, NodeId(2)), (7, NodeId(2))]);
+    }
 }

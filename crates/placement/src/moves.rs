@@ -127,7 +127,13 @@ impl Placement {
 
     /// Returns true if others are to lead the shards of a node.
     pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
-        self.is_drained(node) || self.facts_of(node).is_some_and(|facts| facts.is_damaged)
+        let is_unfit = |facts: &Facts| facts.is_damaged || facts.is_stopping;
+        self.is_drained(node) || self.facts_of(node).is_some_and(is_unfit)
+    }
+
+    /// Records that this node is about to stop, so that the others give it no shards to lead.
+    pub fn set_stopping(&mut self) {
+        (self.facts.is_stopping, self.is_new) = (true, true);
     }
 
     /// Records that this node has a damaged file. Its copies stay, and so does its vote.

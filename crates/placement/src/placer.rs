@@ -13,7 +13,7 @@ use raft::{Config, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
 use crate::announced::{self, Announced};
-use crate::leaders::{self, Ready, heir, leaders_to_move};
+use crate::leaders::{self, Ready, heirs, leaders_to_move, offers};
 use crate::losses::{Unled, Weakest, weakest};
 use crate::moves::Placement;
 use crate::view::ShardView;
@@ -22,7 +22,7 @@ use crate::view::ShardView;
 /// is chosen.
 const BALANCE_MS: u64 = 1000;
 
-/// The same once this node has begun to hand its shards over, because it stops.
+/// The same once this node has handed shards over: the load, or its end, was the reason.
 const HANDED_OVER_MS: u64 = 60_000;
 
 /// Interval at which the other nodes are told of the shards that this one leads.
@@ -37,6 +37,10 @@ const UNLED_MS: u64 = 3000;
 /// With more shards the regular work for them is done less often, so that it takes no larger part
 /// of the time: with a thousand, twice a second.
 const SHARDS_PER_MS: u64 = 2;
+
+/// The same for the list of all shards, which is made anew after each change: with a thousand, at
+/// most fifty times a second.
+const LISTED_PER_MS: u64 = 50;
 
 /// What a driver does for a [`Placer`].
 #[derive(Debug)]
@@ -101,10 +105,21 @@ impl Placer {
         placement.hear(from, bytes, now);
     }
 
+    /// Forgets the shards of which some nodes have told, because those were given up.
+    pub fn forget(&mut self, nodes: &[NodeId]) {
+        self.announced.forget(nodes);
+    }
+
     /// Returns true if [`Placer::look_at_shards`] has to be called although the replicas have no
     /// news.
     pub fn has_news(&self) -> bool {
         self.announced.is_new
+    }
+
+    /// Returns for how long the next call of [`Placer::look_at_shards`] should wait. It must not
+    /// wait beyond one of [`Placer::place`], which would announce what is no longer true.
+    pub fn pause_ms(&self) -> u64 {
+        self.all.len() as u64 / LISTED_PER_MS
     }
 
     /// Takes the shards from the replicas and from what was heard. Returns true if they have
@@ -116,7 +131,7 @@ impl Placer {
         now: Ticks,
         out: &mut Vec<Action>,
     ) -> bool {
-        let replicas = || node.groups().filter_map(|it| Some((it, node.replica(it)?)));
+        let replicas = || node.replicas();
         let count = replicas().count();
         let is_same = count == self.own.len()
             && self.own.iter().zip(replicas()).all(|(known, (at, it))| known.is_of(at, it));
@@ -134,8 +149,9 @@ impl Placer {
         self.all = self.announced.merge(&self.own);
         self.unled.look_at(&self.all, now);
         for group in announced::left_behind(&self.own, &self.all, NodeId(node.id().0)) {
-            tracing::info!(event = "absorbed", shard = group, "the shard was merged meanwhile");
-            node.leave_absorbed(group);
+            if node.leave_absorbed(group) {
+                tracing::info!(event = "absorbed", shard = group, "the shard was merged meanwhile");
+            }
         }
         let leaders = self.all.iter().filter_map(|it| Some((it.keys.start.clone(), it.leader?.0)));
         node.learn_leaders(leaders.map(|(start, node)| (start, ReplicaId(node))).collect());
@@ -181,31 +197,32 @@ impl Placer {
         if now < self.balanced_at.after(placement.ticks(BALANCE_MS)) {
             return;
         }
-        let led = node.groups().filter_map(|it| Some((it, node.replica(it)?)));
-        let led = led.filter(|(_, replica)| replica.is_ready());
-        let (layout, is_unfit) = (placement.layout(), |node| placement.is_unfit(node));
-        let (own, ready) = (NodeId(node.id().0), self.ready(now));
-        for (group, to) in leaders_to_move(own, &self.all, led, ready, layout, is_unfit) {
+        let led = node.replicas().filter(|(_, replica)| replica.is_ready());
+        let (own, is_unfit) = (NodeId(node.id().0), |node| placement.is_unfit(node));
+        let offers = offers(own, led, self.ready(now), placement.layout(), is_unfit);
+        for (group, to) in leaders_to_move(own, leaders::led(&self.all), offers, is_unfit(own)) {
             self.balanced_at = now;
-            out.push(Action::Ask { group, request: Request::Transfer(to) });
+            out.push(Action::Ask { group, request: Request::Transfer(ReplicaId(to.0)) });
         }
     }
 
-    /// Has another node lead a shard before this one stops, if one is ready.
+    /// Has other nodes lead some shards, as far as they are ready.
     pub fn hand_over(
         &mut self,
         node: &Node,
         placement: &Placement,
-        group: u64,
+        groups: &[u64],
         now: Ticks,
         out: &mut Vec<Action>,
     ) {
-        let (led, is_unfit) = (leaders::led(&self.all), |node| placement.is_unfit(node));
-        let heir = node.replica(group).and_then(|it| heir(it, &led, self.ready(now), is_unfit));
-        if let Some((to, _)) = heir {
-            // The others do not give it back before it has stopped.
+        let mut led = leaders::led(&self.all);
+        for &group in groups {
+            let Some(replica) = node.replica(group) else { continue };
+            let heirs = heirs(replica, self.ready(now)).filter(|to| !placement.is_unfit(*to));
+            let Some(to) = heirs.min_by_key(|to| led.get(to).copied()) else { continue };
+            *led.entry(to).or_default() += 1;
             self.balanced_at = now.after(placement.ticks(HANDED_OVER_MS));
-            out.push(Action::Ask { group, request: Request::Transfer(to) });
+            out.push(Action::Ask { group, request: Request::Transfer(ReplicaId(to.0)) });
         }
     }
 

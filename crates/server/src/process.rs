@@ -16,6 +16,7 @@
 
 mod alone;
 mod clustered;
+mod handing_over;
 #[cfg(test)]
 mod one_node;
 mod opening;

@@ -196,6 +196,11 @@ impl Node {
         open.tries += 1;
         open.due = self.now.after(self.options.raft.election_timeout_ticks);
         let here = self.group_for(&open.key, &open.request);
+        if let Some(response) = self.answer_as_lost(&open.key, &open.request) {
+            self.calls.open.insert(id, open);
+            self.calls.is_used = true;
+            return out.push(Output::Reply { id: OWN | id, response });
+        }
         // The replica here may not know yet that the leader is gone.
         let is_trusted = !open.tries.is_multiple_of(3);
         let leader = || self.leader_for(here, &open.key, &open.request);

@@ -1,5 +1,4 @@
-//! Groups come and go: the replicas of a node are made by splits and by messages, and erased when
-//! their groups go on without them.
+//! The replicas of a node are made by splits and by messages.
 //!
 //! ```text
 //!   split     entry 70 of group 2: keys from k on ─► group 9
@@ -8,8 +7,6 @@
 //!
 //!   message   for a replica that this node should have, and has not
 //!             log       hard state ─► a snapshot brings the data and the state
-//!
-//!   removed   tables    all rows of the group cut out; in place of the state, the replica's id
 //! ```
 //!
 //! # Recovery
@@ -25,17 +22,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{HardState, ReplicaId, Ticks};
-use storage::Value;
 
 use super::{Node, Output};
 use crate::ids::{node_of, replica_on};
 use crate::log::GroupLog;
 use crate::options::FIRST_GROUP;
 use crate::replica::{Offspring, Replica};
-use crate::state::{FIRST_TERM, Kept, ReplicaState, parts_of, state_key};
+use crate::state::{FIRST_TERM, ReplicaState};
 
 /// Maximum number of messages that are kept for groups that the node does not know yet: requests
 /// for votes after some splits. Further groups ask again, and get their turn later.
@@ -165,7 +160,6 @@ impl Node {
         // From here on the log says that the split was committed.
         let noted = self.replicas.get_mut(&from).map_or(Ok(()), Replica::append_hard_state);
         noted.map_err(|error| self.blame_disk(&error))?;
-        let keys = state.keys.clone();
         let own = replica_on(self.options.id, &state.config);
         let had = self.gone.get(&group).copied().unwrap_or_default();
         let log = logs.remove(&group);
@@ -198,9 +192,9 @@ impl Node {
             _ => {
                 logs.extend(log.map(|log| (group, log)));
                 self.replicas.get_mut(&from).into_iter().for_each(Replica::end_copy);
-                let flushed = self.flush_applied(out);
-                let erased = flushed.and_then(|()| self.erase(&parts_of(group, &[keys]), None));
-                erased.map_err(|error| self.blame_disk(&error))
+                // Not now: another replica may be in the middle of a split or a merge.
+                self.strays_at = Some(self.now);
+                Ok(())
             }
         }
     }
@@ -236,56 +230,5 @@ impl Node {
             replica.ask_at_next_tick(leader);
             self.agenda.stir(group);
         }
-    }
-
-    /// Erases the replica of a group that goes on without it. If the disk has no space for that, it
-    /// is tried again later.
-    pub(super) fn remove_replica(&mut self, group: u64, out: &mut Vec<Output>) {
-        let Some(replica) = self.replicas.get(&group) else { return };
-        let (id, keys) = (replica.replica_id(), replica.keys().clone());
-        // Nothing may be read here while the keys are being erased.
-        if let Some(replica) = self.replicas.get_mut(&group) {
-            replica.stop_leading(out);
-            replica.end_copy();
-        }
-        let mut parts = parts_of(group, &[keys]);
-        parts.push(KeyRange::point(&state_key(group)));
-        parts.sort_by(|a, b| a.start.cmp(&b.start));
-        match self.clear(group, &parts, out) {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => return self.put_off(group, &error, out),
-        }
-        let left = Kept::encode_gone(id);
-        match self.erase(&parts, Some((&state_key(group), &left))) {
-            Ok(()) => {}
-            Err(error) if error.is_disk_full() && self.engine.is_certain() => {
-                return self.put_off(group, &error, out);
-            }
-            Err(error) => {
-                let what = self.blame_disk(&error);
-                return self.fail(format!("a replica could not be erased: {what}"));
-            }
-        }
-        self.gone.insert(group, id);
-        if let Some(replica) = self.replicas.remove(&group) {
-            replica.close(out);
-        }
-        out.push(Output::Trace(format!("left group {group}")));
-    }
-
-    fn put_off(&mut self, group: u64, why: &storage::Error, out: &mut Vec<Output>) {
-        self.rests_until = self.now.after(self.options.raft.heartbeat_ticks);
-        out.push(Output::Trouble(format!("the data of shard {group} has to stay: {why}")));
-    }
-
-    /// Removes all rows of some ranges, and writes one instead. They are in no memtable.
-    fn erase(&mut self, ranges: &[KeyRange], row: Option<(&[u8], &[u8])>) -> storage::Result<()> {
-        let mut nothing = self.engine.begin_snapshot()?;
-        if let Some((key, value)) = row {
-            nothing.add(key, Timestamp::from_raw(1), Value::Put(value))?;
-        }
-        self.comparison.replaced += 1;
-        nothing.install(ranges, Timestamp::from_raw(1), Timestamp::ZERO)
     }
 }

@@ -11,12 +11,20 @@
 //! Both rows are in one flush. If the node stops before it, the replica of 9 is there again after
 //! the restart, until that of 2 has applied the entry again.
 //!
+//! # A node that was away
+//! A snapshot may bring it past the merge. The replica of the absorbed group then ends with the
+//! snapshot that has its first key, or by [`Node::leave_absorbed`] if that key is on other nodes.
+//!
 //! # Invariants
-//! * A replica has all entries of its group when it ends like this, and no data moves.
+//! * A replica has all entries of its group when it is absorbed, and no data moves.
+//! * It ends otherwise only if no replica here will apply the merge, and none is installed that
+//!   would.
 
 use std::collections::BTreeMap;
 
 use base::Timestamp;
+use bytes::Bytes;
+use raft::Ticks;
 use storage::Value;
 
 use super::calls::Purpose;
@@ -26,7 +34,20 @@ use crate::options::FIRST_GROUP;
 use crate::refusal::Refusal;
 use crate::replica::{Absorbed, Replica, nodes_of};
 use crate::request::Response;
-use crate::state::{Kept, state_key};
+use crate::state::{Kept, ReplicaState, state_key};
+
+/// Election timeouts for which snapshots from before a merge are refused. Leaders end such
+/// snapshots with the merge, so only one that was under way can come, and no connection is that
+/// slow. Not for ever, since a recovery may bring a group back to before the merge.
+const SKIPPED_TIMEOUTS: u64 = 1000;
+
+/// A merge that this node will not apply, because the replica of the absorbed group has ended.
+pub(super) struct Skipped {
+    /// The first key and the epoch of that replica.
+    start: Bytes,
+    epoch: u64,
+    until: Ticks,
+}
 
 impl Node {
     /// Returns why the group before a group cannot absorb it, as far as this node knows.
@@ -41,13 +62,48 @@ impl Node {
     /// Ends the replica of a group that was absorbed while this node was away, if the group that
     /// has its keys now is on other nodes. Those know nothing of the first one any more, so this
     /// replica would wait for them for ever, and keep its keys from getting another replica here.
-    pub fn leave_absorbed(&mut self, group: u64) {
-        if group != FIRST_GROUP
-            && let Some(replica) = self.touch(group)
-        {
-            replica.was_removed();
-            self.agenda.stir(group);
-        }
+    /// Returns false if it has to stay for now.
+    pub fn leave_absorbed(&mut self, group: u64) -> bool {
+        let right = self.replica(group).filter(|it| group != FIRST_GROUP && !it.is_removed());
+        let Some(right) = right.filter(|right| !self.is_to_be_absorbed(right, |_| false)) else {
+            return false;
+        };
+        self.note_skipped(right.keys().start.clone(), right.epoch());
+        self.touch(group).into_iter().for_each(Replica::was_removed);
+        self.agenda.stir(group);
+        true
+    }
+
+    /// Returns true if the replica before that of an absorbed group still has to absorb it, as its
+    /// own log will say. Groups that `are_replaced` by a snapshot apply nothing of that log.
+    pub(super) fn is_to_be_absorbed(
+        &self,
+        right: &Replica,
+        are_replaced: impl Fn(u64) -> bool,
+    ) -> bool {
+        let start = &right.keys().start;
+        self.replicas.last_with(|key| key < &start[..]).is_some_and(|(group, left)| {
+            left.keys().end.as_ref() == Some(start)
+                && !left.has_passed_merge_of(right.epoch())
+                && !are_replaced(group)
+        })
+    }
+
+    /// Records that the replica of an absorbed group ends, although no replica here has absorbed it.
+    pub(super) fn note_skipped(&mut self, start: Bytes, epoch: u64) {
+        let until = self.now.after(SKIPPED_TIMEOUTS * self.options.raft.election_timeout_ticks);
+        self.skipped.retain(|merge| merge.until > self.now);
+        self.skipped.push(Skipped { start, epoch, until });
+    }
+
+    /// Returns true if the log behind a state has a merge that cannot be applied here any more.
+    pub(super) fn is_before_skipped(&self, state: &ReplicaState) -> bool {
+        let mut merges = self.skipped.iter().filter(|merge| merge.until > self.now);
+        merges.any(|Skipped { start, epoch, .. }| match state.keys.end.as_ref() == Some(start) {
+            true => state.border.since <= *epoch,
+            // From before the absorbed group was even split off.
+            false => state.keys.contains(start) && state.epoch <= *epoch,
+        })
     }
 
     /// Asks what becomes of the frozen groups that this node leads. Returns true if there were any.

@@ -54,6 +54,7 @@ mod commits;
 mod compare;
 mod copies;
 mod ends;
+mod erasing;
 mod groups;
 mod io;
 mod memory;
@@ -68,7 +69,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
-use base::Timestamp;
+use base::{KeyRange, Timestamp};
 use raft::{ReplicaId, Ticks};
 use storage::{Engine, LogWrite};
 
@@ -96,6 +97,10 @@ use crate::request::{Request, Response};
 /// fall idle after each commit, and would allocate it all again for the next one.
 const IDLE_TIMEOUTS: u64 = 4;
 
+/// Number of idle replicas that begin to wait for a leader in one interval of heartbeats. If
+/// thousands held their elections at once, all of those would time out.
+pub const WOKEN_AT_ONCE: usize = 100;
+
 /// A write that was handed over and may not be durable yet.
 struct PendingWrite {
     ticket: u64,
@@ -115,6 +120,12 @@ pub struct Node {
     gone: BTreeMap<u64, ReplicaId>,
     /// Messages for groups that the node does not know yet, the newest first.
     early: VecDeque<groups::Early>,
+    /// Merges that a snapshot or a removal has made impossible here.
+    skipped: Vec<merges::Skipped>,
+    /// When the node looks for rows that belong to no replica, if there may be any.
+    strays_at: Option<Ticks>,
+    /// The keys that a recovery has given up.
+    lost_keys: Vec<KeyRange>,
     time: Questions,
     calls: Calls,
     commits: Commits,
@@ -289,7 +300,8 @@ impl Node {
                 || self.serve_calls(out)
                 || self.follow_promises(out)
                 || self.follow_merges(out)
-                || self.follow_ends(out))
+                || self.follow_ends(out)
+                || self.erase_strays(out))
         {}
         self.write_log(out);
         self.collect();
@@ -312,9 +324,14 @@ impl Node {
             self.agenda.set(*group, replica.next_deadline());
             if replica.has_news() {
                 self.has_news = true;
-                self.replicas.forget_order();
+                self.replicas.look_at_order(*group);
             }
         }
+    }
+
+    /// Returns what [`Node::take_news`] would.
+    pub fn has_news(&self) -> bool {
+        self.has_news
     }
 
     /// Returns true if a replica has come or gone since the last call, or one has another leader or
@@ -501,6 +518,11 @@ impl Node {
     /// Returns the groups of its replicas, in order.
     pub fn groups(&self) -> impl Iterator<Item = u64> {
         self.replicas.keys().copied()
+    }
+
+    /// Returns its replicas and their groups, in order.
+    pub fn replicas(&self) -> impl Iterator<Item = (u64, &Replica)> {
+        self.replicas.iter().map(|(group, replica)| (*group, replica))
     }
 
     /// Returns its replica of a group.

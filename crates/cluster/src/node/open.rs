@@ -23,7 +23,6 @@ use storage::memtable::Direction;
 use storage::wal::RecordKind;
 use storage::{Engine, Visit};
 
-use super::Node;
 use super::agenda::Agenda;
 use super::calls::Calls;
 use super::commits::Commits;
@@ -31,6 +30,7 @@ use super::compare::{Comparison, Suspects};
 use super::ends::Ends;
 use super::replicas::Replicas;
 use super::time::Questions;
+use super::{Node, WOKEN_AT_ONCE};
 use crate::error::Error;
 use crate::log::GroupLog;
 use crate::options::{FIRST_GROUP, NodeOptions};
@@ -75,6 +75,9 @@ impl Node {
             agenda: Agenda::default(),
             gone: BTreeMap::new(),
             early: VecDeque::new(),
+            skipped: Vec::new(),
+            lost_keys: Vec::new(),
+            strays_at: Some(now),
             time: Questions::new(options.seed),
             calls: Calls::new(options.seed),
             commits: Commits::default(),
@@ -149,6 +152,10 @@ impl Node {
             replica.mark_unsaved();
             node.replicas.insert(FIRST_GROUP, replica);
             node.flush_applied(&mut Vec::new())?;
+        }
+        let heartbeat = node.options.raft.heartbeat_ticks;
+        for (at, replica) in node.replicas.values_mut().enumerate() {
+            replica.put_election_off((at / WOKEN_AT_ONCE) as u64 * heartbeat);
         }
         node.touched = node.replicas.keys().copied().collect();
         node.note_timeouts();

@@ -11,6 +11,8 @@ use super::{Node, Output};
 use crate::options::FIRST_GROUP;
 use crate::recovery::{Forced, Survey};
 use crate::replica::Replica;
+use crate::request::{Request, Response};
+use crate::state::Outcome;
 
 impl Node {
     /// Describes the node for a plan. `accepted` is the plan that it has accepted last, or 0, and
@@ -51,12 +53,41 @@ impl Node {
         out: &mut Vec<Output>,
     ) -> Result<(), String> {
         self.now = self.now.max(now);
+        let is_gone = self.gone.contains_key(&group);
         let done = match self.touch(group) {
             Some(replica) => replica.force(forced, out),
+            // It was forced before, and then absorbed.
+            None if is_gone => Ok(()),
             None => Err(format!("this node has no copy of shard {group}")),
         };
         self.finish(out);
         done
+    }
+
+    /// Has transactions and merges wait no longer for keys that are lost with all their replicas.
+    /// Every survivor has to have accepted the plan. It holds until the node is opened again.
+    pub fn give_keys_up(&mut self, lost: Vec<KeyRange>) {
+        self.lost_keys = lost;
+    }
+
+    /// Returns the answer in place of a group that is lost; `None` if the request is for another
+    /// one, or has to go on waiting.
+    pub(super) fn answer_as_lost(&self, key: &[u8], request: &Request) -> Option<Response> {
+        let ends_there = |keys: &KeyRange| keys.end.as_deref() == Some(key);
+        let is_lost = |keys: &KeyRange| match request {
+            // It is for the group before the key.
+            Request::Absorb { .. } => ends_there(keys),
+            _ => keys.contains(key),
+        };
+        self.lost_keys.iter().find(|keys| is_lost(keys))?;
+        match request {
+            Request::Status { .. }
+            | Request::Confirm { .. }
+            | Request::HadPart { .. }
+            | Request::Absorb { .. } => Some(Response::Ended(Some(Outcome::Aborted))),
+            Request::End { .. } => Some(Response::Done),
+            _ => None,
+        }
     }
 
     /// Returns the names of the keyspaces in which groups begin, for people.

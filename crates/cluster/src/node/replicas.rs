@@ -33,6 +33,15 @@ impl Replicas {
         self.order.take();
     }
 
+    /// As [`Replicas::forget_order`], unless the replica of a group still is in its place.
+    pub(super) fn look_at_order(&mut self, group: u64) {
+        let (Some(order), Some(replica)) = (self.order.get(), self.get(&group)) else { return };
+        let is_there = order.binary_search(&(replica.keys().start.clone(), group)).is_ok();
+        if !is_there || replica.keys().is_empty() {
+            self.forget_order();
+        }
+    }
+
     /// Returns the last replica whose first key is low enough, and its group.
     pub(super) fn last_with(&self, is_low: impl Fn(&[u8]) -> bool) -> Option<(u64, &Replica)> {
         let order = self.order.get_or_init(|| self.sorted());

@@ -76,17 +76,16 @@ impl Node {
     /// here, the replica asks for another snapshot later.
     pub(super) fn install(&mut self, group: u64, arrived: Arrived, out: &mut Vec<Output>) {
         let (id, state) = (arrived.id, &arrived.state);
+        if self.is_before_skipped(state) {
+            out.push(Output::Trace(format!("a snapshot of {group} is from before a merge")));
+            return self.touch(group).map_or((), |replica| replica.spoil_snapshot(id));
+        }
         let others = self.replicas.iter().filter(|(of, _)| **of != group);
         let others = others.filter(|(_, other)| other.keys().overlaps(&state.keys));
         let (absorbed, others): (Vec<_>, Vec<_>) =
             others.partition(|(_, other)| state.has_absorbed(other.keys(), other.epoch()));
-        // The group before an absorbed one still has to absorb it, as its own log will say.
-        let is_due = |right: &Replica| {
-            let next = |left: &Replica| left.keys().end.as_ref() == Some(&right.keys().start);
-            let mut before = self.replicas.iter().filter(|(of, left)| **of != group && next(left));
-            before.any(|(_, left)| !left.has_passed_merge_of(right.epoch()))
-        };
-        let due = absorbed.iter().filter(|(_, right)| is_due(right));
+        let are_replaced = |left| left == group || absorbed.iter().any(|(of, _)| **of == left);
+        let due = absorbed.iter().filter(|(_, right)| self.is_to_be_absorbed(right, are_replaced));
         if let Some((of, other)) = others.iter().chain(due).next() {
             // It has not applied the split or the merge by which it lost them.
             out.push(Output::Trace(format!(
@@ -153,10 +152,11 @@ impl Node {
                 return self.fail(format!("a snapshot could not be installed: {what}"));
             }
         }
-        for (of, id, _) in absorbed {
+        for (of, id, keys) in absorbed {
             self.gone.insert(of, id);
             self.touch(of);
             if let Some(replica) = self.replicas.remove(&of) {
+                self.note_skipped(keys.start, replica.epoch());
                 replica.close(out);
             }
         }

@@ -104,6 +104,13 @@ impl Plan {
         groups
     }
 
+    /// Returns the keys that no group has once the plan is carried out, in order.
+    pub fn lost_keys(&self) -> Vec<KeyRange> {
+        let mut groups = self.decide();
+        groups.retain(|group| matches!(group.fate, Fate::Whole | Fate::Forced(_)));
+        gaps(groups.iter().map(|group| &group.keys)).into_iter().map(|gap| gap.keys).collect()
+    }
+
     /// Returns the surviving replica with the newest log of each group, and its node.
     pub(super) fn newest(&self) -> BTreeMap<u64, (ReplicaId, &Copy)> {
         let numbers: BTreeSet<u64> =
@@ -148,7 +155,10 @@ impl Plan {
     fn force(&self, number: u64, node: ReplicaId, newest: &Copy) -> Forced {
         let copies = || self.copies(number).map(|(_, copy)| copy);
         let term = copies().map(|copy| copy.term.0).max().unwrap_or_default();
-        let learners = copies().map(|copy| copy.replica).filter(|id| *id != newest.replica);
+        let is_member = |id: &ReplicaId| number == FIRST_GROUP || newest.config.contains(*id);
+        // One that was removed may lack the groups that this one has absorbed since.
+        let is_other = |id: &ReplicaId| *id != newest.replica && is_member(id);
+        let learners = copies().map(|copy| copy.replica).filter(is_other);
         let learners: Vec<u64> = learners.map(|id| id.0).collect();
         let known = copies().map(|copy| copy.config.highest_id.max(copy.replica));
         let gone = self.survivors.iter().filter_map(|survey| survey.gone.get(&number).copied());

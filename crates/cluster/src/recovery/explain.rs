@@ -16,7 +16,7 @@ const KEY_CHARS: usize = 60;
 impl Plan {
     /// Returns true if there is something to apply.
     pub fn has_work(&self) -> bool {
-        self.ends_another() || !self.given_up().is_empty()
+        self.ends_another() || self.has_stranded() || !self.given_up().is_empty()
     }
 
     /// Says what is lost, shard by shard, and what applying the plan does.
@@ -72,7 +72,7 @@ impl Plan {
                 said.push(match until {
                     Timestamp::ZERO => "  it has no commits: all are lost, if any".into(),
                     _ => format!(
-                        "  each commit up to {} is there. Later ones are lost, if there were any",
+                        "  each commit up to {} is there. Later ones may be lost",
                         utc(until.wall_ms())
                     ),
                 });
@@ -81,6 +81,9 @@ impl Plan {
                     said.push(format!(
                         "  {unfinished} transactions over several shards have not ended in it"
                     ));
+                }
+                if copy.is_some_and(|copy| !copy.keys_left.covers(&copy.keys)) {
+                    said.push("  it was being split: the new shard may need a second plan".into());
                 }
                 if *number == FIRST_GROUP {
                     said.push(
@@ -119,6 +122,10 @@ impl Plan {
         if self.ends_another() {
             add("Nodes refuse others since an earlier plan that was not carried out. Applying\n\
                  this one ends that.");
+        }
+        if self.has_stranded() {
+            add("Transactions that wait for lost keys are aborted, so that their other keys can\n\
+                 be read. They may have been acknowledged.");
         }
         let given_up = self.given_up();
         if given_up.is_empty() {

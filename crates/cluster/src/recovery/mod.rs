@@ -6,7 +6,8 @@
 //!     1. every survivor accepts the plan, if its state is still the surveyed one. From then on it
 //!        takes no message of the lost nodes, and no other plan that was made before
 //!     2. in each group without a majority, the survivor with the newest log becomes the only voter
-//!        (`Node::force`), and the others learn from it
+//!        (`Node::force`), and the others learn from it. What waits for keys that are lost with all
+//!        their replicas is aborted (`Node::give_keys_up`)
 //! ```
 //!
 //! A plan is what was seen, and nothing else. Each node decides anew what follows from it, so all
@@ -79,7 +80,8 @@ pub struct Copy {
     pub last: Position,
     /// The members of the group at the end of its log; none without data.
     pub config: Config,
-    /// It has each commit of the group up to this timestamp, which is that of its newest one.
+    /// It has each commit of the group up to this timestamp: that of its newest one, or of the
+    /// first entry whose sequel it lacks.
     pub complete_until: Timestamp,
     /// Number of transactions over several groups that have not ended here.
     pub unfinished: u64,
@@ -149,7 +151,17 @@ impl Plan {
     /// only ends an earlier one that was not carried out.
     pub fn given_up(&self) -> Vec<ReplicaId> {
         let is_forced = self.decide().iter().any(|group| group.forced().is_some());
-        if is_forced { self.lost.keys().copied().collect() } else { Vec::new() }
+        if is_forced || self.has_stranded() {
+            self.lost.keys().copied().collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns true if transactions may wait for keys that no group has any more.
+    fn has_stranded(&self) -> bool {
+        let mut copies = self.newest().into_values();
+        copies.any(|(_, copy)| copy.unfinished > 0) && !self.lost_keys().is_empty()
     }
 
     /// Returns true if some survivors refuse others, because of a plan that not all have accepted.
@@ -190,11 +202,24 @@ impl Plan {
 
     /// Returns what is still to come, given what the survivors have after the plan was carried out.
     pub fn waits_for(&self, now: &[Survey]) -> Option<String> {
-        let is_led = |number: u64| {
-            now.iter().any(|survey| survey.copies.get(&number).is_some_and(|copy| copy.is_led))
-        };
-        let groups = self.decide();
-        let open = groups.iter().find(|group| group.forced().is_some() && !is_led(group.number))?;
-        Some(format!("shard {} has no leader yet", open.number))
+        self.decide().iter().find_map(|group| {
+            let (number, node) = (group.number, group.forced()?.node);
+            let survey = now.iter().find(|survey| survey.node == node);
+            match survey.and_then(|survey| survey.copies.get(&number)) {
+                // The group before it has gone on with a merge.
+                None if survey.is_some_and(|survey| survey.gone.contains_key(&number)) => None,
+                Some(copy) if copy.is_led && copy.keys == copy.keys_left => None,
+                _ => Some(format!("shard {number} has no leader yet")),
+            }
+        })
+    }
+
+    /// Returns a group that needs another plan, given what the survivors have after this one. It
+    /// was split off by an entry that no survivor had applied, and has the lost nodes as members.
+    pub fn leaves_over(&self, now: Vec<Survey>) -> Option<u64> {
+        let known = self.newest();
+        let next = Plan { lost: self.lost.clone(), survivors: now, ..*self }.decide();
+        let is_new = |group: &Group| group.forced().is_some() && !known.contains_key(&group.number);
+        next.into_iter().find(is_new).map(|group| group.number)
     }
 }

@@ -98,6 +98,9 @@ fn only_what_cannot_elect_a_leader_is_forced_and_the_newest_log_wins() {
     assert_eq!(five("at 7.41", "at 7.40 led"), "2: whole");
     let is_settled = |one| plan(&[2, 3], &[one]).is_settled();
     assert!(is_settled("1: 2 = 1/2/3 at 7.41") && !is_settled("1: 2 = 1/2/3 at 7.41 led"));
+    // Node 4 was removed while it was away.
+    let nodes = ["1: 3 = 1/2/3 at 7.41", "4: 3 = 2/3/4 at 7.9"];
+    check(&[2, 3], &nodes, "3: 1 leads, [] learn");
     // 4 has an unfinished change to 4 and two lost nodes, and the others can go on without it.
     let nodes = ["1: 2 = 1/2/3 at 7.40", "2: 2 = 1/2/3 at 7.40", "4: 2 = 4/5/6 at 7.41"];
     check(&[3, 5, 6], &nodes, "2: whole");
@@ -141,6 +144,10 @@ fn lost_keys_are_named_and_old_copies_do_not_come_back() {
     let plan = self::plan(&[2, 3, 6], &nodes);
     assert_eq!(fates(&plan), "2: outdated by 3; 3: whole");
     assert!(!plan.has_work());
+    let mut waiting = plan.clone();
+    waiting.survivors[1].copies.get_mut(&3).unwrap().unfinished = 1;
+    assert_eq!(waiting.lost_keys()[0].end, Some(plan.survivors[1].copies[&3].keys.start.clone()));
+    assert_eq!(waiting.given_up(), [2, 3, 6].map(ReplicaId), "or they could still commit it");
 }
 
 #[test]

@@ -93,6 +93,11 @@ impl Replica {
         self.settle(out);
     }
 
+    /// Has the replica wait longer before its next election.
+    pub(crate) fn put_election_off(&mut self, ticks: u64) {
+        self.raft.put_election_off(ticks);
+    }
+
     /// Lets the replica vote at once: it has just been made, and has promised nothing.
     pub(crate) fn frees_votes(&mut self) {
         self.raft.frees_votes();

@@ -356,6 +356,7 @@ impl Replica {
             self.raft.next_deadline(),
             self.reads.next_deadline(),
             snapshot,
+            self.incoming_deadline(),
             self.asks_at(),
             self.overdue_at(),
             self.merge_deadline(),
@@ -377,8 +378,14 @@ impl Replica {
         self.expire_reads(out);
         self.ask_if_removed(out);
         self.give_snapshot_up();
+        self.drop_abandoned_snapshot();
         self.release_snapshots();
         self.settle(out);
+    }
+
+    /// Returns when the last message of another replica arrived.
+    pub fn heard_at(&self) -> Ticks {
+        self.heard_at
     }
 
     /// Restarts the timeouts, because the node of the leader seems to be down.

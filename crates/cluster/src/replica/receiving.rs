@@ -31,6 +31,10 @@ use crate::state::{ReplicaState, state_key};
 /// table is synced. The leader sends two more.
 const WAITING_MAX: usize = 8;
 
+/// Election timeouts without any message after which the part of a snapshot is deleted that has
+/// arrived. The group may have been merged, and then no other one replaces it.
+const ABANDONED_TIMEOUTS: u64 = 240;
+
 /// A snapshot that could not be installed. The protocol learns of the failure after a pause, so
 /// that a node with a full disk does not get snapshots as fast as the network carries them.
 #[derive(Debug, Clone, Copy)]
@@ -270,6 +274,20 @@ impl Replica {
         {
             self.spoiled = None;
             self.raft_step(raft::Input::SnapshotDone { id, is_installed: false });
+        }
+    }
+
+    /// Returns when the rest of a snapshot is expected no longer.
+    pub(super) fn incoming_deadline(&self) -> Option<Ticks> {
+        let patience = ABANDONED_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        let unfinished = self.incoming.as_ref().filter(|it| it.announced.is_none());
+        unfinished.map(|_| self.heard_at.after(patience))
+    }
+
+    /// Deletes the part of a snapshot whose rest does not come.
+    pub(super) fn drop_abandoned_snapshot(&mut self) {
+        if self.incoming_deadline().is_some_and(|due| due <= self.now) {
+            self.incoming = None;
         }
     }
 

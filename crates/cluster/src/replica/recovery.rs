@@ -13,6 +13,7 @@ use crate::command::{Body, Command, Write};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::recovery::{Copy, Forced};
+use crate::state::TxnId;
 
 /// Rows of the catalogue that begin with this are no names of keyspaces.
 const NO_NAME: &[u8] = b"/";
@@ -20,6 +21,10 @@ const NO_NAME: &[u8] = b"/";
 /// What the log of a replica changes once all of it is applied.
 struct End {
     last_ts: Timestamp,
+    /// The first split: what was written to the other keys after it is in another log.
+    split_ts: Option<Timestamp>,
+    /// The promises that are still open, and since when. Their transactions may have committed.
+    promises: BTreeMap<TxnId, Timestamp>,
     epoch: u64,
     keys: KeyRange,
     /// The rows of the catalogue that it writes.
@@ -29,7 +34,8 @@ struct End {
 impl Replica {
     /// Describes the replica for a plan.
     pub(crate) fn survey(&self) -> Copy {
-        let End { last_ts, keys, epoch, .. } = self.end_of_log();
+        let End { last_ts, split_ts, promises, keys, epoch, .. } = self.end_of_log();
+        let unsure = promises.values().map(|since| since.prev()).chain(split_ts);
         let has_data = !self.state.is_blank();
         let config = self.raft.current_config().1;
         Copy {
@@ -42,8 +48,8 @@ impl Replica {
             term: self.raft.term(),
             last: self.raft.last(),
             config: if has_data { (**config).clone() } else { Config::default() },
-            complete_until: last_ts,
-            unfinished: (self.state.promises.len() + self.state.unfinished.len()) as u64,
+            complete_until: unsure.fold(last_ts, Timestamp::min),
+            unfinished: (promises.len() + self.state.unfinished.len()) as u64,
         }
     }
 
@@ -80,6 +86,8 @@ impl Replica {
         let state = &self.state;
         let mut end = End {
             last_ts: state.last_ts,
+            split_ts: None,
+            promises: state.promises.iter().map(|(txn, (since, _))| (*txn, *since)).collect(),
             epoch: state.epoch,
             keys: state.keys.clone(),
             catalogue: Vec::new(),
@@ -102,7 +110,10 @@ impl Replica {
                 command = whole;
             }
             match &command.body {
-                Body::Split { at, .. } => {
+                Body::Promise { ts, part } => _ = end.promises.insert(part.txn, *ts),
+                Body::End { txn, .. } => _ = end.promises.remove(txn),
+                Body::Split { ts, at, .. } => {
+                    end.split_ts.get_or_insert(*ts);
                     end.epoch += 1;
                     end.keys.end = Some(at.clone());
                 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the helpers of tests are tests")]
 
+mod away;
 mod bad_disk;
 mod calm;
 mod compare;

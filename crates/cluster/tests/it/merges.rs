@@ -10,26 +10,26 @@ use raft::ReplicaId;
 
 use crate::stage::{ELECTION_TICKS, Group, TICK_MICROS, options};
 
-const SECOND: u64 = FIRST_GROUP + 1;
-const THIRD: u64 = SECOND + 1;
+pub(crate) const SECOND: u64 = FIRST_GROUP + 1;
+pub(crate) const THIRD: u64 = SECOND + 1;
 
-fn key(name: &str) -> Bytes {
+pub(crate) fn key(name: &str) -> Bytes {
     Bytes::from(KeyspaceId(1).encode(name.as_bytes()))
 }
 
-fn replica(nodes: &Group, at: ReplicaId, group: u64) -> Option<&Replica> {
+pub(crate) fn replica(nodes: &Group, at: ReplicaId, group: u64) -> Option<&Replica> {
     nodes.stage.node(at)?.node().replica(group)
 }
 
 /// Returns the node that serves a group, if there is one.
-fn leader_of(nodes: &Group, group: u64) -> Option<ReplicaId> {
+pub(crate) fn leader_of(nodes: &Group, group: u64) -> Option<ReplicaId> {
     let leads = |id: &ReplicaId| replica(nodes, *id, group)?.shard().map(|_| ());
     let mut ids = nodes.ids().into_iter();
     ids.find(|id| leads(id).is_some())
 }
 
 /// Returns three nodes with two groups: that of the keys before "m", and that of the others.
-fn two_groups(seed: u64) -> Group {
+pub(crate) fn two_groups(seed: u64) -> Group {
     let mut nodes = Group::new(3, seed, options());
     let leader = nodes.elect();
     while nodes.replica(leader).map(Replica::version) != Some(VERSION) {
@@ -40,7 +40,7 @@ fn two_groups(seed: u64) -> Group {
 }
 
 /// Returns the same with a third group from "t" on, and the node that leads all of them.
-fn three_groups(seed: u64) -> (Group, ReplicaId) {
+pub(crate) fn three_groups(seed: u64) -> (Group, ReplicaId) {
     let mut nodes = two_groups(seed);
     let at = nodes.elect();
     let split = Request::Split { group: THIRD, at: key("t") };
@@ -56,7 +56,7 @@ fn split(nodes: &mut Group, group: u64) {
     until(nodes, |nodes| leader_of(nodes, group).is_some());
 }
 
-fn until(nodes: &mut Group, is_so: impl Fn(&Group) -> bool) {
+pub(crate) fn until(nodes: &mut Group, is_so: impl Fn(&Group) -> bool) {
     for _ in 0..100_000 {
         if is_so(nodes) {
             return;
@@ -71,7 +71,7 @@ fn merge() -> Request {
 }
 
 /// Writes a key, in whatever group it is.
-fn put(nodes: &mut Group, nonce: u64, name: &str) {
+pub(crate) fn put(nodes: &mut Group, nonce: u64, name: &str) {
     for _ in 0..100 {
         let at = nodes.elect();
         let Some(Response::Begun { read_ts: start }) = nodes.call(at, &Request::Begin) else {
@@ -101,7 +101,7 @@ fn put(nodes: &mut Group, nonce: u64, name: &str) {
 }
 
 /// Returns the value of a key at a node, as the tables and the memory have it.
-fn value(nodes: &Group, at: ReplicaId, name: &str) -> Option<Bytes> {
+pub(crate) fn value(nodes: &Group, at: ReplicaId, name: &str) -> Option<Bytes> {
     let engine = nodes.stage.node(at)?.node().engine();
     let found = engine.pin_newest(|| Timestamp::MAX).get(&key(name)).expect("the disk is sound");
     found.map(|(_, value)| value)

@@ -173,8 +173,17 @@ impl Nodes {
 
     /// Writes a key; returns the timestamp.
     fn put(&mut self, group: u64, name: &str, value: &'static str) -> Timestamp {
+        let commit = self.writing(group, name, value);
+        match self.ask(group, Request::Commit(commit)) {
+            Response::Committed { ts } => ts,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Begins a transaction that writes a key.
+    fn writing(&mut self, group: u64, name: &str, value: &'static str) -> Commit {
         let Response::Begun { read_ts } = self.ask(group, Request::Begin) else { panic!() };
-        let commit = Commit {
+        Commit {
             txn: TxnId { start: read_ts, home: 7, nonce: self.asked },
             read_ts,
             anchor: Some(key(name)),
@@ -187,11 +196,23 @@ impl Nodes {
             points: Vec::new(),
             ranges: Vec::new(),
             writes: vec![(key(name), Some(Bytes::from(value)))],
-        };
-        match self.ask(group, Request::Commit(commit)) {
-            Response::Committed { ts } => ts,
-            other => panic!("{other:?}"),
         }
+    }
+
+    /// Gives a request to the leader of a group, and loses all nodes but one as soon as that one
+    /// `has` enough.
+    fn lose_others(&mut self, group: u64, request: Request, has: impl Fn(&Node) -> bool) -> u64 {
+        let leader = self.leader(group);
+        let left = leader % self.up.len() as u64 + 1;
+        self.step(leader, Input::Request { group, id: 0, request });
+        while !has(&self.up[&left]) {
+            self.run(TICK);
+        }
+        let lost: Vec<u64> = self.up.keys().copied().filter(|id| *id != left).collect();
+        lost.into_iter().for_each(|id| self.lose(id));
+        self.wire.clear();
+        self.run(1000);
+        left
     }
 
     fn get(&mut self, group: u64, name: &str) -> Option<Bytes> {
@@ -235,6 +256,7 @@ impl Nodes {
     fn apply(&mut self, plan: &Plan) {
         let survivors = plan.survivors.iter().map(|survey| survey.node.0);
         survivors.for_each(|id| self.accept(id, plan).unwrap());
+        self.up.values_mut().for_each(|node| node.give_keys_up(plan.lost_keys()));
         for group in plan.decide() {
             if let Some(forced) = group.forced() {
                 self.force(group.number, forced);
@@ -329,6 +351,69 @@ fn groups_go_on_with_the_newest_of_the_replicas_that_are_left() {
     nodes.lose(2);
     assert_eq!(nodes.get(SECOND, "z"), Some(Bytes::from("3")));
     nodes.put(SECOND, "z", "4");
+}
+
+#[test]
+fn a_split_that_no_survivor_has_applied_needs_a_second_plan() {
+    let mut nodes = five();
+    let before = nodes.put(SECOND, "y", "2");
+    nodes.run(100);
+    let last = |node: &Node| node.replica(SECOND).unwrap().raft().last();
+    let (known, new) = (last(&nodes.up[&1]), SECOND + 1);
+    let split = Request::Split { group: new, at: key("t") };
+    let left = nodes.lose_others(SECOND, split, |node| last(node) > known);
+    let plan = nodes.plan(&[], WALL_MS);
+    assert!(plan.explain().contains("may need a second plan"), "{}", plan.explain());
+    assert!(plan.survivors[0].copies[&SECOND].complete_until >= before);
+    nodes.apply(&plan);
+    nodes.run(1000);
+    let next = nodes.plan(&[], WALL_MS + 1);
+    assert_eq!(plan.waits_for(&next.survivors), None);
+    assert_eq!(plan.leaves_over(next.survivors.clone()), Some(new));
+    nodes.apply(&next);
+    assert_eq!((nodes.get(new, "y"), nodes.leader(new)), (Some("2".into()), left));
+    assert_eq!(next.leaves_over(nodes.plan(&[], WALL_MS).survivors), None);
+}
+
+#[test]
+fn a_plan_is_carried_out_although_one_of_its_groups_is_absorbed_then() {
+    let mut nodes = five();
+    let last = |node: &Node| node.replica(SECOND).unwrap().raft().last();
+    let known = last(&nodes.up[&1]);
+    let merge = Request::Merge { at: key("m") };
+    let left = nodes.lose_others(SECOND, merge, |node| last(node) > known);
+    let plan = nodes.plan(&[], WALL_MS);
+    nodes.apply(&plan);
+    nodes.run(2000);
+    assert!(nodes.up[&left].replica(SECOND).is_none());
+    nodes.apply(&plan);
+    assert_eq!(plan.waits_for(&nodes.plan(&[], WALL_MS).survivors), None);
+    assert_eq!(nodes.get(FIRST_GROUP, "z"), Some("1".into()));
+}
+
+#[test]
+fn a_promise_ends_although_the_group_with_its_record_is_lost() {
+    let mut nodes = five();
+    let voters = [4, 5].map(ReplicaId).to_vec();
+    assert_eq!(nodes.ask(SECOND, Request::Change { voters, learners: vec![] }), Response::Done);
+    nodes.run(3000);
+    let part = Commit { anchor: Some(key("z")), ..nodes.writing(FIRST_GROUP, "a", "2") };
+    [4, 5].into_iter().for_each(|id| nodes.lose(id));
+    nodes.run(1000);
+    let Response::Promised { since } = nodes.ask(FIRST_GROUP, Request::Promise(part)) else {
+        panic!("it is not promised")
+    };
+    let later = nodes.put(FIRST_GROUP, "b", "2");
+    nodes.run(3000);
+    let plan = nodes.plan(&[4, 5], WALL_MS);
+    let first = |plan: &Plan| plan.survivors[0].copies[&FIRST_GROUP].clone();
+    assert_eq!((first(&plan).unfinished, first(&plan).complete_until), (1, since.prev()));
+    assert!(plan.has_work() && since < later, "{}", plan.explain());
+    nodes.apply(&plan);
+    nodes.run(1000);
+    assert_eq!(first(&nodes.plan(&[4, 5], WALL_MS)).unfinished, 0);
+    assert_eq!(nodes.get(FIRST_GROUP, "a"), Some("1".into()));
+    nodes.put(FIRST_GROUP, "a", "3");
 }
 
 /// A crash at any moment leaves the group without a leader, as before, or with the new one.

@@ -198,6 +198,11 @@ impl Raft {
         self.promised_until = self.now;
     }
 
+    /// Waits longer for a leader before the next election.
+    pub fn put_election_off(&mut self, ticks: u64) {
+        self.deadline = self.deadline.after(ticks);
+    }
+
     /// Returns true if this replica alone is a quorum and no leader holds a promise of it. It then
     /// starts an election at the first tick, so that a database on one node opens without a wait.
     ///

@@ -121,10 +121,11 @@ async fn give_away(route: &Route, node: &Node, at: &Bytes) {
     let begin = Instant::now();
     while begin.elapsed() < GIVEN_WITHIN {
         if let Served::Split(split) = &**route.now()
-            && let Some(new) = split.gateway.shards().iter().find(|shard| shard.keys.start == at)
+            && let Ok(new) = split.gateway.find(at)
+            && new.keys.start == at
             && matches!(new.at, At::Here(_))
         {
-            return node.hand_over_shard(new.place.shard);
+            return node.hand_over_shards(vec![new.place.shard]);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

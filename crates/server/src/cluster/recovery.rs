@@ -109,23 +109,27 @@ impl Recovery {
         let carry_out = RecoverNodeRequest { is_accepted: true, ..accept };
         let given_up: Vec<_> = plan.given_up().iter().map(|node| NodeId(node.0)).collect();
         let until = tokio::time::Instant::now() + CHANGE_TIME;
-        loop {
+        let surveys = loop {
             let mut surveys = Vec::new();
             for (node, survey) in self.ask_all(&survivors, &carry_out).await {
                 surveys.push(survey.map_err(|what| refused(format!("node {node}: {what}")))?);
             }
             let mut waits_for = plan.waits_for(&surveys);
-            if waits_for.is_none() {
+            // The new shard needs the lost nodes, so they could not be removed.
+            if waits_for.is_none() && plan.leaves_over(surveys.clone()).is_none() {
                 waits_for = self.remove(&given_up).await;
             }
             match waits_for {
-                None => return Ok(()),
+                None => break surveys,
                 Some(what) if tokio::time::Instant::now() >= until => {
                     return Err(refused(format!("{what}: apply the plan again")));
                 }
                 Some(_) => tokio::time::sleep(PAUSE).await,
             }
-        }
+        };
+        plan.leaves_over(surveys).map_or(Ok(()), |shard| {
+            Err(again(format!("the plan is carried out, but shard {shard} was split off by that")))
+        })
     }
 
     /// Removes one of the lost nodes from the first shard, if that was not recovered and still has

@@ -147,7 +147,7 @@ fn first_key(id: KeyspaceId, request: &v1::SplitRequest) -> Result<Bytes, Status
 /// Returns true if there is a shard with this number.
 fn has(route: &Route, shard: u64) -> bool {
     let Served::Split(split) = &**route.now() else { return false };
-    split.gateway.shards().iter().any(|known| known.place.shard == shard)
+    split.gateway.numbered(shard).is_some()
 }
 
 /// Splits a shard once, here or at the node that leads it; returns false if its leader has changed.

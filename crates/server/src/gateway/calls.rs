@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::asked::Messages;
 use super::map::Touched;
-use super::rows::part;
+use super::rows::{Parts, part};
 use super::several::txn_id;
 use super::{Gateway, Led, Shard};
 use crate::observe::Operation;
@@ -66,7 +66,7 @@ impl Gateway {
         let is_for_any = id.buckets().is_some() || range.is_empty();
         let shards = match route.filter(|route| route.shard > 0 && is_for_any) {
             Some(route) => {
-                let named = self.shards().iter().position(|it| it.place.shard == route.shard);
+                let named = self.map.position(route.shard);
                 let at =
                     named.ok_or_else(|| no_leader("the shard is not known here yet".into()))?;
                 at..at + 1
@@ -215,14 +215,15 @@ impl Database for Gateway {
         if id.buckets().is_some() && asked.since.is_some() {
             // Each shard knows which buckets it has.
             let range = asked.range.clone().unwrap_or_default();
-            let parts = shards.map(|at| (at, range.clone())).collect();
+            let parts = Box::new(shards.map(move |at| (at, range.clone())));
             return Ok(Response::new(self.rows(head, asked, parts)));
         }
         if id.buckets().is_some() {
             return self.merged(&head, asked, shards).await.map(Response::new);
         }
-        let parts = shards.map(|at| (at, part(&keys, &self.shards()[at].keys)));
-        let parts = if asked.reverse { parts.rev().collect() } else { parts.collect() };
+        let map = self.map.clone();
+        let parts = shards.map(move |at| (at, part(&keys, &map.shards()[at].keys)));
+        let parts: Parts = if asked.reverse { Box::new(parts.rev()) } else { Box::new(parts) };
         Ok(Response::new(self.rows(head, asked, parts)))
     }
 

@@ -251,7 +251,7 @@ impl Gateway {
         let gateway = self.clone();
         tokio::spawn(async move {
             let (head, asked) = (Head::default(), rollback(id));
-            let shards = gateway.shards().iter().filter(|it| numbers.contains(&it.place.shard));
+            let shards = numbers.iter().filter_map(|shard| gateway.numbered(*shard));
             join_all(shards.map(|shard| gateway.ask(shard, &head, asked))).await;
         });
     }

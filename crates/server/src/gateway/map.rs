@@ -1,7 +1,8 @@
 //! Which shard has a key.
 
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use base::{KeyRange, KeyspaceId};
 use holm::Error;
@@ -51,39 +52,67 @@ pub(crate) enum At {
 }
 
 /// Shards in the order of their keys. There may be gaps, while this node still lacks a replica.
-pub(super) struct Map(Vec<Shard>);
+pub(super) struct Map {
+    shards: Vec<Shard>,
+    /// The positions of the shards that do not begin where the one before ends.
+    after_gaps: Vec<usize>,
+    /// The position of each by its number, once it is needed.
+    positions: OnceLock<HashMap<u64, usize>>,
+    other_leaders: OnceLock<Vec<Arc<Leader>>>,
+}
 
 impl Map {
     pub(super) fn new(mut shards: Vec<Shard>) -> Map {
         shards.sort_by(|a, b| a.keys.start.cmp(&b.keys.start));
-        Map(shards)
+        let is_after_gap =
+            |at: &usize| shards[at - 1].keys.end.as_ref() != Some(&shards[*at].keys.start);
+        let after_gaps = (1..shards.len()).filter(is_after_gap).collect();
+        Map { shards, after_gaps, positions: OnceLock::new(), other_leaders: OnceLock::new() }
+    }
+
+    /// Returns the position of the shard with a number.
+    pub(super) fn position(&self, shard: u64) -> Option<usize> {
+        let all = || self.shards.iter().map(|shard| shard.place.shard).zip(0..).collect();
+        self.positions.get_or_init(all).get(&shard).copied()
+    }
+
+    /// Returns the other nodes that lead shards.
+    pub(super) fn other_leaders(&self) -> &[Arc<Leader>] {
+        self.other_leaders.get_or_init(|| {
+            let mut leaders = BTreeMap::new();
+            for shard in &self.shards {
+                if let At::There(leader) = &shard.at {
+                    leaders.entry(shard.leader).or_insert_with(|| leader.clone());
+                }
+            }
+            leaders.into_values().collect()
+        })
     }
 
     pub(super) fn shards(&self) -> &[Shard] {
-        &self.0
+        &self.shards
     }
 
     /// Returns the shard with the lowest keys, which has the names of the keyspaces.
     pub(super) fn first(&self) -> Answered<&Shard> {
-        self.0.first().ok_or_else(unknown)
+        self.shards.first().ok_or_else(unknown)
     }
 
     /// Returns the position of the shard that has a key.
     pub(super) fn find(&self, key: &[u8]) -> Answered<usize> {
-        let at = self.0.partition_point(|shard| shard.keys.start[..] <= *key).checked_sub(1);
-        at.filter(|at| self.0[*at].keys.contains(key)).ok_or_else(unknown)
+        let at = self.shards.partition_point(|shard| shard.keys.start[..] <= *key).checked_sub(1);
+        at.filter(|at| self.shards[*at].keys.contains(key)).ok_or_else(unknown)
     }
 
     /// Returns the positions of the shards that have the keys of a range.
     pub(super) fn within(&self, keys: &KeyRange) -> Answered<Range<usize>> {
         let first = self.find(&keys.start)?;
         let is_over = |shard: &Shard| keys.end.as_ref().is_some_and(|end| shard.keys.start >= *end);
-        let count = self.0[first + 1..].iter().take_while(|shard| !is_over(shard)).count();
+        let count = self.shards[first + 1..].partition_point(|shard| !is_over(shard));
         let found = first..first + 1 + count;
-        let is_whole = self.0[found.clone()]
-            .array_windows()
-            .all(|[one, next]| one.keys.end.as_ref() == Some(&next.keys.start));
-        let ends = [&self.0[found.end - 1].keys.end, &keys.end];
+        let next_gap = self.after_gaps.get(self.after_gaps.partition_point(|at| *at <= first));
+        let is_whole = next_gap.is_none_or(|at| *at >= found.end);
+        let ends = [&self.shards[found.end - 1].keys.end, &keys.end];
         let reaches_end = match ends.map(Option::as_ref) {
             [Some(last), Some(end)] => last >= end,
             [last, _] => last.is_none(),
@@ -132,7 +161,7 @@ impl<'m> Touched<'m> {
         self.found.dedup();
         match self.found.is_empty() {
             true => Ok(vec![self.map.first()?]),
-            false => Ok(self.found.iter().map(|at| &self.map.0[*at]).collect()),
+            false => Ok(self.found.iter().map(|at| &self.map.shards[*at]).collect()),
         }
     }
 
@@ -194,8 +223,12 @@ mod tests {
 
     #[test]
     fn a_gap_is_no_shard() {
-        let mut map = map();
-        map.0.remove(1);
+        let mut shards = map().shards;
+        shards.remove(1);
+        let map = Map::new(shards);
+        assert!(map.within(&KeyRange::new(PEOPLE.encode(b"a"), ORDERS.encode(b"z"))).is_err());
+        assert_eq!(map.within(&ORDERS.range(&("m"..).into())).ok(), Some(1..2));
+        assert_eq!([2, 3, 4].map(|shard| map.position(shard)), [Some(0), None, Some(1)]);
         assert!(map.find(&PEOPLE.encode(b"m")).is_err());
         assert!(map.within(&PEOPLE.range(&("a"..).into())).is_err());
         assert!(map.within(&PEOPLE.range(&("a".."b").into())).is_ok());

@@ -36,7 +36,7 @@ mod rows;
 mod several;
 mod waits;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -64,6 +64,10 @@ use crate::identity::{Asks, Caller};
 use crate::observe::Operation;
 use crate::route::{HANDED_ON, Leader, no_leader};
 use crate::service::{Answered, Place, Service, going_down, moved};
+
+/// Number of shards that get a call for all of them at once. Each may need one of the threads of a
+/// node that wait for the disk.
+const ASKED_AT_ONCE: usize = 64;
 
 /// The shards of the database as this node sees them, and the way to each. Made anew with each
 /// change; clones are handles to the same.
@@ -265,6 +269,19 @@ impl Gateway {
         Ok(&self.shards()[self.map.find(key)?])
     }
 
+    /// Returns the shard with a number.
+    pub(crate) fn numbered(&self, shard: u64) -> Option<&Shard> {
+        Some(&self.shards()[self.map.position(shard)?])
+    }
+
+    /// Returns the shard with a number, if there is one; all shards for 0.
+    fn named(&self, shard: u64) -> &[Shard] {
+        match shard {
+            0 => self.shards(),
+            _ => self.numbered(shard).map_or(&[], std::slice::from_ref),
+        }
+    }
+
     /// Returns the services of the shards that this node leads.
     pub(crate) fn services(&self) -> impl Iterator<Item = Arc<Service>> {
         self.shards().iter().filter_map(|shard| match &shard.at {
@@ -275,13 +292,7 @@ impl Gateway {
 
     /// Returns the other nodes that lead shards.
     pub(crate) fn other_leaders(&self) -> Vec<Arc<Leader>> {
-        let mut leaders = BTreeMap::new();
-        for shard in self.shards() {
-            if let At::There(leader) = &shard.at {
-                leaders.entry(shard.leader).or_insert_with(|| leader.clone());
-            }
-        }
-        leaders.into_values().collect()
+        self.map.other_leaders().to_vec()
     }
 
     /// Has a shard answer a call, here or at the node that leads it.
@@ -366,9 +377,12 @@ impl Gateway {
         mut message: M,
     ) -> impl Iterator<Item = Answered<M::Answer>> {
         let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
-        let shards = self.shards().iter().filter(|shard| [0, shard.place.shard].contains(&named));
-        let asked = shards.map(|shard| self.ask(shard, head, message.clone()));
-        join_all(asked).await.into_iter().map(|answer| answer.map(Response::into_inner))
+        let mut answers = Vec::new();
+        for shards in self.named(named).chunks(ASKED_AT_ONCE) {
+            let asked = shards.iter().map(|shard| self.ask(shard, head, message.clone()));
+            answers.extend(join_all(asked).await);
+        }
+        answers.into_iter().map(|answer| answer.map(Response::into_inner))
     }
 
     /// As [`Gateway::ask_all`], for a call that does not need all of them: a shard without a leader
@@ -383,12 +397,12 @@ impl Gateway {
         // Earlier programs send a call for each shard.
         let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
         let is_wanted = |shard: &&Shard| match &shard.at {
-            _ if named != 0 => shard.place.shard == named,
+            _ if named != 0 => true,
             At::Here(led) => concerns(led),
             At::There(_) => false,
             At::Nowhere => true,
         };
-        let shards = self.shards().iter().filter(is_wanted);
+        let shards = self.named(named).iter().filter(is_wanted);
         let here = join_all(shards.map(|shard| self.ask(shard, head, message.clone())));
         let is_for_all = named == 0 && !head.was_forwarded();
         let others = if is_for_all { self.other_leaders() } else { Vec::new() };

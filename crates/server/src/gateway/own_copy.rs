@@ -123,7 +123,7 @@ impl Gateway {
     pub(crate) async fn close(&self, asked: CloseRequest) -> Answered<CloseResponse> {
         let CloseRequest { shard, epoch, ts } = asked;
         let place = Place { shard, epoch };
-        let found = self.shards().iter().find(|shard| shard.place == place);
+        let found = self.numbered(shard).filter(|shard| shard.place == place);
         let Some(At::Here(led)) = found.map(|shard| &shard.at) else {
             return Err(no_leader("this node does not lead the shard now".into()));
         };

@@ -3,8 +3,6 @@
 //! All are read at one timestamp, so it does not matter when. The next shard is asked once the rows
 //! of the one before have been taken, so a client that stops reading costs one scan.
 
-use std::collections::VecDeque;
-
 use base::KeyRange;
 use base::key::PREFIX_BYTES;
 use futures_util::StreamExt;
@@ -16,12 +14,16 @@ use super::asked::Messages;
 use super::{Gateway, Head};
 use crate::service::Answered;
 
+/// The positions of some shards, and their parts of a range. There may be thousands, and a scan may
+/// end in the first.
+pub(super) type Parts = Box<dyn Iterator<Item = (usize, v1::KeyRange)> + Send>;
+
 /// A scan of several shards.
 struct Rows {
     gateway: Gateway,
     head: Head,
-    /// The positions of the shards that are still to be read, and their parts of the range.
-    parts: VecDeque<(usize, v1::KeyRange)>,
+    /// What is still to be read.
+    parts: Parts,
     asked: v1::ScanRequest,
     open: Option<Messages<v1::ScanResponse>>,
     /// True once the client knows the read timestamp.
@@ -34,7 +36,7 @@ impl Gateway {
         &self,
         head: Head,
         asked: v1::ScanRequest,
-        parts: VecDeque<(usize, v1::KeyRange)>,
+        parts: Parts,
     ) -> Messages<v1::ScanResponse> {
         let gateway = self.clone();
         let rows = Rows { gateway, head, parts, asked, open: None, has_begun: false };
@@ -49,7 +51,7 @@ impl Rows {
     async fn next(&mut self) -> Answered<Option<v1::ScanResponse>> {
         loop {
             if self.open.is_none() {
-                let Some((at, range)) = self.parts.pop_front() else { return Ok(None) };
+                let Some((at, range)) = self.parts.next() else { return Ok(None) };
                 let asked = v1::ScanRequest { range: Some(range), ..self.asked.clone() };
                 let shard = &self.gateway.shards()[at];
                 let open = self.gateway.ask(shard, &self.head, asked).await;
@@ -63,7 +65,7 @@ impl Rows {
             if self.asked.limit > 0 {
                 self.asked.limit = self.asked.limit.saturating_sub(batch.rows.len() as u64);
                 if self.asked.limit == 0 {
-                    self.parts.clear();
+                    self.parts = Box::new(std::iter::empty());
                 }
             }
             // The first answer of each shard may be empty, but the client needs only one such. A

@@ -13,9 +13,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use holm::{Db, account_keys, accounts_in};
-use node::{
-    Cause, FIRST_SHARD, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later,
-};
+use node::{Cause, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later};
 use tokio::sync::{mpsc, watch};
 
 use super::alone::{ATTEMPTS, PAUSE};
@@ -40,9 +38,6 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// Time in which the tasks that use a failed node end.
 const RELEASE_TIME: Duration = Duration::from_secs(30);
-
-/// Time for other nodes to take shards over before this one stops.
-const SHARDS_TIME: Duration = Duration::from_secs(2);
 
 /// Interval at which the node is told whether its disk has room.
 const ROOM_EVERY: Duration = Duration::from_secs(10);
@@ -331,7 +326,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     }
 
     /// Routes calls to the current leaders of several shards.
-    async fn follow_shards(
+    pub(super) async fn follow_shards(
         &self,
         running: &Running,
         views: &[ShardView],
@@ -342,30 +337,6 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let split = known.split(&host, views).await?;
         running.turn_to(Served::Split(Box::new(split)));
         Ok(())
-    }
-
-    /// Transfers the shards that this node leads to others, except for the first, and forwards
-    /// calls to them, before this node stops.
-    async fn hand_over_shards(
-        &self,
-        running: &Running,
-        node: &Arc<Node>,
-        views: &mut watch::Receiver<Vec<ShardView>>,
-        known: &mut Known,
-    ) -> Result<(), ProcessError> {
-        let shards = views.borrow_and_update().clone();
-        let led = shards.iter().filter(|view| view.shard.is_some()).map(|view| view.group);
-        for group in led.filter(|group| *group != FIRST_SHARD) {
-            let leading = node.clone();
-            run_blocking(move || leading.hand_over_shard(group)).await?;
-        }
-        let others = |views: &Vec<ShardView>| {
-            views.iter().all(|view| view.group == FIRST_SHARD || view.shard.is_none())
-        };
-        // Those that are not taken over in time get a new leader after this node has stopped.
-        let _ = tokio::time::timeout(SHARDS_TIME, views.wait_for(others)).await;
-        let shards = views.borrow_and_update().clone();
-        self.follow_shards(running, &shards, known).await
     }
 
     /// Transfers the leadership to another node and forwards calls to it, before this one stops.

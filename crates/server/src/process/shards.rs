@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use base::KeyRange;
 use holm::{Db, Environment, Options};
 use node::{Node, NodeId, ShardView};
 use tls::NodeCerts;
@@ -25,7 +26,7 @@ pub(super) struct Known {
     users: Arc<Users>,
     led: HashMap<u64, (Arc<Led>, Arc<gateway::Led>)>,
     leaders: HashMap<String, Arc<Leader>>,
-    copies: HashMap<u64, (Place, Arc<OwnCopy>)>,
+    copies: HashMap<u64, (Place, KeyRange, Arc<OwnCopy>)>,
     names: Arc<Names>,
     lockers: Arc<Lockers>,
     /// The attempts to open the first shard; all others open without reading.
@@ -76,10 +77,15 @@ impl Known {
         });
         self.copies.retain(|group, _| by_group.contains_key(group));
         let mut shards = Vec::with_capacity(views.len());
+        let mut leaders = HashMap::new();
         for view in views {
             let at = match &view.shard {
                 Some(led) => self.led(host, view, led).await?.map_or(At::Nowhere, At::Here),
-                None => self.leader(view.leader).map_or(At::Nowhere, At::There),
+                None => {
+                    let way = leaders.entry(view.leader);
+                    let way = way.or_insert_with(|| self.leader(view.leader));
+                    way.clone().map_or(At::Nowhere, At::There)
+                }
             };
             shards.push(Shard {
                 place: Place { shard: view.group, epoch: view.epoch },
@@ -136,8 +142,9 @@ impl Known {
         if view.group != node::FIRST_SHARD && !view.voters.iter().any(|(node, _)| *node == own) {
             return None;
         }
-        if let Some((of, known)) = self.copies.get(&view.group)
-            && *of == place
+        // This node may hear of the new shard of a split before it has the next epoch of the old.
+        if let Some((of, keys, known)) = self.copies.get(&view.group)
+            && (*of, keys) == (place, &view.keys)
         {
             return Some(known.clone());
         }
@@ -151,7 +158,7 @@ impl Known {
             tokio::spawn(Service::look_after(Arc::downgrade(&service)));
             OpenCopy::new(service, rows)
         }));
-        self.copies.insert(view.group, (place, new.clone()));
+        self.copies.insert(view.group, (place, view.keys.clone(), new.clone()));
         Some(new)
     }
 

@@ -100,6 +100,11 @@ impl Network {
         self.cut[from] |= 1 << to;
     }
 
+    /// Adds a delay to the link from one node to another, for what is sent from now on.
+    pub(crate) fn slow_link(&mut self, from: usize, to: usize, micros: u32) {
+        self.slow[from][to] = micros;
+    }
+
     pub(crate) fn heal(&mut self) {
         self.cut = [0; NODES_MAX];
     }

@@ -128,6 +128,11 @@ impl<N: Node> Stage<N> {
         self.world.network.cut(at(from), at(to));
     }
 
+    /// Delays what one node sends to another from now on, by microseconds.
+    pub fn delay(&mut self, from: NodeId, to: NodeId, micros: u32) {
+        self.world.network.slow_link(at(from), at(to), micros);
+    }
+
     /// Heals all links.
     pub fn join(&mut self) {
         self.world.network.heal();

@@ -73,7 +73,11 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 7] = [
+const FOUND_AT_REPLICAS: [&str; 9] = [
+    // A snapshot was refused for ever, because one absorbed group waited for the next one.
+    "8076565",
+    // A bug of the judge: it held a commit against members that were proposed right after it.
+    "8036576",
     // A learner erased its replica of an absorbed group, and needed it after its snapshot.
     "2015444",
     // A group fell quiet without a new member, whose node had got none of its messages.

@@ -1,0 +1,108 @@
+//! What the replica's thread tells the rest of the program: who leads, the shards, and the status.
+
+use std::collections::{BTreeSet, HashMap};
+
+use cluster::{FIRST_GROUP, node_of};
+use placement::{Addresses, NodeId};
+use raft::{Config, Ticks};
+
+use super::Driver;
+use crate::Leadership;
+use crate::status::{MemberStatus, Status};
+
+/// Time after the last change of the shards at which freed memory goes back to the system: each
+/// change makes all lists of shards anew, and many changes leave long buffers.
+const TRIM_TICKS: u64 = 5000;
+
+impl Driver {
+    /// Calls `on_leadership` if the leader has changed.
+    pub(super) fn tell_leadership(&mut self) {
+        let leadership = match (self.replica().shard(), self.replica().leader()) {
+            (Some(shard), _) => Leadership::Here(shard.clone()),
+            (None, Some(leader)) if leader != self.replica().id() => {
+                Leadership::At(NodeId(leader.0))
+            }
+            _ => Leadership::Unknown,
+        };
+        if leadership != self.leadership {
+            // Who takes the first shard for the whole database must have heard of no other.
+            self.tell_shards();
+            self.shared.set_teller(self.node.teller().cloned());
+            self.shared.set_first_leader(self.replica().leader().map(|id| NodeId(id.0)));
+            self.leadership = leadership.clone();
+            (self.options.on_leadership)(leadership);
+        }
+    }
+
+    /// Calls `on_shards` if the shards or their leaders have changed, and tells the other nodes of
+    /// those that this one leads.
+    pub(super) fn tell_shards(&mut self) {
+        if !self.node.take_news() && !self.placer.has_news() {
+            return;
+        }
+        let (now, mut actions) = (self.shared.now(), Vec::new());
+        let mut placement = self.shared.placement();
+        let is_new = self.placer.look_at_shards(&mut self.node, &mut placement, now, &mut actions);
+        drop(placement);
+        self.act(actions);
+        if !is_new {
+            return;
+        }
+        self.lists_at = self.shared.now().after(self.placer.pause_ms());
+        self.weakest = None;
+        self.trims_at = Some(now.after(TRIM_TICKS));
+        let replicas = self.node.replicas().filter(|(group, _)| *group != FIRST_GROUP);
+        let mut members = BTreeSet::new();
+        for config in replicas.map(|(_, it)| it.raft().current_config().1) {
+            let ids = config.voters.iter().chain(&config.outgoing).chain(&config.learners);
+            members.extend(ids.map(|id| NodeId(node_of(*id).0)));
+        }
+        self.presence.set_shards(self.placer.shards(), members, now);
+        (self.options.on_shards)(self.placer.shards().to_vec());
+    }
+
+    pub(super) fn tell_status(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
+        let last = self.replica().raft().last().index;
+        let others: HashMap<_, _> =
+            self.replica().raft().others().map(|other| (other.id, other)).collect();
+        let members = config.members().into_iter().map(|id| {
+            let (node, other) = (NodeId(id.0), others.get(&id));
+            let is_here = id == self.replica().id();
+            MemberStatus {
+                node,
+                address: addresses.of(node).map(|place| place.address.clone()),
+                is_voter: config.is_voter(id),
+                behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
+                has_answered: is_here || other.is_some_and(|other| other.has_answered),
+                silent_ms: other.map_or(0, |other| now.0.saturating_sub(other.heard_at.0)),
+                gets_snapshot: other.is_some_and(|other| other.gets_snapshot),
+                failure: if is_here { None } else { self.outgoing.failure(node) },
+            }
+        });
+        let leader = self.replica().leader().map(|leader| NodeId(leader.0));
+        let (term, members) = (self.replica().term().0, members.collect());
+        let (node, highest) = (self.shared.node, NodeId(config.highest_id.0));
+        let version = self.replica().version();
+        let before = self.shared.version();
+        if version > before && before > 0 {
+            tracing::info!(event = "cluster_version", version, "all nodes run a newer program");
+        }
+        let nodes: Vec<_> = config.members().iter().map(|id| NodeId(id.0)).collect();
+        let find = || self.placer.weakest(&self.shared.placement(), &nodes, now);
+        let weakest = self.weakest.get_or_insert_with(find).clone();
+        let differences = self.node.differences();
+        let differences = differences.map(|(shard, at)| (shard, at.map(|at| NodeId(at.0))));
+        self.shared.set_status(Status {
+            node,
+            leader,
+            term,
+            version,
+            highest,
+            members,
+            weakest,
+            differences: differences.collect(),
+            commit_rounds: self.node.commit_rounds(),
+            disk_problem: self.disk_problem(),
+        });
+    }
+}
