@@ -190,10 +190,13 @@ impl Feed {
                 Ok(None) => {}
                 Err(error) if is_over(&error) => {
                     warn!(event = "etcd_feed_begins_anew", %error, "etcd watches catch up");
-                    tokio::time::sleep(AGAIN_AFTER).await;
-                    if let Ok(again) = self.begin_anew(&store).await {
-                        watch = again;
-                    }
+                    // The old watch may have more, but a commit before that is missing.
+                    watch = loop {
+                        tokio::time::sleep(AGAIN_AFTER).await;
+                        if let Ok(again) = self.begin_anew(&store).await {
+                            break again;
+                        }
+                    };
                 }
                 Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
             }

@@ -33,6 +33,7 @@ use tonic::metadata::MetadataMap;
 use crate::connection::{PATIENCE, Peer, answer, is_grpc};
 use crate::proto::etcdserverpb::kv_server::Kv;
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
+use crate::refusal;
 use crate::services::Api;
 use crate::view::only_reads;
 
@@ -151,26 +152,30 @@ fn unary<M: Message + Default + 'static, A: Message + 'static>(
 ) -> Call {
     let api = api.clone();
     Box::pin(async move {
-        let (asked, _room) = match receive::<M>(&api, request).await {
+        let (asked, room) = match receive::<M>(&api, request).await {
             Ok(received) => received,
             Err(status) => return refuse(reply, status),
         };
-        if !is_long(asked.get_ref()) {
-            return send_answer(reply, method(&api, asked).await);
-        }
-        // It must not hold up the others of its connection.
-        tokio::spawn(async move {
+        let is_long = is_long(asked.get_ref());
+        let call = async move {
+            let _room = room;
             let answer = tokio::select! {
+                biased;
                 answer = method(&api, asked) => answer,
                 // The client gives up.
                 _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
             };
             send_answer(reply, answer);
-        });
+        };
+        match is_long {
+            // It must not hold up the others of its connection.
+            true => drop(tokio::spawn(call)),
+            false => call.await,
+        }
     })
 }
 
-/// Receives the message of a call that has one. A large one waits until there is room for it.
+/// Receives the message of a call that has one. A large one is refused if there is no room for it.
 async fn receive<M: Message + Default>(
     api: &Api,
     request: Request<RecvStream>,
@@ -191,15 +196,23 @@ async fn receive<M: Message + Default>(
                 ));
             }
             if len > LARGE_BYTES && room.is_none() {
-                // Until then, the client sends no more than the window.
-                room = api.request_kb.clone().acquire_many_owned((len >> 10) as u32).await.ok();
+                // If it waited, what has come of it would fill the window of its connection, and
+                // those that have room would never get their rest.
+                let entered = api.request_kb.clone().try_acquire_many_owned((len >> 10) as u32);
+                room = Some(entered.map_err(|_| Status::from(refusal::TOO_MANY_REQUESTS))?);
             }
             if bytes.len() >= FRAME_BYTES + len {
                 bytes.advance(FRAME_BYTES);
                 break bytes.split_to(len).freeze();
             }
         }
-        let Some(data) = body.data().await else {
+        let data = match room {
+            None => body.data().await,
+            Some(_) => timeout(PATIENCE, body.data())
+                .await
+                .map_err(|_| Status::deadline_exceeded("the rest of the request has not come"))?,
+        };
+        let Some(data) = data else {
             return Err(Status::internal("the request has no message"));
         };
         let data = data.map_err(|error| Status::cancelled(error.to_string()))?;

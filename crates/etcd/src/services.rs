@@ -231,11 +231,15 @@ impl Api {
 /// Gives up the past before a compacted revision. Should that never succeed, the next compaction
 /// does it.
 async fn forget(store: Store, revision: i64) {
-    for _ in 0..ATTEMPTS {
-        if store.forget_before(revision).await.is_ok() {
-            return;
+    for attempt in 1..=ATTEMPTS {
+        match store.forget_before(revision).await {
+            Ok(()) => return,
+            Err(_) if attempt < ATTEMPTS => tokio::time::sleep(AGAIN_AFTER).await,
+            Err(error) => {
+                let what = "old revisions stay until the next compaction";
+                tracing::warn!(event = "etcd_not_compacted", revision, %error, "{what}");
+            }
         }
-        tokio::time::sleep(AGAIN_AFTER).await;
     }
 }
 

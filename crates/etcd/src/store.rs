@@ -195,8 +195,21 @@ impl Store {
             return Ok(());
         };
         self.keep_from(before(ts)).await?;
-        let old = revisions_between(1, first - 1);
-        self.db.execute(Batch::new().delete_range(&self.revisions, old)).await?;
+        self.forget_rows_before(first, FORGOTTEN_AT_ONCE).await
+    }
+
+    /// Deletes the rows of the transactions before a revision, those of some revisions at a time.
+    pub(crate) async fn forget_rows_before(&self, revision: i64, at_once: i64) -> Result<()> {
+        let mut from = 1;
+        while from < revision {
+            let now = self.db.snapshot().await?;
+            let left = revisions_between(from, revision - 1);
+            let Some(oldest) = now.scan(&self.revisions, left).try_next().await? else { break };
+            let oldest = typed::decode::<u64>(oldest.key()).map_err(wrong)? as i64;
+            from = oldest.saturating_add(at_once).min(revision);
+            let old = revisions_between(oldest, from - 1);
+            self.db.execute(Batch::new().delete_range(&self.revisions, old)).await?;
+        }
         Ok(())
     }
 
@@ -225,6 +238,9 @@ impl Store {
         Ok(all)
     }
 }
+
+/// Revisions whose rows are deleted in one transaction. Millions would be too many for one.
+const FORGOTTEN_AT_ONCE: i64 = 20_000;
 
 /// Returns the rows of transactions that begin with these revisions, the last one included.
 pub(crate) fn revisions_between(first: i64, last: i64) -> KeyRange {

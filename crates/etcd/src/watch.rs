@@ -46,6 +46,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
+/// How often a watch that catches up asks the database again if that refuses: for a minute.
+const REFUSALS_MAX: u32 = 300;
+
 /// Length above which an answer is divided: between revisions, and within one if the watch wants
 /// fragments.
 const ANSWER_BYTES: usize = 2 << 20;
@@ -401,6 +404,7 @@ impl Watchers {
 
 /// Sends a watch what it has missed, from the database's past. `None` if the client is gone.
 async fn catch_up(api: &Api, out: &Sender, mut watcher: Watcher) -> Option<Caught> {
+    let mut refusals = 0;
     loop {
         match replay(api, out, &mut watcher).await {
             Ok(Ok(true)) => return Some(Ok(watcher)),
@@ -409,6 +413,11 @@ async fn catch_up(api: &Api, out: &Sender, mut watcher: Watcher) -> Option<Caugh
             // It goes on behind what was sent.
             Err(Error::TooOld { .. }) => return Some(Err(watcher.id)),
             Err(_) if out.is_closed() => return None,
+            // The server has a limited number of watches, and after a restart all catch up at once.
+            Err(Error::Invalid(_)) if refusals < REFUSALS_MAX => {
+                refusals += 1;
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
             // Trying again would keep the client waiting for ever.
             Err(error) if is_over(&error) => {
                 let _ = out.send(Err(failed(&error))).await;

@@ -48,6 +48,15 @@ struct Job {
     reply: oneshot::Sender<Outcome>,
 }
 
+impl Job {
+    /// Returns false for a write whose client has given up. After an outage it would come minutes
+    /// late, and undo what was written at other servers. A lease may have ended in part.
+    fn is_wanted(&self) -> bool {
+        let is_write = matches!(self.asked.ask, Ask::Put(_) | Ask::Delete(_) | Ask::Txn(_));
+        !(is_write && self.reply.is_closed())
+    }
+}
+
 /// Takes requests.
 #[derive(Clone)]
 pub(crate) struct Writer {
@@ -103,6 +112,10 @@ async fn work(store: Store, mut line: Line, mut queue: mpsc::Receiver<Job>) {
             && let Ok(job) = queue.try_recv()
         {
             waiting.push_back(job);
+        }
+        waiting.retain(Job::is_wanted);
+        if waiting.is_empty() {
+            continue;
         }
         known.trim();
         let some = waiting.len().min(most);
@@ -311,6 +324,31 @@ mod tests {
         assert_eq!(store.record(&now, b"a").await.unwrap(), None);
         assert!(store.record(&now, b"b").await.unwrap().is_some());
         assert_eq!(lease(writer.ask(Caller::Server, Ask::Renew(7)).await), None);
+    }
+
+    #[tokio::test]
+    async fn a_write_whose_client_has_given_up_is_left_out() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store(&directory).await;
+        let writer = Writer::start(store.clone());
+        assert!(writer.ask(Caller::Server, put("a", 0)).now_or_never().is_none());
+        writer.ask(Caller::Server, put("b", 0)).await.unwrap();
+        let now = store.db.snapshot().await.unwrap();
+        assert!(store.record(&now, b"a").await.unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn the_rows_of_compacted_revisions_go_in_several_transactions() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store(&directory).await;
+        let writer = Writer::start(store.clone());
+        for _ in 0..30 {
+            writer.ask(Caller::Server, put("a", 0)).await.unwrap();
+        }
+        store.forget_rows_before(25, 7).await.unwrap();
+        let now = store.db.snapshot().await.unwrap();
+        let rows = now.scan(&store.revisions, crate::store::revisions_between(1, 100));
+        assert_eq!(rows.collect().await.unwrap().len(), 31 - 24);
     }
 
     /// Clients may still renew it at the server that it is from.
