@@ -27,6 +27,10 @@ use raft::Ticks;
 /// Says that a node is there.
 pub(crate) const HERE: &[u8] = &[3];
 
+/// With thousands of shards a node is missed later: its thread goes over all of them at times, and
+/// waking them in vain would keep it busy for seconds.
+const SHARDS_PER_TICK: u64 = 20;
+
 /// The nodes with which this one has shards together.
 pub(crate) struct Presence {
     own: NodeId,
@@ -34,6 +38,8 @@ pub(crate) struct Presence {
     heard: BTreeMap<NodeId, Ticks>,
     every_ticks: u64,
     patience_ticks: u64,
+    /// The number of shards of the cluster.
+    shards: u64,
     told_at: Ticks,
 }
 
@@ -44,6 +50,7 @@ impl Presence {
             heard: BTreeMap::new(),
             every_ticks: options.heartbeat_ticks.max(1),
             patience_ticks: options.election_timeout_ticks / 2,
+            shards: 0,
             told_at: Ticks(0),
         }
     }
@@ -56,6 +63,7 @@ impl Presence {
         mut members: BTreeSet<NodeId>,
         now: Ticks,
     ) {
+        self.shards = all.len() as u64;
         // The first shard never falls quiet.
         for view in all.iter().filter(|view| view.group != FIRST_GROUP) {
             if view.voters.iter().any(|(node, _)| *node == self.own) {
@@ -90,7 +98,8 @@ impl Presence {
 
     /// Returns the nodes that seem to be gone.
     pub(crate) fn silent(&self, now: Ticks) -> Vec<NodeId> {
-        let is_silent = |(_, heard): &(&NodeId, &Ticks)| heard.after(self.patience_ticks) <= now;
+        let patience = self.patience_ticks.max(self.shards / SHARDS_PER_TICK);
+        let is_silent = |(_, heard): &(&NodeId, &Ticks)| heard.after(patience) <= now;
         self.heard.iter().filter(is_silent).map(|(node, _)| *node).collect()
     }
 }

@@ -81,7 +81,7 @@ pub struct Options {
     pub on_leadership: Arc<dyn Fn(Leadership) + Send + Sync>,
     /// Called when the shards or their leaders have changed, on the same thread. Not called before
     /// the first split.
-    pub on_shards: Arc<dyn Fn(Vec<ShardView>) + Send + Sync>,
+    pub on_shards: Arc<dyn Fn(Arc<[ShardView]>) + Send + Sync>,
 }
 
 /// The leader of the cluster, as known to this node.

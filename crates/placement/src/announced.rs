@@ -125,7 +125,8 @@ impl Announced {
     /// two have the same key.
     pub(crate) fn merge(&mut self, own: &[ShardView]) -> Vec<ShardView> {
         self.is_new = false;
-        let mut all = self.shards.clone();
+        let mut all: BTreeMap<u64, &ShardView> =
+            self.shards.iter().map(|(of, it)| (*of, it)).collect();
         for view in own {
             let heard = all.get(&view.group);
             let (epoch, term) = (view.epoch, view.term);
@@ -134,12 +135,17 @@ impl Announced {
                 None => (heard.epoch, heard.term) >= (epoch, term),
                 Some(_) => (heard.epoch, heard.term) > (epoch, term),
             };
-            if view.keys.is_empty() || heard.is_some_and(is_older) {
+            if view.keys.is_empty() || heard.copied().is_some_and(is_older) {
                 continue;
             }
-            all.insert(view.group, view.clone());
+            all.insert(view.group, view);
         }
         let mut all: Vec<_> = all.into_values().filter(|view| !view.keys.is_empty()).collect();
+        all.sort_by(|a, b| (&a.keys.start, b.epoch).cmp(&(&b.keys.start, a.epoch)));
+        let mut all: Vec<ShardView> = all.into_iter().cloned().collect();
+        if all.array_windows().all(|[one, next]| !one.keys.overlaps(&next.keys)) {
+            return all;
+        }
         // A shard has its first key as long as it lasts. If a later epoch gives that to another
         // one, it was absorbed.
         let latest = latest_epochs(&all);
@@ -149,7 +155,6 @@ impl Announced {
         };
         all.retain(|view| !is_absorbed(view));
         self.shards.retain(|_, view| !is_absorbed(view));
-        all.sort_by(|a, b| (&a.keys.start, b.epoch).cmp(&(&b.keys.start, a.epoch)));
         all.dedup_by(|next, kept| next.keys.start == kept.keys.start);
         // Otherwise shards only lose keys at their end, so what begins later is known from later.
         for at in 1..all.len() {
@@ -163,15 +168,15 @@ impl Announced {
     }
 }
 
-/// Returns from which key on which epoch is the latest of those that have it; 0 if none has.
+/// Returns from which key on which epoch is the latest of those that have it; 0 if none has. The
+/// views are in the order of their first keys.
 fn latest_epochs(views: &[ShardView]) -> Vec<(Bytes, u64)> {
-    let mut by_start: Vec<_> = views.iter().collect();
-    by_start.sort_by(|a, b| a.keys.start.cmp(&b.keys.start));
     let ends = views.iter().filter_map(|view| view.keys.end.as_ref());
-    let mut bounds: Vec<_> = by_start.iter().map(|view| &view.keys.start).chain(ends).collect();
-    bounds.sort_unstable();
+    let mut bounds: Vec<_> = views.iter().map(|view| &view.keys.start).chain(ends).collect();
+    // They are two runs, nearly in order.
+    bounds.sort();
     bounds.dedup();
-    let mut coming = by_start.into_iter().peekable();
+    let mut coming = views.iter().peekable();
     // The latest first. Those that have ended are only removed there.
     let mut open = BinaryHeap::new();
     let latest = bounds.into_iter().map(|bound| {
@@ -190,6 +195,8 @@ fn latest_epochs(views: &[ShardView]) -> Vec<(Bytes, u64)> {
 /// absorbed while it was away, and the groups that have their keys now are on other nodes. `all`
 /// are the shards of the cluster, in order, and `own` those of which this node has a replica.
 pub(crate) fn left_behind(own: &[ShardView], all: &[ShardView], node: NodeId) -> Vec<u64> {
+    let mut groups: Vec<u64> = all.iter().map(|view| view.group).collect();
+    groups.sort_unstable();
     let is_it = |view: &&ShardView| {
         let start = &view.keys.start;
         let after = all.partition_point(|other| other.keys.start <= *start);
@@ -203,7 +210,11 @@ pub(crate) fn left_behind(own: &[ShardView], all: &[ShardView], node: NodeId) ->
                 now.epoch > view.epoch && !now.voters.is_empty() && !is_here
             })
     };
-    own.iter().filter(is_it).map(|view| view.group).collect()
+    own.iter()
+        .filter(|view| groups.binary_search(&view.group).is_err())
+        .filter(is_it)
+        .map(|view| view.group)
+        .collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@
 //!   announcements ─┘                        └─► Transfer: a leadership, to a node with fewer
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cluster::{FIRST_GROUP, Node, Request};
 use raft::{Config, ReplicaId, Ticks};
@@ -68,7 +70,7 @@ pub struct Placer {
     /// The shards of this node's replicas, as they were last told; empty while there is one.
     own: Vec<ShardView>,
     announced: Announced,
-    all: Vec<ShardView>,
+    all: Arc<[ShardView]>,
     unled: Unled,
     announced_at: Ticks,
     /// When this node last gave a leadership to another.
@@ -85,7 +87,7 @@ impl Placer {
             silent_ticks: 2 * options.election_timeout_ticks,
             own: Vec::new(),
             announced: Announced::default(),
-            all: Vec::new(),
+            all: Arc::default(),
             unled: Unled::default(),
             announced_at: Ticks(0),
             balanced_at: Ticks(0),
@@ -95,7 +97,7 @@ impl Placer {
     }
 
     /// Returns all shards that are known, in the order of their keys; none while there is one.
-    pub fn shards(&self) -> &[ShardView] {
+    pub fn shards(&self) -> &Arc<[ShardView]> {
         &self.all
     }
 
@@ -146,7 +148,7 @@ impl Placer {
         if !is_same {
             self.announce(node, placement, now, out);
         }
-        self.all = self.announced.merge(&self.own);
+        self.all = self.announced.merge(&self.own).into();
         self.unled.look_at(&self.all, now);
         for group in announced::left_behind(&self.own, &self.all, NodeId(node.id().0)) {
             if node.leave_absorbed(group) {

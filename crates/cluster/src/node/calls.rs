@@ -196,7 +196,9 @@ impl Node {
         open.tries += 1;
         open.due = self.now.after(self.options.raft.election_timeout_ticks);
         let here = self.group_for(&open.key, &open.request);
-        if let Some(response) = self.answer_as_lost(&open.key, &open.request) {
+        let is_led = || here.and_then(|group| self.replica(group)?.leader()).is_some();
+        if let Some(response) = self.answer_as_lost(&open.key, &open.request).filter(|_| !is_led())
+        {
             self.calls.open.insert(id, open);
             self.calls.is_used = true;
             return out.push(Output::Reply { id: OWN | id, response });

@@ -53,6 +53,7 @@ mod clearing;
 mod commits;
 mod compare;
 mod copies;
+mod elections;
 mod ends;
 mod erasing;
 mod groups;
@@ -83,6 +84,7 @@ pub use self::clearing::TableWrite;
 use self::commits::{Commits, Rounds};
 use self::compare::{Comparison, Suspects};
 pub use self::compare::{DAMAGED, Difference, DigestRead};
+use self::elections::Elections;
 use self::ends::Ends;
 pub use self::io::{Input, Output};
 use self::replicas::Replicas;
@@ -96,10 +98,6 @@ use crate::request::{Request, Response};
 /// Election timeouts after which idle replicas give the memory of their buffers back. Most groups
 /// fall idle after each commit, and would allocate it all again for the next one.
 const IDLE_TIMEOUTS: u64 = 4;
-
-/// Number of idle replicas that begin to wait for a leader in one interval of heartbeats. If
-/// thousands held their elections at once, all of those would time out.
-pub const WOKEN_AT_ONCE: usize = 100;
 
 /// A write that was handed over and may not be durable yet.
 struct PendingWrite {
@@ -126,6 +124,7 @@ pub struct Node {
     strays_at: Option<Ticks>,
     /// The keys that a recovery has given up.
     lost_keys: Vec<KeyRange>,
+    elections: Elections,
     time: Questions,
     calls: Calls,
     commits: Commits,
@@ -267,7 +266,16 @@ impl Node {
     /// Handles the timeouts of the replicas, and what threads have asked of their leaders.
     fn tick(&mut self, out: &mut Vec<Output>) {
         let others = self.agenda.take_due(self.now).into_iter();
+        let interval = self.options.raft.heartbeat_ticks.max(1);
+        self.elections.pass(self.now, interval);
         for group in [FIRST_GROUP].into_iter().chain(others.filter(|group| *group != FIRST_GROUP)) {
+            // All others need the first group.
+            if let Some(replica) = self.replicas.get_mut(&group).filter(|_| group != FIRST_GROUP)
+                && replica.wants_election(self.now)
+                && let Some(until) = self.elections.wait(interval)
+            {
+                replica.put_election_off(until);
+            }
             if let Some(replica) = self.touch(group) {
                 replica.tick(out);
             }

@@ -23,14 +23,15 @@ use storage::memtable::Direction;
 use storage::wal::RecordKind;
 use storage::{Engine, Visit};
 
+use super::Node;
 use super::agenda::Agenda;
 use super::calls::Calls;
 use super::commits::Commits;
 use super::compare::{Comparison, Suspects};
+use super::elections::Elections;
 use super::ends::Ends;
 use super::replicas::Replicas;
 use super::time::Questions;
-use super::{Node, WOKEN_AT_ONCE};
 use crate::error::Error;
 use crate::log::GroupLog;
 use crate::options::{FIRST_GROUP, NodeOptions};
@@ -78,6 +79,7 @@ impl Node {
             skipped: Vec::new(),
             lost_keys: Vec::new(),
             strays_at: Some(now),
+            elections: Elections::default(),
             time: Questions::new(options.seed),
             calls: Calls::new(options.seed),
             commits: Commits::default(),
@@ -152,10 +154,6 @@ impl Node {
             replica.mark_unsaved();
             node.replicas.insert(FIRST_GROUP, replica);
             node.flush_applied(&mut Vec::new())?;
-        }
-        let heartbeat = node.options.raft.heartbeat_ticks;
-        for (at, replica) in node.replicas.values_mut().enumerate() {
-            replica.put_election_off((at / WOKEN_AT_ONCE) as u64 * heartbeat);
         }
         node.touched = node.replicas.keys().copied().collect();
         node.note_timeouts();

@@ -46,8 +46,8 @@ pub enum Fate {
     Forced(Forced),
     /// None of its replicas is left.
     Lost,
-    /// The survivors have it from before it was split, and the other group, which has the later
-    /// data of the same keys, goes on.
+    /// The survivors have it from before it was split or absorbed, and the other group, which has
+    /// the later data of the same keys, goes on.
     Outdated {
         /// The other group.
         by: u64,
@@ -104,11 +104,19 @@ impl Plan {
         groups
     }
 
-    /// Returns the keys that no group has once the plan is carried out, in order.
+    /// Returns the keys that no group will ever have again, in order: none unless the plan gives
+    /// their nodes up.
     pub fn lost_keys(&self) -> Vec<KeyRange> {
+        if self.given_up().is_empty() { Vec::new() } else { self.keys_without_group() }
+    }
+
+    /// Returns the keys that no group has that goes on, nor gets by a merge in its log.
+    pub(super) fn keys_without_group(&self) -> Vec<KeyRange> {
         let mut groups = self.decide();
         groups.retain(|group| matches!(group.fate, Fate::Whole | Fate::Forced(_)));
-        gaps(groups.iter().map(|group| &group.keys)).into_iter().map(|gap| gap.keys).collect()
+        let copies = groups.iter().flat_map(|group| self.copies(group.number));
+        let keys = copies.flat_map(|(_, copy)| [&copy.keys, &copy.keys_left]);
+        gaps(keys.filter(|keys| !keys.is_empty())).into_iter().map(|gap| gap.keys).collect()
     }
 
     /// Returns the surviving replica with the newest log of each group, and its node.
@@ -124,7 +132,7 @@ impl Plan {
     }
 
     /// Returns the surviving replicas of a group, and their nodes.
-    fn copies(&self, number: u64) -> impl Iterator<Item = (ReplicaId, &Copy)> {
+    pub(super) fn copies(&self, number: u64) -> impl Iterator<Item = (ReplicaId, &Copy)> {
         let survivors = self.survivors.iter();
         survivors.filter_map(move |it| it.copies.get(&number).map(|copy| (it.node, copy)))
     }

@@ -55,7 +55,11 @@ impl Plan {
             said.push(format!("  it was on {}; {lost}", names(nodes)));
         }
         match fate {
-            Fate::Whole => said.push("  it has a majority, and is not touched".into()),
+            Fate::Whole => {
+                said.push("  it has a majority, and is not touched".into());
+                let open = self.copies(*number).map(|(_, copy)| copy.unfinished).max();
+                said.extend(open.and_then(say_unfinished));
+            }
             Fate::Forced(forced) => {
                 let node = forced.node;
                 let copy = self.survivors.iter().find(|survey| survey.node == node);
@@ -76,12 +80,7 @@ impl Plan {
                         utc(until.wall_ms())
                     ),
                 });
-                let unfinished = copy.map_or(0, |copy| copy.unfinished);
-                if unfinished > 0 {
-                    said.push(format!(
-                        "  {unfinished} transactions over several shards have not ended in it"
-                    ));
-                }
+                said.extend(copy.and_then(|copy| say_unfinished(copy.unfinished)));
                 if copy.is_some_and(|copy| !copy.keys_left.covers(&copy.keys)) {
                     said.push("  it was being split: the new shard may need a second plan".into());
                 }
@@ -94,6 +93,9 @@ impl Plan {
             }
             Fate::Lost => {
                 said.push("  no node that answers has them: they are LOST".into());
+            }
+            Fate::Outdated { by } if !self.is_dead_end(group) => {
+                said.push(format!("  it is merged into shard {by}, which has its keys"));
             }
             Fate::Outdated { by } => said.push(format!(
                 "  the nodes that answer have it from before shard {by} was split off: it cannot \
@@ -125,7 +127,7 @@ impl Plan {
         }
         if self.has_stranded() {
             add("Transactions that wait for lost keys are aborted, so that their other keys can\n\
-                 be read. They may have been acknowledged.");
+                 be read. They may have been acknowledged, and have taken place in other shards.");
         }
         let given_up = self.given_up();
         if given_up.is_empty() {
@@ -172,6 +174,10 @@ impl Plan {
             (false, Some(end)) => format!("from {} to {}", show(&keys.start), show(end)),
         }
     }
+}
+
+fn say_unfinished(count: u64) -> Option<String> {
+    (count > 0).then(|| format!("  {count} transactions over several shards have not ended in it"))
 }
 
 /// Lists nodes.

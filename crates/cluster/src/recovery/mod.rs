@@ -158,10 +158,24 @@ impl Plan {
         }
     }
 
+    /// Returns true if survivors are left with a group that still needs the lost nodes, and cannot
+    /// go on.
+    pub fn leaves_outdated(&self) -> bool {
+        self.decide().iter().any(|group| self.is_dead_end(group))
+    }
+
+    /// Returns true if a group is outdated, and not because another one absorbs it.
+    fn is_dead_end(&self, group: &Group) -> bool {
+        let Fate::Outdated { by } = group.fate else { return false };
+        !self.newest().get(&by).is_some_and(|(_, other)| other.keys_left.covers(&group.keys))
+    }
+
     /// Returns true if transactions may wait for keys that no group has any more.
     fn has_stranded(&self) -> bool {
         let mut copies = self.newest().into_values();
-        copies.any(|(_, copy)| copy.unfinished > 0) && !self.lost_keys().is_empty()
+        !self.lost.is_empty()
+            && copies.any(|(_, copy)| copy.unfinished > 0)
+            && !self.keys_without_group().is_empty()
     }
 
     /// Returns true if some survivors refuse others, because of a plan that not all have accepted.
@@ -197,6 +211,13 @@ impl Plan {
                 _ => return Err(format!("shard {number} has changed on node {node}")),
             }
         }
+        let lost = self.lost_keys();
+        for (number, copy) in &now.copies {
+            let is_new = copy.is_led || then.copies.get(number).is_none_or(|it| !it.has_data);
+            if is_new && lost.iter().any(|keys| keys.overlaps(&copy.keys)) {
+                return Err(format!("shard {number} on node {node} has keys that seemed lost"));
+            }
+        }
         Ok(Acceptance::New)
     }
 
@@ -217,9 +238,14 @@ impl Plan {
     /// Returns a group that needs another plan, given what the survivors have after this one. It
     /// was split off by an entry that no survivor had applied, and has the lost nodes as members.
     pub fn leaves_over(&self, now: Vec<Survey>) -> Option<u64> {
-        let known = self.newest();
+        let (known, mut forced) = (self.newest(), self.decide());
+        forced.retain(|group| group.forced().is_some());
         let next = Plan { lost: self.lost.clone(), survivors: now, ..*self }.decide();
-        let is_new = |group: &Group| group.forced().is_some() && !known.contains_key(&group.number);
+        let is_new = |group: &Group| {
+            group.forced().is_some()
+                && !known.contains_key(&group.number)
+                && forced.iter().any(|parent| parent.keys.contains(&group.keys.start))
+        };
         next.into_iter().find(is_new).map(|group| group.number)
     }
 }

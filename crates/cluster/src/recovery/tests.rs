@@ -144,10 +144,23 @@ fn lost_keys_are_named_and_old_copies_do_not_come_back() {
     let plan = self::plan(&[2, 3, 6], &nodes);
     assert_eq!(fates(&plan), "2: outdated by 3; 3: whole");
     assert!(!plan.has_work());
+    assert_eq!(plan.lost_keys(), [], "their nodes may come back");
     let mut waiting = plan.clone();
     waiting.survivors[1].copies.get_mut(&3).unwrap().unfinished = 1;
     assert_eq!(waiting.lost_keys()[0].end, Some(plan.survivors[1].copies[&3].keys.start.clone()));
     assert_eq!(waiting.given_up(), [2, 3, 6].map(ReplicaId), "or they could still commit it");
+    let found = survey("4: 3 = 4/5/6 at 2.2 keys=m.. epoch=2, 9 = 4 at 1.1 keys=d..m");
+    assert!(waiting.accept(&found).unwrap_err().contains("keys that seemed lost"));
+}
+
+#[test]
+fn the_keys_of_a_group_that_is_being_absorbed_are_not_lost() {
+    let mut plan = plan(&[2, 3], &["1: 2 = 1/2/3 at 7.41 keys=..m, 3 = 1/2/3 at 2.2 keys=m.."]);
+    let left = plan.survivors[0].copies.get_mut(&2).unwrap();
+    (left.keys_left, left.epoch) = (base::key::all_data(), 2);
+    assert_eq!(fates(&plan), "2: 1 leads, [] learn; 3: outdated by 2");
+    assert_eq!((plan.lost_keys(), plan.leaves_outdated()), (vec![], false));
+    assert!(plan.explain().contains("it is merged into shard 2"), "{}", plan.explain());
 }
 
 #[test]

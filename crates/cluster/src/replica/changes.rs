@@ -93,9 +93,14 @@ impl Replica {
         self.settle(out);
     }
 
-    /// Has the replica wait longer before its next election.
-    pub(crate) fn put_election_off(&mut self, ticks: u64) {
-        self.raft.put_election_off(ticks);
+    /// Returns true if a tick at this time would start an election.
+    pub(crate) fn wants_election(&self, now: Ticks) -> bool {
+        self.raft.role() != Role::Leader && self.raft.next_deadline().is_some_and(|at| at <= now)
+    }
+
+    /// Has the replica wait with its election.
+    pub(crate) fn put_election_off(&mut self, until: Ticks) {
+        self.raft.put_election_off(until);
     }
 
     /// Lets the replica vote at once: it has just been made, and has promised nothing.

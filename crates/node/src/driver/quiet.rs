@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cluster::{Input, Replica, WOKEN_AT_ONCE, node_of};
+use cluster::{Input, Replica, node_of};
 use placement::{ANNOUNCED, NodeId};
 use raft::{Raft, ReplicaId, Role, Ticks};
 
@@ -25,6 +25,10 @@ const WAKE_AGAIN_TICKS: u64 = 5000;
 /// The same for each shard, if that is longer.
 const WAKE_AGAIN_TICKS_EACH: u64 = 5;
 
+/// Replicas that are woken in one interval of heartbeats. Until they are quiet again, each costs
+/// the thread some messages in every such interval.
+const WOKEN_AT_ONCE: usize = 100;
+
 /// Why a replica is woken; the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Why {
@@ -38,6 +42,8 @@ enum Why {
 pub(super) struct Wakes {
     /// A follower that has heard of its group after that time is left alone.
     waiting: BTreeMap<(Why, u64), Ticks>,
+    /// Some wait because a node has connected, and not only because one is silent.
+    has_connected: bool,
     /// How many were woken in this interval of heartbeats.
     woken: usize,
     /// The nodes that were not heard of late.
@@ -76,12 +82,18 @@ impl Driver {
         }
         let silent = self.presence.silent(now);
         let before = std::mem::replace(&mut self.wakes.silent, silent.clone());
-        // Leaders may have gone on without one that is back.
-        let back = before.iter().filter(|node| !silent.contains(node));
-        let gone = silent.iter().filter(|node| !before.contains(node));
-        let changed: Vec<NodeId> = back.chain(gone).copied().collect();
-        if !changed.is_empty() {
-            self.wake_later(now, |raft| why_with(raft, &changed));
+        self.wakes.has_connected &= !self.wakes.waiting.is_empty();
+        if before.iter().any(|node| !silent.contains(node)) {
+            if silent.is_empty() && !self.wakes.has_connected {
+                // It was only slow, and more work would make it slower.
+                self.wakes.waiting.clear();
+            }
+            // Leaders may have gone on without one that is back.
+            self.wake_later(now, |raft| raft.misses_one().then_some(Why::Leads));
+        }
+        let gone: Vec<_> = silent.iter().copied().filter(|node| !before.contains(node)).collect();
+        if !gone.is_empty() {
+            self.wake_later(now, |raft| why_with(raft, &gone));
         }
         let every = WAKE_AGAIN_TICKS.max(WAKE_AGAIN_TICKS_EACH * self.placer.shards().len() as u64);
         if now >= self.wakes.all_at.after(every) {
@@ -104,6 +116,7 @@ impl Driver {
     /// Has the leaders of quiet shards send heartbeats again, and the others expect them, if one of
     /// these nodes has a replica.
     pub(super) fn end_quiet_with(&mut self, nodes: &[NodeId], now: Ticks) {
+        self.wakes.has_connected = true;
         self.wake_later(now, |raft| why_with(raft, nodes));
         self.wake_next(now);
     }

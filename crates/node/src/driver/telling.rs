@@ -58,7 +58,7 @@ impl Driver {
             members.extend(ids.map(|id| NodeId(node_of(*id).0)));
         }
         self.presence.set_shards(self.placer.shards(), members, now);
-        (self.options.on_shards)(self.placer.shards().to_vec());
+        (self.options.on_shards)(self.placer.shards().clone());
     }
 
     pub(super) fn tell_status(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {

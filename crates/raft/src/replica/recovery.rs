@@ -198,9 +198,9 @@ impl Raft {
         self.promised_until = self.now;
     }
 
-    /// Waits longer for a leader before the next election.
-    pub fn put_election_off(&mut self, ticks: u64) {
-        self.deadline = self.deadline.after(ticks);
+    /// Starts no election by itself before some time, unless it hears of a leader meanwhile.
+    pub fn put_election_off(&mut self, until: Ticks) {
+        self.deadline = self.deadline.max(until);
     }
 
     /// Returns true if this replica alone is a quorum and no leader holds a promise of it. It then

@@ -115,8 +115,10 @@ impl Recovery {
                 surveys.push(survey.map_err(|what| refused(format!("node {node}: {what}")))?);
             }
             let mut waits_for = plan.waits_for(&surveys);
-            // The new shard needs the lost nodes, so they could not be removed.
-            if waits_for.is_none() && plan.leaves_over(surveys.clone()).is_none() {
+            // The lost nodes cannot be removed while such a shard needs them.
+            let are_needed =
+                || plan.leaves_outdated() || plan.leaves_over(surveys.clone()).is_some();
+            if waits_for.is_none() && !are_needed() {
                 waits_for = self.remove(&given_up).await;
             }
             match waits_for {

@@ -105,6 +105,9 @@ pub(super) async fn split(
         match blocking(move || asked.new_shard(known, request.may_merge)).await? {
             Ok(shard) => break shard,
             Err(_) if now.has_moved() && Instant::now() < until => tokio::time::sleep(AGAIN).await,
+            Err(_) if now.has_moved() => {
+                return Err(no_leader("another node leads the first shard now: ask again".into()));
+            }
             Err(error) => return Err(to_status(&error)),
         }
     };

@@ -168,7 +168,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     /// Serves as a node until the process gets a signal to stop, or the node fails.
     async fn serve_node(&mut self) -> Result<Option<Failure>, ProcessError> {
         let (leaderships, mut leadership) = watch::channel(Leadership::Unknown);
-        let (shards, mut views) = watch::channel(Vec::new());
+        let (shards, mut views) = watch::channel(Arc::<[ShardView]>::default());
         let options = node::Options {
             disk: self.environment.disk.clone(),
             clock: self.environment.clock.clone(),

@@ -3,6 +3,7 @@
 //! Those that are not taken over in time get a new leader after the node has stopped.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use node::{FIRST_SHARD, Node, ShardView};
@@ -26,7 +27,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         &self,
         running: &Running,
         node: &Node,
-        views: &mut watch::Receiver<Vec<ShardView>>,
+        views: &mut watch::Receiver<Arc<[ShardView]>>,
         known: &mut Known,
     ) -> Result<(), ProcessError> {
         node.begin_to_stop();
@@ -37,7 +38,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             asked.extend(next.iter().copied());
             // A few that stay do not hold up the next ones.
             let (is_last, some) = (next.len() < at_once, HashSet::<u64>::from_iter(next.clone()));
-            let is_done = |views: &Vec<ShardView>| match is_last {
+            let is_done = |views: &Arc<[ShardView]>| match is_last {
                 true => !led(views).any(|group| asked.contains(&group)),
                 false => led(views).filter(|group| some.contains(group)).count() < AT_ONCE / 2,
             };

@@ -93,6 +93,34 @@ async fn who_follows_and_does_not_read_holds_little_and_misses_nothing() {
     }
 }
 
+/// The client stops while its watch waits for changes, as one does that keeps up with them.
+#[tokio::test(start_paused = true)]
+async fn who_stops_reading_keeps_old_versions_for_a_while_only() {
+    let _still = stand_still();
+    let world = World::on(holm::Options::new().retention(Duration::ZERO), |_| {}).await;
+    let endpoint = Endpoint::new(format!("http://{}", world.server.address())).unwrap();
+    let narrow = endpoint.initial_stream_window_size(65_535).initial_connection_window_size(65_535);
+    let mut client = database_client::DatabaseClient::new(narrow.connect().await.unwrap());
+    let mut feed = client.watch(follow(0)).await.unwrap().into_inner();
+    feed.message().await.unwrap().unwrap();
+    let (value, mut last) = ("v".repeat(4096), 0);
+    for _ in 0..200 {
+        let put = world.put("a", &value);
+        last = world.client.clone().commit(put).await.unwrap().into_inner().commit_ts;
+    }
+    let is_kept = || {
+        let keyspace = world.db.keyspace("k").unwrap();
+        world.db.transact(|txn| txn.put(&keyspace, "c", "later")).unwrap();
+        world.db.compact().unwrap();
+        world.db.stats().engine.oldest_readable.raw() < last
+    };
+    assert!(is_kept());
+    for _ in 0..70 {
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    assert!(!is_kept());
+}
+
 /// Advances simulated time, a second at a time, for ever.
 async fn tick() -> ! {
     loop {

@@ -48,8 +48,13 @@ impl World {
     }
 
     pub(crate) async fn with(change: impl FnOnce(&mut ServerOptions)) -> World {
+        World::on(Options::new(), change).await
+    }
+
+    /// As [`World::with`], and the database has these options.
+    pub(crate) async fn on(db: Options, change: impl FnOnce(&mut ServerOptions)) -> World {
         let directory = Directory::new();
-        let db = Options::new().open(&directory.0).unwrap();
+        let db = db.open(&directory.0).unwrap();
         db.keyspace("k").unwrap();
         let mut options = ServerOptions::new().address("127.0.0.1:0".parse().unwrap());
         change(&mut options);

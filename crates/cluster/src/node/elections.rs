@@ -1,0 +1,59 @@
+//! How many elections a node begins at once.
+//!
+//! Each costs the replicas' thread some hundred microseconds on every node of its group. If
+//! thousands began together, the thread would fall behind, they would time out, and leaders would
+//! lose their quorums: the cluster would never come to rest. So the others wait for their turn.
+
+use raft::Ticks;
+
+/// Elections that begin in one interval of heartbeats.
+const AT_ONCE: u64 = 50;
+
+/// The same while the thread is behind by such an interval.
+const WHILE_BEHIND: u64 = 16;
+
+/// The turns of the replicas that want to begin an election.
+#[derive(Default)]
+pub(super) struct Elections {
+    /// The end of the current interval.
+    until: Ticks,
+    /// The elections that it has room for, and those that were asked for in it.
+    allowed: u64,
+    asked: u64,
+}
+
+impl Elections {
+    /// Begins the next interval, if it is time to. Call this with each tick.
+    pub(super) fn pass(&mut self, now: Ticks, interval_ticks: u64) {
+        if now >= self.until {
+            let is_behind = now >= self.until.after(interval_ticks);
+            let allowed = if is_behind { WHILE_BEHIND } else { AT_ONCE };
+            *self = Elections { until: now.after(interval_ticks), allowed, asked: 0 };
+        }
+    }
+
+    /// Returns when a replica may ask again; `None` if its election begins now.
+    pub(super) fn wait(&mut self, interval_ticks: u64) -> Option<Ticks> {
+        self.asked += 1;
+        let before_it = self.asked.checked_sub(self.allowed + 1)?;
+        Some(self.until.after(before_it / AT_ONCE * interval_ticks))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elections_take_turns_and_fewer_begin_while_the_thread_is_behind() {
+        let mut elections = Elections::default();
+        let mut ask = |now| {
+            elections.pass(Ticks(now), 10);
+            (0..120).map(|_| elections.wait(10).map_or(now, |at| at.0)).collect::<Vec<_>>()
+        };
+        assert_eq!(ask(5), [vec![5; 50], vec![15; 50], vec![25; 20]].concat());
+        assert!(ask(14).iter().all(|at| *at > 14));
+        assert_eq!(ask(25).iter().filter(|at| **at == 25).count(), 16);
+        assert_eq!(ask(35).iter().filter(|at| **at == 35).count(), 50);
+    }
+}
