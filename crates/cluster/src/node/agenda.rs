@@ -8,6 +8,9 @@
 //!                                                                │
 //!   Input::Timer ──► the groups whose time has come ◄────────────┘
 //! ```
+//!
+//! If thousands of groups are awake, their heartbeats alone would keep the thread from reading the
+//! answers in time, and none would fall quiet again. So timeouts take turns, the earliest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +18,11 @@ use std::task::{Wake, Waker};
 
 use raft::Ticks;
 use storage::sync::{Mutex, lock};
+
+use crate::options::FIRST_GROUP;
+
+/// Timeouts that are handled in one interval of heartbeats.
+const TIMEOUTS_AT_ONCE: usize = 200;
 
 /// The groups with a timeout, those for which a thread has asked for a step, and those that send
 /// or receive snapshots.
@@ -27,6 +35,11 @@ pub(super) struct Agenda {
     timeouts: BTreeMap<u64, Ticks>,
     /// The same, the earliest first.
     in_order: BTreeSet<(Ticks, u64)>,
+    /// The end of the current interval, and the timeouts that were handled in it.
+    until: Ticks,
+    handled: usize,
+    /// Timeouts up to this time have had to wait for their turn.
+    waited_until: Option<Ticks>,
     stirred: Arc<Mutex<Vec<u64>>>,
     /// Groups whose timeouts have ended, and when they were last looked at.
     rested: BTreeSet<u64>,
@@ -93,16 +106,36 @@ impl Agenda {
         self.timeouts.get(&group).copied()
     }
 
-    /// Returns the earliest timeout.
+    /// Gives the turn of a timeout that has caused no work to the next one.
+    pub(super) fn pass_turn_on(&mut self) {
+        self.handled = self.handled.saturating_sub(1);
+    }
+
+    /// Returns true if the timeout of a group has had to wait for its turn.
+    pub(super) fn has_waited(&self, group: u64) -> bool {
+        self.waited_until.is_some_and(|until| self.timeout(group).is_some_and(|at| at <= until))
+    }
+
+    /// Returns when the next timeout is handled. That of the first group never waits.
     pub(super) fn next(&self) -> Option<Ticks> {
-        self.in_order.first().map(|(at, _)| *at)
+        let turn = if self.handled < TIMEOUTS_AT_ONCE { Ticks(0) } else { self.until };
+        let earliest = self.in_order.first().map(|(at, _)| turn.max(*at));
+        earliest.into_iter().chain(self.timeout(FIRST_GROUP)).min()
     }
 
     /// Returns the groups that have something to do now, in order. Those that threads have asked
     /// for are not returned again.
-    pub(super) fn take_due(&self, now: Ticks) -> Vec<u64> {
-        let mut due = std::mem::take(&mut *lock(&self.stirred));
-        due.extend(self.in_order.range(..=(now, u64::MAX)).map(|(_, group)| *group));
+    pub(super) fn take_due(&mut self, now: Ticks, interval_ticks: u64) -> Vec<u64> {
+        if now >= self.until {
+            (self.until, self.handled) = (now.after(interval_ticks), 0);
+        }
+        let mut timeouts = self.in_order.range(..=(now, u64::MAX)).map(|(_, group)| *group);
+        let mut due: Vec<_> = timeouts.by_ref().take(TIMEOUTS_AT_ONCE - self.handled).collect();
+        self.handled += due.len();
+        if timeouts.next().is_some() {
+            self.waited_until = Some(now);
+        }
+        due.append(&mut lock(&self.stirred));
         due.sort_unstable();
         due.dedup();
         due
@@ -119,16 +152,32 @@ mod tests {
         for (group, at) in [(3, 30), (4, 10), (5, 20)] {
             agenda.set(group, Some(Ticks(at)));
         }
-        assert_eq!((agenda.next(), agenda.take_due(Ticks(9))), (Some(Ticks(10)), vec![]));
-        assert_eq!(agenda.take_due(Ticks(20)), [4, 5]);
+        assert_eq!((agenda.next(), agenda.take_due(Ticks(9), 5)), (Some(Ticks(10)), vec![]));
+        assert_eq!(agenda.take_due(Ticks(20), 5), [4, 5]);
         agenda.set(4, None);
         agenda.set(5, Some(Ticks(40)));
         let waker = agenda.waker(7, Waker::noop());
         waker.wake_by_ref();
         waker.wake_by_ref();
         agenda.stir(3);
-        assert_eq!(agenda.take_due(Ticks(30)), [3, 7]);
-        assert_eq!((agenda.take_due(Ticks(30)), agenda.next()), (vec![3], Some(Ticks(30))));
+        assert_eq!(agenda.take_due(Ticks(30), 5), [3, 7]);
+        assert_eq!((agenda.take_due(Ticks(30), 5), agenda.next()), (vec![3], Some(Ticks(30))));
+    }
+
+    #[test]
+    fn many_timeouts_take_turns_and_the_first_group_waits_for_none() {
+        let mut agenda = Agenda::default();
+        (100..350).for_each(|group| agenda.set(group, Some(Ticks(1000 - group))));
+        let due = agenda.take_due(Ticks(1000), 50);
+        assert_eq!(due, (150..350).collect::<Vec<_>>());
+        due.iter().for_each(|group| agenda.set(*group, Some(Ticks(1100))));
+        assert_eq!(agenda.next(), Some(Ticks(1050)));
+        agenda.set(FIRST_GROUP, Some(Ticks(1060)));
+        assert!(agenda.take_due(Ticks(1049), 50).is_empty());
+        assert_eq!(agenda.take_due(Ticks(1050), 50), (100..150).collect::<Vec<_>>());
+        assert!(agenda.has_waited(100) && !agenda.has_waited(150));
+        agenda.take_due(Ticks(1100), 50);
+        assert_eq!(agenda.next(), Some(Ticks(1060)));
     }
 
     #[test]

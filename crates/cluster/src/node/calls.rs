@@ -108,10 +108,19 @@ const NOTICES_MAX: u32 = 3;
 /// How often an order is sent at most: its driver decides whether to go on.
 const ORDERS_MAX: u32 = 8;
 
+/// With each so many open requests, one more pause passes before any is sent again: their answers
+/// wait for each other.
+const OPEN_PER_PAUSE: usize = 256;
+
 impl Calls {
     pub(super) fn new(seed: u64) -> Calls {
         // Not 0: answers with that number are to notices, and belong to no request.
         Calls { next: (seed >> 3) + 1, ..Calls::default() }
+    }
+
+    /// Returns a pause before a request is sent again, longer if many are open.
+    fn stretch(&self, ticks: u64) -> u64 {
+        ticks * (1 + self.open.len() / OPEN_PER_PAUSE) as u64
     }
 
     /// Returns when a request is sent again.
@@ -194,7 +203,7 @@ impl Node {
             _ => {}
         }
         open.tries += 1;
-        open.due = self.now.after(self.options.raft.election_timeout_ticks);
+        open.due = self.now.after(self.calls.stretch(self.options.raft.election_timeout_ticks));
         let here = self.group_for(&open.key, &open.request);
         let is_led = || here.and_then(|group| self.replica(group)?.leader()).is_some();
         if let Some(response) = self.answer_as_lost(&open.key, &open.request).filter(|_| !is_led())
@@ -364,8 +373,8 @@ impl Node {
 
     /// Handles the answer to a request of this node.
     fn called(&mut self, id: u64, response: Response, out: &mut Vec<Output>) {
+        let pause = self.calls.stretch(self.options.raft.heartbeat_ticks.max(1));
         let Some(open) = self.calls.open.get_mut(&id) else { return };
-        let pause = self.options.raft.heartbeat_ticks.max(1);
         open.is_busy = matches!(response, Response::Busy { .. });
         match response {
             Response::NotLeader { hint: Some(to) } if open.tries % 4 > 0 => {

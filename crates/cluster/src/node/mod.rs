@@ -265,8 +265,8 @@ impl Node {
 
     /// Handles the timeouts of the replicas, and what threads have asked of their leaders.
     fn tick(&mut self, out: &mut Vec<Output>) {
-        let others = self.agenda.take_due(self.now).into_iter();
         let interval = self.options.raft.heartbeat_ticks.max(1);
+        let others = self.agenda.take_due(self.now, interval).into_iter();
         self.elections.pass(self.now, interval);
         for group in [FIRST_GROUP].into_iter().chain(others.filter(|group| *group != FIRST_GROUP)) {
             // All others need the first group.
@@ -275,8 +275,13 @@ impl Node {
                 && let Some(until) = self.elections.wait(interval)
             {
                 replica.put_election_off(until);
+                self.agenda.pass_turn_on();
             }
+            let has_waited = self.agenda.has_waited(group);
             if let Some(replica) = self.touch(group) {
+                if has_waited {
+                    replica.excuse_silence();
+                }
                 replica.tick(out);
             }
         }

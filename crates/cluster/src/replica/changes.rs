@@ -103,6 +103,11 @@ impl Replica {
         self.raft.put_election_off(until);
     }
 
+    /// Call this before a tick that has had to wait for its turn.
+    pub(crate) fn excuse_silence(&mut self) {
+        self.raft.excuse_silence(self.now);
+    }
+
     /// Lets the replica vote at once: it has just been made, and has promised nothing.
     pub(crate) fn frees_votes(&mut self) {
         self.raft.frees_votes();

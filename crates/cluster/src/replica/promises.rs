@@ -374,7 +374,7 @@ impl Replica {
         let (patience, early_ticks) = (self.patience(), self.early_ticks());
         let due = |it: &Watched| it.since.after(if it.has_asked { patience } else { early_ticks });
         let first = self.known.promises.values().map(due).min();
-        let is_waiting = !self.known.finished.is_empty();
+        let is_waiting = !self.known.finished.is_empty() && !self.has_last_entry();
         let forgets = is_waiting.then(|| self.forgets_at(FINISHED_TIMEOUTS));
         first.into_iter().chain(forgets).min().filter(|_| self.leading.is_some())
     }

@@ -416,6 +416,16 @@ fn a_key_that_has_moved_is_no_reason_to_refuse_a_split() {
     assert_eq!(split("h"), Some(Response::Done));
 }
 
+#[test]
+fn a_split_that_is_asked_for_again_is_done() {
+    let mut nodes = two_groups(10);
+    let leader = leader_of(&mut nodes, SECOND);
+    let mut split =
+        |group| nodes.call_group(leader, SECOND, &Request::Split { group, at: key("m") });
+    assert_eq!(split(SECOND), Some(Response::Done));
+    assert_eq!(split(SECOND + 1), Some(Response::Refused(cluster::Refusal::OtherGroup)));
+}
+
 /// Found by seed 7211 of the worlds: a later transaction could get an earlier timestamp.
 #[test]
 fn a_split_shows_no_commit_that_is_ahead_of_the_time() {

@@ -375,6 +375,15 @@ impl Raft {
         (1..=self.options.heartbeat_ticks).contains(&self.options.quiet_after_ticks)
     }
 
+    /// Counts the replicas that have answered the last heartbeat as heard now. For a driver that
+    /// has put this leader's tick off: they were not asked meanwhile. Leases do not depend on it.
+    pub fn excuse_silence(&mut self, now: Ticks) {
+        let round = self.leading.round;
+        for progress in self.leading.progress.iter_mut().filter(|it| it.acked_round == round) {
+            progress.heard_at = now;
+        }
+    }
+
     fn hears_quorum(&self) -> bool {
         let (me, now, leading) = (self.id, self.now, &self.leading);
         let heard = self.config().reached_by_quorum(|id| match leading.get(id) {

@@ -2,7 +2,7 @@
 
 use raft::{
     Body, Config, Entry, HardState, Input, LogIndex, Message, Options, Output, Payload, Position,
-    Raft, Recovered, ReplicaId, Term, Ticks,
+    Raft, Recovered, ReplicaId, Role, Term, Ticks,
 };
 
 fn entry(term: u64, index: u64) -> Entry {
@@ -64,4 +64,37 @@ fn a_log_that_disagrees_with_the_snapshot_is_not_kept_behind_it() {
     recovered.entries = vec![entry(1, 1), entry(2, 2), entry(2, 3)];
     let raft = Raft::new(ReplicaId(3), Options::default(), recovered, Ticks(0)).unwrap();
     assert_eq!((raft.base().index, raft.entry(LogIndex(3))), (LogIndex(2), None));
+}
+
+#[test]
+fn a_leader_that_was_kept_waiting_blames_only_those_that_have_not_answered() {
+    let late = Ticks(10 * Options::default().election_timeout_ticks);
+    let [mut raft, mut other] = [1, 2].map(|id| {
+        let recovered = Recovered::new_group(Config::new(&[1, 2, 3], &[]));
+        let options = Options { quiet_after_ticks: 0, ..Options::default() };
+        Raft::new(ReplicaId(id), options, recovered, Ticks(0)).unwrap()
+    });
+    // The first one is elected, and the second one answers its heartbeat.
+    let mut inputs = vec![(1, Input::Tick)];
+    while !inputs.is_empty() {
+        let (at, input) = inputs.remove(0);
+        let mut out = Vec::new();
+        match at {
+            1 => raft.step(late, input, &mut out),
+            2 => other.step(late, input, &mut out),
+            _ => {}
+        }
+        inputs.extend(out.into_iter().filter_map(|output| match output {
+            Output::Send(message) => Some((message.to.0, Input::Message(message))),
+            Output::Append { stamp, .. } => Some((at, Input::Persisted(stamp))),
+            _ => None,
+        }));
+    }
+    let roles = [2, 3].map(|times| {
+        let now = Ticks(times * late.0);
+        raft.excuse_silence(now);
+        raft.step(now, Input::Tick, &mut Vec::new());
+        raft.role()
+    });
+    assert_eq!(roles, [Role::Leader, Role::Follower]);
 }

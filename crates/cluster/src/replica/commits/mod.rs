@@ -199,11 +199,16 @@ impl Replica {
             self.leave_if_unreadable();
             self.propose_commits();
         }
-        if !self.leading.as_ref().is_some_and(|leading| leading.log.is_complete()) {
+        if !self.has_last_entry() {
             // After the commits, which would wait for the write of this entry.
             self.finish_transactions();
         }
         self.begin_round();
+    }
+
+    /// Returns true if this leader has proposed a split or a merge, which no entry may follow.
+    pub(super) fn has_last_entry(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.log.is_complete())
     }
 
     /// Records whether another replica could lead, for transactions.

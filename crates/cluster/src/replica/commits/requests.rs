@@ -132,6 +132,12 @@ impl Replica {
                 Ok(Response::Refused(refusal).into())
             }
             Request::SetGc(gc_ts) => self.order_gc(*gc_ts),
+            // The answer to this very request was lost.
+            Request::Split { group, at }
+                if (*group, at) == (self.group, &self.state.keys.start) =>
+            {
+                Ok(Response::Done.into())
+            }
             Request::Split { .. } | Request::Merge { .. } if !self.is_free_of_promises() => {
                 Ok(self.busy().into())
             }
