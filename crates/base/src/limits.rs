@@ -24,3 +24,8 @@ pub const LABEL_BYTES_MAX: usize = 255;
 /// Most buckets of a hashed keyspace. A scan reads all of them at once, and on a cluster each can
 /// be a shard of its own.
 pub const BUCKETS_MAX: u32 = 1024;
+
+/// Most shards that a transaction which writes may read or write. All hold its keys until the last
+/// one has answered, and ask one shard for the outcome if that takes long. With several thousand
+/// those questions keep the nodes from their heartbeats.
+pub const TRANSACTION_SHARDS_MAX: usize = 1500;

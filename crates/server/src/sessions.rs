@@ -241,9 +241,10 @@ impl Sessions {
         }
     }
 
-    /// Returns true if anything is kept for a transaction.
-    pub(crate) fn has(&self, id: &TxnId) -> bool {
-        self.lock().contains_key(id)
+    /// Returns true if anything is kept for one of some transactions.
+    pub(crate) fn has_any(&self, ids: &[TxnId]) -> bool {
+        let by_id = self.lock();
+        !by_id.is_empty() && ids.iter().any(|id| by_id.contains_key(id))
     }
 
     /// Rolls back a transaction, even if its lock call has not arrived yet.

@@ -86,6 +86,39 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
     });
 }
 
+/// With thousands of shards, waking all of them each second cost their leaders their majorities.
+#[test]
+fn a_long_reader_is_known_to_the_first_shard_only() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let url = nodes[0].url();
+    bed.ok(&["--db", &url, "put", "a", "1"]);
+    bed.ok(&["--db", &url, "cluster", "split", "h", "p"]);
+    leaders(&bed, &nodes[0], 3);
+    let name = "holm_requests_answered_total{operation=\"keep_alive\",code=\"Ok\"} ";
+    let count =
+        |page: String| page.lines().find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok());
+    let answered = || nodes.iter().filter_map(|it| count(it.page("/metrics").1)).sum::<u64>();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let address = Endpoint::from_shared(format!("http://{}", nodes[0].address)).unwrap();
+        let mut client = DatabaseClient::new(address.connect().await.unwrap());
+        let read_ts = now(&mut client).await;
+        let id = Some(v1::TxnId { start: read_ts, home: home_of_client(7), nonce: 1 });
+        let transactions = vec![v1::LiveTransaction { id, read_ts }];
+        let alive = v1::KeepAliveRequest { transactions, route: None };
+        // No shard gets it while the first one changes its leader.
+        for _ in 0..100 {
+            let answer = patiently(async || client.keep_alive(alive.clone()).await);
+            assert_eq!(answer.await.unwrap().get_ref().is_alive, [true]);
+            if answered() > 0 {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+    assert_eq!(answered(), 1);
+}
+
 #[test]
 fn operations_that_are_sent_twice_take_place_once() {
     let bed = Bed::new();

@@ -51,7 +51,7 @@ struct Reader {
     since: Instant,
     /// True once the server keeps state for the reader.
     is_known: bool,
-    /// True once it was reported: then each shard has state for it.
+    /// True once it was reported: then shards that it has not touched may have state for it.
     was_reported: bool,
 }
 

@@ -213,7 +213,7 @@ impl Asked for KeepAliveRequest {
     one_answer!(keep_alive, KeepAliveResponse);
     routed!();
 
-    /// Every shard gets this, each second.
+    /// It comes each second, and should wake no idle shard.
     fn moment(&self) -> Moment {
         let read = self.transactions.iter().map(|live| live.read_ts);
         // Zero stands for the newest.

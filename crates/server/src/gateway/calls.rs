@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use holm::Error;
 use protocol::error::to_status;
 use protocol::ids;
@@ -21,7 +21,7 @@ use super::asked::Messages;
 use super::map::Touched;
 use super::rows::{Parts, part};
 use super::several::txn_id;
-use super::{Gateway, Led, Shard};
+use super::{Gateway, Led, Shard, in_turns};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader};
 use crate::service::{Answered, key_range};
@@ -175,7 +175,7 @@ impl Database for Gateway {
             let part = BatchGetRequest { keys: keys.clone(), read_ts, route: asked.route };
             self.ask(&self.shards()[*at], &head, part)
         });
-        let answers = futures_util::future::try_join_all(answers).await?;
+        let answers: Vec<_> = in_turns(answers).try_collect().await?;
         let mut values = vec![MaybeValue::default(); count];
         for (answer, (_, positions)) in answers.into_iter().zip(parts.into_values()) {
             for (value, position) in answer.into_inner().values.into_iter().zip(positions) {
@@ -330,9 +330,12 @@ impl Database for Gateway {
         request: Request<KeepAliveRequest>,
     ) -> Result<Response<KeepAliveResponse>, Status> {
         let (head, asked) = self.enter(Operation::KeepAlive, request)?;
-        // It is not known which shards the transactions have read, or hold locks in.
-        let mut is_alive = vec![true; asked.transactions.len()];
-        for answer in self.ask_any(&head, asked, |_| true).await? {
+        // All but the first shard only have locks to keep.
+        let ids: Vec<_> = asked.transactions.iter().map(|live| txn_id(live.id)).collect();
+        let concerns =
+            |led: &Led| led.place.shard == node::FIRST_SHARD || led.service.sessions.has_any(&ids);
+        let mut is_alive = vec![true; ids.len()];
+        for answer in self.ask_any(&head, asked, concerns).await? {
             is_alive.iter_mut().zip(answer.is_alive).for_each(|(all, here)| *all &= here);
         }
         Ok(Response::new(KeepAliveResponse { is_alive }))
@@ -348,8 +351,9 @@ impl Database for Gateway {
         if asked.route.is_none_or(|route| route.shard == 0) {
             self.lockers.rolled_back().add(id, u32::MAX);
         }
-        let concerns =
-            |led: &Led| self.node.may_have_locks(led.place.shard) || led.service.sessions.has(&id);
+        let concerns = |led: &Led| {
+            self.node.may_have_locks(led.place.shard) || led.service.sessions.has_any(&[id])
+        };
         self.ask_any(&head, asked, concerns).await?;
         Ok(Response::new(RollbackResponse {}))
     }

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, HashMap};
 
 use base::KeyspaceId;
-use futures_util::future::join_all;
+use futures_util::StreamExt;
 use protocol::v1::{CheckRequest, CheckResponse, Keys, ReadSet};
 use tonic::Response;
 
 use super::calls::range_of;
 use super::map::Map;
-use super::{Gateway, Head};
+use super::{Gateway, Head, in_turns};
 use crate::service::{Answered, moved};
 
 impl Gateway {
@@ -34,7 +34,7 @@ impl Gateway {
             }
         }
         let asked = parts.into_iter().map(|(at, part)| self.ask(&self.shards()[at], head, part));
-        Ok(join_all(asked).await)
+        Ok(in_turns(asked).collect().await)
     }
 }
 

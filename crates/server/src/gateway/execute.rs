@@ -32,7 +32,7 @@ use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::{Held, Which};
-use super::several::{Admitted, engine_key, keys_of, label};
+use super::several::{Admitted, engine_key, keys_of, label, too_wide};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
 use crate::observe::Operation;
@@ -98,6 +98,11 @@ impl Gateway {
             self.admit(head, Operation::Execute, Needs::New, asked)?;
         call.label.clone_from(&asked.label);
         call.items = asked.operations.len() as u64;
+        if let Some(refusal) = too_wide(shards.len()).filter(|_| writes_any) {
+            // An earlier request may have met fewer.
+            let ts = self.committed_before(head, &asked).await?.ok_or(refusal)?;
+            return self.answer_again(head, &asked.operations, ts, call).await;
+        }
         // Before the reads, which would be outdated by the holders. After a deadlock it goes on
         // without locks: operations do not end with one.
         let mut held = Held::new(self, asked.id, &asked.label);

@@ -15,7 +15,7 @@ use std::task::Poll;
 
 use base::{KeyRange, key};
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use protocol::error::to_status;
 use protocol::v1;
@@ -26,7 +26,7 @@ use transaction::WAITING_BYTES_MAX;
 
 use super::asked::{Asked, Messages};
 use super::rows::part;
-use super::{At, Gateway, Head};
+use super::{At, Gateway, Head, in_turns};
 use crate::admission::Permit;
 use crate::service::{Answered, EAGER, enter_watch};
 
@@ -98,7 +98,7 @@ impl Gateway {
             _ => None,
         });
         // A shard that fails has another leader, and its watches end.
-        join_all(watched).await;
+        in_turns(watched).count().await;
     }
 
     /// Watches a range of engine keys in some shards.

@@ -8,17 +8,17 @@
 //!
 //! All shards are read at one timestamp, and each merges its own buckets.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use protocol::v1;
 use tonic::Response;
 
 use super::asked::Messages;
-use super::{Gateway, Head};
+use super::{Gateway, Head, in_turns};
 use crate::service::{Answered, moved};
 
 /// Rows in an answer, at most: as many as a shard sends at once.
@@ -68,10 +68,10 @@ impl Gateway {
         shards: Range<usize>,
     ) -> Answered<Messages<v1::ScanResponse>> {
         let open = self.shards()[shards].iter().map(|shard| self.ask(shard, head, asked.clone()));
+        let opened: Vec<_> = in_turns(open).try_collect().await?;
+        let answers = opened.into_iter().map(Response::into_inner);
         let parts: Vec<_> =
-            try_join_all(open).await?.into_iter().map(Response::into_inner).collect();
-        let parts: Vec<_> =
-            parts.into_iter().map(|answers| Part { answers, rows: VecDeque::new() }).collect();
+            answers.map(|answers| Part { answers, rows: VecDeque::new() }).collect();
         let merged = Merged {
             wanted: (0..parts.len()).collect(),
             parts,
@@ -114,11 +114,11 @@ impl Merged {
 
     /// Waits for the next row of each shard.
     async fn fetch(&mut self) -> Answered<()> {
-        let mut missing = Vec::new();
+        let mut missing = BTreeSet::new();
         while let Some(at) = self.wanted.pop() {
             match self.parts[at].rows.pop_front() {
                 Some(row) => self.add_head(at, row)?,
-                None => missing.push(at),
+                None => _ = missing.insert(at),
             }
         }
         if missing.is_empty() {

@@ -40,9 +40,12 @@ use std::collections::HashMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::vec::IntoIter;
 
 use base::{KeyspaceId, Timestamp};
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::{self, Buffered, Iter};
 use holm::Error;
 use http::header::AUTHORIZATION;
 use node::{Node, NodeId};
@@ -65,8 +68,8 @@ use crate::observe::Operation;
 use crate::route::{HANDED_ON, Leader, no_leader};
 use crate::service::{Answered, Place, Service, going_down, moved};
 
-/// Number of shards that get a call for all of them at once. Each may need one of the threads of a
-/// node that wait for the disk.
+/// Number of shards that one call asks at once. Each may have to be woken, or need one of the
+/// threads of a node that wait for the disk.
 const ASKED_AT_ONCE: usize = 64;
 
 /// The shards of the database as this node sees them, and the way to each. Made anew with each
@@ -213,6 +216,13 @@ impl Led {
             false => Err(to_status(&Error::InTheFuture { asked: ts, newest })),
         }
     }
+}
+
+/// Returns the answers of many shards in their order, and asks only some of them at once.
+fn in_turns<F: Future>(asked: impl Iterator<Item = F>) -> Buffered<Iter<IntoIter<F>>> {
+    // With the closures of the iterator in it, the compiler could not tell that a caller is `Send`.
+    let asked: Vec<_> = asked.collect();
+    stream::iter(asked).buffered(ASKED_AT_ONCE)
 }
 
 /// Says in a refusal which shard has a conflict, too much to do, or no space.
@@ -377,11 +387,8 @@ impl Gateway {
         mut message: M,
     ) -> impl Iterator<Item = Answered<M::Answer>> {
         let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
-        let mut answers = Vec::new();
-        for shards in self.named(named).chunks(ASKED_AT_ONCE) {
-            let asked = shards.iter().map(|shard| self.ask(shard, head, message.clone()));
-            answers.extend(join_all(asked).await);
-        }
+        let asked = self.named(named).iter().map(|shard| self.ask(shard, head, message.clone()));
+        let answers: Vec<_> = in_turns(asked).collect().await;
         answers.into_iter().map(|answer| answer.map(Response::into_inner))
     }
 
@@ -396,14 +403,16 @@ impl Gateway {
     ) -> Answered<Vec<M::Answer>> {
         // Earlier programs send a call for each shard.
         let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
+        let mut has_unled = false;
         let is_wanted = |shard: &&Shard| match &shard.at {
             _ if named != 0 => true,
             At::Here(led) => concerns(led),
             At::There(_) => false,
-            At::Nowhere => true,
+            // One is enough for the error.
+            At::Nowhere => !std::mem::replace(&mut has_unled, true),
         };
-        let shards = self.named(named).iter().filter(is_wanted);
-        let here = join_all(shards.map(|shard| self.ask(shard, head, message.clone())));
+        let shards: Vec<_> = self.named(named).iter().filter(is_wanted).collect();
+        let here = join_all(shards.into_iter().map(|shard| self.ask(shard, head, message.clone())));
         let is_for_all = named == 0 && !head.was_forwarded();
         let others = if is_for_all { self.other_leaders() } else { Vec::new() };
         let there = join_all(others.iter().map(|leader| async {

@@ -40,7 +40,7 @@ impl Gateway {
         }
     }
 
-    /// Ends a commit because of a deadlock, and releases its locks. Returns its answer if it has
+    /// Ends a commit that is refused, and releases its locks. Returns its answer if it has
     /// committed before that.
     pub(super) async fn settle(
         &self,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::limits::TRANSACTION_SHARDS_MAX;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use holm::{Conflict, Error, TxnId};
@@ -55,6 +56,16 @@ fn not_done(awaited: Option<(&Shard, bool)>) -> String {
         None => "a shard has no leader, is overloaded or has a full disk".to_string(),
     };
     format!("{what}: ask again, and see `holm cluster shards`")
+}
+
+/// Returns the refusal of a transaction that writes, if it touches too many shards.
+pub(super) fn too_wide(shards: usize) -> Option<Status> {
+    (shards > TRANSACTION_SHARDS_MAX).then(|| {
+        to_status(&Error::Invalid(format!(
+            "the transaction touches {shards} shards, {TRANSACTION_SHARDS_MAX} are allowed if it \
+             writes: read the range in a snapshot, or go through it in several transactions"
+        )))
+    })
 }
 
 /// Returns the engine's keys that a transaction writes, and its memory in bytes.
@@ -113,6 +124,10 @@ impl Gateway {
             self.admit(head, Operation::Commit, Needs::Old, asked)?;
         call.label.clone_from(&asked.label);
         let (id, named_anchor) = (asked.id, anchor_of(&asked));
+        if let Some(refusal) = too_wide(shards.len()) {
+            // An earlier request may have met fewer.
+            return self.settle(head, id, named_anchor).await?.ok_or(refusal);
+        }
         let mut held = Held::new(self, id, &asked.label);
         let commit = self.gather(asked, anchor.clone(), &mut call).await?;
         let written = || keys_of(&commit.reads, &commit.writes);

@@ -129,6 +129,10 @@ impl Service {
         check_items("transactions", request.transactions.len())?;
         let is_alive = request.transactions.iter().map(|live| {
             let id = txn_id(live.id)?;
+            // The first shard keeps old versions for all.
+            if self.place.shard > node::FIRST_SHARD && !self.sessions.has_any(&[id]) {
+                return Ok(true);
+            }
             self.sessions
                 .is_alive(id, || self.db.keep_past(self.snapshot(live.read_ts)?.timestamp()))
         });

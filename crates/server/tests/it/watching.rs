@@ -103,22 +103,21 @@ async fn who_stops_reading_keeps_old_versions_for_a_while_only() {
     let mut client = database_client::DatabaseClient::new(narrow.connect().await.unwrap());
     let mut feed = client.watch(follow(0)).await.unwrap().into_inner();
     feed.message().await.unwrap().unwrap();
-    let (value, mut last) = ("v".repeat(4096), 0);
-    for _ in 0..200 {
-        let put = world.put("a", &value);
-        last = world.client.clone().commit(put).await.unwrap().into_inner().commit_ts;
+    let value = "v".repeat(4096);
+    for _ in 0..400 {
+        world.client.clone().commit(world.put("a", &value)).await.unwrap();
     }
-    let is_kept = || {
+    let versions = || {
         let keyspace = world.db.keyspace("k").unwrap();
         world.db.transact(|txn| txn.put(&keyspace, "c", "later")).unwrap();
         world.db.compact().unwrap();
-        world.db.stats().engine.oldest_readable.raw() < last
+        world.db.stats().engine.levels.iter().map(|level| level.entries).sum::<u64>()
     };
-    assert!(is_kept());
+    assert!(versions() > 100);
     for _ in 0..70 {
         tokio::time::advance(Duration::from_secs(1)).await;
     }
-    assert!(!is_kept());
+    assert!(versions() < 20);
 }
 
 /// Advances simulated time, a second at a time, for ever.
