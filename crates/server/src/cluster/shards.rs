@@ -75,8 +75,14 @@ pub(super) async fn split(
     node: &Arc<Node>,
     request: v1::SplitRequest,
 ) -> Result<u64, Status> {
-    let id = match (route.service(), &**route.now()) {
-        (Some(first), _) => find(&first.db, &request.keyspace)?,
+    let until = Instant::now() + SPLIT_TIME;
+    let first = match request.shard {
+        0 => first_shard(route, node, until).await,
+        _ => route.service().map(|service| service.db.clone()),
+    };
+    let now = Arc::clone(&route.now());
+    let id = match (&first, &*now) {
+        (Some(first), _) => find(first, &request.keyspace)?,
         (None, Served::Split(split)) if request.shard > 0 => {
             split.gateway.keyspace(&request.keyspace).await?
         }
@@ -90,16 +96,13 @@ pub(super) async fn split(
             false => Err(no_leader("another node leads the shard now: ask again".into())),
         };
     }
-    let first = route.service().map(|service| service.db.clone());
     let Some(db) = first else { return Err(no_leader("another node leads now".into())) };
     if !node.commits_widely() && db.id_of(LIFETIMES).is_some() {
         let what = "keys have lifetimes, and some nodes of the cluster run a program without them \
                     in several shards: upgrade all nodes first";
         return Err(to_status(&Error::Invalid(what.into())));
     }
-    let until = Instant::now() + SPLIT_TIME;
     let shard = loop {
-        // A split of the first shard ends its log, and its leader opens another one.
         let now = route.service().map_or_else(|| db.clone(), |service| service.db.clone());
         let (asked, known) = (now.clone(), highest(route));
         match blocking(move || asked.new_shard(known, request.may_merge)).await? {
@@ -125,6 +128,18 @@ pub(super) async fn split(
         tokio::time::sleep(NEWS_AGAIN).await;
     }
     Ok(shard)
+}
+
+/// Returns the first shard, if this node leads it. Its own split ends its log, and the leader opens
+/// another one: this waits for that.
+async fn first_shard(route: &Route, node: &Node, until: Instant) -> Option<Db> {
+    loop {
+        let db = route.service().map(|service| service.db.clone());
+        if db.is_some() || node.status().leader != Some(node.id()) || Instant::now() >= until {
+            return db;
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
 }
 
 /// Returns the engine's key with which a new shard is to begin.
