@@ -89,7 +89,7 @@ impl Node {
         })
     }
 
-    /// Records that the replica of an absorbed group ends, although no replica here has absorbed it.
+    /// Records that the replica of an absorbed group ends, though no replica here has absorbed it.
     pub(super) fn note_skipped(&mut self, start: Bytes, epoch: u64) {
         let until = self.now.after(SKIPPED_TIMEOUTS * self.options.raft.election_timeout_ticks);
         self.skipped.retain(|merge| merge.until > self.now);
