@@ -272,7 +272,7 @@ impl Node {
             // All others need the first group.
             if let Some(replica) = self.replicas.get_mut(&group).filter(|_| group != FIRST_GROUP)
                 && replica.wants_election(self.now)
-                && let Some(until) = self.elections.wait(interval)
+                && let Some(until) = self.elections.wait(group, interval)
             {
                 replica.put_election_off(until);
                 self.agenda.pass_turn_on();

@@ -113,10 +113,22 @@ impl Plan {
     /// Returns the keys that no group has that goes on, nor gets by a merge in its log.
     pub(super) fn keys_without_group(&self) -> Vec<KeyRange> {
         let mut groups = self.decide();
-        groups.retain(|group| matches!(group.fate, Fate::Whole | Fate::Forced(_)));
+        groups.retain(|group| {
+            matches!(group.fate, Fate::Whole | Fate::Forced(_)) || self.is_absorbed_later(group)
+        });
         let copies = groups.iter().flat_map(|group| self.copies(group.number));
         let keys = copies.flat_map(|(_, copy)| [&copy.keys, &copy.keys_left]);
         gaps(keys.filter(|keys| !keys.is_empty())).into_iter().map(|gap| gap.keys).collect()
+    }
+
+    /// Returns true if another group absorbs this one by an entry that it has not applied. A later
+    /// entry may split some of the keys off again.
+    pub(super) fn is_absorbed_later(&self, group: &Group) -> bool {
+        let Fate::Outdated { by } = group.fate else { return false };
+        self.copies(by).any(|(_, copy)| {
+            copy.keys.end.as_ref() == Some(&group.keys.start)
+                && copy.keys_left.overlaps(&group.keys)
+        })
     }
 
     /// Returns the surviving replica with the newest log of each group, and its node.

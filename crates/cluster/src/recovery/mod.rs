@@ -167,7 +167,8 @@ impl Plan {
     /// Returns true if a group is outdated, and not because another one absorbs it.
     fn is_dead_end(&self, group: &Group) -> bool {
         let Fate::Outdated { by } = group.fate else { return false };
-        !self.newest().get(&by).is_some_and(|(_, other)| other.keys_left.covers(&group.keys))
+        let has_all = |(_, other): &(_, &Copy)| other.keys_left.covers(&group.keys);
+        !(self.newest().get(&by).is_some_and(has_all) || self.is_absorbed_later(group))
     }
 
     /// Returns true if transactions may wait for keys that no group has any more.
@@ -239,7 +240,7 @@ impl Plan {
     /// was split off by an entry that no survivor had applied, and has the lost nodes as members.
     pub fn leaves_over(&self, now: Vec<Survey>) -> Option<u64> {
         let (known, mut forced) = (self.newest(), self.decide());
-        forced.retain(|group| group.forced().is_some());
+        forced.retain(|group| group.forced().is_some() || self.is_absorbed_later(group));
         let next = Plan { lost: self.lost.clone(), survivors: now, ..*self }.decide();
         let is_new = |group: &Group| {
             group.forced().is_some()

@@ -161,6 +161,11 @@ fn the_keys_of_a_group_that_is_being_absorbed_are_not_lost() {
     assert_eq!(fates(&plan), "2: 1 leads, [] learn; 3: outdated by 2");
     assert_eq!((plan.lost_keys(), plan.leaves_outdated()), (vec![], false));
     assert!(plan.explain().contains("it is merged into shard 2"), "{}", plan.explain());
+    // A later entry of the same log splits some of them off.
+    let split = survey("1: 2 = 1/2/3 at 7.41 keys=..t, 4 = 1/2/3 at 1.1 keys=t.. epoch=3");
+    plan.survivors[0].copies.get_mut(&2).unwrap().keys_left = split.copies[&2].keys.clone();
+    assert_eq!(plan.lost_keys(), []);
+    assert_eq!(plan.leaves_over(vec![split]), Some(4));
 }
 
 #[test]

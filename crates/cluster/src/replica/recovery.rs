@@ -137,7 +137,7 @@ impl Replica {
     /// Returns a timestamp above which it knows of none that was issued.
     pub(crate) fn newest_known(&self) -> Timestamp {
         let asked = self.known_time();
-        self.state.ceiling.max(self.state.last_ts).max(asked)
+        self.state.ceiling.max(self.end_of_log().last_ts).max(asked)
     }
 
     /// Returns the names and numbers of all keyspaces, also those that are not applied yet. Only
