@@ -29,7 +29,10 @@ pub(crate) const NOTES: &str = "holm.restores";
 
 /// Size of a transaction in bytes and rows.
 const BATCH_BYTES: usize = 1 << 20;
-const BATCH_ROWS: usize = 4096;
+const BATCH_ROWS: usize = 1024;
+
+// Each row may lie in another shard.
+const _: () = assert!(BATCH_ROWS < base::limits::TRANSACTION_SHARDS_MAX);
 
 /// Transactions at once, where no key is written twice.
 const BATCHES_AT_ONCE: usize = 4;
