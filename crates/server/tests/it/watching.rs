@@ -110,6 +110,7 @@ async fn who_stops_reading_keeps_old_versions_for_a_while_only() {
     let versions = || {
         let keyspace = world.db.keyspace("k").unwrap();
         world.db.transact(|txn| txn.put(&keyspace, "c", "later")).unwrap();
+        world.db.flush().unwrap();
         world.db.compact().unwrap();
         world.db.stats().engine.levels.iter().map(|level| level.entries).sum::<u64>()
     };
