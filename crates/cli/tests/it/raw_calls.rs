@@ -57,6 +57,17 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
         });
         assert_eq!(keys.await.unwrap(), ["a", "b", "r", "s"]);
 
+        // Without changes, each shard only says where it begins.
+        let scan = v1::ScanRequest { since: Some(now(&mut client).await), ..scan };
+        let reached = patiently(async || {
+            let (mut batches, mut keys) = (client.scan(scan.clone()).await?.into_inner(), vec![]);
+            while let Some(batch) = batches.message().await? {
+                keys.extend(batch.reached);
+            }
+            Ok(keys)
+        });
+        assert_eq!(reached.await.unwrap(), ["", "h"]);
+
         let start = now(&mut client).await;
         let ends = |key: &'static str| v1::Write { key: key.into(), value: Some("1".into()) };
         let writes = ["default/b", "default/r", "default/missing"].map(ends).into();

@@ -156,11 +156,14 @@ impl Pages {
                 }
             });
             match next.await {
-                // This only tells the timestamp. If the stream breaks each time after that, the
+                // This may only tell the timestamp. If the stream breaks each time after that, the
                 // time limit of the call still holds.
-                Ok(Some(batch)) if batch.rows.is_empty() => {
+                Ok(Some(mut batch)) if batch.rows.is_empty() => {
+                    let has_moved = batch.reached.take().is_some_and(|key| self.skip_to(key));
                     self.take(batch);
-                    if self.since.is_some() && pending.progress.attempts == attempts {
+                    if has_moved {
+                        pending.began = Instant::now();
+                    } else if self.since.is_some() && pending.progress.attempts == attempts {
                         // A long search for changes goes on, and its time does not count.
                         pending.began += asked.elapsed();
                     }
@@ -186,6 +189,17 @@ impl Pages {
             since: self.since.map(Timestamp::raw),
             behind: self.behind.clone(),
         }
+    }
+
+    /// Leaves out the keys that the server has passed; returns true if there were any.
+    fn skip_to(&mut self, key: Bytes) -> bool {
+        let is_further = key > self.rest.start && self.rest.contains(&key);
+        if is_further && self.is_reverse {
+            self.rest.end = Some(key);
+        } else if is_further {
+            (self.rest.start, self.behind) = (key, None);
+        }
+        is_further
     }
 
     fn take(&mut self, batch: v1::ScanResponse) -> Page {

@@ -32,6 +32,7 @@ use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::{Held, Which};
+use super::map::Touched;
 use super::several::{Admitted, engine_key, keys_of, label, too_wide};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
@@ -98,10 +99,11 @@ impl Gateway {
             self.admit(head, Operation::Execute, Needs::New, asked)?;
         call.label.clone_from(&asked.label);
         call.items = asked.operations.len() as u64;
-        if let Some(refusal) = too_wide(shards.len()).filter(|_| writes_any) {
-            // An earlier request may have met fewer.
-            let ts = self.committed_before(head, &asked).await?.ok_or(refusal)?;
-            return self.answer_again(head, &asked.operations, ts, call).await;
+        // A scan may end in the first of its shards.
+        let is_scan = |it: &v1::Operation| matches!(it.action, Some(Action::Scan(_)));
+        let touches_all = writes_any && !asked.operations.iter().any(is_scan);
+        if let Some(refusal) = too_wide(shards.len()).filter(|_| touches_all) {
+            return self.refuse(head, &asked, refusal, call).await;
         }
         // Before the reads, which would be outdated by the holders. After a deadlock it goes on
         // without locks: operations do not end with one.
@@ -126,6 +128,12 @@ impl Gateway {
                 };
             }
         };
+        if too_wide(shards.len()).is_some()
+            && let Some(refusal) = too_wide(self.count_shards(&reads, &writes)?)
+        {
+            drop(executed);
+            return self.refuse(head, &asked, refusal, call).await;
+        }
         let id = named(asked.id).map_err(|error| to_status(&error))?;
         let is_range = |it: &v1::Operation| matches!(it.action, Some(Action::DeleteRange(_)));
         if asked.operations.iter().any(is_range) {
@@ -158,6 +166,31 @@ impl Gateway {
             executed.end(ts, call)?
         };
         Ok(self.point_to(anchor, answer))
+    }
+
+    /// Returns the number of shards that a transaction has read or written.
+    fn count_shards(&self, reads: &ReadSet, writes: &WriteSet) -> Answered<usize> {
+        let mut touched = Touched::new(&self.map);
+        for key in reads.points() {
+            touched.engine_key(key)?;
+        }
+        writes.entries().try_for_each(|(key, _)| touched.engine_key(key))?;
+        for range in reads.ranges() {
+            touched.engine_range(range)?;
+        }
+        Ok(touched.all()?.len())
+    }
+
+    /// Refuses operations, unless an earlier attempt has committed them.
+    async fn refuse(
+        &self,
+        head: &Head,
+        asked: &v1::ExecuteRequest,
+        refusal: Status,
+        call: Call,
+    ) -> Answered<Response<v1::ExecuteResponse>> {
+        let ts = self.committed_before(head, asked).await?.ok_or(refusal)?;
+        self.answer_again(head, &asked.operations, ts, call).await
     }
 
     /// Returns the engine's keys that operations write, or also read, but for those of ranges.

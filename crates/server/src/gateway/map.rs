@@ -149,9 +149,11 @@ impl<'m> Touched<'m> {
     }
 
     pub(super) fn range(&mut self, keyspace: KeyspaceId, keys: &KeyRange) -> Answered<()> {
-        if !keys.is_empty() {
-            self.found.extend(self.map.within(&keyspace.range(keys))?);
-        }
+        if keys.is_empty() { Ok(()) } else { self.engine_range(&keyspace.range(keys)) }
+    }
+
+    pub(super) fn engine_range(&mut self, keys: &KeyRange) -> Answered<()> {
+        self.found.extend(self.map.within(keys)?);
         Ok(())
     }
 

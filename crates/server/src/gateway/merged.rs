@@ -109,7 +109,11 @@ impl Merged {
         // An empty range gets an answer as well, with the read timestamp.
         let is_worth_telling = !rows.is_empty() || !std::mem::replace(&mut self.has_begun, true);
         self.has_begun = true;
-        Ok(is_worth_telling.then_some(v1::ScanResponse { rows, read_ts: self.read_ts }))
+        Ok(is_worth_telling.then_some(v1::ScanResponse {
+            rows,
+            read_ts: self.read_ts,
+            reached: None,
+        }))
     }
 
     /// Waits for the next row of each shard.

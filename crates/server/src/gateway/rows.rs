@@ -3,11 +3,15 @@
 //! All are read at one timestamp, so it does not matter when. The next shard is asked once the rows
 //! of the one before have been taken, so a client that stops reading costs one scan.
 
+use std::time::Duration;
+
 use base::KeyRange;
 use base::key::PREFIX_BYTES;
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream;
 use protocol::v1;
+use tokio::time::Instant;
 use tonic::Response;
 
 use super::asked::Messages;
@@ -18,6 +22,9 @@ use crate::service::Answered;
 /// end in the first.
 pub(super) type Parts = Box<dyn Iterator<Item = (usize, v1::KeyRange)> + Send>;
 
+/// Time without rows after which the client is told how far the scan has come.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
 /// A scan of several shards.
 struct Rows {
     gateway: Gateway,
@@ -26,8 +33,10 @@ struct Rows {
     parts: Parts,
     asked: v1::ScanRequest,
     open: Option<Messages<v1::ScanResponse>>,
-    /// True once the client knows the read timestamp.
-    has_begun: bool,
+    /// Where the open part begins, until its first answer.
+    reached: Option<Bytes>,
+    /// When the client got the last answer.
+    told_at: Option<Instant>,
 }
 
 impl Gateway {
@@ -39,7 +48,7 @@ impl Gateway {
         parts: Parts,
     ) -> Messages<v1::ScanResponse> {
         let gateway = self.clone();
-        let rows = Rows { gateway, head, parts, asked, open: None, has_begun: false };
+        let rows = Rows { gateway, head, parts, asked, open: None, reached: None, told_at: None };
         stream::try_unfold(rows, |mut rows| async move {
             Ok(rows.next().await?.map(|batch| (batch, rows)))
         })
@@ -52,13 +61,15 @@ impl Rows {
         loop {
             if self.open.is_none() {
                 let Some((at, range)) = self.parts.next() else { return Ok(None) };
+                self.reached =
+                    if self.asked.reverse { range.end.clone() } else { Some(range.start.clone()) };
                 let asked = v1::ScanRequest { range: Some(range), ..self.asked.clone() };
                 let shard = &self.gateway.shards()[at];
                 let open = self.gateway.ask(shard, &self.head, asked).await;
                 self.open = Some(open.map(Response::into_inner)?);
             }
             let Some(open) = &mut self.open else { continue };
-            let Some(batch) = open.next().await.transpose()? else {
+            let Some(mut batch) = open.next().await.transpose()? else {
                 self.open = None;
                 continue;
             };
@@ -68,13 +79,14 @@ impl Rows {
                     self.parts = Box::new(std::iter::empty());
                 }
             }
-            // The first answer of each shard may be empty, but the client needs only one such. A
-            // long search for changes shows with others that it goes on.
+            batch.reached = self.reached.take().filter(|_| batch.rows.is_empty());
+            // The first answer of each shard may be empty, but the client needs only some such: for
+            // the read timestamp, and to see that a long search goes on.
             if self.asked.since.is_some()
                 || !batch.rows.is_empty()
-                || !std::mem::replace(&mut self.has_begun, true)
+                || self.told_at.is_none_or(|at| at.elapsed() >= SILENCE_MAX)
             {
-                self.has_begun = true;
+                self.told_at = Some(Instant::now());
                 return Ok(Some(batch));
             }
         }

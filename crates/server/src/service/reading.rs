@@ -294,7 +294,8 @@ impl Rows {
         // changes shows that it goes on.
         let is_worth_telling = !rows.is_empty() || self.batches == 0 || self.plan.left > 0;
         self.batches += 1;
-        Ok(is_worth_telling.then_some(v1::ScanResponse { rows, read_ts: self.read_ts.raw() }))
+        let read_ts = self.read_ts.raw();
+        Ok(is_worth_telling.then_some(v1::ScanResponse { rows, read_ts, reached: None }))
     }
 }
 
