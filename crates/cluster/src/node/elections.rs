@@ -3,10 +3,6 @@
 //! Each costs the replicas' thread some hundred microseconds on every node of its group. If
 //! thousands began together, the thread would fall behind, they would time out, and leaders would
 //! lose their quorums: the cluster would never come to rest. So the others wait for their turn.
-//! They keep their places in the line, or groups without a majority, which ask for ever, could take
-//! all turns.
-
-use std::collections::BTreeMap;
 
 use raft::Ticks;
 
@@ -21,63 +17,62 @@ const WHILE_BEHIND: u64 = 16;
 pub(super) struct Elections {
     /// The end of the current interval.
     until: Ticks,
-    /// The places in the line of the groups that have asked, and the next one to give.
-    places: BTreeMap<u64, u64>,
-    next: u64,
-    /// It is the turn of the places below this.
-    called: u64,
+    /// The elections that it has room for, and those that were asked for in it.
+    allowed: u64,
+    asked: u64,
 }
 
 impl Elections {
     /// Begins the next interval, if it is time to. Call this with each tick.
     pub(super) fn pass(&mut self, now: Ticks, interval_ticks: u64) {
-        if now < self.until {
-            return;
+        if now >= self.until {
+            let is_behind = now >= self.until.after(interval_ticks);
+            let allowed = if is_behind { WHILE_BEHIND } else { AT_ONCE };
+            *self = Elections { until: now.after(interval_ticks), allowed, asked: 0 };
         }
-        if self.next <= self.called {
-            // Those that have not come back have found a leader.
-            self.places.clear();
-        }
-        let is_behind = now >= self.until.after(interval_ticks);
-        self.called = self.called.min(self.next) + if is_behind { WHILE_BEHIND } else { AT_ONCE };
-        self.until = now.after(interval_ticks);
     }
 
     /// Returns when the replica of a group may ask again; `None` if its election begins now.
     pub(super) fn wait(&mut self, group: u64, interval_ticks: u64) -> Option<Ticks> {
-        let place = self.places.remove(&group).unwrap_or_else(|| {
-            self.next += 1;
-            self.next - 1
-        });
-        let before_it = place.checked_sub(self.called)?;
-        self.places.insert(group, place);
-        Some(self.until.after(before_it / AT_ONCE * interval_ticks))
+        self.asked += 1;
+        let before_it = self.asked.checked_sub(self.allowed + 1)?;
+        // In another order each time, or groups without a majority, which ask for ever, could take
+        // all turns.
+        let mixed = (group ^ self.until.0 << 20).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+        Some(self.until.after(before_it / AT_ONCE * interval_ticks + mixed % interval_ticks))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::collections::BTreeSet;
 
-    /// Returns for each of 120 groups when it begins an election, or may ask again.
-    fn ask(elections: &mut Elections, now: u64) -> Vec<u64> {
-        elections.pass(Ticks(now), 10);
-        (0..120).map(|group| elections.wait(group, 10).map_or(now, |at| at.0)).collect()
-    }
+    use super::*;
 
     #[test]
     fn elections_take_turns_and_fewer_begin_while_the_thread_is_behind() {
-        let elections = &mut Elections::default();
-        assert_eq!(ask(elections, 5), [vec![5; 50], vec![15; 50], vec![25; 20]].concat());
-        assert!(ask(elections, 14).iter().all(|at| *at > 14));
-        assert_eq!(ask(elections, 25).iter().filter(|at| **at == 25).count(), 16);
-        assert_eq!(ask(elections, 35).iter().filter(|at| **at == 35).count(), 50);
+        let mut elections = Elections::default();
+        let mut ask = |now| {
+            elections.pass(Ticks(now), 10);
+            let begin = |at: Ticks| at.0 - (at.0 - 5) % 10;
+            (0..120).map(|group| elections.wait(group, 10).map_or(now, begin)).collect::<Vec<_>>()
+        };
+        assert_eq!(ask(5), [vec![5; 50], vec![15; 50], vec![25; 20]].concat());
+        assert!(ask(14).iter().all(|at| *at > 14));
+        assert_eq!(ask(25).iter().filter(|at| **at == 25).count(), 16);
+        assert_eq!(ask(35).iter().filter(|at| **at == 35).count(), 50);
     }
 
     #[test]
-    fn groups_that_ask_again_and_again_keep_no_other_from_its_turn() {
-        let elections = &mut Elections::default();
-        let last = [5, 15, 25].map(|now| ask(elections, now)[119]);
-        assert_eq!(last, [25; 3]);
+    fn groups_without_a_majority_keep_no_other_from_its_turn() {
+        let mut elections = Elections::default();
+        let mut asking: BTreeSet<(u64, u64)> = (0..2000).map(|group| (0, group)).collect();
+        while let Some((now, group)) = asking.pop_first().filter(|(now, _)| *now < 30_000) {
+            elections.pass(Ticks(now), 50);
+            let again = elections.wait(group, 50).map(|at| at.0);
+            let again = again.or((group < 1000).then_some(now + 250 + group % 250));
+            asking.extend(again.map(|at| (at, group)));
+        }
+        assert_eq!(asking.iter().filter(|(_, group)| *group >= 1000).count(), 0);
     }
 }
