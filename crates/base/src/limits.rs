@@ -27,5 +27,5 @@ pub const BUCKETS_MAX: u32 = 1024;
 
 /// Most shards that a transaction which writes may read or write. All hold its keys until the last
 /// one has answered, and ask one shard for the outcome if that takes long. With several thousand
-/// those questions keep the nodes from their heartbeats.
+/// those questions delay heartbeats, and shards lose their leaders.
 pub const TRANSACTION_SHARDS_MAX: usize = 1500;

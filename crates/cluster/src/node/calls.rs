@@ -108,8 +108,8 @@ const NOTICES_MAX: u32 = 3;
 /// How often an order is sent at most: its driver decides whether to go on.
 const ORDERS_MAX: u32 = 8;
 
-/// With each so many open requests, one more pause passes before any is sent again: their answers
-/// wait for each other.
+/// Number of open requests that make the pause before a repetition longer by its usual length. If
+/// many are open, answers are late without being lost.
 const OPEN_PER_PAUSE: usize = 256;
 
 impl Calls {

@@ -408,7 +408,7 @@ impl Gateway {
             _ if named != 0 => true,
             At::Here(led) => concerns(led),
             At::There(_) => false,
-            // One is enough for the error.
+            // All of these fail alike, so only the first is asked.
             At::Nowhere => !std::mem::replace(&mut has_unled, true),
         };
         let shards: Vec<_> = self.named(named).iter().filter(is_wanted).collect();

@@ -125,7 +125,7 @@ impl Gateway {
         call.label.clone_from(&asked.label);
         let (id, named_anchor) = (asked.id, anchor_of(&asked));
         if let Some(refusal) = too_wide(shards.len()) {
-            // An earlier request may have met fewer.
+            // An earlier attempt may have committed, before some of these shards were split.
             return self.settle(head, id, named_anchor).await?.ok_or(refusal);
         }
         let mut held = Held::new(self, id, &asked.label);
