@@ -15,13 +15,13 @@ use protocol::v1::{
     self, Grant, MembersResponse as ClusterStatus, ResolvedDeadlock, RunningTransaction, Shard,
     StatusResponse as ServerStatus, User,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 use types::{Checkpoint, Error, Result, Verified};
 
 use crate::options::{CONNECT_TIMEOUT, Options};
-use crate::remote::failure::meaning;
+use crate::remote::failure::{Meaning, meaning};
 use crate::remote::http::Checked;
 use crate::remote::nodes::channel;
 use crate::url::{self, Place};
@@ -29,10 +29,17 @@ use crate::url::{self, Place};
 /// How long to wait whether a server responds before the next address is tried.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Administers one server: the first that a URL names, or the next one that responds. Calls are not
-/// retried and have no time limit, because checking every byte of a large database may take hours.
-/// If the server disappears or hangs meanwhile, the call fails with `Unreachable` within ten
-/// seconds.
+/// For how long a call is repeated while the leadership changes, and the pause between attempts.
+const LEADER_TIME: Duration = Duration::from_secs(10);
+const AGAIN: Duration = Duration::from_millis(50);
+
+/// How often a node that is to be drained may be elected again.
+const ELECTIONS_MAX: usize = 3;
+
+/// Administers one server: the first that a URL names, or the next one that responds. Calls have no
+/// time limit, because checking every byte of a large database may take hours. If the server
+/// disappears or hangs meanwhile, the call fails with `Unreachable` within ten seconds. While the
+/// leader of a cluster changes, calls are repeated for up to ten seconds, as far as that is safe.
 ///
 /// ```no_run
 /// # async fn look() -> holm_client::Result<()> {
@@ -97,7 +104,6 @@ impl Admin {
     }
 
     /// Returns a connection for one call: with several addresses, to the first server that answers.
-    /// The call itself is sent only once, because it may change something.
     async fn connection(&self) -> Checked {
         let first = self.in_use.load(Ordering::Relaxed);
         if self.servers.len() > 1 {
@@ -126,7 +132,9 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn status(&self) -> Result<ServerStatus> {
-        self.answer(self.server().await.status(v1::StatusRequest {}).await)
+        let call = || async { self.server().await.status(v1::StatusRequest {}).await };
+        // A cluster without a majority is to be reported soon.
+        self.ask(call, |failure, passed| is_elsewhere(failure) && passed < PROBE_TIMEOUT).await
     }
 
     /// Writes all committed data to tables now.
@@ -134,7 +142,9 @@ impl Admin {
     /// # Errors
     /// Disk errors of the server; network errors.
     pub async fn flush(&self) -> Result<()> {
-        self.answer(self.server().await.flush(v1::FlushRequest {}).await).map(|_| ())
+        self.answer(|| async { self.server().await.flush(v1::FlushRequest {}).await })
+            .await
+            .map(|_| ())
     }
 
     /// Compacts everything that is older than the retention.
@@ -142,7 +152,9 @@ impl Admin {
     /// # Errors
     /// Disk errors of the server; network errors.
     pub async fn compact(&self) -> Result<()> {
-        self.answer(self.server().await.compact(v1::CompactRequest {}).await).map(|_| ())
+        self.answer(|| async { self.server().await.compact(v1::CompactRequest {}).await })
+            .await
+            .map(|_| ())
     }
 
     /// Reads all files of the server's database and checks them.
@@ -150,7 +162,9 @@ impl Admin {
     /// # Errors
     /// `Damaged` for the first corruption found; network errors.
     pub async fn verify(&self) -> Result<Verified> {
-        let found = self.answer(self.server().await.verify(v1::VerifyRequest {}).await)?;
+        let found = self
+            .answer(|| async { self.server().await.verify(v1::VerifyRequest {}).await })
+            .await?;
         Ok(Verified {
             tables: found.tables,
             versions: found.versions,
@@ -174,7 +188,8 @@ impl Admin {
             return Err(Error::Invalid(what));
         };
         let request = v1::CheckpointRequest { directory: text.to_string() };
-        let made = self.answer(self.server().await.checkpoint(request).await)?;
+        let made =
+            self.answer(|| async { self.server().await.checkpoint(request.clone()).await }).await?;
         Ok(Checkpoint {
             timestamp: Timestamp::from_raw(made.ts),
             tables: made.tables,
@@ -188,8 +203,9 @@ impl Admin {
     /// # Errors
     /// `Denied`; network errors.
     pub async fn users(&self) -> Result<Vec<User>> {
-        let listed = self.server().await.list_users(v1::ListUsersRequest {}).await;
-        self.answer(listed).map(|listed| listed.users)
+        self.answer(|| async { self.server().await.list_users(v1::ListUsersRequest {}).await })
+            .await
+            .map(|listed| listed.users)
     }
 
     /// Adds a user, or gives one another password, which ends all its tokens. The first user is
@@ -230,7 +246,9 @@ impl Admin {
 
     async fn change(&self, user: &str, change: Change) -> Result<()> {
         let request = v1::ChangeUserRequest { user: user.to_string(), change: Some(change) };
-        self.answer(self.server().await.change_user(request).await).map(drop)
+        self.answer(|| async { self.server().await.change_user(request.clone()).await })
+            .await
+            .map(drop)
     }
 
     /// Makes a token for a program that is to have no password ([`Options::token`]). It ends by
@@ -241,7 +259,9 @@ impl Admin {
     pub async fn create_token(&self, user: &str, lasting: Duration) -> Result<String> {
         let lasting_ms = u64::try_from(lasting.as_millis()).unwrap_or(u64::MAX);
         let request = v1::CreateTokenRequest { user: user.to_string(), lasting_ms };
-        self.answer(self.server().await.create_token(request).await).map(|made| made.token)
+        self.answer(|| async { self.server().await.create_token(request.clone()).await })
+            .await
+            .map(|made| made.token)
     }
 
     /// Returns the nodes of the server's cluster, their state, and recommended actions. A
@@ -250,7 +270,7 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        self.answer(self.node().await.members(v1::MembersRequest {}).await)
+        self.repeat(|| async { self.node().await.members(v1::MembersRequest {}).await }).await
     }
 
     /// Creates a new cluster whose first node is this server, if it is waiting to join one. Safe to
@@ -271,7 +291,7 @@ impl Admin {
     /// `Invalid` if that node cannot lead; network errors.
     pub async fn lead(&self, node: Option<u64>) -> Result<()> {
         let request = v1::LeadRequest { node: node.unwrap_or(0) };
-        self.answer(self.node().await.lead(request).await).map(|_| ())
+        self.repeat(|| async { self.node().await.lead(request).await }).await.map(|_| ())
     }
 
     /// Empties a node of the votes and leaderships of all shards. Returns once other nodes have
@@ -281,13 +301,18 @@ impl Admin {
     /// # Errors
     /// `Invalid` if there is no such node, or no other can take what it has; network errors.
     pub async fn drain_node(&self, node: u64) -> Result<()> {
+        let leads = || async { self.cluster().await.map(|cluster| cluster.leader == node) };
+        let (request, mut elections) = (v1::DrainRequest { node }, 0..ELECTIONS_MAX);
         loop {
-            if self.cluster().await?.leader == node {
+            if leads().await? {
                 self.lead(None).await?;
             }
-            let drained = self.node().await.drain(v1::DrainRequest { node }).await;
-            if self.answer(drained)?.shards.is_empty() {
-                return Ok(());
+            match self.repeat(|| async { self.node().await.drain(request).await }).await {
+                Ok(drained) if drained.shards.is_empty() => return Ok(()),
+                Ok(_) => {}
+                // It was elected meanwhile.
+                Err(Error::Invalid(_)) if elections.next().is_some() && leads().await? => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -298,7 +323,19 @@ impl Admin {
     /// `Invalid` if there is no such node, or if a shard would have no majority without it; network
     /// errors.
     pub async fn remove_node(&self, node: u64) -> Result<()> {
-        self.answer(self.node().await.remove(v1::RemoveRequest { node }).await).map(|_| ())
+        let is_member = || async {
+            let members = self.cluster().await.map(|cluster| cluster.members);
+            members.map(|members| members.iter().any(|member| member.node == node))
+        };
+        let was_member = is_member().await?;
+        match self
+            .repeat(|| async { self.node().await.remove(v1::RemoveRequest { node }).await })
+            .await
+        {
+            // One leader has begun the removal, and the next one knows no such node.
+            Err(Error::Invalid(_)) if was_member && !is_member().await? => Ok(()),
+            removed => removed.map(drop),
+        }
     }
 
     /// Returns the shards of the server's cluster, in the order of their keys; none for a
@@ -307,8 +344,9 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn shards(&self) -> Result<Vec<Shard>> {
-        let listed = self.node().await.shards(v1::ShardsRequest { here: false }).await;
-        self.answer(listed).map(|listed| listed.shards)
+        self.repeat(|| async { self.node().await.shards(v1::ShardsRequest { here: false }).await })
+            .await
+            .map(|listed| listed.shards)
     }
 
     /// Returns the transactions that hold locks, wait for one or keep what they read: one entry for
@@ -318,8 +356,9 @@ impl Admin {
     /// Network errors.
     pub async fn transactions(&self) -> Result<Vec<RunningTransaction>> {
         let asked = v1::TransactionsRequest::default();
-        let listed = self.node().await.transactions(asked).await;
-        self.answer(listed).map(|listed| listed.transactions)
+        self.repeat(|| async { self.node().await.transactions(asked).await })
+            .await
+            .map(|listed| listed.transactions)
     }
 
     /// Returns the last deadlocks that the servers have resolved, the newest first; none from older
@@ -329,8 +368,9 @@ impl Admin {
     /// Network errors.
     pub async fn deadlocks(&self) -> Result<Vec<ResolvedDeadlock>> {
         let asked = v1::TransactionsRequest { here: false, deadlocks: true };
-        let listed = self.node().await.transactions(asked).await;
-        self.answer(listed).map(|listed| listed.deadlocks)
+        self.repeat(|| async { self.node().await.transactions(asked).await })
+            .await
+            .map(|listed| listed.deadlocks)
     }
 
     /// Splits a shard in two: the new one has the keys of a keyspace from `key` on, and all that
@@ -356,7 +396,9 @@ impl Admin {
     }
 
     async fn split(&self, request: v1::SplitRequest) -> Result<u64> {
-        self.answer(self.node().await.split(request).await).map(|split| split.shard)
+        self.answer(|| async { self.node().await.split(request.clone()).await })
+            .await
+            .map(|split| split.shard)
     }
 
     /// Merges a shard with the next one, which ends: its keys belong to the first one then. Returns
@@ -376,7 +418,7 @@ impl Admin {
             })
         })?;
         let request = v1::MergeRequest { shard, next };
-        while !self.answer(self.node().await.merge(request).await)?.is_done {}
+        while !self.repeat(|| async { self.node().await.merge(request).await }).await?.is_done {}
         Ok(next)
     }
 
@@ -388,7 +430,7 @@ impl Admin {
     /// take it; network errors.
     pub async fn move_shard(&self, shard: u64, from: u64, to: u64) -> Result<()> {
         let request = v1::MoveRequest { shard, from, to };
-        while !self.answer(self.node().await.r#move(request).await)?.is_done {}
+        while !self.repeat(|| async { self.node().await.r#move(request).await }).await?.is_done {}
         Ok(())
     }
 
@@ -398,8 +440,9 @@ impl Admin {
     /// # Errors
     /// `Invalid` if there is no such shard; network errors.
     pub async fn explain_shard(&self, shard: u64) -> Result<Vec<String>> {
-        let explained = self.node().await.explain(v1::ExplainRequest { shard }).await;
-        self.answer(explained).map(|explained| explained.sentences)
+        self.repeat(|| async { self.node().await.explain(v1::ExplainRequest { shard }).await })
+            .await
+            .map(|explained| explained.sentences)
     }
 
     /// Makes a plan to recover the shards that have lost most of their nodes for good: a text,
@@ -408,8 +451,9 @@ impl Admin {
     /// # Errors
     /// `Invalid` if the server is no node of a cluster; network errors.
     pub async fn plan_recovery(&self) -> Result<String> {
-        let planned = self.node().await.plan_recovery(v1::PlanRecoveryRequest {}).await;
-        self.answer(planned).map(|planned| planned.plan)
+        self.answer(|| async { self.node().await.plan_recovery(v1::PlanRecoveryRequest {}).await })
+            .await
+            .map(|planned| planned.plan)
     }
 
     /// Applies a plan: the shards go on with what the surviving nodes have, and the lost nodes are
@@ -419,14 +463,48 @@ impl Admin {
     /// `Invalid` if something has changed since the plan was made; network errors.
     pub async fn recover(&self, plan: &str) -> Result<()> {
         let request = v1::RecoverRequest { plan: plan.to_string() };
-        self.answer(self.node().await.recover(request).await).map(drop)
+        self.answer(|| async { self.node().await.recover(request.clone()).await }).await.map(drop)
     }
 
-    fn answer<A>(&self, answer: std::result::Result<Response<A>, Status>) -> Result<A> {
-        answer
-            .map(Response::into_inner)
-            .map_err(|status| meaning(&status, self.address()).into_error())
+    /// Makes a call that must not take place twice.
+    async fn answer<A, F: Answered<A>>(&self, call: impl Fn() -> F) -> Result<A> {
+        self.ask(call, |failure, passed| is_elsewhere(failure) && passed < LEADER_TIME).await
     }
+
+    /// Makes a call that may: again, too, if a leader was lost with it.
+    async fn repeat<A, F: Answered<A>>(&self, call: impl Fn() -> F) -> Result<A> {
+        let may_pass = |failure: &_| is_elsewhere(failure) || matches!(failure, Meaning::Lost(_));
+        self.ask(call, |failure, passed| may_pass(failure) && passed < LEADER_TIME).await
+    }
+
+    /// Makes a call, and again while `again` says so, for a failure and the time that has passed.
+    async fn ask<A, F: Answered<A>>(
+        &self,
+        call: impl Fn() -> F,
+        again: impl Fn(&Meaning, Duration) -> bool,
+    ) -> Result<A> {
+        let began = Instant::now();
+        loop {
+            let failure = match call().await {
+                Ok(answer) => return Ok(answer.into_inner()),
+                Err(status) => meaning(&status, self.address()),
+            };
+            if !again(&failure, began.elapsed()) {
+                return Err(failure.into_error());
+            }
+            sleep(AGAIN).await;
+        }
+    }
+}
+
+/// A call that is under way.
+trait Answered<A>: Future<Output = std::result::Result<Response<A>, Status>> {}
+
+impl<A, F: Future<Output = std::result::Result<Response<A>, Status>>> Answered<A> for F {}
+
+/// Returns true if a call has done nothing, because it reached no leader.
+fn is_elsewhere(failure: &Meaning) -> bool {
+    matches!(failure, Meaning::Elsewhere(..))
 }
 
 impl Server {

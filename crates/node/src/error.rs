@@ -41,6 +41,9 @@ pub enum Error {
     /// The cluster refuses this node, or a change that was requested.
     #[error("{0}")]
     Refused(String),
+    /// The leadership changes, or has changed. The same request may succeed in a moment.
+    #[error("{0}: ask again")]
+    Unsettled(String),
     /// An error of the system, which may refuse threads.
     #[error("the system does not let the node run: {0}")]
     System(#[from] std::io::Error),
@@ -50,6 +53,11 @@ pub enum Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
+    /// Returns the error for a request that only the leader can carry out.
+    pub(crate) fn not_leading() -> Error {
+        Error::Unsettled("this node does not lead any more".into())
+    }
+
     /// Returns true if the data of the node is lost or damaged. Other nodes have it.
     pub fn is_damage(&self) -> bool {
         matches!(

@@ -7,11 +7,8 @@ use placement::NodeId;
 use raft::ReplicaId;
 
 use crate::error::{Error, Result};
-use crate::running::{HAND_OVER_TIME, Node};
+use crate::running::Node;
 use crate::status::{MemberStatus, Status};
-
-/// Time within which all nodes have heard of a new leader.
-const HEARD_TIME: Duration = Duration::from_secs(1);
 
 /// Time within which the shards have leaders after a failure, and those have told of them.
 const TOLD_TIME: Duration = Duration::from_secs(3);
@@ -26,20 +23,27 @@ impl Node {
     /// Removes a node from the cluster, for good. Returns once that is decided.
     ///
     /// # Errors
-    /// `Refused` if this node does not lead, there is no such node, or a shard would have no
-    /// majority without it.
+    /// `Refused` if there is no such node, or a shard would have no majority without it;
+    /// `Unsettled` if this node does not lead.
     pub fn remove(&self, node: NodeId, at_most: Duration) -> Result<()> {
         let is_gone = || self.status().members.iter().all(|it| it.node != node);
-        let needs = |status: &Status| self.shared.placement().needs(node, |it| answers(status, it));
+        let needs = |status: &Status| {
+            self.shared.placement().needs(node, |it| answers(status, it), |it| is_lost(status, it))
+        };
+        let is_one_of_two = |status: &Status| {
+            let is_pair =
+                status.members.len() == 2 && status.members.iter().all(MemberStatus::answers);
+            let is_member = status.members.iter().any(|it| it.node == node);
+            let is_whole = self.shared.placement().is_whole();
+            is_pair && is_member && is_whole && needs(status).is_some()
+        };
         self.wait_until(TOLD_TIME, || {
             let status = self.status();
-            is_gone() || without(&status, node).is_ok() && needs(&status).is_none()
+            let may_leave = without(&status, node).is_ok() && needs(&status).is_none();
+            is_gone() || may_leave || is_one_of_two(&status)
         });
         let status = self.status();
-        let is_pair = status.members.len() == 2 && status.members.iter().all(MemberStatus::answers);
-        let is_member = status.members.iter().any(|it| it.node == node);
-        let is_whole = self.shared.placement().is_whole();
-        let stands_by = is_pair && is_member && is_whole && needs(&status).is_some();
+        let stands_by = is_one_of_two(&status);
         if stands_by {
             if status.leader == Some(node) {
                 let what = format!("node {node} leads: run `holm cluster lead` first");
@@ -73,14 +77,15 @@ impl Node {
             Ok((voters, learners))
         };
         let is_done = || self.status().members.iter().all(|it| it.node != node || !it.is_voter);
-        if is_done() { Ok(()) } else { self.change_members(node, at_most, standing_by, is_done) }
+        self.change_members(node, at_most, standing_by, is_done)
     }
 
     /// Gives the vote of a node to a learner, so that the node can be away for long while the
     /// cluster survives as many failures as before. Returns once that is decided.
     ///
     /// # Errors
-    /// `Refused` if this node does not lead, the other one leads, or no learner can vote instead.
+    /// `Refused` if the other node leads, or no learner can vote instead; `Unsettled` if this node
+    /// does not lead.
     pub fn drain(&self, node: NodeId, at_most: Duration) -> Result<()> {
         let votes = |status: &Status| {
             status.members.iter().any(|member| member.node == node && member.is_voter)
@@ -88,8 +93,6 @@ impl Node {
         if self.status().members.iter().any(|it| it.node == node) && !votes(&self.status()) {
             return Ok(());
         }
-        // It may have handed the leadership over a moment ago.
-        self.wait_until(HEARD_TIME, || self.status().leader != Some(node));
         let exchanged = |status: &Status| {
             if status.leader == Some(node) {
                 return Err(format!("node {node} leads: have another one lead first"));
@@ -116,6 +119,11 @@ impl Node {
             };
             Ok((ids(true), ids(false)))
         };
+        // A leader that has just taken over has not heard from the learners yet.
+        self.wait_until(TOLD_TIME, || {
+            let status = self.status();
+            status.members.iter().all(|it| it.is_voter) || exchanged(&status).is_ok()
+        });
         self.change_members(node, at_most, exchanged, || !votes(&self.status()))
     }
 
@@ -137,17 +145,25 @@ impl Node {
                 return refused(format!("there is no node {node}: there are {}", known.join(", ")));
             }
             if status.leader != Some(status.node) {
-                return refused("this node does not lead any more: ask again".into());
+                return Err(Error::not_leading());
+            }
+            // The last leader may have begun it.
+            if is_done() {
+                return Ok(());
             }
             let (voters, learners) = next(&status).map_err(Error::Refused)?;
             let replicas = |nodes: Vec<NodeId>| nodes.iter().map(|it| ReplicaId(it.0)).collect();
             let (voters, learners) = (replicas(voters), replicas(learners));
-            match self.ask(Request::Change { voters, learners }, HAND_OVER_TIME) {
+            match self.ask(Request::Change { voters, learners }, at_most) {
                 Some(Response::Done) => {
+                    // The next leader may not have the change.
+                    let has_ended = || self.status().leader != Some(status.node);
                     let left = until.saturating_sub(self.shared.clock.passed_ms());
-                    return match self.wait_until(Duration::from_millis(left), is_done) {
-                        true => Ok(()),
-                        false => {
+                    self.wait_until(Duration::from_millis(left), || is_done() || has_ended());
+                    return match () {
+                        () if is_done() => Ok(()),
+                        () if has_ended() => Err(Error::not_leading()),
+                        () => {
                             refused(format!("the change of node {node} has begun and takes long"))
                         }
                     };
@@ -157,7 +173,7 @@ impl Node {
                     self.shared.clock.pause(PAUSE);
                 }
                 Some(Response::Refused(why)) => return refused(why.to_string()),
-                _ => return refused("this node does not lead any more: ask again".into()),
+                _ => return Err(Error::not_leading()),
             }
         }
     }
@@ -175,6 +191,11 @@ fn half_way(node: NodeId, error: Error) -> Error {
 /// Returns true if a node is a member, and answers.
 fn answers(status: &Status, node: NodeId) -> bool {
     status.members.iter().any(|member| member.node == node && member.answers())
+}
+
+/// Returns true if a node is no member, or there is no connection to it.
+fn is_lost(status: &Status, node: NodeId) -> bool {
+    status.members.iter().all(|member| member.node != node || member.failure.is_some())
 }
 
 /// Returns the voters and the learners without a node.

@@ -35,9 +35,9 @@ impl Node {
             let moved = self.shared.placement().move_shard(shard, (from, to), self.shared.now());
             Ok(moved.map_err(Error::Refused)?.then_some(true))
         })?;
-        match self.shared.placement().is_unclear(shard) {
+        match done.is_none() && self.shared.placement().is_unclear(shard) {
             true => Err(Error::Refused(say_place(shard, &[], None))),
-            false => Ok(done.unwrap_or(false)),
+            false => Ok(done.is_some()),
         }
     }
 

@@ -33,7 +33,7 @@ use crate::shared::Shared;
 use crate::status::Status;
 
 /// Time that another node has to take the leadership over.
-pub(crate) const HAND_OVER_TIME: Duration = Duration::from_secs(1);
+const HAND_OVER_TIME: Duration = Duration::from_secs(1);
 
 /// Minimum time without a leader before another node starts an election, in milliseconds. In a
 /// local network an answer takes a part of one, and a busy machine may delay a thread by some ten.
@@ -325,12 +325,13 @@ impl Node {
     /// lead.
     ///
     /// # Errors
-    /// `Refused` if this node does not lead, or the other one cannot.
+    /// `Refused` if the other one cannot lead; `Unsettled` if this one does not, or the other one
+    /// answers and is slow.
     pub fn hand_over_to(&self, wanted: Option<NodeId>) -> Result<()> {
         let refused = |what: String| Err(Error::Refused(what));
         let status = self.status();
         if status.leader != Some(status.node) {
-            return refused("this node does not lead any more: ask again".into());
+            return Err(Error::not_leading());
         }
         if wanted == Some(status.node) {
             return Ok(());
@@ -346,13 +347,15 @@ impl Node {
         match self.ask(Request::Transfer(ReplicaId(node.0)), HAND_OVER_TIME) {
             Some(Response::Done) => {}
             Some(Response::Refused(why)) => return refused(format!("node {node}: {why}")),
-            _ => return refused(format!("node {node} cannot lead at the moment: ask again")),
+            _ => return Err(Error::Unsettled(format!("node {node} cannot lead at the moment"))),
         }
         let is_done = || self.status().leader != Some(status.node);
-        match self.wait_until(HAND_OVER_TIME, is_done) {
-            true => Ok(()),
-            false => refused(format!("node {node} has not taken the leadership over in time")),
+        if self.wait_until(HAND_OVER_TIME, is_done) {
+            return Ok(());
         }
+        let what = format!("node {node} has not taken the leadership over in time");
+        // Commits wait during each attempt, so none is repeated for a node that was gone before.
+        if heir.answers() { Err(Error::Unsettled(what)) } else { refused(what) }
     }
 
     pub(crate) fn wait_until(&self, at_most: Duration, is_so: impl Fn() -> bool) -> bool {

@@ -238,8 +238,16 @@ fn a_learner_that_does_not_know_its_number_is_removed_by_the_next_leader() {
     until(&first, |status| voters(status) == 3);
     let new = Bed::new();
     let lost = new.join(&beds[0]).node;
-    first.hand_over_to(Some(others[0].id())).unwrap();
-    until(&others[0], |status| status.leader == Some(status.node));
+    // Any node may win an election meanwhile.
+    let hand_over = |from: &Node| _ = from.hand_over_to(Some(others[0].id()));
+    until(&others[0], |status| {
+        let leads = status.leader == Some(status.node);
+        if !leads {
+            hand_over(&first);
+            hand_over(&others[1]);
+        }
+        leads
+    });
     let joined = new.join(&beds[1]).node;
     assert!(joined > lost);
     until(&others[0], |status| status.members.iter().all(|member| member.node != lost));

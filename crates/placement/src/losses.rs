@@ -73,14 +73,16 @@ pub(crate) fn weakest(all: &[ShardView], is_there: impl Fn(NodeId) -> bool) -> O
 /// Says which shard would be left without a majority if a node were gone, or of which that is not
 /// known; `None` if all go on. The first shard is not among them.
 ///
-/// A shard of which no copy answers does not need a node that is away: no recovery helps it, and
-/// the other shards have to get their copies back.
+/// A shard whose copies are all gone does not need a node that is away: no recovery helps it, and
+/// the other shards have to get their copies back. A node that is only slow is neither there nor
+/// gone.
 pub(crate) fn needs(
     layout: &Layout,
     node: NodeId,
     is_there: impl Fn(NodeId) -> bool,
+    is_gone: impl Fn(NodeId) -> bool,
 ) -> Option<String> {
-    if layout.has_gap && is_there(node) {
+    if layout.has_gap && !is_gone(node) {
         return Some("no node says that it leads some of the keys".into());
     }
     layout.shards.iter().find_map(|(group, shard)| {
@@ -90,7 +92,7 @@ pub(crate) fn needs(
         let is_left = |it: &&NodeId| **it != node && !shard.missing.contains(it) && is_there(**it);
         let (left, needed) = (shard.voters.iter().filter(is_left), shard.voters.len() / 2 + 1);
         let left = left.count();
-        let has_copy = shard.voters.iter().any(|it| is_there(*it));
+        let has_copy = shard.voters.iter().any(|it| !is_gone(*it));
         (shard.voters.contains(&node) && left < needed && has_copy).then(|| {
             let nodes = names(&shard.voters);
             format!("shard {group} needs {needed} of {nodes}, and would have {left} with its data")
@@ -142,7 +144,7 @@ mod tests {
         let is_needed = |voters: &[u64], missing: &[u64], gone: u64| {
             let shard = Placed { voters: ids(voters), missing: ids(missing), ..Placed::default() };
             let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
-            needs(&layout, NodeId(1), |node| node.0 != gone).is_some()
+            needs(&layout, NodeId(1), |node| node.0 != gone, |node| node.0 == gone).is_some()
         };
         assert!(!is_needed(&[1, 2, 3], &[], 9));
         assert!(!is_needed(&[1, 2, 3], &[1], 1), "it is away already");
@@ -153,7 +155,14 @@ mod tests {
         assert!(is_needed(&[], &[], 9));
         assert!(!is_needed(&[1], &[], 1), "all its copies are gone");
         let with_gap = Layout { has_gap: true, ..Layout::default() };
-        assert!(needs(&with_gap, NodeId(1), |_| true).is_some());
-        assert!(needs(&with_gap, NodeId(1), |_| false).is_none());
+        assert!(needs(&with_gap, NodeId(1), |_| true, |_| false).is_some());
+        assert!(needs(&with_gap, NodeId(1), |_| false, |_| true).is_none());
+    }
+
+    #[test]
+    fn the_last_copy_of_a_shard_is_needed_while_its_node_is_slow() {
+        let shard = Placed { voters: [1, 4, 5].map(NodeId).into(), ..Placed::default() };
+        let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
+        assert!(needs(&layout, NodeId(1), |_| false, |node| node.0 != 1).is_some());
     }
 }

@@ -52,9 +52,15 @@ impl Placement {
     }
 
     /// Says which shard would be left without a majority if a node were gone, or of which that is
-    /// not known; `None` if all but the first go on. `is_there` tells whether a node answers.
-    pub fn needs(&self, node: NodeId, is_there: impl Fn(NodeId) -> bool) -> Option<String> {
-        needs(self.layout(), node, is_there)
+    /// not known; `None` if all but the first go on. `is_there` tells whether a node answers,
+    /// `is_gone` whether it cannot be reached.
+    pub fn needs(
+        &self,
+        node: NodeId,
+        is_there: impl Fn(NodeId) -> bool,
+        is_gone: impl Fn(NodeId) -> bool,
+    ) -> Option<String> {
+        needs(self.layout(), node, is_there, is_gone)
     }
 
     /// Returns true if all shards are known, and all their voters have the data.

@@ -189,7 +189,7 @@ impl Placer {
         let requests = placement.next(node, first, &self.all, addresses, now);
         node.weigh_suspect(|suspect| {
             let is_up = |node| placement.layout().nodes.get(&node).is_some_and(|it| it.is_up);
-            placement.needs(NodeId(suspect.0), is_up).is_some()
+            placement.needs(NodeId(suspect.0), is_up, |node| !is_up(node)).is_some()
         });
         let is_new = placement.take_news();
         if has_changed || is_new || now >= self.announced_at.after(placement.ticks(ANNOUNCE_MS)) {

@@ -104,7 +104,8 @@ impl ClusterCalls {
     /// Returns all shards, or those that this node leads.
     async fn list_shards(&self, here: bool) -> Vec<v1::Shard> {
         let Part::Node(node) = &self.part else { return Vec::new() };
-        let mut shards = shards::list(&self.route, node);
+        let names = shards::names(&self.route, here).await;
+        let mut shards = shards::list(&self.route, node, &names);
         if here {
             shards.retain(|shard| shard.leader == node.id().0);
         }
@@ -147,7 +148,10 @@ impl ClusterCalls {
         let node = node.clone();
         let done = tokio::task::spawn_blocking(move || work(&node)).await;
         let done = done.map_err(|failed| Status::internal(failed.to_string()))?;
-        done.map_err(|error| to_status(&holm::Error::Invalid(error.to_string())))
+        done.map_err(|error| match error {
+            node::Error::Unsettled(_) => no_leader(error.to_string()),
+            _ => to_status(&holm::Error::Invalid(error.to_string())),
+        })
     }
 }
 

@@ -26,6 +26,21 @@ fn until_on(bed: &Bed, of: &Served, is_so: impl Fn(&[u64]) -> bool) -> Vec<u64> 
     })
 }
 
+/// A drain of the leader hands the leadership over, and so goes on during an election.
+#[test]
+fn commands_go_on_through_changes_of_the_leader() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    for asked in nodes.iter().cycle().take(30) {
+        let leader = until(&bed, asked, |status| status["leader"] != 0)["leader"].to_string();
+        let said = refused(&bed, asked, &["drain", &leader]);
+        assert!(said.contains("no node stands by"), "{said}");
+        for _ in 0..2 {
+            bed.ok(&["--db", &asked.url(), "cluster", "lead"]);
+        }
+    }
+}
+
 #[test]
 fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     let bed = Bed::new();

@@ -48,8 +48,9 @@ impl Recovery {
     pub(super) async fn plan(&self) -> Result<Plan, Status> {
         let until = tokio::time::Instant::now() + SETTLE_TIME;
         loop {
+            let is_last = tokio::time::Instant::now() >= until;
             let plan = self.look().await?;
-            if plan.is_settled() || tokio::time::Instant::now() >= until {
+            if plan.is_settled() || is_last {
                 return Ok(plan);
             }
             tokio::time::sleep(PAUSE).await;

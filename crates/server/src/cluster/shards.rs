@@ -4,6 +4,7 @@
 //!   Split ──► leader of the first shard: a number for the new one ──► leader of the shard: splits
 //! ```
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use protocol::error::{kind_of, to_status};
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
 use protocol::v1::error::Kind;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use transaction::check::check_key_bytes;
 
 use crate::gateway::At;
-use crate::route::{Route, Served, no_leader};
+use crate::route::{Leader, Route, Served, no_leader};
 
 /// Time limit for a split.
 const SPLIT_TIME: Duration = Duration::from_secs(10);
@@ -34,8 +35,37 @@ const NEWS_AGAIN: Duration = Duration::from_millis(2);
 /// Pause before the next leader of a shard is asked to split it.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// Returns the shards in the order of their keys.
-pub(super) fn list(route: &Route, node: &Node) -> Vec<v1::Shard> {
+/// For how long a list of shards waits for a leader of the first one, and then for its answer.
+const NAMES_TIME: Duration = Duration::from_secs(1);
+
+/// Returns the names of the keyspaces in which shards begin, as far as they can be found; if
+/// `here`, without a question to other nodes.
+pub(super) async fn names(route: &Route, here: bool) -> HashMap<u32, String> {
+    let until = Instant::now() + NAMES_TIME;
+    let is_unled = || route.service().is_none() && route.leader().is_none();
+    while !here && is_unled() && Instant::now() < until {
+        tokio::time::sleep(AGAIN).await;
+    }
+    if let Some(service) = route.service() {
+        let all = service.db.keyspaces();
+        return all.iter().map(|keyspace| (keyspace.id(), keyspace.name().to_string())).collect();
+    }
+    let now = Arc::clone(&route.now());
+    let (Served::Split(split), false) = (&*now, here) else { return HashMap::new() };
+    let starts = split.gateway.shards().iter().filter_map(|shard| key::decode(&shard.keys.start));
+    let ids: HashSet<u32> = starts.map(|(KeyspaceId(id), _)| id).collect();
+    let mut names = HashMap::new();
+    for id in ids {
+        let found = timeout_at(until + NAMES_TIME, split.gateway.name_of(KeyspaceId(id))).await;
+        if let Ok(Ok(Some(name))) = found {
+            names.insert(id, name);
+        }
+    }
+    names
+}
+
+/// Returns the shards in the order of their keys. A keyspace without a name is shown by its number.
+pub(super) fn list(route: &Route, node: &Node, names: &HashMap<u32, String>) -> Vec<v1::Shard> {
     let now = route.now();
     let Served::Split(split) = &**now else {
         let status = node.status();
@@ -50,11 +80,9 @@ pub(super) fn list(route: &Route, node: &Node) -> Vec<v1::Shard> {
             ..Default::default()
         }];
     };
-    let names = route.service().map(|service| service.db.keyspaces()).unwrap_or_default();
     let start = |start: &[u8]| {
         let (KeyspaceId(id), key) = key::decode(start)?;
-        let known = names.iter().find(|keyspace| keyspace.id() == id);
-        let keyspace = known.map_or_else(|| format!("/{id}"), |known| known.name().to_string());
+        let keyspace = names.get(&id).cloned().unwrap_or_else(|| format!("/{id}"));
         Some(v1::Anchor { keyspace, key: Bytes::copy_from_slice(key) })
     };
     let shards = split.gateway.shards().iter().map(|shard| v1::Shard {
@@ -104,10 +132,11 @@ pub(super) async fn split(
     }
     let shard = loop {
         let now = route.service().map_or_else(|| db.clone(), |service| service.db.clone());
+        let may_lead = || route.leader().is_none() && Instant::now() < until;
         let (asked, known) = (now.clone(), highest(route));
         match blocking(move || asked.new_shard(known, request.may_merge)).await? {
             Ok(shard) => break shard,
-            Err(_) if now.has_moved() && Instant::now() < until => tokio::time::sleep(AGAIN).await,
+            Err(_) if now.has_moved() && may_lead() => tokio::time::sleep(AGAIN).await,
             Err(_) if now.has_moved() => {
                 return Err(no_leader("another node leads the first shard now: ask again".into()));
             }
@@ -180,21 +209,25 @@ async fn split_at(
         Served::Split(split) => {
             let Ok(of) = split.gateway.find(at) else { return Ok(false) };
             if let At::There(leader) = &of.at {
-                return match leader.split(request.clone()).await {
-                    Ok(()) => Ok(true),
-                    Err(status) if matches!(kind_of(&status), Some(Kind::NotLeader(_)) | None) => {
-                        Ok(false)
-                    }
-                    Err(status) => Err(status),
-                };
+                return split_there(leader, request).await;
             }
             of.place.shard
         }
+        Served::Away(Some(leader)) => return split_there(leader, request).await,
         _ => FIRST_SHARD,
     };
     let (node, new, at) = (node.clone(), request.shard, at.clone());
     let done = blocking(move || node.split(of, new, &at)).await?;
     done.map_err(|error| to_status(&Error::Invalid(error.to_string())))
+}
+
+/// Has another node split a shard; returns false if it does not lead it, or does not answer.
+async fn split_there(leader: &Leader, request: &v1::SplitRequest) -> Result<bool, Status> {
+    match leader.split(request.clone()).await {
+        Ok(()) => Ok(true),
+        Err(status) if matches!(kind_of(&status), Some(Kind::NotLeader(_)) | None) => Ok(false),
+        Err(status) => Err(status),
+    }
 }
 
 fn find(db: &Db, keyspace: &str) -> Result<KeyspaceId, Status> {

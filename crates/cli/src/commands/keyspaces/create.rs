@@ -94,7 +94,8 @@ fn split_buckets(context: &mut Context, db: &Store, keyspace: &str, buckets: u32
     if shards.is_empty() {
         return Ok(());
     }
-    let nodes = db.cluster().map_or(1, |cluster| cluster.members.len());
+    let Store::Server(server) = db else { return Ok(()) };
+    let nodes = server.wait(server.admin.cluster())?.members.len();
     let first = first_buckets(buckets, nodes);
     for bucket in first.iter().copied() {
         let begins = |shard: &holm_client::Shard| {
