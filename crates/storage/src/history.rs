@@ -93,7 +93,8 @@ impl History {
             }
         };
         if is_copy && last > Timestamp::ZERO {
-            history.branches.push(Branch { after: last, resumed: now.max(last.next()) });
+            let resumed = now.max(last.next()).max(history.resumed());
+            history.branches.push(Branch { after: last, resumed });
             let surplus = history.branches.len().saturating_sub(BRANCHES_MAX);
             history.branches.drain(..surplus);
         }
@@ -208,6 +209,14 @@ mod tests {
         let history = take_up(&disk, 40, 50);
         let until = |ts| history.elsewhere_until(Timestamp::from_raw(ts)).map(Timestamp::raw);
         assert_eq!([5, 20, 25, 35, 45].map(until), [Some(20), None, Some(30), None, Some(50)]);
+    }
+
+    #[test]
+    fn a_database_filled_from_one_that_is_ahead_goes_on_from_there() {
+        let disk = SimDisk::new();
+        take_up(&disk, 0, 10);
+        mark_filled(&disk, Path::new("db"), Timestamp::from_raw(90)).unwrap();
+        assert_eq!(take_up(&disk, 20, 30).resumed().raw(), 90);
     }
 
     #[test]

@@ -109,20 +109,15 @@ pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Che
     source.hold(&mut hold).await?;
     let (parts, receiver) = mpsc::channel(AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
-        let copied = copy(&unfinished, &directory, receiver);
+        let copied = copy(&unfinished, &directory, ts, receiver);
         // What cannot be removed is reported by the next copy to the same place.
         let _ = std::fs::remove_dir_all(&unfinished);
         copied
     });
     let sent = source.send_all(&mut hold, parts).await;
     let loaded = loading.await.map_err(|error| Status::internal(error.to_string()))?;
-    hold.count += 1;
-    let id = hold.id();
-    let released = v1::ReleaseHoldRequest { name: hold.name, id, route: None };
-    // If the call fails, the hold expires.
-    if let Ok(gateway) = source.gateway() {
-        let _ = gateway.ask_first(&source.head, released).await;
-    }
+    // If this fails, the hold expires.
+    let _ = source.release(hold).await;
     // A failure there closes the channel, so it is the first.
     let made = match loaded {
         Err(Error::Finished) => return Err(sent.err().unwrap_or_else(interrupted)),
@@ -160,6 +155,13 @@ impl Source {
             return Err(status);
         }
         tokio::time::sleep(AGAIN).await;
+        Ok(())
+    }
+
+    async fn release(&mut self, mut hold: Hold) -> Answered<()> {
+        hold.count += 1;
+        let asked = v1::ReleaseHoldRequest { id: hold.id(), name: hold.name, route: None };
+        ask!(self, gateway => gateway.ask_first(&self.head, asked.clone()));
         Ok(())
     }
 
@@ -337,10 +339,11 @@ impl Target {
     }
 }
 
-/// Puts the new database together. `Finished` if parts are missing.
+/// Puts the new database together, from rows at `ts`. `Finished` if parts are missing.
 fn copy(
     unfinished: &Path,
     directory: &Path,
+    ts: Timestamp,
     mut parts: mpsc::Receiver<Part>,
 ) -> Result<Checkpoint> {
     let db = Db::open(unfinished)?;
@@ -369,7 +372,9 @@ fn copy(
             Part::End => {
                 end(target.take())?;
                 let made = db.checkpoint(directory)?;
-                return holm::mark_filled(directory, made.timestamp).map(|()| made);
+                // After an election the cluster's timestamps are ahead of the clock.
+                let until = made.timestamp.max(ts.next());
+                return holm::mark_filled(directory, until).map(|()| made);
             }
         }
     }

@@ -129,8 +129,7 @@ impl Gateway {
         }
         self.open_lifetimes().await?;
         let read_ts = self.now(head).await?;
-        // The clock by which lifetimes end may be behind if the system's was set: not too early.
-        let now_ms = self.lifetimes_ms(head).await?.max(read_ts.wall_ms());
+        let now_ms = self.counted_from_ms(head, read_ts).await?;
         let mut given = Vec::with_capacity(3 * rows.len());
         let mut earlier = Vec::with_capacity(rows.len());
         for some in rows.chunks(READS_AT_ONCE) {
@@ -199,7 +198,8 @@ impl Gateway {
         else {
             return none();
         };
-        let left = Duration::from_millis(until_ms.saturating_sub(self.lifetimes_ms(head).await?));
+        let now_ms = self.counted_from_ms(head, read_ts).await?;
+        let left = Duration::from_millis(until_ms.saturating_sub(now_ms));
         let value = Some(lifetimes::to_text(left).into());
         Ok(Response::new(GetResponse { value, read_ts: read_ts.raw(), written_ts: 0 }))
     }
@@ -234,6 +234,12 @@ impl Gateway {
             Err(status) if matches!(kind_of(&status), Some(Kind::NoSuchKeyspace(_))) => Ok(None),
             Err(status) => Err(status),
         }
+    }
+
+    /// Returns the time from which lifetimes are counted, in milliseconds. The clock by which they
+    /// end may be behind if the system's was set, and none is to end too early.
+    async fn counted_from_ms(&self, head: &Head, read_ts: Timestamp) -> Answered<u64> {
+        Ok(self.lifetimes_ms(head).await?.max(read_ts.wall_ms()))
     }
 
     /// Returns the time by which lifetimes end, in milliseconds.
