@@ -58,12 +58,15 @@ fn not_done(awaited: Option<(&Shard, bool)>) -> String {
     format!("{what}: ask again, and see `holm cluster shards`")
 }
 
+/// Tests have few shards.
+const SHARDS_MAX: usize = if cfg!(test) { 3 } else { TRANSACTION_SHARDS_MAX };
+
 /// Returns the refusal of a transaction that writes, if it touches too many shards.
 pub(super) fn too_wide(shards: usize) -> Option<Status> {
-    (shards > TRANSACTION_SHARDS_MAX).then(|| {
+    (shards > SHARDS_MAX).then(|| {
         to_status(&Error::Invalid(format!(
-            "the transaction touches {shards} shards, {TRANSACTION_SHARDS_MAX} are allowed if it \
-             writes: read the range in a snapshot, or go through it in several transactions"
+            "the transaction touches {shards} shards, {SHARDS_MAX} are allowed if it writes: \
+             read the range in a snapshot, or go through it in several transactions"
         )))
     })
 }

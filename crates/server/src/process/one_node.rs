@@ -61,13 +61,18 @@ async fn in_two_shards(name: &str, limits: Limits, test: impl AsyncFnOnce(World)
 }
 
 /// Repeats a call until a shard has a leader.
-async fn led<A>(mut call: impl AsyncFnMut() -> Result<A, Status>) -> A {
+async fn answered<A>(mut call: impl AsyncFnMut() -> Result<A, Status>) -> Result<A, Status> {
     loop {
         match call().await {
             Err(status) if status.code() == Code::Unavailable => tokio::task::yield_now().await,
-            answer => return answer.unwrap(),
+            answer => return answer,
         }
     }
+}
+
+/// The same for a call that has to succeed.
+async fn led<A>(call: impl AsyncFnMut() -> Result<A, Status>) -> A {
+    answered(call).await.unwrap()
 }
 
 fn bytes(text: &str) -> Bytes {
@@ -88,10 +93,14 @@ impl World {
         let world = World { database, cluster: ClusterClient::new(channel) };
         let create = OpenKeyspaceRequest { name: "k".into(), create: true, ..Default::default() };
         led(async || world.database.clone().open_keyspace(create.clone()).await).await;
-        let split = SplitRequest { keyspace: "k".into(), key: bytes("m"), ..Default::default() };
-        led(async || world.cluster.clone().split(split.clone()).await).await;
+        world.split("m").await;
         world.commit(vec![put("a", "0"), put("z", "0")]).await;
         world
+    }
+
+    async fn split(&self, key: &str) {
+        let split = SplitRequest { keyspace: "k".into(), key: bytes(key), ..Default::default() };
+        led(async || self.cluster.clone().split(split.clone()).await).await;
     }
 
     async fn get(&self, key: &str) -> Option<Bytes> {
@@ -197,6 +206,44 @@ async fn a_watch_of_several_shards_is_one_watch() {
         }
         drop(watches);
         led(async || watch().await.map_err(|_| Status::unavailable("they end soon"))).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_writes_is_refused_in_too_many_shards() {
+    in_two_shards("wide", Limits::default(), async |world| {
+        world.split("e").await;
+        world.split("t").await;
+        let keys = ["a", "f", "n", "z"];
+        world.commit(keys[..3].iter().map(|key| put(key, "1")).collect()).await;
+        let gets = keys.map(|key| step(Action::Get(bytes(key))));
+        assert_eq!(world.commit(gets.to_vec()).await.results.len(), 4, "it only reads");
+
+        let mut refusals = Vec::new();
+        let scan = step(Action::Scan(ScanStep {
+            range: Some(Default::default()),
+            limit: 10,
+            reverse: false,
+        }));
+        let writes = keys.map(|key| put(key, "2")).to_vec();
+        for operations in
+            [writes, [&gets[..], &[put("a", "2")]].concat(), vec![scan, put("a", "2")]]
+        {
+            let asked = world.transaction(operations).await;
+            refusals.push(answered(async || world.execute(&asked).await).await.unwrap_err());
+        }
+        let writes = keys.map(|key| Write { key: bytes(key), value: Some(bytes("2")) }).into();
+        let writes = vec![WriteSet { keyspace: "k".into(), writes }];
+        let id = world.transaction(Vec::new()).await.id;
+        let asked = CommitRequest { id, writes, ..Default::default() };
+        let commit = async || world.database.clone().commit(asked.clone()).await;
+        refusals.push(answered(commit).await.unwrap_err());
+        for refusal in refusals {
+            assert!(matches!(kind_of(&refusal), Some(Kind::Invalid(_))), "{refusal:?}");
+            assert!(refusal.message().contains("touches 4 shards, 3 are allowed"), "{refusal:?}");
+        }
+        assert_eq!(world.get("a").await.as_deref(), Some(&b"1"[..]));
     })
     .await;
 }
