@@ -127,7 +127,7 @@ pub(crate) trait Access {
 }
 
 /// Returns the row with the newest revision.
-fn head_row() -> Row {
+pub(crate) fn head_row() -> Row {
     (Place::Revisions, typed::encode(&HEAD))
 }
 

@@ -96,7 +96,15 @@ impl Contact {
 
     /// Returns a future that is ready when contact is lost, if the request requires a leader.
     pub(crate) fn lost_for<M>(&self, request: &Request<M>) -> impl Future<Output = ()> + use<M> {
-        let is_required = request.metadata().get("hasleader").is_some_and(|it| it == "true");
+        self.lost_if(request.metadata().get("hasleader").is_some_and(|it| it == "true"))
+    }
+
+    /// Waits until contact is lost.
+    pub(crate) async fn lost(&self) {
+        self.lost_if(true).await;
+    }
+
+    fn lost_if(&self, is_required: bool) -> impl Future<Output = ()> + use<> {
         let mut is_lost = self.is_lost.subscribe();
         async move {
             if !is_required || is_lost.wait_for(|is_lost| *is_lost).await.is_err() {

@@ -25,7 +25,6 @@ use holm_client::{Batch, Database, Durability, Snapshot};
 use serde::{Deserialize, Serialize};
 
 pub use self::server::Remote;
-use crate::locks::new_id;
 use crate::proto::mvccpb::KeyValue;
 use crate::read::user_key;
 use crate::row::{Head, Lease, Record, Revisions};
@@ -262,7 +261,7 @@ impl Target<'_> {
             store.leases(&now).await?.into_iter().map(|(id, lease)| (id, lease.ttl)).collect();
         let gone = old.keys().filter(|id| !leases.contains_key(id)).map(|id| (*id, None));
         let new = leases.iter().filter(|(id, ttl)| old.get(id) != Some(ttl));
-        let new = new.map(|(id, ttl)| (*id, Some(Lease { ttl: *ttl, renewals: new_id() as u64 })));
+        let new = new.map(|(id, ttl)| (*id, Some(Lease::new(*ttl))));
         let changes: Vec<(i64, Option<Lease>)> = gone.chain(new).collect();
         for part in changes.chunks(ROWS_TOGETHER) {
             let mut batch = Batch::new().label("import").durability(Durability::Buffered);

@@ -152,7 +152,7 @@ mod tests {
     /// Returns the second in which a lease of ten seconds is over, if reads fail in these seconds.
     async fn end_with(outage: std::ops::Range<u64>) -> u64 {
         let (start, leases) = (Instant::now(), Leases::default());
-        leases.set(1, Some(Lease { ttl: 10, renewals: 0 }));
+        leases.set(1, Some(Lease::new(10)));
         let read = move || std::future::ready(!outage.contains(&start.elapsed().as_secs()));
         let mut period = Contact::start(read).period();
         period.wait_for(|period| !leases.due(*period).is_empty()).await.unwrap();

@@ -92,6 +92,16 @@ pub(crate) struct Lease {
     pub(crate) ttl: i64,
     /// How often it was renewed.
     pub(crate) renewals: u64,
+    /// True once some of its keys are deleted, and further transactions delete the rest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_ending: bool,
+}
+
+impl Lease {
+    /// Returns a new lease. Another one may have had the same id, so its count begins anywhere.
+    pub(crate) fn new(ttl: i64) -> Lease {
+        Lease { ttl, renewals: crate::locks::new_id() as u64, is_ending: false }
+    }
 }
 
 /// A node that serves this API.

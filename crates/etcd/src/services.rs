@@ -397,7 +397,7 @@ impl pb::lease_server::Lease for Api {
             let (api, caller) = (api.clone(), caller.clone());
             async move {
                 let id = request?.id;
-                let (revision, ttl) = match api.writer.ask(caller, Ask::Renew(id)).await? {
+                let (revision, ttl) = match api.writer.renew(caller, id).await? {
                     // A lease that is not there has no time.
                     Reply::Lease(revision, lease) => (revision, lease.map_or(0, |it| it.ttl)),
                     _ => (0, 0),

@@ -35,7 +35,10 @@ impl Api {
         if !self.contact.is_lost()
             && let Ok(Ok(now)) = timeout(STALE, db.snapshot()).await
         {
-            return self.read_in(&self.store, &now, caller, request).await;
+            tokio::select! {
+                answer = self.read_in(&self.store, &now, caller, request) => return answer,
+                () = self.contact.lost() => {}
+            }
         }
         if let Ok(Some(answer)) = self.read_own(caller, request).await {
             return answer;

@@ -24,7 +24,6 @@ use tonic::Status;
 pub(crate) use self::compare::{holds, holds_for_none};
 use crate::access::{Access, Place, Values};
 use crate::accounts::Change;
-use crate::locks::new_id;
 use crate::login::Caller;
 use crate::past::check_revision;
 use crate::proto::etcdserverpb::{
@@ -199,7 +198,7 @@ pub(crate) struct Turn<'t, A> {
     changing: Vec<Vec<u8>>,
     deleted: Vec<Deleted>,
     /// True if the last request is done in part. The next transaction goes on with it, before all
-    /// others: a lease must not be renewed after it has lost some of its keys.
+    /// others.
     is_partial: bool,
     /// Rows that the answers depend on.
     read: HashSet<(Place, Vec<u8>)>,
@@ -323,13 +322,12 @@ impl<'t, A: Access> Turn<'t, A> {
                 if self.lease(*id).await?.is_some() {
                     return Err(refusal::LEASE_EXISTS.into());
                 }
-                // Another lease may have had the same id.
-                let lease = Lease { ttl: (*ttl).max(LEASE_MIN), renewals: new_id() as u64 };
+                let lease = Lease::new((*ttl).max(LEASE_MIN));
                 self.rows.set(Place::Leases, typed::encode(id), Some(write(&lease)?))?;
                 Ok(Reply::Lease(self.head.revision, Some(lease)))
             }
             Ask::Renew(id) => {
-                let Some(lease) = self.lease(*id).await? else {
+                let Some(lease) = self.live_lease(*id).await? else {
                     return Ok(Reply::Lease(self.head.revision, None));
                 };
                 let lease = Lease { renewals: lease.renewals.wrapping_add(1), ..lease };
@@ -376,6 +374,11 @@ impl<'t, A: Access> Turn<'t, A> {
         Ok(row.map(|bytes| read(&bytes)).transpose()?)
     }
 
+    /// Returns a lease that can be renewed, and get keys.
+    async fn live_lease(&mut self, id: i64) -> Done<Option<Lease>> {
+        Ok(self.lease(id).await?.filter(|lease| !lease.is_ending))
+    }
+
     /// Returns the keys that end with a lease.
     async fn attached(&mut self, lease: i64) -> Done<Vec<Vec<u8>>> {
         let rows = self.rows.scan((Place::Attached, typed::prefix(&lease), Values::Needed)).await?;
@@ -390,7 +393,9 @@ impl<'t, A: Access> Turn<'t, A> {
             bytes += key.len();
             if bytes > ENDED_BYTES_MAX {
                 self.is_partial = true;
-                return Ok(());
+                let ending = self.lease(id).await?.map(|lease| Lease { is_ending: true, ..lease });
+                let ending = ending.as_ref().map(write).transpose()?;
+                return Ok(self.rows.set(Place::Leases, typed::encode(&id), ending)?);
             }
             self.remove(key, id)?;
         }
@@ -444,7 +449,7 @@ impl<'t, A: Access> Turn<'t, A> {
             None => request.lease,
         };
         let old_lease = kept.map_or(0, |old| old.lease);
-        if lease != 0 && lease != old_lease && self.lease(lease).await?.is_none() {
+        if lease != 0 && lease != old_lease && self.live_lease(lease).await?.is_none() {
             return Err(refusal::LEASE_NOT_FOUND.into());
         }
         let revision = self.head.revision + 1;

@@ -1,8 +1,13 @@
 //! The queue of requests that change something: those that wait together share a transaction.
 //! [`crate::access`] says how it reaches the rows.
+//!
+//! A transaction may wait for long, for a shard that has stopped or for a lock, and all later
+//! requests with it. Other servers would end leases meanwhile. So a renewal that waits also takes a
+//! second queue, whose transactions depend on the rows of their leases only.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::limits::KEY_BYTES_MAX;
 use futures_util::FutureExt;
@@ -11,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use crate::access::{Known, Locked, Place, Row, Wanted};
+use crate::access::{Known, Locked, Place, Row, Wanted, head_row};
 use crate::line::{HasShards, Line};
 use crate::login::Caller;
 use crate::refusal::{self, failed};
@@ -38,6 +43,17 @@ const ATTEMPTS: u32 = 8;
 /// again.
 const LATER_MAX: usize = 64;
 
+/// Time after which a renewal also takes the second queue. A lease lasts two seconds at least.
+const RENEWAL_TIME: Duration = Duration::from_millis(250);
+
+/// What the requests of a queue are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Queue {
+    All,
+    /// They make no revision, so the newest one need not stay the same until they are written.
+    Renewals,
+}
+
 type Outcome = std::result::Result<Reply, Status>;
 
 /// The answers to the first requests; `None` for those that have to wait for the next transaction.
@@ -52,7 +68,8 @@ impl Job {
     /// Returns false for a write whose client has given up. After an outage it would come minutes
     /// late, and undo what was written at other servers. A lease may have ended in part.
     fn is_wanted(&self) -> bool {
-        let is_write = matches!(self.asked.ask, Ask::Put(_) | Ask::Delete(_) | Ask::Txn(_));
+        let is_write =
+            matches!(self.asked.ask, Ask::Put(_) | Ask::Delete(_) | Ask::Txn(_) | Ask::Renew(_));
         !(is_write && self.reply.is_closed())
     }
 }
@@ -61,6 +78,7 @@ impl Job {
 #[derive(Clone)]
 pub(crate) struct Writer {
     jobs: mpsc::Sender<Job>,
+    renewals: mpsc::Sender<Job>,
 }
 
 impl Writer {
@@ -71,29 +89,49 @@ impl Writer {
 
     /// The same for one of several servers of a database that may be in several shards.
     pub(crate) fn start_in_line(store: Store, has_shards: HasShards) -> Writer {
-        let (jobs, queue) = mpsc::channel(QUEUE);
-        let line = Line::new(store.clone(), has_shards);
-        // A task, so that a request that comes alone is carried out by the thread that received it.
-        tokio::spawn(work(store, line, queue));
-        Writer { jobs }
+        let start = |kind, has_shards| {
+            let (jobs, queue) = mpsc::channel(QUEUE);
+            // A task, so that the thread that receives a lone request carries it out.
+            tokio::spawn(work(store.clone(), kind, Line::new(store.clone(), has_shards), queue));
+            jobs
+        };
+        let jobs = start(Queue::All, has_shards);
+        Writer { jobs, renewals: start(Queue::Renewals, Arc::new(|| false)) }
     }
 
     /// Returns one that carries out nothing.
     #[cfg(test)]
     pub(crate) fn stopped() -> Writer {
-        Writer { jobs: mpsc::channel(1).0 }
+        Writer { jobs: mpsc::channel(1).0, renewals: mpsc::channel(1).0 }
     }
 
     /// Waits until a request is carried out, and durable.
     pub(crate) async fn ask(&self, caller: Caller, ask: Ask) -> std::result::Result<Reply, Status> {
-        let (reply, answer) = oneshot::channel();
-        let is_over = || Status::from(refusal::STOPPED);
-        self.jobs.send(Job { asked: Asked { caller, ask }, reply }).await.map_err(|_| is_over())?;
-        answer.await.map_err(|_| is_over())?
+        ask_in(&self.jobs, Asked { caller, ask }).await
+    }
+
+    /// Renews a lease, also while earlier requests wait.
+    pub(crate) async fn renew(&self, caller: Caller, id: i64) -> Outcome {
+        let asked = Asked { caller, ask: Ask::Renew(id) };
+        let aside = async {
+            tokio::time::sleep(RENEWAL_TIME).await;
+            ask_in(&self.renewals, asked.clone()).await
+        };
+        tokio::select! {
+            outcome = ask_in(&self.jobs, asked.clone()) => outcome,
+            outcome = aside => outcome,
+        }
     }
 }
 
-async fn work(store: Store, mut line: Line, mut queue: mpsc::Receiver<Job>) {
+async fn ask_in(queue: &mpsc::Sender<Job>, asked: Asked) -> Outcome {
+    let (reply, answer) = oneshot::channel();
+    let is_over = || Status::from(refusal::STOPPED);
+    queue.send(Job { asked, reply }).await.map_err(|_| is_over())?;
+    answer.await.map_err(|_| is_over())?
+}
+
+async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiver<Job>) {
     let mut waiting: VecDeque<Job> = VecDeque::new();
     let mut known = Known::default();
     let mut most = TOGETHER_MAX;
@@ -117,10 +155,14 @@ async fn work(store: Store, mut line: Line, mut queue: mpsc::Receiver<Job>) {
         if waiting.is_empty() {
             continue;
         }
-        known.trim();
+        match kind {
+            Queue::All => known.trim(),
+            // No commit would show that the revision or the users are outdated.
+            Queue::Renewals => (known, prepared) = (Known::default(), 0),
+        }
         let some = waiting.len().min(most);
         let jobs = &waiting.make_contiguous()[..some];
-        let replies = match decide(&store, &mut known, jobs, prepared).await {
+        let replies = match decide(&store, kind, &mut known, jobs, prepared).await {
             Ok(None) => {
                 known.forget();
                 carry_out(&store, jobs).await
@@ -163,6 +205,7 @@ async fn work(store: Store, mut line: Line, mut queue: mpsc::Receiver<Job>) {
 /// transaction. The rows of the first `prepared` ones are probably known.
 async fn decide(
     store: &Store,
+    kind: Queue,
     known: &mut Known,
     waiting: &[Job],
     prepared: usize,
@@ -185,8 +228,11 @@ async fn decide(
         }
         match draft(store, known, waiting, &mut wanted) {
             Ok((_, read, writes)) if read.len() + writes.len() > OPERATIONS_MAX => return Ok(None),
-            Ok((replies, read, writes)) => {
+            Ok((replies, mut read, writes)) => {
                 attempts += 1;
+                if kind == Queue::Renewals {
+                    read.remove(&head_row());
+                }
                 if known.commit(store, read.into_iter().collect(), writes).await? {
                     return Ok(Some(replies));
                 }
@@ -327,6 +373,43 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_lease_is_renewed_while_other_requests_wait() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store(&directory).await;
+        let writer = Writer::start(store.clone());
+        writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+        let (jobs, _never_read) = mpsc::channel(QUEUE);
+        let stuck = Writer { jobs, ..writer.clone() };
+        for key in ["a", "b"] {
+            writer.ask(Caller::Server, put(key, 7)).await.unwrap();
+            let before = store.db.snapshot().await.unwrap();
+            let renewed = stuck.renew(Caller::Server, 7).await;
+            let Ok(Reply::Lease(revision, Some(lease))) = renewed else { panic!("{renewed:?}") };
+            assert_eq!(revision, store.head(&before).await.unwrap().revision);
+            let earlier = store.lease(&before, 7).await.unwrap().unwrap();
+            assert_eq!(lease.renewals, earlier.renewals.wrapping_add(1));
+        }
+    }
+
+    /// Another server renewed it between the transactions that delete its keys.
+    #[tokio::test]
+    async fn a_lease_that_has_lost_some_keys_is_over() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store(&directory).await;
+        let writer = Writer::start(store.clone());
+        writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+        for number in 0..12 {
+            writer.ask(Caller::Server, put(&format!("{number:0100}"), 7)).await.unwrap();
+        }
+        let revoke = [Asked { caller: Caller::Server, ask: Ask::Revoke(7) }];
+        assert!(matches!(run_locked(&store, &revoke).await.unwrap()[..], [None]));
+        let renewed = writer.ask(Caller::Server, Ask::Renew(7)).await;
+        assert!(matches!(renewed, Ok(Reply::Lease(_, None))), "{renewed:?}");
+        let refused = writer.ask(Caller::Server, put("a", 7)).await.unwrap_err();
+        assert!(refused.message().contains("lease not found"), "{refused:?}");
+    }
+
+    #[tokio::test]
     async fn a_write_whose_client_has_given_up_is_left_out() {
         let directory = tempfile::tempdir().unwrap();
         let store = store(&directory).await;
@@ -431,7 +514,7 @@ mod tests {
             Job { asked, reply: oneshot::channel().0 }
         };
         let (jobs, mut known) = (asks.into_iter().map(job).collect::<Vec<_>>(), Known::default());
-        let replies = decide(store, &mut known, &jobs, 0).await.unwrap().unwrap();
+        let replies = decide(store, Queue::All, &mut known, &jobs, 0).await.unwrap().unwrap();
         assert!(replies.iter().all(|reply| matches!(reply, Some(Ok(_)))), "{replies:?}");
         known.reads
     }
