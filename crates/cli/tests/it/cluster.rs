@@ -55,10 +55,14 @@ pub(crate) fn can_lose(number: u64) -> impl Fn(&Value) -> bool {
 
 /// Has a node lead the first shard. That is given up if the node stalls.
 pub(crate) fn lead(bed: &Bed, of: &Served, node: &str) {
-    wait_for(|| match bed.holm(&["--db", &of.url(), "cluster", "lead", node], b"") {
+    wait_for(|| match try_to_lead(bed, of, node) {
         said if said.code == 0 => Ok(()),
         said => Err(said.err.into()),
     });
+}
+
+fn try_to_lead(bed: &Bed, of: &Served, node: &str) -> Said {
+    bed.holm(&["--db", &of.url(), "cluster", "lead", node], b"")
 }
 
 /// Starts five nodes in the directories n1 to n5.
@@ -103,10 +107,13 @@ fn a_directory_with_data_becomes_the_first_node_and_all_have_what_it_had() {
     bed.ok(&["--db", &other.url(), "put", "newer", "3"]);
     assert_eq!(bed.ok(&["--db", &other.url(), "get", "old"]), "1\n");
     until(&bed, other, can_lose(0));
-    let said = bed.holm(&["--db", &other.url(), "cluster"], b"");
-    let text = String::from_utf8(said.out).unwrap();
-    assert!(said.code == 1 && text.contains("none can be lost now"), "{text}");
-    assert!(text.contains(&format!("`holm cluster remove {leader}`")), "{text}");
+    wait_for(|| {
+        let said = bed.holm(&["--db", &other.url(), "cluster"], b"");
+        let text = String::from_utf8(said.out).unwrap();
+        let is_advised = text.contains(&format!("`holm cluster remove {leader}`"));
+        let is_told = said.code == 1 && text.contains("none can be lost now") && is_advised;
+        if is_told { Ok(()) } else { Err(text.into()) }
+    });
     // The killed node comes back with its old identity, even at another address.
     nodes[leader as usize - 1].wait();
     let other = leader as usize % 3;
@@ -224,7 +231,7 @@ fn nodes_of_one_template_wait_until_one_is_made_the_first() {
         thread::sleep(LOOK_EVERY);
     }
     assert_eq!(ask(&["cluster", "init"]).code, 0, "it is safe to repeat");
-    assert!(is_whole());
+    wait_for(|| if is_whole() { Ok(()) } else { Err("it is whole no more".into()) });
     assert_eq!(ask(&["put", "a", "1"]).code, 0);
     for node in &mut nodes {
         node.kill().unwrap();
@@ -268,8 +275,11 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     let bed = Bed::new();
     let mut nodes = three(&bed);
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
-    lead(&bed, &nodes[0], "2");
-    until(&bed, &nodes[0], |status| status["leader"] == 2);
+    wait_for(|| {
+        lead(&bed, &nodes[0], "2");
+        let seen = until(&bed, &nodes[0], |status| status["leader"] != 0);
+        if seen["leader"] == 2 { Ok(()) } else { Err(seen) }
+    });
     nodes[2].signal("-KILL");
     nodes[2].wait();
     let fourth = node(&bed, "n4", &["--join", &nodes[0].address]);
@@ -295,11 +305,17 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     assert!(said.err.contains("there is no node 9: there are 1, 2, 4, 5"), "{said:?}");
 }
 
-fn spoil_first_tables(bed: &Bed) {
+/// Damages the tables of node 1, and has it notice that.
+fn spoil_first_tables(bed: &Bed, first: &Served) {
     for table in std::fs::read_dir(bed.path.join("n1/tables")).unwrap() {
         let table = std::fs::OpenOptions::new().write(true).open(table.unwrap().path()).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&table, b"spoiled", 9).unwrap();
     }
+    // The leader verifies its own files.
+    wait_for(|| match bed.holm(&["--db", &first.url(), "verify"], b"") {
+        said if said.code == 4 => Ok(()),
+        said => Err(format!("{said:?}, {:?}", try_to_lead(bed, first, "1")).into()),
+    });
 }
 
 /// It passed for ready.
@@ -314,8 +330,7 @@ fn a_damaged_node_says_so_and_leads_no_shards_until_it_is_replaced() {
     for key in ["p", "q", "r", "s", "t"] {
         bed.ok(&["--db", &first.url(), "cluster", "split", key]);
     }
-    spoil_first_tables(&bed);
-    assert_eq!(bed.holm(&["--db", &first.url(), "verify"], b"").code, 4);
+    spoil_first_tables(&bed, &first);
     let unwell = first.log_to("unwell");
     assert!(unwell["problem"].as_str().unwrap().contains("damaged"), "{unwell}");
     assert_eq!(first.page("/readyz").0, 503);
@@ -336,8 +351,7 @@ fn a_node_that_reads_a_damaged_table_gets_its_data_from_the_others() {
     let join = [&often[..], &["--join", &first.address]].concat();
     let others = ["n2", "n3"].map(|name| node(&bed, name, &join));
     until(&bed, &first, can_lose(1));
-    spoil_first_tables(&bed);
-    assert_eq!(bed.holm(&["--db", &first.url(), "verify"], b"").code, 4);
+    spoil_first_tables(&bed, &first);
     first.log_to("file_damaged");
     until(&bed, &others[0], |status| status.to_string().contains("node 1 has a damaged file"));
     first.log_to("node_damaged");
@@ -440,7 +454,7 @@ fn a_leader_that_cannot_open_the_database_lets_another_node_lead() {
         let table = std::fs::File::options().write(true).open(table.unwrap().path()).unwrap();
         table.set_len(0).unwrap();
     }
-    bed.holm(&["--db", &nodes[0].url(), "cluster", "lead", "2"], b"");
+    try_to_lead(&bed, &nodes[0], "2");
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
     // The status is a moment old.
     until(&bed, &nodes[0], |status| status["leader"] != 2);

@@ -196,9 +196,12 @@ fn shards_that_a_commit_has_not_touched_forget_its_transaction() {
         let mut txn = holding(&db, &keys, "r").await;
         let running = admin.transactions().await.unwrap();
         let id = running.iter().find(|it| it.locks > 0).unwrap().id;
-        while shards_with(id).await < 2 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let reported = tokio::time::timeout(crate::cluster::PATIENCE, async {
+            while shards_with(id).await < 2 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
+        reported.await.expect("the first shard hears of it");
         txn.put(&keys, "r", "1").unwrap();
         txn.commit().await.unwrap();
         // A lease is ten seconds.

@@ -41,14 +41,22 @@ fn shards_are_merged_while_clients_write() {
             }
             written
         });
-        // The last two, and then all.
-        let said = run(1, &["cluster", "merge", &all[1].to_string()]);
-        assert_eq!(said, format!("shard {} has the keys of shard {}, too\n", all[1], all[2]));
-        run(2, &["cluster", "merge", &all[0].to_string()]);
+        let merger = scope.spawn(|| {
+            // The last two, and then all.
+            let said = run(1, &["cluster", "merge", &all[1].to_string()]);
+            assert_eq!(said, format!("shard {} has the keys of shard {}, too\n", all[1], all[2]));
+            run(2, &["cluster", "merge", &all[0].to_string()]);
+        });
+        // The writer has to end after a failure, too.
+        let merged = merger.join();
         is_merged.store(true, Ordering::Relaxed);
+        merged.expect("both merges succeed");
         writer.join().expect("all writes succeed")
     });
-    assert_eq!(shards(&bed, &nodes[2]), [all[0]]);
+    wait_for(|| match shards(&bed, &nodes[2]) {
+        left if left == [all[0]] => Ok(()),
+        left => Err(left.into()),
+    });
     for at in 0..3 {
         assert_eq!(run(at, &["get", "r"]), format!("{written}\n"));
         assert_eq!(run(at, &["get", "k"]), "1\n");

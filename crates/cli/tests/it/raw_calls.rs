@@ -11,7 +11,9 @@ use tonic::{Code, Status};
 
 use crate::bed::Bed;
 use crate::cluster::{PATIENCE, three, wait_for};
+use crate::served::Served;
 use crate::sharded::leaders;
+use crate::steady::on_steady_nodes;
 
 /// Repeats a call of the protocol as clients do: the leader of a shard may change at any time.
 async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
@@ -100,12 +102,10 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
 /// With thousands of shards, waking all of them each second cost their leaders their majorities.
 #[test]
 fn a_long_reader_is_known_to_the_first_shard_only() {
-    let bed = Bed::new();
-    let nodes = three(&bed);
-    let url = nodes[0].url();
-    bed.ok(&["--db", &url, "put", "a", "1"]);
-    bed.ok(&["--db", &url, "cluster", "split", "h", "p"]);
-    leaders(&bed, &nodes[0], 3);
+    on_steady_nodes(&["h", "p"], a_keep_alive_is_answered_once);
+}
+
+fn a_keep_alive_is_answered_once(nodes: &[Served]) {
     let name = "holm_requests_answered_total{operation=\"keep_alive\",code=\"Ok\"} ";
     let count =
         |page: String| page.lines().find_map(|it| it.strip_prefix(name)?.parse::<u64>().ok());
