@@ -218,6 +218,12 @@ impl Known {
         *self = Known::default();
     }
 
+    fn forget_leases(&mut self) {
+        for (row, value) in self.rows.extract_if(|(place, _), _| *place == Place::Leases) {
+            self.bytes -= row.1.len() + value.map_or(0, |value| value.len()) + ROW_BYTES;
+        }
+    }
+
     /// Reads what is wanted: many rows in one call, and all ranges at one moment.
     pub(crate) async fn read(&mut self, store: &Store, wanted: Wanted) -> Result<()> {
         #[cfg(test)]
@@ -290,6 +296,10 @@ impl Known {
             let actual = executed.answers.into_iter().nth(failed);
             if let (Some(row), Some(Answer::Value(value))) = (read.into_iter().nth(failed), actual)
             {
+                if row.0 == Place::Leases {
+                    // Others were probably renewed, too, and each would cost an attempt.
+                    self.forget_leases();
+                }
                 self.set(row, value);
             }
             return Ok(false);

@@ -391,6 +391,22 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn leases_that_were_renewed_elsewhere_are_read_again_together() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store(&directory).await;
+        let (writer, mut known) = (Writer::start(store.clone()), Known::default());
+        let ids = 1..=2 * i64::from(ATTEMPTS);
+        let jobs: Vec<_> = ids.clone().map(|id| job(Ask::Renew(id))).collect();
+        for ask in [|id| Ask::Grant { id, ttl: 60 }, Ask::Renew] {
+            for id in ids.clone() {
+                writer.ask(Caller::Server, ask(id)).await.unwrap();
+            }
+            let replies = decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap();
+            assert!(replies.is_some(), "it needs the lock");
+        }
+    }
+
     /// Another server renewed it between the transactions that delete its keys.
     #[tokio::test]
     async fn a_lease_that_has_lost_some_keys_is_over() {
@@ -507,12 +523,12 @@ mod tests {
         RequestOp { request: Some(request) }
     }
 
+    fn job(ask: Ask) -> Job {
+        Job { asked: Asked { caller: Caller::Server, ask }, reply: oneshot::channel().0 }
+    }
+
     /// Carries out requests with nothing known, as after a restart; returns how often it read.
     async fn reads(store: &Store, asks: Vec<Ask>) -> usize {
-        let job = |ask| {
-            let asked = Asked { caller: Caller::Server, ask };
-            Job { asked, reply: oneshot::channel().0 }
-        };
         let (jobs, mut known) = (asks.into_iter().map(job).collect::<Vec<_>>(), Known::default());
         let replies = decide(store, Queue::All, &mut known, &jobs, 0).await.unwrap().unwrap();
         assert!(replies.iter().all(|reply| matches!(reply, Some(Ok(_)))), "{replies:?}");
