@@ -291,7 +291,19 @@ impl Admin {
     /// `Invalid` if that node cannot lead; network errors.
     pub async fn lead(&self, node: Option<u64>) -> Result<()> {
         let request = v1::LeadRequest { node: node.unwrap_or(0) };
-        self.repeat(|| async { self.node().await.lead(request).await }).await.map(|_| ())
+        let before = if node.is_none() { self.cluster().await?.leader } else { 0 };
+        let call = || async {
+            let mut cluster = self.node().await;
+            if before != 0 {
+                // An earlier attempt may have done it, and another one could undo that.
+                let now = cluster.members(v1::MembersRequest {}).await?.into_inner().leader;
+                if now != 0 && now != before {
+                    return Ok(Response::new(v1::LeadResponse {}));
+                }
+            }
+            cluster.lead(request).await
+        };
+        self.repeat(call).await.map(drop)
     }
 
     /// Empties a node of the votes and leaderships of all shards. Returns once other nodes have

@@ -122,7 +122,9 @@ impl Node {
         // A leader that has just taken over has not heard from the learners yet.
         self.wait_until(TOLD_TIME, || {
             let status = self.status();
-            status.members.iter().all(|it| it.is_voter) || exchanged(&status).is_ok()
+            let may_drain = status.leader == Some(status.node) && status.node != node;
+            let has_learners = status.members.iter().any(|it| !it.is_voter);
+            !may_drain || !has_learners || exchanged(&status).is_ok()
         });
         self.change_members(node, at_most, exchanged, || !votes(&self.status()))
     }

@@ -355,7 +355,7 @@ impl Node {
         }
         let what = format!("node {node} has not taken the leadership over in time");
         // Commits wait during each attempt, so none is repeated for a node that was gone before.
-        if heir.answers() { Err(Error::Unsettled(what)) } else { refused(what) }
+        if heir.may_answer() { Err(Error::Unsettled(what)) } else { refused(what) }
     }
 
     pub(crate) fn wait_until(&self, at_most: Duration, is_so: impl Fn() -> bool) -> bool {

@@ -55,6 +55,11 @@ pub struct MemberStatus {
 impl MemberStatus {
     /// Returns true if it has answered the leader lately.
     pub fn answers(&self) -> bool {
-        self.failure.is_none() && self.has_answered && self.silent_ms < SILENT_MS_MAX
+        self.has_answered && self.may_answer()
+    }
+
+    /// The same, or if the leader is too new to have heard from it.
+    pub(crate) fn may_answer(&self) -> bool {
+        self.failure.is_none() && self.silent_ms < SILENT_MS_MAX
     }
 }

@@ -3,7 +3,7 @@
 //! No test depends on timing: each waits for the expected state.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use protocol::small::SmallCalls;
 use protocol::v1::database_client::DatabaseClient;
@@ -38,8 +38,10 @@ pub(crate) fn until(bed: &Bed, of: &Served, is_so: impl Fn(&Value) -> bool) -> V
 /// Looks again and again until there is a result; fails with what was seen last if there is none
 /// in time.
 pub(crate) fn wait_for<T>(mut look: impl FnMut() -> Result<T, Value>) -> T {
-    let mut last = Value::Null;
-    for _ in 0..PATIENCE.as_millis() / LOOK_EVERY.as_millis() {
+    let (mut last, began) = (Value::Null, Instant::now());
+    // A look may take long itself.
+    let looks = 0..PATIENCE.as_millis() / LOOK_EVERY.as_millis();
+    for _ in looks.take_while(|_| began.elapsed() < 5 * PATIENCE) {
         match look() {
             Ok(found) => return found,
             Err(seen) => last = seen,
