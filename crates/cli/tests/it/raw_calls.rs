@@ -173,3 +173,25 @@ fn operations_that_are_sent_twice_take_place_once() {
     });
     assert_eq!(bed.ok(&["--db", &nodes[0].url(), "get", "r"]), "10\n");
 }
+
+/// A node took the lock in its own copy first, where the next call waited for a whole lease.
+#[test]
+fn a_lock_at_an_old_timestamp_is_taken_at_the_leader_only() {
+    on_steady_nodes(&["h", "p"], |nodes| {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let address = Endpoint::from_shared(format!("http://{}", nodes[0].address)).unwrap();
+            let mut client = DatabaseClient::new(address.connect().await.unwrap());
+            let read_ts = now(&mut client).await;
+            // Copies answer reads of this age, also if timestamps were ahead after an election.
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            for (nonce, key) in [(1, "b"), (2, "j"), (3, "r")] {
+                let id = Some(v1::TxnId { start: read_ts, home: home_of_client(7), nonce });
+                let keys = vec![v1::Keys { keyspace: "default".into(), keys: vec![key.into()] }];
+                let asked = v1::LockKeysRequest { id, keys, read_ts, ..Default::default() };
+                client.lock_keys(asked).await.unwrap();
+            }
+        });
+        let refused = "operation=\"lock_keys\",code=\"Unavailable\"";
+        assert!(!nodes[0].page("/metrics").1.contains(refused));
+    });
+}

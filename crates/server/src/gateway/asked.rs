@@ -43,6 +43,9 @@ pub(super) enum Moment {
 pub(super) trait Asked: Clone + Send + Sync + 'static {
     type Answer: Send + 'static;
 
+    /// True if it leaves state behind, so that no copy may answer it, however old its timestamp is.
+    const NEEDS_LEADER: bool = false;
+
     /// Returns its field for the shard, if it has one.
     fn route(&mut self) -> Option<&mut Option<Route>>;
 
@@ -347,6 +350,8 @@ impl Asked for ExecuteRequest {
 }
 
 impl Asked for LockKeysRequest {
+    const NEEDS_LEADER: bool = true;
+
     one_answer!(lock_keys, LockKeysResponse);
     routed!();
 

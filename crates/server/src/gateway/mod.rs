@@ -319,6 +319,7 @@ impl Gateway {
             *route = Some(v1::Route { shard, epoch });
         }
         if let Moment::At(ts) = message.moment()
+            && !M::NEEDS_LEADER
             && !head.was_forwarded()
             && let Some(answer) = self.read_here(shard, head, &message, ts).await
         {
