@@ -322,7 +322,7 @@ impl Admin {
             match self.repeat(|| async { self.node().await.drain(request).await }).await {
                 Ok(drained) if drained.shards.is_empty() => return Ok(()),
                 Ok(_) => {}
-                // It was elected meanwhile.
+                // The node has become the leader again.
                 Err(Error::Invalid(_)) if elections.next().is_some() && leads().await? => {}
                 Err(error) => return Err(error),
             }
@@ -483,13 +483,13 @@ impl Admin {
         self.ask(call, |failure, passed| is_elsewhere(failure) && passed < LEADER_TIME).await
     }
 
-    /// Makes a call that may: again, too, if a leader was lost with it.
+    /// Makes a call that is safe to repeat, also after its connection has broken.
     async fn repeat<A, F: Answered<A>>(&self, call: impl Fn() -> F) -> Result<A> {
         let may_pass = |failure: &_| is_elsewhere(failure) || matches!(failure, Meaning::Lost(_));
         self.ask(call, |failure, passed| may_pass(failure) && passed < LEADER_TIME).await
     }
 
-    /// Makes a call, and again while `again` says so, for a failure and the time that has passed.
+    /// Repeats a call while `again` returns true for its failure and the time that has passed.
     async fn ask<A, F: Answered<A>>(
         &self,
         call: impl Fn() -> F,
