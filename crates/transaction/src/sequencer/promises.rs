@@ -114,8 +114,9 @@ pub(super) struct Promises {
     /// their places in the order.
     untold: BTreeMap<(Timestamp, Timestamp), Arc<Commit>>,
     untold_bytes: usize,
-    /// True if some were dropped because there were too many.
-    has_dropped: bool,
+    /// Up to this timestamp some are missing there: there were too many, or an earlier leader had
+    /// them.
+    missing_through: Option<Timestamp>,
     /// Tasks that wait for the end of a promise.
     waiting: Vec<Waker>,
     /// True if an awaited promise has ended.
@@ -159,7 +160,7 @@ impl Promises {
 
     /// Returns true if there is no promise, and nothing that has waited for one.
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.untold.is_empty() && !self.has_dropped
+        self.open.is_empty() && self.untold.is_empty() && self.missing_through.is_none()
     }
 
     pub(super) fn add(&mut self, promise: Promise) {
@@ -243,6 +244,7 @@ impl Sequencer {
         let mut order = lock(&self.order);
         order.promises.driver = Some(driver.clone());
         promises.for_each(|promise| order.promises.add(promise));
+        order.promises.missing_through = order.promises.safe().map(|_| order.last);
         self.promised.store(order.promises.len(), Ordering::SeqCst);
     }
 
@@ -293,7 +295,7 @@ impl Sequencer {
     /// Ends the promises of the commits that have just become visible, from position `before` on,
     /// and tells the watches what is in order now. Returns the tasks that waited for a promise.
     pub(super) fn tell_behind_promises(&self, order: &mut Order, before: usize) -> Vec<Waker> {
-        let Order { promises, commits, shown, watches, .. } = order;
+        let Order { promises, commits, shown, watches, last, .. } = order;
         let mut has_ended = false;
         for commit in commits.range(before..*shown).map(|listed| &listed.commit) {
             if let Some(ended) = &commit.ends {
@@ -312,16 +314,17 @@ impl Sequencer {
         };
         let told = std::mem::replace(&mut promises.untold, later);
         promises.untold_bytes -= told.values().map(|commit| commit.memory_bytes()).sum::<usize>();
-        if !promises.has_dropped {
+        if promises.missing_through.is_none() {
             watches.iter().for_each(|watch| watch.push(told.values()));
         } else if has_ended || !told.is_empty() {
             // They read everything up to the oldest promise from the history.
-            promises.has_dropped = !promises.open.is_empty();
+            let safe = promises.safe();
+            promises.missing_through.take_if(|missing| safe.is_none_or(|safe| safe >= *missing));
             watches.iter().for_each(|watch| watch.overflow());
         }
         if promises.untold_bytes > WAITING_BYTES_MAX {
             promises.untold.clear();
-            (promises.untold_bytes, promises.has_dropped) = (0, true);
+            (promises.untold_bytes, promises.missing_through) = (0, Some(*last));
         }
         if !has_ended {
             return Vec::new();

@@ -223,6 +223,31 @@ fn lead_with_promise() -> (Arc<ReplicatedLog>, Arc<Shard>) {
     (log, shard)
 }
 
+/// They had waited for the promise in the memory of the last leader, and were never told.
+#[test]
+fn a_watch_gets_the_commits_behind_a_promise_of_an_earlier_leader() {
+    let engine = engine(&SimDisk::new());
+    let (_, before) = lead(&engine, Timestamp::ZERO);
+    let [x, y] = ["x", "y"].map(|name| put(&before, name, "1"));
+    let (log, shard) = lead(&engine, y);
+    let mut writes = WriteSet::default();
+    writes.write(key("a"), None).unwrap();
+    let part = Arc::new(Part { writes: Arc::new(writes), ..Part::default() });
+    shard.adopt([Promise { since: y, part }].into_iter(), Waker::noop());
+    let mut watch = shard.watch(base::key::all_data(), Some(x)).unwrap();
+    assert!(watch.try_next().unwrap().is_none(), "the promise may end before it");
+
+    let nothing = || {
+        let mut state = log.state();
+        state.applied += 1;
+        Ok(Appended { begin: Lsn(state.applied - 1), end: Lsn(state.applied), memtable: None })
+    };
+    shard.end_promise(&TxnId::default(), None, |_| nothing()).unwrap().unwrap().wait().unwrap();
+    let z = put(&shard, "z", "1");
+    let told = std::iter::from_fn(|| watch.try_next().unwrap());
+    assert_eq!(told.map(|set| set.ts).collect::<Vec<_>>(), [y, z]);
+}
+
 /// Its client had left, and it kept a thread and its locks until a stopped shard was back.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the wait takes a thread")]
