@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use base::{KeyRange, KeyspaceId};
+use base::{KeyRange, KeyspaceId, key};
 use bytes::Bytes;
 
 use crate::write_set::signature_of;
@@ -145,7 +145,10 @@ impl ReadSet {
         /// Points that become one range: a hundredfold saving leaves ranges still narrow.
         const RUN: usize = 128;
         let points: Vec<Bytes> = std::mem::take(&mut self.points).into_iter().collect();
-        for run in points.chunks(RUN) {
+        // No range may reach over other keyspaces: a client need not even know their names.
+        let keyspace = |key: &Bytes| key::decode(key).map(|(id, _)| id);
+        let keyspaces = points.chunk_by(|one, next| keyspace(one) == keyspace(next));
+        for run in keyspaces.flat_map(|points| points.chunks(RUN)) {
             if let (Some(first), Some(last)) = (run.first(), run.last()) {
                 self.add_range(KeyRange {
                     start: first.clone(),
@@ -163,6 +166,18 @@ mod tests {
 
     fn ranges(set: &ReadSet) -> String {
         set.ranges().iter().map(|range| format!("{range} ")).collect()
+    }
+
+    #[test]
+    fn many_keys_become_ranges_inside_of_their_keyspaces() {
+        let mut set = ReadSet::default();
+        for (id, count) in [(1, 100), (3, 70_000_u32)] {
+            (0..count)
+                .for_each(|key| set.add_point(KeyspaceId(id).encode(&key.to_be_bytes()).into()));
+        }
+        assert!(!set.ranges().is_empty());
+        let between = KeyspaceId(2).range(&KeyRange::all());
+        assert!(set.ranges().iter().all(|range| !range.overlaps(&between)));
     }
 
     #[test]
