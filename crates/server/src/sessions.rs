@@ -88,6 +88,8 @@ pub(crate) struct LockCall {
     pub(crate) number: u32,
     /// Whether to release all locks first, because the client lost an answer.
     pub(crate) anew: bool,
+    /// Earlier calls with this id may have been those of another attempt.
+    pub(crate) may_reuse_id: bool,
 }
 
 struct Session {
@@ -182,7 +184,9 @@ impl Sessions {
         call: LockCall,
     ) -> Result<Taken> {
         let until = self.deadline();
-        let is_overtaken = |by: u32| call.number <= by && (call.number != 0 || by == u32::MAX);
+        let is_overtaken = |by: u32| {
+            !call.may_reuse_id && call.number <= by && (call.number != 0 || by == u32::MAX)
+        };
         let mut given_up = None;
         let mut by_id = self.lock();
         let locked = match by_id.entry(id) {
@@ -202,14 +206,14 @@ impl Sessions {
                     return Err(Error::Finished);
                 }
                 match session.kept {
-                    Kept::Over => return Err(Error::Finished),
+                    Kept::Over if !(call.may_reuse_id && call.anew) => return Err(Error::Finished),
                     Kept::Busy(_) if !call.anew => {
                         let what = "two calls lock keys for one transaction: let them do so one \
                                     after the other";
                         return Err(Error::Invalid(what.into()));
                     }
                     // The call that works on it gets an error when it puts the transaction back.
-                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned => {}
+                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned | Kept::Over => {}
                 }
                 session.call = call.number;
                 match std::mem::replace(&mut session.kept, Kept::Busy(number)) {

@@ -333,7 +333,7 @@ impl Transaction {
         read_ts: Option<Timestamp>,
         key: &Bytes,
     ) -> Result<v1::LockKeysRequest> {
-        let gathered = self.gathered();
+        let (gathered, may_reuse_id) = (self.gathered(), self.settings.id.is_some());
         Ok(v1::LockKeysRequest {
             route: None,
             id: Some(to_wire(id)),
@@ -344,8 +344,10 @@ impl Transaction {
             age: self.settings.age.unwrap_or_default().raw(),
             label: self.settings.label.as_deref().unwrap_or_default().to_string(),
             number: self.lock_calls,
-            anew: false,
+            // The rollback of an earlier attempt may not have arrived.
+            anew: may_reuse_id && self.lock_calls == 0,
             only_held: false,
+            may_reuse_id,
         })
     }
 

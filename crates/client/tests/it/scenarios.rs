@@ -339,6 +339,30 @@ async fn a_named_transaction_can_be_asked_about() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_attempt_of_a_named_transaction_can_lock() {
+    everywhere(async |db| {
+        let keys = db.keyspace("k").await.unwrap();
+        let id = TxnId { start: Timestamp::from_raw(1), home: 7, nonce: 1 };
+        let locked = async || {
+            let mut txn = db.transaction().id(id).begin();
+            for key in ["a", "b"] {
+                txn.get_for_update(&keys, key).await.unwrap();
+            }
+            txn
+        };
+        locked().await.rollback().await;
+        drop(locked().await);
+        for value in ["1", "2"] {
+            let mut txn = locked().await;
+            txn.put(&keys, "a", value).unwrap();
+            txn.commit().await.unwrap();
+        }
+        assert_eq!(db.get(&keys, "a").await.unwrap().unwrap(), "1");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_hold_is_where_it_was_moved_to_last() {
     everywhere(async |db| {
         let keys = db.keyspace("k").await.unwrap();

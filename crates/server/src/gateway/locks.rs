@@ -186,7 +186,7 @@ impl Gateway {
         if let At::Here(_) = shard.at {
             // First, so that a rollback is either known here, or told to the shard.
             self.node.note_locks(shard.place.shard);
-            if self.lockers.rolled_back().has(&id) {
+            if !asked.may_reuse_id && self.lockers.rolled_back().has(&id) {
                 return Err(to_status(&Error::Finished));
             }
         }

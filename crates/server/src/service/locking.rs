@@ -46,7 +46,11 @@ impl Service {
         let memory = self.host.semaphores.request_bytes.enter(remembered)?;
         let answer = Answer::new(&self.host.semaphores.response_bytes);
         let number = self.host.counts.takes.fetch_add(1, Ordering::Relaxed);
-        let call_of_it = LockCall { number: request.number, anew: request.anew };
+        let call_of_it = LockCall {
+            number: request.number,
+            anew: request.anew,
+            may_reuse_id: request.may_reuse_id,
+        };
         let mut taken = self.sessions.take(id, number, call_of_it)?;
         let locked = taken.locked.take();
         let mut txn = self.to_lock(id, &request, locked)?;
