@@ -249,7 +249,7 @@ impl Database for Gateway {
                 match asked.anchored {
                     true => self.commit_in_one(shard, &head, asked).await,
                     // Programs that know no anchors may use the name again after a deadlock.
-                    false => self.ask(shard, &head, asked).await,
+                    false => self.ask_or_give_way(shard, &head, asked.id, asked).await,
                 }
             }
             _ => self.commit_in(&shards, &head, asked).await,

@@ -11,6 +11,7 @@ use protocol::v1::{
 };
 use tonic::{Response, Status};
 
+use super::asked::Asked;
 use super::several::txn_id;
 use super::{Gateway, Head, Shard};
 use crate::service::{Answered, moved};
@@ -70,8 +71,19 @@ impl Gateway {
         {
             return self.ask(shard, head, asked).await;
         }
-        match self.unless_deadlock(txn_id(asked.id), self.ask(shard, head, asked)).await {
-            Ok(executed) => executed,
+        self.ask_or_give_way(shard, head, asked.id, asked).await
+    }
+
+    /// Has one shard answer a call that its client sends again if it has to end a deadlock.
+    pub(super) async fn ask_or_give_way<M: Asked>(
+        &self,
+        shard: &Shard,
+        head: &Head,
+        id: Option<protocol::v1::TxnId>,
+        asked: M,
+    ) -> Answered<Response<M::Answer>> {
+        match self.unless_deadlock(txn_id(id), self.ask(shard, head, asked)).await {
+            Ok(answer) => answer,
             Err(circle) => {
                 // The locks have ended with the call, and the client sends it again.
                 self.host.deadlocks.add(circle);
