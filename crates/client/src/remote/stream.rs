@@ -82,6 +82,13 @@ impl Remote {
                 Patience::Answer => timeout(limit, messages.next()).await,
                 Patience::Endless => Ok(messages.next().await),
             };
+            // However a stream ends that was open for long, the next one has all the time.
+            if asked.elapsed() > OPEN_LONG
+                && patience == Patience::Endless
+                && !matches!(message, Ok(Some(Ok(_))))
+            {
+                pending.begin_anew();
+            }
             let failed = match message {
                 Ok(None) => return Ok(None),
                 Ok(Some(Ok(message))) => return Ok(Some(message)),
@@ -90,9 +97,6 @@ impl Remote {
             };
             let node = node.clone();
             *open = None;
-            if asked.elapsed() > OPEN_LONG && patience == Patience::Endless {
-                pending.begin_anew();
-            }
             self.recover(pending, &node, failed).await?;
         }
     }

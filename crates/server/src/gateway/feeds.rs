@@ -120,8 +120,8 @@ impl Gateway {
         let is_hashed = key::decode(&keys.start).is_some_and(|(id, _)| id.buckets().is_some());
         let progress_ms = u64::from(asked.progress_ms);
         let of_shard = |shard: usize| {
-            // In a hashed keyspace each shard may have any key.
-            let range = match is_hashed {
+            // In a hashed keyspace each shard may have any key, and an empty range lies in none.
+            let range = match is_hashed || keys.is_empty() {
                 true => asked.range.clone(),
                 false => Some(part(keys, &self.shards()[shard].keys)),
             };
