@@ -66,7 +66,7 @@ pub struct NodeOptions {
     /// Interval at which it compares the replicas of the groups that it leads; zero: never.
     pub compare_ticks: u64,
     /// Maximum time for which the end of a transaction in several groups waits for other entries,
-    /// if nothing waits for it.
+    /// if nothing waits for it. A write of the log waits half as long for the other part of one.
     pub postpone_ticks: u64,
 }
 

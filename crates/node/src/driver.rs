@@ -452,9 +452,10 @@ impl Driver {
         // A node that has not connected yet may run an old program.
         let known = others.map(|id| self.versions.get(&NodeId(id.0)).copied().unwrap_or(1));
         let version = known.min().unwrap_or(VERSION);
-        let groups = self.node.groups().filter(|group| for_all || *group == FIRST_GROUP);
-        let groups: Vec<u64> = groups.collect();
-        groups.into_iter().for_each(|group| self.node.set_members_version(group, version));
+        match for_all {
+            true => self.node.set_all_members_version(version),
+            false => self.node.set_members_version(FIRST_GROUP, version),
+        }
     }
 }
 

@@ -32,6 +32,7 @@ mod link;
 mod locks;
 mod mailbox;
 mod orders;
+mod outbox;
 mod outgoing;
 mod presence;
 mod recovery;

@@ -1,12 +1,9 @@
 //! Connections to the other nodes: one to each, for messages from this node only.
 //!
 //! ```text
-//!   replica's thread     send ──► what is unsent ──► the socket, as much as it takes at once
+//!   replica's thread     send ──► the outbox ──► the socket, as much as it takes at once
 //!   a thread for each    connect, introduce itself ──► wait until the connection ends ──► again
 //! ```
-//!
-//! Messages for which nothing waits, such as the news of a commit, go with the next one to the same
-//! node: so they cost no packet, and wake no thread there. All stay in order.
 //!
 //! The replica's thread never waits for a node. Messages that the network does not take at once
 //! stay here, up to a limit. Beyond it, and while there is no connection, messages are lost, which
@@ -26,17 +23,13 @@ use tls::NodeCerts;
 
 use crate::link::{BEGIN_TIME, JOIN_ANSWER_TIME, Link};
 use crate::mailbox::Event;
+use crate::outbox::Outbox;
 use crate::shared::Shared;
-use crate::unsent::Unsent;
 use crate::wire::{Frame, PREFACE};
 
 /// Pauses between attempts to connect: the first, and the longest.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// Maximum time for which messages, and ends of transactions, wait for others to go with if nothing
-/// waits for them. A client that commits again and again is back sooner.
-pub(crate) const WAIT_TICKS: u64 = 5;
 
 /// Pause before bytes are sent again that did not fit into the queue of their connection.
 const FULL_TICKS: u64 = 1;
@@ -60,48 +53,12 @@ pub(crate) struct Peer {
 #[derive(Default)]
 struct Connected {
     link: Option<Link>,
-    unsent: Unsent,
-    due: Due,
+    outbox: Outbox,
     /// Why there is no connection.
     failure: Option<String>,
     /// Set when an attempt to connect is worth making at once.
     is_near: bool,
     is_over: bool,
-}
-
-/// When the unsent messages for a node are sent.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Due {
-    /// There are none.
-    #[default]
-    Never,
-    /// All of them may wait; until when, once that is known.
-    Later(Option<Ticks>),
-    Now,
-}
-
-impl Due {
-    fn add(&mut self, may_wait: bool) {
-        match (*self, may_wait) {
-            (_, false) => *self = Due::Now,
-            (Due::Never, true) => *self = Due::Later(None),
-            (Due::Later(_) | Due::Now, true) => {}
-        }
-    }
-
-    fn hurry(&mut self) {
-        if *self != Due::Never {
-            *self = Due::Now;
-        }
-    }
-
-    fn at(&mut self, now: Ticks) -> Option<Ticks> {
-        match self {
-            Due::Never => None,
-            Due::Later(until) => Some(*until.get_or_insert(now.after(WAIT_TICKS))),
-            Due::Now => Some(now),
-        }
-    }
 }
 
 impl Outgoing {
@@ -148,7 +105,7 @@ impl Outgoing {
 
     /// Ends the wait of all messages.
     pub(crate) fn hurry(&self) {
-        self.shared.peers.read().values().for_each(|peer| peer.lock().due.hurry());
+        self.shared.peers.read().values().for_each(|peer| peer.lock().outbox.hurry());
     }
 
     /// Sends what is due, as much as the network takes. Returns when more is due.
@@ -198,26 +155,21 @@ impl Peers {
 impl Connected {
     fn add(&mut self, group: u64, bytes: Bytes, may_wait: bool) {
         if self.link.is_some() {
-            self.due.add(may_wait);
-            self.unsent.add(group, bytes);
+            self.outbox.add(group, bytes, may_wait);
         }
     }
 
     /// Returns when to try again, if something is left.
     fn flush_if_due(&mut self, now: Ticks) -> Option<Ticks> {
-        match self.due.at(now)? {
-            later if later > now => Some(later),
-            _ => self.flush().then(|| now.after(FULL_TICKS)),
-        }
+        let next = self.outbox.release_if_due(now);
+        if self.flush() { Some(now.after(FULL_TICKS)) } else { next }
     }
 
-    /// Sends what the network takes at once; returns true if something is left.
+    /// Sends what cannot wait, as far as the network takes it at once; returns true if something of
+    /// that is left.
     fn flush(&mut self) -> bool {
         // The thread that waits for the end of the connection gets the error, too.
-        let is_all = self.link.as_mut().and_then(|link| self.unsent.send(link).ok());
-        let is_left = is_all == Some(false);
-        self.due = if is_left { Due::Now } else { Due::Never };
-        is_left
+        self.link.as_mut().is_some_and(|link| self.outbox.send(|unsent| unsent.send(link)))
     }
 }
 
@@ -252,7 +204,7 @@ impl Peer {
                     while socket.read(&mut [0; 256]).is_ok_and(|len| len > 0) {}
                     let mut state = self.lock();
                     state.link = None;
-                    state.unsent = Unsent::default();
+                    state.outbox = Outbox::default();
                     state.failure = Some("the connection has ended".into());
                 }
                 Err(what) => {
@@ -301,7 +253,7 @@ impl Peer {
         if state.is_over {
             return Err("this node ends".into());
         }
-        state.unsent = Unsent::new(version >= PIECES);
+        state.outbox = Outbox::new(version >= PIECES);
         state.failure = None;
         state.link = Some(link);
         drop(state);
@@ -347,25 +299,4 @@ pub(crate) fn introduce(
         return answer.map(|answer| Some((link, answer))).ok_or_else(none);
     }
     Err(failure)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_wait_for_one_that_cannot_and_never_for_long() {
-        let mut due = Due::default();
-        due.hurry();
-        assert_eq!(due.at(Ticks(10)), None);
-        due.add(true);
-        assert_eq!(due.at(Ticks(10)), Some(Ticks(10 + WAIT_TICKS)));
-        due.add(true);
-        assert_eq!(due.at(Ticks(12)), Some(Ticks(10 + WAIT_TICKS)), "the first one counts");
-        let mut hurried = due;
-        hurried.hurry();
-        due.add(false);
-        due.add(true);
-        assert_eq!([due.at(Ticks(12)), hurried.at(Ticks(12))], [Some(Ticks(12)); 2]);
-    }
 }

@@ -28,7 +28,7 @@ use crate::incoming::Incoming;
 use crate::join::{Listening, replica_options};
 use crate::link::Link;
 use crate::mailbox::Event;
-use crate::outgoing::WAIT_TICKS;
+use crate::outbox::WAIT_TICKS;
 use crate::shared::Shared;
 use crate::status::Status;
 

@@ -76,7 +76,7 @@ impl Unsent {
         self.send_by(|bytes, sent| link.send_now(bytes, sent))
     }
 
-    fn send_by(
+    pub(crate) fn send_by(
         &mut self,
         mut send: impl FnMut(&[u8], &mut usize) -> io::Result<bool>,
     ) -> io::Result<bool> {

@@ -27,7 +27,7 @@ use crate::codec::{
 use crate::ids::node_of;
 use crate::options::FIRST_GROUP;
 use crate::request::{Request, Response};
-use crate::state::TxnId;
+use crate::state::{Outcome, TxnId};
 
 /// Takes the place of a group in requests of nodes to each other.
 pub const CALLS: u64 = u64::MAX;
@@ -44,8 +44,9 @@ const OWN: u64 = 1 << 62;
 /// What the answer is for.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose {
-    /// A part of a transaction that this node commits.
-    Commit { txn: u64 },
+    /// A part of a transaction that this node commits. A promise of a group of this node may have
+    /// to wait for a fresh timestamp that it does not need itself.
+    Commit { txn: u64, waits_for_time: bool },
     /// A group of this node wants to know how a transaction has ended.
     Outcome { group: u64, txn: TxnId },
     /// The same, without aborting one that has not ended.
@@ -89,6 +90,8 @@ struct Open {
     is_repeated: bool,
     /// The last answer was that the group cannot take it now.
     is_busy: bool,
+    /// It was sent as a message that may wait.
+    may_wait: bool,
     /// When it is sent again.
     due: Ticks,
 }
@@ -160,15 +163,16 @@ impl Calls {
     /// Returns a group that has not answered a request of a transaction; a busy one, if one is.
     pub(super) fn awaited_by(&self, txn: u64) -> Option<Awaited> {
         let is_of_it =
-            |open: &&Open| matches!(open.purpose, Purpose::Commit { txn: of } if of == txn);
+            |open: &&Open| matches!(open.purpose, Purpose::Commit { txn: of, .. } if of == txn);
         let open = self.open.values().filter(is_of_it).min_by_key(|open| !open.is_busy)?;
         Some(Awaited { key: open.key.clone(), is_busy: open.is_busy })
     }
 
     /// Forgets the requests of a transaction.
     pub(super) fn forget(&mut self, txn: u64) {
-        self.open
-            .retain(|_, open| !matches!(open.purpose, Purpose::Commit { txn: of } if of == txn));
+        self.open.retain(
+            |_, open| !matches!(open.purpose, Purpose::Commit { txn: of, .. } if of == txn),
+        );
     }
 }
 
@@ -183,8 +187,17 @@ impl Node {
     ) {
         let id = self.calls.next;
         self.calls.next += 1;
-        let (is_repeated, is_busy, due) = (false, false, self.now);
-        let open = Open { key, request, purpose, to: None, tries: 0, is_repeated, is_busy, due };
+        let open = Open {
+            key,
+            request,
+            purpose,
+            to: None,
+            tries: 0,
+            is_repeated: false,
+            is_busy: false,
+            may_wait: false,
+            due: self.now,
+        };
         self.calls.open.insert(id, open);
         self.send_call(id, out);
     }
@@ -219,15 +232,29 @@ impl Node {
         let to = known.unwrap_or_else(|| self.any_node(open.tries));
         if to == self.options.id {
             let (group, request) = (here.unwrap_or_default(), open.request.clone());
+            let waits = matches!(open.purpose, Purpose::Commit { waits_for_time: true, .. });
             self.calls.open.insert(id, open);
+            if waits && let Some(replica) = self.touch(group) {
+                replica.request_with_time(OWN | id, request, out);
+                self.calls.is_used = true;
+                return;
+            }
             return self.ask_replica(group, OWN | id, request, out);
         }
         let mut bytes = vec![ASK];
         put_varint(&mut bytes, id);
         put_bytes(&mut bytes, &open.key);
         bytes.extend_from_slice(&encode_request(&open.request));
+        let is_end = matches!(open.purpose, Purpose::Ending { .. }) && open.tries == 1;
+        open.may_wait = is_end && self.ends.is_calm(self.now);
+        out.push(Output::Send { group: CALLS, to, bytes: bytes.into(), may_wait: open.may_wait });
         self.calls.open.insert(id, open);
-        out.push(Output::send(CALLS, to, bytes.into()));
+    }
+
+    /// Returns the group with a key and the node that leads it, if this node has a replica of it.
+    pub(super) fn leader_here(&self, key: &[u8]) -> Option<(u64, ReplicaId)> {
+        let group = self.group_for(key, &Request::Begin)?;
+        Some((group, self.replica(group)?.leader()?))
     }
 
     /// Returns the node that leads the group for a request, which is `here` if this node has it.
@@ -248,11 +275,18 @@ impl Node {
                 put_txn(&mut bytes, &txn);
                 out.push(Output::send(CALLS, to, bytes.into()));
             }
-            _ => self.take_reminder(key, txn),
+            _ => self.take_reminder(key, txn, out),
         }
     }
 
-    fn take_reminder(&mut self, key: &[u8], txn: TxnId) {
+    fn take_reminder(&mut self, key: &[u8], txn: TxnId, out: &mut Vec<Output>) {
+        self.ends.note_wanted(self.now);
+        // Its end may be waiting for another message to go with.
+        let is_its =
+            |open: &Open| matches!(open.purpose, Purpose::Ending { txn: of, .. } if of == txn);
+        let waiting = self.calls.open.iter().filter(|(_, open)| open.may_wait && is_its(open));
+        let waiting: Vec<u64> = waiting.map(|(id, _)| *id).collect();
+        waiting.into_iter().for_each(|id| self.send_call(id, out));
         let group = self.group_for(key, &Request::Begin);
         if let Some(replica) = group.and_then(|group| self.touch(group)) {
             replica.want_end(&txn);
@@ -272,10 +306,13 @@ impl Node {
         {
             return out.push(Output::Reply { id, response: Response::Refused(refusal) });
         }
-        match self.can_postpone(group, &request) {
-            true => self.postpone_end(group, id, request),
-            false => self.ask_now(group, id, request, out),
+        if self.can_postpone(group, &request) {
+            return self.postpone_end(group, id, request);
         }
+        if let Request::Decide { outcome: Outcome::Committed(_), .. } = request {
+            self.ends.note_wanted(self.now);
+        }
+        self.ask_now(group, id, request, out);
     }
 
     pub(super) fn ask_now(&mut self, group: u64, id: u64, request: Request, out: &mut Vec<Output>) {
@@ -329,6 +366,9 @@ impl Node {
                     let hint = hint.filter(|leader| *leader != self.options.id);
                     return answer_call(from, id, &Response::NotLeader { hint }, out);
                 };
+                if let Request::Promise(_) = request {
+                    self.pairs.add_caller(from);
+                }
                 let number = self.calls.next;
                 self.calls.next += 1;
                 self.calls.served.insert(number, (from, id));
@@ -343,7 +383,7 @@ impl Node {
                 if let Ok(key) = reader.bytes()
                     && let Ok(txn) = decode_txn(&bytes.slice_ref(reader.rest()))
                 {
-                    self.take_reminder(key, txn);
+                    self.take_reminder(key, txn, out);
                 }
             }
             _ => out.push(Output::Trace(format!("node {from} asks for something unknown"))),
@@ -392,7 +432,7 @@ impl Node {
                     return;
                 };
                 match purpose {
-                    Purpose::Commit { txn } => {
+                    Purpose::Commit { txn, .. } => {
                         self.part_answered(txn, response, is_repeated, out);
                     }
                     Purpose::Confirm { group, txn } => self.confirmed(group, txn, response, out),

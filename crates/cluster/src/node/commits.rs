@@ -156,10 +156,20 @@ impl Node {
         let is_at_once = rounds == Rounds::One;
         let others = parts[1..].iter().map(|part| Commit { is_at_once, ..part.clone() });
         let mut asked: Vec<_> = keys.iter().cloned().zip(others).collect();
+        let (mut partner, mut waits_for_time) = (None, false);
         if rounds == Rounds::One {
             let first = Commit { promised: keys, is_at_once, ..parts[0].clone() };
-            asked.push((record_key(first.anchor.as_ref()), first));
+            let key = record_key(first.anchor.as_ref());
+            let own = self.options.id;
+            if let Some((group, _)) = self.leader_here(&key).filter(|(_, node)| *node == own) {
+                waits_for_time = first.is_blind && group != FIRST_GROUP;
+                if let ([(other, _)], true) = (&asked[..], self.commits.open.is_empty()) {
+                    partner = self.leader_here(other).map(|(_, node)| node).filter(|it| *it != own);
+                }
+            }
+            asked.push((key, first));
         }
+        self.pairs.set_partner(partner, self.now);
         let number = self.commits.next;
         self.commits.next += 1;
         let until = self.now.after(PATIENCE * self.options.raft.election_timeout_ticks);
@@ -168,8 +178,11 @@ impl Node {
         if asked.is_empty() {
             return self.decide(number, Timestamp::ZERO, out);
         }
+        // If the part with the record waits for the time here, so do the others of this node: then
+        // they are in the same write of the log.
+        let purpose = Purpose::Commit { txn: number, waits_for_time };
         for (key, part) in asked {
-            self.call(key, Request::Promise(part), Purpose::Commit { txn: number }, out);
+            self.call(key, Request::Promise(part), purpose, out);
         }
     }
 
@@ -180,7 +193,12 @@ impl Node {
         let promised = open.parts[1..].iter().filter_map(a_key_of).collect();
         let commit = Commit { after, promised, ..open.parts[0].clone() };
         let key = record_key(commit.anchor.as_ref());
-        self.call(key, Request::Commit(commit), Purpose::Commit { txn: number }, out);
+        self.call(
+            key,
+            Request::Commit(commit),
+            Purpose::Commit { txn: number, waits_for_time: false },
+            out,
+        );
     }
 
     /// Answers a transaction that has committed, because all groups have promised their parts.
@@ -211,6 +229,7 @@ impl Node {
 
     fn ask_record(&mut self, number: u64, answer: Response, out: &mut Vec<Output>) {
         self.calls.forget(number);
+        self.pairs.set_partner(None, self.now);
         let first = self.replica(FIRST_GROUP).and_then(|first| first.anchored_after());
         let Some(open) = self.commits.open.get_mut(&number) else { return };
         open.step = Step::Record(answer);
@@ -220,7 +239,7 @@ impl Node {
         let anchor = anchor.clone().filter(|_| first.is_none_or(|first| txn.start > first));
         let key = record_key(anchor.as_ref());
         let status = Request::Status { txn: *txn, anchor, abort_if_absent: true };
-        self.call(key, status, Purpose::Commit { txn: number }, out);
+        self.call(key, status, Purpose::Commit { txn: number, waits_for_time: false }, out);
     }
 
     /// Handles the answer of a group about its part. `is_repeated` if the question may have arrived
@@ -302,6 +321,7 @@ impl Node {
     ) -> Option<Open> {
         self.calls.forget(number);
         let open = self.commits.open.remove(&number)?;
+        self.pairs.set_partner(None, self.now);
         if let Response::Committed { .. } = response {
             self.commits.rounds[usize::from(!matches!(open.step, Step::Promises(_)))] += 1;
         }

@@ -9,6 +9,9 @@
 //! at once. That would wait for the disk behind those ends, on every node. So an end is postponed
 //! until a group that is led here has entries anyway, and for a short time at most.
 //!
+//! The request to end another group's promise waits for a packet in the same way, unless some end
+//! was wanted of late.
+//!
 //! Whatever meets the promise ends the wait: a read, a write, a watch. If that happens in another
 //! group than the one with the record, its leader reminds the leader of that one.
 //!
@@ -24,6 +27,9 @@ use crate::replica::Replica;
 use crate::request::Request;
 use crate::state::Outcome;
 
+/// For how many times the wait of an end this node sends them at once, after one was wanted.
+const WANTED_WAITS: u64 = 20;
+
 /// The postponed ends of a node.
 pub(super) struct Ends {
     /// For how long one is postponed at most; zero: not at all.
@@ -31,15 +37,27 @@ pub(super) struct Ends {
     /// Groups, ids and requests.
     postponed: Vec<(u64, u64, Request)>,
     until: Option<Ticks>,
+    /// From when on no end counts as wanted of late.
+    calm_at: Ticks,
 }
 
 impl Ends {
     pub(super) fn new(wait_ticks: u64) -> Ends {
-        Ends { wait_ticks, postponed: Vec::new(), until: None }
+        Ends { wait_ticks, postponed: Vec::new(), until: None, calm_at: Ticks(0) }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Ticks> {
         self.until
+    }
+
+    /// Records that something waits for the end of a promise.
+    pub(super) fn note_wanted(&mut self, now: Ticks) {
+        self.calm_at = now.after(WANTED_WAITS * self.wait_ticks);
+    }
+
+    /// Returns true if requests to end promises may wait for other messages.
+    pub(super) fn is_calm(&self, now: Ticks) -> bool {
+        self.wait_ticks > 0 && now >= self.calm_at
     }
 }
 
@@ -74,6 +92,7 @@ impl Node {
             wanted.extend(replica.take_wanted());
         }
         for part in &wanted {
+            self.ends.note_wanted(self.now);
             let is_its = |(.., request): &(u64, u64, Request)| match request {
                 Request::Decide { txn, .. } | Request::End { txn, .. } => *txn == part.txn,
                 _ => false,

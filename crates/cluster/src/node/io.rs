@@ -57,7 +57,7 @@ pub enum Output {
         /// The message.
         bytes: Bytes,
         /// Nothing waits for it, as for the news of a commit: it may be kept for a moment, to go
-        /// with the next one to that node. Nothing but speed depends on that.
+        /// with a later one to that node. Nothing but speed depends on that.
         may_wait: bool,
     },
     /// Make the log durable: [`Node::log_work`] has the work. Then send [`Input::DiskDone`].

@@ -61,6 +61,7 @@ mod io;
 mod memory;
 mod merges;
 mod open;
+mod pairs;
 mod recovery;
 mod replicas;
 mod snapshots;
@@ -87,6 +88,7 @@ pub use self::compare::{DAMAGED, Difference, DigestRead};
 use self::elections::Elections;
 use self::ends::Ends;
 pub use self::io::{Input, Output};
+use self::pairs::Pairs;
 use self::replicas::Replicas;
 use self::time::Questions;
 pub use self::time::{TIME, ask_time, told_time};
@@ -129,6 +131,7 @@ pub struct Node {
     calls: Calls,
     commits: Commits,
     ends: Ends,
+    pairs: Pairs,
     comparison: Comparison,
     suspects: Suspects,
     waker: Waker,
@@ -316,6 +319,7 @@ impl Node {
                 || self.follow_ends(out)
                 || self.erase_strays(out))
         {}
+        self.serve_partner_first(out);
         self.write_log(out);
         self.collect();
         self.note_timeouts();
@@ -413,11 +417,12 @@ impl Node {
                 groups.push(*group);
             }
         }
-        if !groups.is_empty() {
+        let new = (!groups.is_empty()).then_some(ticket);
+        if new.is_some() {
             self.next_ticket += 1;
             self.writes.push_back(PendingWrite { ticket, work: self.engine.log_write(), groups });
-            out.push(Output::Disk { ticket });
         }
+        self.write_together(new, out);
     }
 
     fn disk_done(&mut self, ticket: u64, result: Result<(), String>, out: &mut Vec<Output>) {
@@ -501,6 +506,11 @@ impl Node {
         }
     }
 
+    /// As [`Node::set_members_version`], for all groups.
+    pub fn set_all_members_version(&mut self, version: u64) {
+        self.replicas.iter_mut().for_each(|(_, replica)| replica.set_members_version(version));
+    }
+
     /// Returns when [`Input::Timer`] is due next; none if no timeout is running.
     pub fn next_deadline(&self) -> Option<Ticks> {
         if self.failure.is_some() {
@@ -512,6 +522,7 @@ impl Node {
             self.calls.next_deadline(),
             self.commits.next_deadline(),
             self.ends.next_deadline(),
+            self.pairs.next_deadline(),
             self.compare_deadline(),
         ];
         own.into_iter().flatten().min()

@@ -30,6 +30,7 @@ use super::commits::Commits;
 use super::compare::{Comparison, Suspects};
 use super::elections::Elections;
 use super::ends::Ends;
+use super::pairs::Pairs;
 use super::replicas::Replicas;
 use super::time::Questions;
 use crate::error::Error;
@@ -84,6 +85,7 @@ impl Node {
             calls: Calls::new(options.seed),
             commits: Commits::default(),
             ends: Ends::new(postpone_ticks),
+            pairs: Pairs::new(postpone_ticks / 2),
             comparison: Comparison::new(options.seed, compare_ticks, now),
             suspects: Suspects::default(),
             waker: Waker::noop().clone(),

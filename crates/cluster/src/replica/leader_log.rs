@@ -38,7 +38,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{Term, Ticks};
 use storage::memtable::Collected;
-use storage::sync::{AtomicBool, AtomicU64, Condvar, Mutex, Ordering, lock, wait};
+use storage::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, lock, wait};
 use storage::wal::Lsn;
 use storage::{BulkTables, Engine, Error, Result};
 use transaction::record::Records;
@@ -97,6 +97,8 @@ struct LogState {
     keep_from: Timestamp,
     flushes: Flushes,
     reads: Reads,
+    /// Number of threads that wait for a change.
+    sleepers: usize,
     failure: Option<String>,
 }
 
@@ -364,18 +366,32 @@ impl LeaderLog {
     pub(super) fn was_applied(&self) {
         let mut state = lock(&self.state);
         state.applied += 1;
-        state.settle();
-        drop(state);
-        self.changed.notify_all();
+        self.settle(state);
     }
 
     /// Records the time that the cluster has reached.
     pub(super) fn set_time(&self, time: Timestamp) {
         let mut state = lock(&self.state);
         state.time = state.time.max(time);
+        self.settle(state);
+    }
+
+    /// Confirms what can be, and wakes the threads that wait for that.
+    fn settle(&self, mut state: MutexGuard<'_, LogState>) {
         state.settle();
+        let has_sleepers = state.sleepers > 0;
         drop(state);
-        self.changed.notify_all();
+        // This is a system call even if there are none, and those of a server are tasks.
+        if has_sleepers {
+            self.changed.notify_all();
+        }
+    }
+
+    fn sleep<'s>(&self, mut state: MutexGuard<'s, LogState>) -> MutexGuard<'s, LogState> {
+        state.sleepers += 1;
+        state = wait(&self.changed, state);
+        state.sleepers -= 1;
+        state
     }
 
     /// Returns the time that the cluster has to reach before everything proposed is confirmed;
@@ -467,7 +483,7 @@ impl CommitLog for LeaderLog {
         let mut state = lock(&self.state);
         while state.confirmed < position.0 {
             state.check()?;
-            state = wait(&self.changed, state);
+            state = self.sleep(state);
         }
         drop(state);
         on_confirmed();
@@ -561,7 +577,7 @@ impl CommitLog for LeaderLog {
                 return Err(error);
             }
             state.check()?;
-            state = wait(&self.changed, state);
+            state = self.sleep(state);
         }
         Ok(false)
     }

@@ -19,9 +19,11 @@ pub(crate) struct Nodes {
     pub(crate) now: u64,
     pub(crate) found: Vec<Difference>,
     pub(crate) replies: BTreeMap<u64, Response>,
-    /// Number of writes of logs, and of messages that could not wait.
-    pub(crate) writes: usize,
-    pub(crate) urgent: usize,
+    /// For each node: the number of writes of its log, and of messages to it that could not wait.
+    pub(crate) writes: Vec<usize>,
+    pub(crate) urgent: Vec<usize>,
+    /// Loses messages: by the node that gets one, and whether it may wait.
+    pub(crate) loses: Box<dyn Fn(usize, bool) -> bool>,
 }
 
 impl Nodes {
@@ -33,7 +35,9 @@ impl Nodes {
             Node::open(Arc::new(SimDisk::new()), Path::new("node"), options, Ticks(0)).unwrap()
         };
         let (nodes, replies) = (members.iter().map(open).collect(), BTreeMap::new());
-        let mut nodes = Nodes { nodes, now: 0, found: Vec::new(), replies, writes: 0, urgent: 0 };
+        let (writes, urgent) = (vec![0; members.len()], vec![0; members.len()]);
+        let loses = Box::new(|_, _| false);
+        let mut nodes = Nodes { nodes, now: 0, found: Vec::new(), replies, writes, urgent, loses };
         nodes.run(10_000);
         nodes
     }
@@ -67,12 +71,13 @@ impl Nodes {
             for output in out.drain(..) {
                 match output {
                     Output::Send { group, to, bytes, may_wait } => {
-                        self.urgent += usize::from(!may_wait);
+                        let to = to.0 as usize - 1;
+                        self.urgent[to] += usize::from(!may_wait);
                         let message = Input::Message { group, from: self.nodes[at].id(), bytes };
-                        inputs.push_back((to.0 as usize - 1, message));
+                        inputs.extend((!(self.loses)(to, may_wait)).then_some((to, message)));
                     }
                     Output::Disk { ticket } => {
-                        self.writes += 1;
+                        self.writes[at] += 1;
                         inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));
                     }
                     Output::Difference(found) => self.found.push(found),
@@ -81,6 +86,12 @@ impl Nodes {
                 }
             }
         }
+    }
+
+    /// Begins to count writes and messages anew.
+    pub(crate) fn count_anew(&mut self) {
+        self.writes.fill(0);
+        self.urgent.fill(0);
     }
 
     /// Returns the node that leads the first group.

@@ -25,6 +25,23 @@ impl Replica {
         request: Request,
         out: &mut Vec<Output>,
     ) {
+        // A transaction that has read has a fresh timestamp. For any other, the group with the
+        // record has to ask.
+        let needs_time = match &request {
+            Request::Commit(commit) => commit.is_blind,
+            Request::Promise(part) => part.is_blind && !part.promised.is_empty(),
+            _ => false,
+        };
+        self.admit(id, request, needs_time, out);
+    }
+
+    /// Handles a promise once the time has come, whether it needs that or not.
+    pub(crate) fn request_with_time(&mut self, id: u64, request: Request, out: &mut Vec<Output>) {
+        self.admit(id, request, true, out);
+        self.settle(out);
+    }
+
+    fn admit(&mut self, id: u64, request: Request, needs_time: bool, out: &mut Vec<Output>) {
         if self.raft.role() != Role::Leader {
             let response = self.not_leader();
             return out.push(Output::Reply { id, response });
@@ -46,14 +63,7 @@ impl Replica {
         if self.leading.is_none() {
             return self.queue.push_back((id, request));
         }
-        // A transaction that has read has a fresh timestamp. For any other, the group with the
-        // record has to ask.
-        let is_late = match &request {
-            Request::Commit(commit) => commit.is_blind,
-            Request::Promise(part) => part.is_blind && !part.promised.is_empty(),
-            _ => false,
-        };
-        if is_late && self.group != FIRST_GROUP {
+        if needs_time && self.group != FIRST_GROUP {
             return self.wait_for_time(id, request);
         }
         self.order_at(id, request, out);
