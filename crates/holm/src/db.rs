@@ -642,6 +642,8 @@ impl Inner {
             Some(_) => Past::default(),
             None => Past::of_leader(environment.clock.passed_ms()),
         };
+        // A replica's engine is compacted by its node.
+        let compactions = if recovery.is_some() { compaction_threads() } else { 0 };
         Inner {
             shard,
             options,
@@ -653,7 +655,7 @@ impl Inner {
             flush_signal: Arc::default(),
             reader_signal: Arc::default(),
             scans_seen: AtomicU64::new(0),
-            compact_signals: (0..compaction_threads()).map(|_| Arc::default()).collect(),
+            compact_signals: (0..compactions).map(|_| Arc::default()).collect(),
             scrub_bytes: AtomicU64::new(0),
             scrub_from_ms: AtomicU64::new(environment.clock.passed_ms() + SCRUB_AFTER_MS),
             past: Mutex::new(past),

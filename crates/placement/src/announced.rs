@@ -29,13 +29,16 @@ use crate::view::ShardView;
 /// Takes the place of a group in these messages.
 pub const ANNOUNCED: u64 = 1;
 
-/// The first byte of a message with addresses.
+/// The first byte of a message with shards, and of one with addresses.
+const SHARDS: u8 = 1;
 const ADDRESSES: u8 = 4;
 
 /// The shards of other nodes.
 #[derive(Default)]
 pub(crate) struct Announced {
     shards: BTreeMap<u64, ShardView>,
+    /// The last list of each node, as long as it can tell nothing new: most come again and again.
+    lists: BTreeMap<NodeId, Vec<u8>>,
     /// True if something has changed since the last call of [`Announced::merge`].
     pub(crate) is_new: bool,
 }
@@ -55,7 +58,7 @@ pub fn decode_addresses(bytes: &[u8]) -> Option<Addresses> {
 
 /// Encodes the shards that this node leads.
 pub(crate) fn encode<'v>(led: impl Iterator<Item = &'v ShardView>) -> Bytes {
-    let mut out = vec![1];
+    let mut out = vec![SHARDS];
     for ShardView { group, keys, epoch, term, anchored_after, voters, .. } in led {
         for number in [*group, *epoch, *term, anchored_after.unwrap_or_default().raw()] {
             put_varint(&mut out, number);
@@ -73,7 +76,7 @@ pub(crate) fn encode<'v>(led: impl Iterator<Item = &'v ShardView>) -> Bytes {
 fn decode(bytes: &[u8], leader: NodeId) -> Result<Vec<ShardView>, Truncated> {
     let mut reader = Reader::new(bytes);
     let mut shards = Vec::new();
-    if reader.u8()? != 1 {
+    if reader.u8()? != SHARDS {
         // A newer program; this one learns of the shards by asking in vain.
         return Ok(shards);
     }
@@ -95,6 +98,10 @@ fn decode(bytes: &[u8], leader: NodeId) -> Result<Vec<ShardView>, Truncated> {
 impl Announced {
     /// Takes a message of another node.
     pub(crate) fn hear(&mut self, from: NodeId, bytes: &[u8]) {
+        if bytes.first() != Some(&SHARDS) || self.lists.get(&from).is_some_and(|it| it == bytes) {
+            return;
+        }
+        self.lists.insert(from, bytes.to_vec());
         // A message that is cut short says nothing, and another one follows.
         for shard in decode(bytes, from).unwrap_or_default() {
             let is_newer = |known: &ShardView| {
@@ -110,6 +117,7 @@ impl Announced {
 
     /// Forgets what some nodes have told: they may have been ahead of all that are left.
     pub(crate) fn forget(&mut self, nodes: &[NodeId]) {
+        self.lists.clear();
         let before = self.shards.len();
         self.shards.retain(|_, view| view.leader.is_none_or(|leader| !nodes.contains(&leader)));
         self.is_new |= self.shards.len() < before;
@@ -155,6 +163,7 @@ impl Announced {
         };
         all.retain(|view| !is_absorbed(view));
         self.shards.retain(|_, view| !is_absorbed(view));
+        self.lists.clear();
         all.dedup_by(|next, kept| next.keys.start == kept.keys.start);
         // Otherwise shards only lose keys at their end, so what begins later is known from later.
         for at in 1..all.len() {

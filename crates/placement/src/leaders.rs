@@ -52,6 +52,12 @@ pub(crate) fn led(all: &[ShardView]) -> BTreeMap<NodeId, usize> {
     led
 }
 
+/// Returns true if a node leads so many more shards than another that it should give it one.
+pub(crate) fn leads_more(led: &BTreeMap<NodeId, usize>, node: NodeId, other: NodeId) -> bool {
+    let count = |node| led.get(&node).copied().unwrap_or(0);
+    count(node) >= count(other) + 2
+}
+
 /// Returns the other voters of a group that can take it over.
 pub(crate) fn heirs(replica: &Replica, ready: Ready) -> impl Iterator<Item = NodeId> + use<> {
     let own = NodeId(node_of(replica.replica_id()).0);
@@ -106,7 +112,7 @@ pub(crate) fn leaders_to_move(
         let givers = before.values().filter(|led| **led > count(to) + 1).count();
         (count(own).saturating_sub(count(to)) / givers.max(1)).max(1)
     };
-    offers.retain(|to, _| must_give || count(own) >= count(*to) + 2);
+    offers.retain(|to, _| must_give || leads_more(&before, own, *to));
     // The next one last.
     offers.values_mut().for_each(|shards| shards.sort_unstable_by(|a, b| b.cmp(a)));
     let mut takers: Vec<_> = offers.into_iter().map(|(to, it)| (to, count(to), it)).collect();

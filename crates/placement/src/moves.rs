@@ -70,6 +70,8 @@ pub struct Placement {
     planned_at: Ticks,
     /// The shards have changed since the layout was made.
     is_stale: bool,
+    /// Their measures have.
+    has_new_usage: bool,
     started_at: Option<Ticks>,
     /// Since when this node has been busy without giving work away.
     busy_since: Option<Ticks>,
@@ -90,6 +92,7 @@ impl Placement {
             proposed: Vec::new(),
             planned_at: Ticks(0),
             is_stale: true,
+            has_new_usage: false,
             started_at: None,
             busy_since: None,
             is_new: false,
@@ -149,6 +152,7 @@ impl Placement {
     /// Sets what this node has measured.
     pub fn set_usage(&mut self, usage: Usage, now: Ticks) {
         self.busy_since = (usage.processors >= BUSY).then(|| self.busy_since.unwrap_or(now));
+        self.has_new_usage |= differs(self.facts.usage.as_ref(), Some(&usage));
         self.facts.usage = Some(usage);
     }
 
@@ -185,6 +189,8 @@ impl Placement {
         if let Some(facts) = Facts::decode(bytes) {
             // An order may be for a shard that this node leads.
             self.is_stale |= heard.facts.as_ref().is_none_or(|old| old.plans != facts.plans);
+            let before = heard.facts.as_ref().and_then(|old| old.usage.as_ref());
+            self.has_new_usage |= differs(before, facts.usage.as_ref());
             heard.facts = Some(facts);
         }
     }
@@ -207,9 +213,15 @@ impl Placement {
     ) -> Vec<(u64, Request)> {
         let led = |group: u64| node.replica(group).filter(|replica| replica.is_ready());
         let is_due = now >= self.planned_at.after(self.ticks(PLAN_MS));
-        if std::mem::take(&mut self.is_stale) || is_due {
+        let is_stale = std::mem::take(&mut self.is_stale);
+        if is_stale || is_due {
+            // Plans end with time, and with their nodes.
+            let heard = self.heard.values().flat_map(|it| &it.facts);
+            let has_plans = heard.chain([&self.facts]).any(|facts| !facts.plans.is_empty());
             self.look_at_nodes(first, addresses, now);
-            self.look_at_shards(all, |group| led(group).is_some(), now);
+            if std::mem::take(&mut self.has_new_usage) || is_stale || has_plans {
+                self.look_at_shards(all, |group| led(group).is_some(), now);
+            }
         }
         let (mut balance, mut requests) = (Vec::new(), Vec::new());
         if is_due {
@@ -229,14 +241,15 @@ impl Placement {
             balance.extend(self.balance(now));
         }
         let mut waiting = Waiting::new();
-        for group in node.groups().filter(|group| *group != FIRST_GROUP) {
-            let Some(replica) = led(group) else { continue };
+        let is_everywhere = first.members().len() <= self.layout.copies;
+        let [voters, learners] = [&first.voters, &first.learners].map(|ids| sorted(ids));
+        let others = node.replicas().filter(|(group, _)| *group != FIRST_GROUP);
+        for (group, replica) in others.filter(|(_, replica)| replica.is_ready()) {
             let config = replica.raft().current_config().1;
             if config.is_joint() || first.is_joint() {
                 continue;
             }
-            let next = if first.members().len() <= self.layout.copies {
-                let [voters, learners] = [&first.voters, &first.learners].map(|ids| sorted(ids));
+            let next = if is_everywhere {
                 next_members(replica, &voters, &learners)
             } else {
                 if is_due {
@@ -445,6 +458,11 @@ impl Placement {
             self.hold(group, plan, now);
         }
     }
+}
+
+/// Returns true if two measures of a node differ in those of its shards.
+fn differs(before: Option<&Usage>, now: Option<&Usage>) -> bool {
+    before.map(|usage| &usage.shards) != now.map(|usage| &usage.shards)
 }
 
 /// Returns the nodes of some replicas.

@@ -15,7 +15,7 @@ use raft::{Config, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
 use crate::announced::{self, Announced};
-use crate::leaders::{self, Ready, heirs, leaders_to_move, offers};
+use crate::leaders::{self, Ready, heirs, leaders_to_move, leads_more, offers};
 use crate::losses::{Unled, Weakest, weakest};
 use crate::moves::Placement;
 use crate::view::ShardView;
@@ -199,10 +199,15 @@ impl Placer {
         if now < self.balanced_at.after(placement.ticks(BALANCE_MS)) {
             return;
         }
-        let led = node.replicas().filter(|(_, replica)| replica.is_ready());
         let (own, is_unfit) = (NodeId(node.id().0), |node| placement.is_unfit(node));
+        let counts = leaders::led(&self.all);
+        let mut nodes = placement.layout().nodes.keys();
+        if !is_unfit(own) && !nodes.any(|other| leads_more(&counts, own, *other)) {
+            return;
+        }
+        let led = node.replicas().filter(|(_, replica)| replica.is_ready());
         let offers = offers(own, led, self.ready(now), placement.layout(), is_unfit);
-        for (group, to) in leaders_to_move(own, leaders::led(&self.all), offers, is_unfit(own)) {
+        for (group, to) in leaders_to_move(own, counts, offers, is_unfit(own)) {
             self.balanced_at = now;
             out.push(Action::Ask { group, request: Request::Transfer(ReplicaId(to.0)) });
         }
