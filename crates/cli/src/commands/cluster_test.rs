@@ -16,6 +16,7 @@ mod etcd;
 pub(crate) mod faults;
 mod fill;
 mod network;
+mod watches;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -121,11 +122,11 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let counts = runtime.block_on(test(&args, &directory)).inspect_err(failed)?;
     let seconds = began.elapsed().as_secs();
-    let Counts { rounds, faults, committed, aborted, unknown } = counts;
+    let Counts { rounds, faults, committed, aborted, unknown, watched } = counts;
     if context.output.is_json() {
         context.output.json(&json!({
             "rounds": rounds, "faults": faults, "committed": committed, "aborted": aborted,
-            "unknown": unknown, "seconds": seconds,
+            "unknown": unknown, "watched": watched, "seconds": seconds,
         }))?;
     } else {
         context.output.line(&pairs([
@@ -134,6 +135,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             ("committed", grouped(committed)),
             ("aborted", grouped(aborted)),
             ("outcome unknown", grouped(unknown)),
+            ("told by watches", grouped(watched)),
             ("strictly serializable", "yes".to_string()),
         ]))?;
     }

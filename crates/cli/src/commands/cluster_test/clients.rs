@@ -14,6 +14,7 @@ use holm_sim::history::{Op, Outcome, Recorder, TransactionId};
 use tokio::task::JoinHandle;
 
 use super::etcd::{Addresses, Lists};
+use super::watches::Watcher;
 use crate::exit::{Failure, Result};
 
 const CLIENTS: u64 = 8;
@@ -30,6 +31,8 @@ pub(super) struct Counts {
     pub(super) committed: u64,
     pub(super) aborted: u64,
     pub(super) unknown: u64,
+    /// Commits that watches have told of.
+    pub(super) watched: u64,
 }
 
 /// A client that runs transactions on lists, and records them.
@@ -43,6 +46,7 @@ pub(super) struct Workload {
     recorder: Arc<Recorder>,
     is_over: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<holm_client::Result<()>>>,
+    watchers: Vec<Watcher>,
 }
 
 impl Workload {
@@ -50,13 +54,19 @@ impl Workload {
         // New lists for each round, so that each history begins with empty ones.
         let [first, second] = keyspaces(round);
         let lists = [db.keyspace(&first).await?, db.keyspace(&second).await?];
-        Ok(Workload::of(|number, recorder| Client {
+        let mut watchers = Vec::new();
+        // Not in each round: with a watch, no end of a promise is postponed.
+        for keyspace in lists.iter().filter(|_| round % 2 == 1) {
+            watchers.push(Watcher::start(db, keyspace).await?);
+        }
+        let workload = Workload::of(|number, recorder| Client {
             number,
             db: db.clone(),
             lists: lists.clone(),
             random: SeededRandom::new(seed ^ number),
             recorder: recorder.clone(),
-        }))
+        });
+        Ok(Workload { watchers, ..workload })
     }
 
     /// Starts clients of the API of etcd.
@@ -87,7 +97,7 @@ impl Workload {
             })
         });
         let tasks = tasks.collect();
-        Workload { recorder, is_over, tasks }
+        Workload { recorder, is_over, tasks, watchers: Vec::new() }
     }
 
     /// Stops the clients and checks their history.
@@ -110,6 +120,9 @@ impl Workload {
             if !report.is_valid() {
                 return Err(Failure::new(format!("round {}: {report}", counts.rounds)));
             }
+        }
+        for watcher in self.watchers {
+            counts.watched += watcher.end().await?;
         }
         Ok(())
     }
@@ -197,6 +210,11 @@ impl Client {
         }
         Ok(wrote)
     }
+}
+
+/// Returns a number that the elements of one transaction share.
+pub(super) fn transaction_of(element: u64) -> u64 {
+    element / 10
 }
 
 pub(super) fn decode(value: Option<&[u8]>) -> Vec<u64> {
