@@ -1,0 +1,395 @@
+//! Requests to the writer of a database in a directory.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use holm_client::{Database, WatchFrom};
+use tempfile::TempDir;
+
+use super::*;
+use crate::access::{Access, Values};
+use crate::feed::Event;
+use crate::proto::etcdserverpb::compare::CompareResult;
+use crate::proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+};
+use crate::row::Head;
+
+async fn open() -> (TempDir, Store) {
+    let directory = tempfile::tempdir().unwrap();
+    let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+    (directory, Store::open(db).await.unwrap())
+}
+
+async fn start() -> (TempDir, Store, Writer) {
+    let (directory, store) = open().await;
+    (directory, store.clone(), Writer::start(store))
+}
+
+fn put(key: &str, lease: i64) -> Ask {
+    let (key, value) = (key.into(), b"1".to_vec());
+    Ask::Put(PutRequest { key, value, lease, ..PutRequest::default() })
+}
+
+#[tokio::test]
+async fn a_lease_ends_with_its_keys_unless_it_was_renewed() {
+    let (_directory, store, writer) = start().await;
+    let lease = |reply| match reply {
+        Ok(Reply::Lease(_, lease)) => lease,
+        other => panic!("{other:?}"),
+    };
+    let first = lease(writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await).unwrap();
+    writer.ask(Caller::Server, put("a", 7)).await.unwrap();
+    writer.ask(Caller::Server, put("b", 7)).await.unwrap();
+    writer.ask(Caller::Server, put("b", 0)).await.unwrap();
+    let renewed = lease(writer.ask(Caller::Server, Ask::Renew(7)).await).unwrap();
+    let late = Ask::Expire { id: 7, renewals: first.renewals };
+    assert_eq!(lease(writer.ask(Caller::Server, late).await), Some(renewed));
+    let due = Ask::Expire { id: 7, renewals: renewed.renewals };
+    assert_eq!(lease(writer.ask(Caller::Server, due).await), None);
+    let now = store.db.snapshot().await.unwrap();
+    assert_eq!(store.record(&now, b"a").await.unwrap(), None);
+    assert!(store.record(&now, b"b").await.unwrap().is_some());
+    assert_eq!(lease(writer.ask(Caller::Server, Ask::Renew(7)).await), None);
+}
+
+#[tokio::test]
+async fn a_lease_is_renewed_while_other_requests_wait() {
+    let (_directory, store, writer) = start().await;
+    writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+    let (jobs, _never_read) = mpsc::channel(QUEUE);
+    let stuck = Writer { jobs, ..writer.clone() };
+    for key in ["a", "b"] {
+        writer.ask(Caller::Server, put(key, 7)).await.unwrap();
+        let before = store.db.snapshot().await.unwrap();
+        let renewed = stuck.renew(Caller::Server, 7).await;
+        let Ok(Reply::Lease(revision, Some(lease))) = renewed else { panic!("{renewed:?}") };
+        assert_eq!(revision, store.head(&before).await.unwrap().revision);
+        let earlier = store.lease(&before, 7).await.unwrap().unwrap();
+        assert_eq!(lease.renewals, earlier.renewals.wrapping_add(1));
+    }
+}
+
+#[tokio::test]
+async fn leases_that_were_renewed_elsewhere_are_read_again_together() {
+    let (_directory, store, writer) = start().await;
+    let mut known = Known::default();
+    let ids = 1..=2 * i64::from(ATTEMPTS);
+    let jobs: Vec<_> = ids.clone().map(|id| job(Ask::Renew(id))).collect();
+    for ask in [|id| Ask::Grant { id, ttl: 60 }, Ask::Renew] {
+        for id in ids.clone() {
+            writer.ask(Caller::Server, ask(id)).await.unwrap();
+        }
+        let replies = decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap();
+        assert!(replies.is_some(), "it needs the lock");
+    }
+}
+
+/// Another server renewed it between the transactions that delete its keys.
+#[tokio::test]
+async fn a_lease_that_has_lost_some_keys_is_over() {
+    let (_directory, store, writer) = start().await;
+    writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+    for number in 0..12 {
+        writer.ask(Caller::Server, put(&format!("{number:0100}"), 7)).await.unwrap();
+    }
+    let revoke = [Asked { caller: Caller::Server, ask: Ask::Revoke(7) }];
+    assert!(matches!(run_locked(&store, &revoke).await.unwrap()[..], [None]));
+    let renewed = writer.ask(Caller::Server, Ask::Renew(7)).await;
+    assert!(matches!(renewed, Ok(Reply::Lease(_, None))), "{renewed:?}");
+    let refused = writer.ask(Caller::Server, put("a", 7)).await.unwrap_err();
+    assert!(refused.message().contains("lease not found"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_write_whose_client_has_given_up_is_left_out() {
+    let (_directory, store, writer) = start().await;
+    assert!(writer.ask(Caller::Server, put("a", 0)).now_or_never().is_none());
+    writer.ask(Caller::Server, put("b", 0)).await.unwrap();
+    let now = store.db.snapshot().await.unwrap();
+    assert!(store.record(&now, b"a").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn the_rows_of_compacted_revisions_go_in_several_transactions() {
+    let (_directory, store, writer) = start().await;
+    for _ in 0..30 {
+        writer.ask(Caller::Server, put("a", 0)).await.unwrap();
+    }
+    store.forget_rows_before(25, 7).await.unwrap();
+    let now = store.db.snapshot().await.unwrap();
+    let rows = now.scan(&store.revisions, crate::store::revisions_between(1, 100));
+    assert_eq!(rows.collect().await.unwrap().len(), 31 - 24);
+}
+
+/// Clients may still renew it at the server that it is from.
+#[tokio::test]
+async fn an_imported_lease_ends_only_after_a_change() {
+    let (_directory, store, writer) = start().await;
+    writer.ask(Caller::Server, put("a", 0)).await.unwrap();
+    let granted = writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await;
+    let Ok(Reply::Lease(_, Some(lease))) = granted else { panic!("{granted:?}") };
+    let now = store.db.snapshot().await.unwrap();
+    let head = Head { imported: 2, ..store.head(&now).await.unwrap() };
+    let row = crate::store::write(&head).unwrap();
+    store.db.put(&store.revisions, typed::encode(&HEAD), row).await.unwrap();
+    let due = || Ask::Expire { id: 7, renewals: lease.renewals };
+    let left = async || match writer.ask(Caller::Server, due()).await {
+        Ok(Reply::Lease(_, left)) => left,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(left().await, Some(lease));
+    writer.ask(Caller::Server, put("a", 0)).await.unwrap();
+    assert_eq!(left().await, None);
+}
+
+/// Deleting a range took three times its size of memory.
+#[tokio::test]
+async fn a_deletion_keeps_no_values_that_it_does_not_return() {
+    let (_directory, store) = open().await;
+    let put = PutRequest { key: "a".into(), value: vec![7; 5000], ..PutRequest::default() };
+    Writer::start(store.clone()).ask(Caller::Server, Ask::Put(put)).await.unwrap();
+    for prev_kv in [false, true] {
+        let delete = DeleteRangeRequest { key: vec![0], range_end: vec![0], prev_kv };
+        let asked = Asked { caller: Caller::Server, ask: Ask::Delete(delete) };
+        let (mut known, mut wanted) = (Known::default(), Wanted::default());
+        let Ok(mut turn) = Turn::begin(&store, known.draft(&mut wanted)).await else {
+            panic!("it does not begin")
+        };
+        assert!(turn.answer(&asked).await.is_ok());
+        drop(turn);
+        let range = wanted.ranges[0].clone();
+        known.read(&store, wanted).await.unwrap();
+        let rows = known.draft(&mut Wanted::default()).scan(range).await.unwrap();
+        assert_eq!(rows[0].1.len() > 5000, prev_kv);
+    }
+}
+
+/// A range holds as long as nothing has changed.
+#[tokio::test]
+async fn a_range_is_read_again_after_a_change() {
+    let (_directory, store, writer) = start().await;
+    let mut known = Known::default();
+    let all = || (Place::Rows, holm_client::KeyRange::all(), Values::Needed);
+    let count = async |known: &Known| {
+        let mut wanted = Wanted::default();
+        let rows = known.draft(&mut wanted).scan(all()).await.unwrap().len();
+        (wanted.len() == 0).then_some(rows)
+    };
+    let range = || Wanted { rows: Vec::new(), ranges: vec![all()] };
+    known.read(&store, range()).await.unwrap();
+    assert_eq!(count(&known).await, Some(0));
+    writer.ask(Caller::Server, put("a", 0)).await.unwrap();
+    let rows = vec![(Place::Revisions, typed::encode(&HEAD))];
+    known.read(&store, Wanted { rows, ranges: Vec::new() }).await.unwrap();
+    assert_eq!(count(&known).await, None);
+    known.read(&store, range()).await.unwrap();
+    assert_eq!(count(&known).await, Some(1));
+}
+
+fn op(request: request_op::Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+fn job(ask: Ask) -> Job {
+    Job { asked: Asked { caller: Caller::Server, ask }, reply: oneshot::channel().0 }
+}
+
+/// Carries out requests with nothing known, as after a restart; returns how often it read.
+async fn reads(store: &Store, asks: Vec<Ask>) -> usize {
+    let (jobs, mut known) = (asks.into_iter().map(job).collect::<Vec<_>>(), Known::default());
+    let replies = decide(store, Queue::All, &mut known, &jobs, 0).await.unwrap().unwrap();
+    assert!(replies.iter().all(|reply| matches!(reply, Some(Ok(_)))), "{replies:?}");
+    known.reads
+}
+
+#[tokio::test]
+async fn all_that_requests_lack_is_read_together() {
+    let (_directory, store, writer) = start().await;
+    for lease in 1..=20 {
+        writer.ask(Caller::Server, Ask::Grant { id: lease, ttl: 60 }).await.unwrap();
+        let keys: Vec<String> = (0..20).map(|key| format!("k{lease:02}-{key}")).collect();
+        let puts = keys.iter().map(|key| writer.ask(Caller::Server, put(key, lease)));
+        join_all(puts).await.into_iter().for_each(|reply| drop(reply.unwrap()));
+    }
+    // The lease, and its keys.
+    assert_eq!(reads(&store, vec![Ask::Revoke(1)]).await, 2);
+    assert_eq!(reads(&store, (2..10).map(Ask::Revoke).collect()).await, 2);
+    let now = store.db.snapshot().await.unwrap();
+    assert_eq!(now.scan(&store.rows, ..).collect().await.unwrap().len(), 11 * 20);
+    let range = |number: i32| {
+        let (key, range_end) = (format!("k{number}").into(), format!("k{number}-5").into());
+        op(request_op::Request::RequestRange(RangeRequest { key, range_end, ..Default::default() }))
+    };
+    let txn = |number: i32| TxnRequest {
+        compare: (10..20)
+            .map(|other| Compare {
+                key: format!("k{other}").into(),
+                range_end: format!("k{other}-{number}").into(),
+                result: CompareResult::Greater.into(),
+                ..Compare::default()
+            })
+            .collect(),
+        success: vec![range(number), range(number + 1)],
+        failure: Vec::new(),
+    };
+    let inner = |number| op(request_op::Request::RequestTxn(txn(number)));
+    let outer = TxnRequest { success: (11..15).map(inner).collect(), ..txn(10) };
+    // The keys, what is compared, here and inside, and the ranges.
+    assert!(reads(&store, vec![Ask::Txn(outer), Ask::Txn(txn(16))]).await <= 4);
+}
+
+#[tokio::test]
+async fn a_lease_ends_with_more_keys_than_a_transaction_can_have() {
+    let (_directory, store, writer) = start().await;
+    let granted = writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await;
+    let Ok(Reply::Lease(_, Some(lease))) = granted else { panic!("{granted:?}") };
+    let puts = (0..40).map(|number| {
+        let key = format!("{number:0100}");
+        writer.ask(Caller::Server, put(&key, 7))
+    });
+    join_all(puts).await.into_iter().for_each(|reply| drop(reply.unwrap()));
+    let before = store.head(&store.db.snapshot().await.unwrap()).await.unwrap().revision;
+    let due = Ask::Expire { id: 7, renewals: lease.renewals };
+    // It comes too late, although the lease has not ended in the first transaction.
+    let asks = [due, Ask::Renew(7)].map(|ask| writer.ask(Caller::Server, ask));
+    for reply in join_all(asks).await {
+        assert!(matches!(reply, Ok(Reply::Lease(_, None))), "{reply:?}");
+    }
+    let now = store.db.snapshot().await.unwrap();
+    for keyspace in [&store.rows, &store.attached, &store.leases] {
+        assert_eq!(now.scan(keyspace, ..).try_next().await.unwrap(), None);
+    }
+    // Each transaction has a revision.
+    assert_eq!(store.head(&now).await.unwrap().revision, before + 4);
+}
+
+#[tokio::test]
+async fn a_node_with_a_new_id_is_listed_once() {
+    let (_directory, store) = open().await;
+    for id in [0, 1, 1] {
+        let (name, url) = (format!("holm-{id}"), "http://a:2379".to_string());
+        let member = crate::Member { id, name, peer: url.clone(), client: url };
+        store.join(&member).await.unwrap();
+    }
+    let nodes = store.nodes(&store.db.snapshot().await.unwrap()).await.unwrap();
+    assert_eq!(nodes.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), [1]);
+}
+
+/// More deletions than are listed with their revisions still reach watches.
+#[tokio::test]
+async fn many_deletions_have_one_revision() {
+    const KEYS: usize = 600;
+    let (_directory, store, writer) = start().await;
+    let puts = (0..KEYS).map(|number| writer.ask(Caller::Server, put(&format!("k{number}"), 0)));
+    join_all(puts).await.into_iter().for_each(|reply| drop(reply.unwrap()));
+    let mut watch = store.db.watch(&store.rows, .., WatchFrom::Now).await.unwrap();
+    let all = DeleteRangeRequest { key: vec![0], range_end: vec![0], prev_kv: false };
+    let Reply::Delete(done) = writer.ask(Caller::Server, Ask::Delete(all)).await.unwrap() else {
+        panic!()
+    };
+    assert_eq!(done.deleted, KEYS as i64);
+    let commit = store.commit(watch.next_change().await.unwrap()).await.unwrap().unwrap();
+    assert_eq!(commit.events.len(), KEYS);
+    let revision = done.header.unwrap().revision;
+    let is_it = |event: &Event| event.is_delete && event.row.mod_revision == revision;
+    assert!(commit.events.iter().all(is_it));
+}
+
+/// Requests that share a transaction have revisions of their own, and each can be read.
+#[tokio::test]
+async fn the_past_has_every_revision_of_a_shared_transaction() {
+    let (_directory, store, writer) = start().await;
+    let key = |number: usize| format!("k{:02}", number % 40);
+    let asks = (0..160).map(|number| {
+        let writer = &writer;
+        async move {
+            let key = key(number);
+            if number % 5 < 4 {
+                let Reply::Put(done) = writer.ask(Caller::Server, put(&key, 0)).await.unwrap()
+                else {
+                    panic!()
+                };
+                return Some((done.header.unwrap().revision, key, true));
+            }
+            let delete = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
+            let reply = writer.ask(Caller::Server, Ask::Delete(delete)).await.unwrap();
+            let Reply::Delete(done) = reply else { panic!("{reply:?}") };
+            (done.deleted > 0).then(|| (done.header.unwrap().revision, key, false))
+        }
+    });
+    let mut changes: Vec<_> = join_all(asks).await.into_iter().flatten().collect();
+    changes.sort();
+    let now = store.db.snapshot().await.unwrap();
+    let (first, revisions, _) = store.transaction_of(&now, 30).await.unwrap().unwrap();
+    assert!(revisions.last > first + 3, "the requests shared no transaction");
+    let head = store.head(&now).await.unwrap();
+    let mut there = BTreeSet::new();
+    for (revision, key, is_put) in changes {
+        if is_put {
+            there.insert(key)
+        } else {
+            there.remove(&key)
+        };
+        let all =
+            RangeRequest { key: vec![0], range_end: vec![0], revision, ..RangeRequest::default() };
+        let found = store.range(&now, head, &all).await.unwrap();
+        let keys = found.kvs.into_iter().map(|row| String::from_utf8(row.key).unwrap());
+        assert_eq!(keys.collect::<BTreeSet<_>>(), there, "at {revision}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn several_servers_give_each_revision_once() {
+    const EACH: usize = 60;
+    let (_directory, store) = open().await;
+    let writers = [0, 1, 2].map(|_| Writer::start(store.clone()));
+    let mut tasks = Vec::new();
+    for (server, writer) in writers.into_iter().enumerate() {
+        for client in 0..4 {
+            let writer = writer.clone();
+            tasks.push(tokio::spawn(async move {
+                let mut revisions = Vec::new();
+                for number in 0..EACH {
+                    // Some keys are the same for all, and some requests are over ranges.
+                    let key = match number % 4 {
+                        0 => "all".to_string(),
+                        _ => format!("{server}-{client}-{number}"),
+                    };
+                    let reply = match number % 10 {
+                        9 => {
+                            let (key, end) = (key.clone().into_bytes(), format!("{key}x"));
+                            let delete =
+                                DeleteRangeRequest { key, range_end: end.into(), prev_kv: true };
+                            writer
+                                .ask(
+                                    Caller::Server,
+                                    put(&format!("{server}-{client}-{number}y"), 0),
+                                )
+                                .await
+                                .unwrap();
+                            writer.ask(Caller::Server, Ask::Delete(delete)).await.unwrap();
+                            continue;
+                        }
+                        _ => writer.ask(Caller::Server, put(&key, 0)).await.unwrap(),
+                    };
+                    let Reply::Put(done) = reply else { panic!("{reply:?}") };
+                    revisions.push(done.header.unwrap().revision);
+                }
+                assert!(revisions.is_sorted());
+                revisions
+            }));
+        }
+    }
+    let mut all = Vec::new();
+    for task in tasks {
+        all.extend(task.await.unwrap());
+    }
+    let different: BTreeSet<i64> = all.iter().copied().collect();
+    assert_eq!(different.len(), all.len(), "a revision was given twice");
+    let now = store.db.snapshot().await.unwrap();
+    assert!(store.head(&now).await.unwrap().revision >= *different.last().unwrap());
+    // The shared key has one version for each put.
+    let shared = store.record(&now, b"all").await.unwrap().unwrap();
+    assert!(shared.version > 0 && shared.create < shared.modified);
+}
