@@ -112,7 +112,8 @@ impl Service {
         };
         let source = Source { db: self.db.clone(), keyspace, range, shards };
         let watch = source.open(after)?;
-        let begin = watch.position();
+        // The watch may be further, but that has to be confirmed like any position without changes.
+        let begin = after.unwrap_or_else(|| watch.position());
         let mut progress = tokio::time::interval(progress_every);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Changes {
