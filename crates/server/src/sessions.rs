@@ -206,8 +206,8 @@ impl Sessions {
                     return Err(Error::Finished);
                 }
                 match session.kept {
-                    Kept::Over if !(call.may_reuse_id && call.anew) => return Err(Error::Finished),
-                    Kept::Busy(_) if !call.anew => {
+                    Kept::Over if !call.may_reuse_id => return Err(Error::Finished),
+                    Kept::Busy(_) if !(call.anew || call.may_reuse_id) => {
                         let what = "two calls lock keys for one transaction: let them do so one \
                                     after the other";
                         return Err(Error::Invalid(what.into()));

@@ -27,6 +27,10 @@ use crate::keyspace::Keyspace;
 use crate::scan::Scan;
 use crate::transaction::Settings;
 
+/// How often a lock call under a name of the program is repeated after a late call or rollback of
+/// an earlier attempt has ended it.
+const OVERTAKEN_MAX: usize = 5;
+
 /// How often a commit in several shards is sent under a new name, after it was given up for an
 /// older transaction. Each time there is one fewer of those.
 const GIVEN_UP_MAX: u32 = 64;
@@ -319,7 +323,15 @@ impl Transaction {
         let mut request = self.lock_request(id, read_ts, key)?;
         let all = self.locked.iter().map(|key| self.keys_to_wire(key));
         let all = all.collect::<Result<Vec<v1::Keys>>>()?;
-        let answer = remote.lock_keys(&mut request, all, &|| self.own_keys()).await;
+        let mut repeats = 0..if request.may_reuse_id { OVERTAKEN_MAX } else { 0 };
+        let answer = loop {
+            match remote.lock_keys(&mut request, all.clone(), &|| self.own_keys()).await {
+                Err(Error::Finished) if repeats.next().is_some() => {
+                    (request.keys, request.anew) = (all.clone(), true);
+                }
+                answer => break answer,
+            }
+        };
         self.lock_calls = request.number;
         let v1::LockKeysResponse { read_ts, values } = answer?;
         let read_ts = remote.heard(read_ts);
