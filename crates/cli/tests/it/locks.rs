@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holm_client::{Admin, Batch, Conflict, Database, Error, Keyspace, Transaction};
+use holm_client::{Admin, Batch, Conflict, Database, Error, Keyspace, Outcome, Transaction, TxnId};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::bed::Bed;
@@ -294,6 +294,35 @@ fn operations_in_one_shard_give_way_in_a_deadlock_over_several() {
         });
         ended.await.expect("before the client gives its call up");
         assert!(admin.deadlocks().await.unwrap().len() > before);
+    });
+}
+
+/// The same for a commit whose name is the program's, which stays usable.
+#[test]
+fn a_named_commit_gives_way_in_a_deadlock_over_several_shards() {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
+        let mut second = holding(&db, &keys, "b").await;
+        let mut third = holding(&db, &keys, "r").await;
+        let start = db.put(&keys, "c", "later").await.unwrap();
+        let id = TxnId { start, home: 7, nonce: 1 };
+        let mut named = db.transaction().id(id).begin();
+        named.get_for_update(&keys, "a").await.unwrap();
+        ["a", "b"].into_iter().for_each(|key| named.put(&keys, key, "1").unwrap());
+        let named = tokio::spawn(named.commit());
+        until_waiting(&admin, 1, &named).await;
+        let second = async {
+            second.get_for_update(&keys, "r").await.unwrap();
+            second.rollback().await;
+        };
+        let third = async {
+            third.get_for_update(&keys, "a").await.unwrap();
+            third.rollback().await;
+        };
+        let ended = tokio::time::timeout(Duration::from_secs(8), async {
+            tokio::join!(second, third, named).2.unwrap().unwrap()
+        });
+        let ts = ended.await.expect("before the client gives its call up");
+        assert_eq!(db.outcome(id).await.unwrap(), Some(Outcome::Committed(ts)));
     });
 }
 

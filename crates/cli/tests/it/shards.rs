@@ -473,10 +473,12 @@ fn a_watch_reaches_over_shards_that_begin_in_another_keyspace() {
             let db = Database::open(&node.url()).await.unwrap();
             let other = db.keyspace("other").await.unwrap();
             let mut watch = db.watch(&other, .., WatchFrom::Now).await.unwrap();
+            let mut empty = db.watch(&other, "m".."m", WatchFrom::Now).await.unwrap();
             // The shard with the lower keys is quiet, and has to say that nothing came before.
             let ts = db.put(&other, "z", "1").await.unwrap();
             let change = tokio::time::timeout(PATIENCE, watch.next_change()).await;
             assert_eq!(change.expect("it arrives").unwrap().ts, ts);
+            assert_eq!(empty.next_change_until(ts).await.unwrap(), None);
         });
     }
 }
