@@ -100,6 +100,21 @@ async fn a_watch_beyond_the_limit_is_refused_for_good_and_names_it() {
     client.watch(watch()).await.unwrap();
 }
 
+/// A leader that had been deposed skipped the commits of the next one there.
+#[tokio::test]
+async fn the_first_position_of_a_resumed_watch_is_the_one_that_it_was_given() {
+    let world = World::new().await;
+    let mut client = world.client.clone();
+    let after = client.commit(world.put("a", "1")).await.unwrap().into_inner().commit_ts;
+    let later = client.commit(world.put("a", "2")).await.unwrap().into_inner().commit_ts;
+    let range = Some(KeyRange { start: "b".into(), end: None });
+    let asked = WatchRequest { keyspace: "k".into(), range, after, ..Default::default() };
+    let mut watch = client.watch(asked).await.unwrap().into_inner();
+    for ts in [after, later] {
+        assert_eq!(watch.message().await.unwrap().unwrap().ts, ts);
+    }
+}
+
 #[tokio::test]
 async fn its_keeper_looks_after_it_from_afar() {
     let world = World::new().await;
