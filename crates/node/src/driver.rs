@@ -11,6 +11,7 @@
 //! afterwards: one message to each node, one write.
 
 mod members;
+mod order;
 mod pace;
 mod quiet;
 mod telling;
@@ -154,6 +155,12 @@ impl Driver {
             self.node.learn_time(shared.take_reached());
             for event in events.drain(..) {
                 self.take(event, now);
+            }
+            let heartbeats = order::take_heartbeats(&mut self.inputs);
+            if !heartbeats.is_empty() {
+                self.step(now);
+                self.carry_out(now);
+                self.inputs.extend(heartbeats);
             }
             // Transactions wake this thread to have their commits replicated.
             self.inputs.push(Input::Timer);
