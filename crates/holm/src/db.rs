@@ -693,7 +693,9 @@ impl Inner {
     /// Returns the wall time for a commit's timestamp, in milliseconds.
     pub(crate) fn stamp_ms(&self) -> u64 {
         if self.takes_time {
-            return self.time.load(Ordering::Relaxed) + self.environment.clock.passed_ms();
+            // Timestamps that are ahead, as after an election, have to wait for the clock.
+            let clock = &self.environment.clock;
+            return (self.time.load(Ordering::Relaxed) + clock.passed_ms()).min(clock.wall_ms());
         }
         self.clock.stamp_ms(self.shard.visible())
     }

@@ -204,3 +204,31 @@ impl Db {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use env::{ManualClock, SimDisk};
+
+    use super::*;
+
+    /// They stayed ahead, which the first shard took for a clock that was set back.
+    #[test]
+    fn the_commits_of_a_shard_follow_the_time_of_the_cluster_up_to_the_clock() {
+        let clock = ManualClock::new(50_000);
+        let environment = Environment {
+            disk: Arc::new(SimDisk::new()),
+            clock: Arc::new(clock.clone()),
+            seed: 1,
+            has_background: false,
+        };
+        let whole = Options::new().open_in(environment.clone(), "db").unwrap();
+        let db = Db::of_shard(whole.inner().shard.clone(), Options::new(), environment);
+        let stamp_after = |told_ms| {
+            db.learn_time(Timestamp::from_parts(told_ms, 0));
+            clock.advance(100);
+            db.inner().stamp_ms()
+        };
+        assert_eq!(stamp_after(49_000), 49_100);
+        assert_eq!(stamp_after(53_000), 50_200);
+    }
+}
