@@ -483,6 +483,27 @@ fn a_watch_reaches_over_shards_that_begin_in_another_keyspace() {
     }
 }
 
+/// It was dated back to its read, and a backup of the time between lost the rows of the keyspace.
+#[test]
+fn a_commit_is_later_than_the_keyspaces_that_it_writes_to() {
+    in_steady_shards(&["h", "q"], async |db, keys, _| {
+        for is_wide in [false, true] {
+            let mut txn = db.begin();
+            txn.get(&keys, "z").await.unwrap();
+            // Under a name that is as old as the read.
+            txn.get_for_update(&keys, "y").await.unwrap();
+            let read_ts = txn.read_timestamp().await.unwrap();
+            let new = db.keyspace(&format!("new-{}", read_ts.raw())).await.unwrap();
+            txn.put(&new, "a", "1").unwrap();
+            if is_wide {
+                txn.put(&keys, "i", "1").unwrap();
+            }
+            let created = db.created(&new).await.unwrap().unwrap();
+            assert!(commit(txn).await.unwrap() > created);
+        }
+    });
+}
+
 /// It stayed behind, until the watermark had passed it and no client could resume there.
 #[test]
 fn the_position_of_a_watch_in_an_idle_shard_follows_the_cluster() {

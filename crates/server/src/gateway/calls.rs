@@ -240,6 +240,7 @@ impl Database for Gateway {
             writes.iter().map(|write| (&**keyspace, &write.key[..]))
         });
         let shards = self.touched(&asked.reads, written.collect()).await?.all()?;
+        self.keep_up_to_date(&shards, &head, &asked).await?;
         match shards[..] {
             // A shard takes the rows of lifetimes as part of such a commit only.
             [shard]

@@ -223,7 +223,7 @@ impl Gateway {
             }
             })?;
         let id = KeyspaceId(found.into_inner().id);
-        self.names.insert(LIFETIMES, id);
+        self.names.insert(LIFETIMES, id, self.now(&Head::default()).await?);
         Ok(id)
     }
 

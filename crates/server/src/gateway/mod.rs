@@ -23,6 +23,7 @@ mod asked;
 mod calls;
 mod checks;
 mod copy;
+mod dating;
 mod execute;
 mod feeds;
 mod held;
@@ -30,16 +31,16 @@ mod lifetimes;
 mod locks;
 mod map;
 mod merged;
+mod names;
 mod one;
 mod own_copy;
 mod rows;
 mod several;
 mod waits;
 
-use std::collections::HashMap;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::vec::IntoIter;
 
 use base::{KeyspaceId, Timestamp};
@@ -50,17 +51,18 @@ use holm::Error;
 use http::header::AUTHORIZATION;
 use node::{Node, NodeId};
 use protocol::error::{from_status, in_shard, to_status};
-use protocol::{keyspaces, v1};
+use protocol::v1;
 use tokio::sync::oneshot;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status};
 
-use self::asked::{Asked, Later, Moment};
+use self::asked::{Asked, Moment};
 pub(crate) use self::copy::copy_to;
 pub(crate) use self::lifetimes::Ending;
 pub(crate) use self::locks::Lockers;
 use self::map::Map;
 pub(crate) use self::map::{At, Shard};
+pub(crate) use self::names::Names;
 pub(crate) use self::own_copy::{OpenCopy, OwnCopy};
 use crate::host::Host;
 use crate::identity::{Asks, Caller};
@@ -93,25 +95,6 @@ pub(crate) struct Led {
     place: Place,
     /// Reads at or below this timestamp give what they will always give.
     sure: AtomicU64,
-}
-
-/// The keyspaces that this node has met. A keyspace keeps its number for ever.
-#[derive(Default)]
-pub(crate) struct Names(RwLock<HashMap<String, KeyspaceId>>);
-
-impl Names {
-    fn find(&self, name: &str) -> Option<KeyspaceId> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(name).copied()
-    }
-
-    fn name_of(&self, id: KeyspaceId) -> Option<Arc<str>> {
-        let names = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        names.iter().find(|(_, known)| **known == id).map(|(name, _)| Arc::from(&**name))
-    }
-
-    fn insert(&self, name: &str, id: KeyspaceId) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(name.to_string(), id);
-    }
 }
 
 /// What comes with a message: the headers of the call, and the data of its connection.
@@ -238,13 +221,6 @@ fn named(status: Status, place: Place, node: NodeId) -> Status {
         _ => return in_shard(status, place.shard),
     };
     to_status(&named)
-}
-
-fn identifier(keyspace: &v1::Keyspace) -> Answered<KeyspaceId> {
-    keyspaces::identifier(keyspace).ok_or_else(|| {
-        let what = format!("{}: this node is too old for such a keyspace", keyspace.name);
-        to_status(&Error::Invalid(what))
-    })
 }
 
 impl Gateway {
@@ -444,37 +420,6 @@ impl Gateway {
         }
         let begun = self.ask_first(head, v1::BeginRequest::default()).await?;
         Ok(Timestamp::from_raw(begun.into_inner().read_ts))
-    }
-
-    /// Returns the number of a keyspace.
-    pub(crate) async fn keyspace(&self, name: &str) -> Answered<KeyspaceId> {
-        match self.names.find(name) {
-            Some(id) => Ok(id),
-            None => self.find_keyspace(name).await,
-        }
-    }
-
-    /// Returns the name of a keyspace; `None` if there is none with this number.
-    pub(crate) async fn name_of(&self, id: KeyspaceId) -> Answered<Option<String>> {
-        if self.names.name_of(id).is_none() {
-            let asked = v1::ListKeyspacesRequest::default();
-            for keyspace in self.ask_first(&Head::default(), asked).await?.into_inner().keyspaces {
-                self.names.insert(&keyspace.name, identifier(&keyspace)?);
-            }
-        }
-        Ok(self.names.name_of(id).map(|name| name.to_string()))
-    }
-
-    /// Asks the first shard for the number of a keyspace. Boxed, because a question to a shard may
-    /// need such a number itself.
-    fn find_keyspace<'s>(&'s self, name: &'s str) -> Later<'s, Answered<KeyspaceId>> {
-        Box::pin(async move {
-            let asked = v1::OpenKeyspaceRequest { name: name.to_string(), ..Default::default() };
-            let found = self.ask_first(&Head::default(), asked).await?.into_inner();
-            let id = identifier(&found)?;
-            self.names.insert(name, id);
-            Ok(id)
-        })
     }
 }
 

@@ -1,0 +1,89 @@
+//! The names and numbers of keyspaces, which the first shard has.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use base::{KeyspaceId, Timestamp};
+use holm::Error;
+use protocol::error::to_status;
+use protocol::{keyspaces, v1};
+
+use super::asked::Later;
+use super::{Gateway, Head};
+use crate::service::Answered;
+
+/// The keyspaces that this node has met. A keyspace keeps its number for ever.
+#[derive(Default)]
+pub(crate) struct Names {
+    ids: RwLock<HashMap<String, KeyspaceId>>,
+    all_made_at: AtomicU64,
+}
+
+impl Names {
+    pub(super) fn find(&self, name: &str) -> Option<KeyspaceId> {
+        self.ids.read().unwrap_or_else(PoisonError::into_inner).get(name).copied()
+    }
+
+    pub(super) fn name_of(&self, id: KeyspaceId) -> Option<Arc<str>> {
+        let names = self.ids.read().unwrap_or_else(PoisonError::into_inner);
+        names.iter().find(|(_, known)| **known == id).map(|(name, _)| Arc::from(&**name))
+    }
+
+    /// Returns a timestamp at which all of them were there.
+    pub(super) fn all_made_at(&self) -> Timestamp {
+        Timestamp::from_raw(self.all_made_at.load(Ordering::SeqCst))
+    }
+
+    /// Adds a keyspace that was there at a timestamp.
+    pub(super) fn insert(&self, name: &str, id: KeyspaceId, made_at: Timestamp) {
+        self.all_made_at.fetch_max(made_at.raw(), Ordering::SeqCst);
+        self.ids.write().unwrap_or_else(PoisonError::into_inner).insert(name.to_string(), id);
+    }
+}
+
+fn identifier(keyspace: &v1::Keyspace) -> Answered<KeyspaceId> {
+    keyspaces::identifier(keyspace).ok_or_else(|| {
+        let what = format!("{}: this node is too old for such a keyspace", keyspace.name);
+        to_status(&Error::Invalid(what))
+    })
+}
+
+impl Gateway {
+    /// Returns the number of a keyspace.
+    pub(crate) async fn keyspace(&self, name: &str) -> Answered<KeyspaceId> {
+        match self.names.find(name) {
+            Some(id) => Ok(id),
+            None => self.find_keyspace(name).await,
+        }
+    }
+
+    /// Returns the name of a keyspace; `None` if there is none with this number.
+    pub(crate) async fn name_of(&self, id: KeyspaceId) -> Answered<Option<String>> {
+        if self.names.name_of(id).is_none() {
+            let asked = v1::ListKeyspacesRequest::default();
+            let listed = self.ask_first(&Head::default(), asked).await?.into_inner();
+            let now = self.now(&Head::default()).await?;
+            for keyspace in listed.keyspaces {
+                self.names.insert(&keyspace.name, identifier(&keyspace)?, now);
+            }
+        }
+        Ok(self.names.name_of(id).map(|name| name.to_string()))
+    }
+
+    /// Asks the first shard for the number of a keyspace. Boxed, because a question to a shard may
+    /// need such a number itself.
+    fn find_keyspace<'s>(&'s self, name: &'s str) -> Later<'s, Answered<KeyspaceId>> {
+        Box::pin(async move {
+            let asked = v1::OpenKeyspaceRequest { name: name.to_string(), ..Default::default() };
+            let found = self.ask_first(&Head::default(), asked).await?.into_inner();
+            let id = identifier(&found)?;
+            let made_at = match found.created_ts {
+                0 => self.now(&Head::default()).await?,
+                ts => Timestamp::from_raw(ts),
+            };
+            self.names.insert(name, id, made_at);
+            Ok(id)
+        })
+    }
+}
