@@ -206,14 +206,20 @@ impl Sessions {
                     return Err(Error::Finished);
                 }
                 match session.kept {
-                    Kept::Over if !call.may_reuse_id => return Err(Error::Finished),
-                    Kept::Busy(_) if !(call.anew || call.may_reuse_id) => {
+                    Kept::Over | Kept::Busy(_) if call.may_reuse_id => {
+                        // That may be an earlier attempt. The client asks for all its locks again.
+                        if !call.anew {
+                            return Err(Error::Finished);
+                        }
+                    }
+                    Kept::Over => return Err(Error::Finished),
+                    Kept::Busy(_) if !call.anew => {
                         let what = "two calls lock keys for one transaction: let them do so one \
                                     after the other";
                         return Err(Error::Invalid(what.into()));
                     }
                     // The call that works on it gets an error when it puts the transaction back.
-                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned | Kept::Over => {}
+                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned => {}
                 }
                 session.call = call.number;
                 match std::mem::replace(&mut session.kept, Kept::Busy(number)) {

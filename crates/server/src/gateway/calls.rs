@@ -240,13 +240,13 @@ impl Database for Gateway {
             writes.iter().map(|write| (&**keyspace, &write.key[..]))
         });
         let shards = self.touched(&asked.reads, written.collect()).await?.all()?;
-        self.keep_up_to_date(&shards, &head, &asked).await?;
         match shards[..] {
             // A shard takes the rows of lifetimes as part of such a commit only.
             [shard]
                 if !has_lifetimes
                     && self.records_in(shard, asked.id.as_ref(), asked.anchored)? =>
             {
+                self.date_in_one(shard, &asked).await?;
                 match asked.anchored {
                     true => self.commit_in_one(shard, &head, asked).await,
                     // Programs that know no anchors may use the name again after a deadlock.

@@ -10,39 +10,71 @@
 
 use std::time::Duration;
 
-use base::Timestamp;
-use protocol::v1::{BeginRequest, CommitRequest};
+use node::{FIRST_SHARD, WideCommit};
+use protocol::v1::{CloseRequest, CommitRequest};
 use tokio::time::timeout;
 
 use super::{At, Gateway, Head, Shard};
-use crate::service::Answered;
+use crate::route::no_leader;
+use crate::service::{Answered, Place};
 
-/// Time for which a commit waits if only the clock is the reason.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// How long a commit in several shards waits for one of them to learn the time: if a keyspace is
+/// the reason, and if only the clock is.
+const FOR_KEYSPACES: Duration = Duration::from_secs(1);
+const FOR_THE_CLOCK: Duration = Duration::from_millis(50);
 
 impl Gateway {
+    /// Prepares a commit in one shard, if this node leads it. The clock is not needed here: such a
+    /// commit gets its time from the leader.
+    pub(super) async fn date_in_one(&self, shard: &Shard, asked: &CommitRequest) -> Answered<()> {
+        match &shard.at {
+            // One that has read nothing asks for the time anyway.
+            At::Here(led) if asked.read_ts != 0 && shard.place.shard != FIRST_SHARD => {
+                led.reach(self.names.all_made_at(), &self.node).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Has one of the shards of a commit reach the present, if it would get too early a timestamp.
-    pub(super) async fn keep_up_to_date(
+    pub(super) async fn date_in_several(
         &self,
         shards: &[&Shard],
-        head: &Head,
-        asked: &CommitRequest,
+        commit: &WideCommit,
     ) -> Answered<()> {
-        // One that has read nothing asks for the time anyway.
-        if asked.read_ts == 0 || head.was_forwarded() {
+        if commit.is_blind || shards.iter().any(|shard| shard.place.shard == FIRST_SHARD) {
             return Ok(());
         }
-        let here = shards.iter().find(|shard| matches!(shard.at, At::Here(_)));
-        let Some(shard) = here.or(shards.first()) else { return Ok(()) };
-        let begun = Timestamp::from_raw(asked.read_ts.max(asked.id.map_or(0, |id| id.start)));
-        let reach = || async { self.ask(shard, &Head::default(), BeginRequest::default()).await };
+        let begun = commit.read_ts.max(commit.id.start);
         if begun < self.names.all_made_at() {
-            reach().await?;
-        } else if shards.len() > 1 && self.node.is_past(begun) {
-            // A commit in one shard gets its time from the leader there. If this shard does not
-            // answer, the commit finds out why.
-            _ = timeout(PATIENCE, reach()).await;
+            let late = |_| no_leader("a shard of the commit does not answer: ask again".into());
+            return timeout(FOR_KEYSPACES, self.pass_now(shards)).await.map_err(late)?;
+        }
+        if self.node.is_past(begun) {
+            // If the shard does not answer, the commit finds out why.
+            _ = timeout(FOR_THE_CLOCK, self.pass_now(shards)).await;
         }
         Ok(())
+    }
+
+    /// Has the nearest of some shards give only later timestamps from now on.
+    async fn pass_now(&self, shards: &[&Shard]) -> Answered<()> {
+        let distance = |shard: &&&Shard| match shard.at {
+            At::Here(_) => 0,
+            At::There(_) => 1,
+            At::Nowhere => 2,
+        };
+        let Some(nearest) = shards.iter().min_by_key(distance) else { return Ok(()) };
+        let now = self.now(&Head::default()).await?;
+        let Place { shard, epoch } = nearest.place;
+        let not_now = || no_leader(format!("no node leads shard {shard} now: ask again"));
+        match &nearest.at {
+            At::Here(led) => led.reach(now, &self.node).await,
+            At::There(leader) => {
+                let closed = leader.close(CloseRequest { shard, epoch, ts: now.raw() }).await;
+                closed.map(drop).map_err(|_| not_now())
+            }
+            At::Nowhere => Err(not_now()),
+        }
     }
 }

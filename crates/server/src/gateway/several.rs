@@ -138,6 +138,7 @@ impl Gateway {
             // An earlier request may have committed it, or be about to.
             return self.settle(head, id, named_anchor).await?.ok_or(deadlock);
         }
+        self.date_in_several(shards, &commit).await?;
         match self.drive(commit, shards).await? {
             Ok(ts) => {
                 let answer = v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
