@@ -16,8 +16,8 @@
 //! writes already.
 //!
 //! # Invariants
-//! * A write or a message is only late, as with a slow disk or network, and not for long. So nothing
-//!   but speed depends on this.
+//! * A write or a message is only late, as with a slow disk or network, and not for long. So
+//!   nothing but speed depends on this.
 
 use raft::{ReplicaId, Ticks};
 
@@ -54,8 +54,8 @@ impl Pairs {
         self.held.and(self.own.as_ref()).map(|pair| pair.until)
     }
 
-    /// Records that the only transaction has begun, with the node that leads its other group. `None`
-    /// if it has ended, or if there are more.
+    /// Records that the only transaction has begun, with the node that leads its other group.
+    /// `None` if it has ended, or if there are more.
     pub(super) fn set_partner(&mut self, partner: Option<ReplicaId>, now: Ticks) {
         let until = now.after(self.wait_ticks);
         self.own = partner.map(|partner| Pair { partner, has_entry: false, until });

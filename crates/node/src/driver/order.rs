@@ -11,8 +11,8 @@ use cluster::{CALLS, Input, TIME};
 /// With more inputs the node is busy, and one step for all of them is less work.
 const FEW: usize = 32;
 
-/// Takes the heartbeats out of some inputs, if that leaves anything. Each group gets its messages in
-/// the order in which they have come.
+/// Takes the heartbeats out of some inputs, if that leaves anything. Each group gets its messages
+/// in the order in which they have come.
 pub(super) fn take_heartbeats(inputs: &mut Vec<Input>) -> Vec<Input> {
     let is_heartbeat = |input: &Input| match input {
         Input::Message { group: TIME | CALLS, .. } => false,
