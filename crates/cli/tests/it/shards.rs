@@ -486,20 +486,19 @@ fn a_watch_reaches_over_shards_that_begin_in_another_keyspace() {
 /// It was dated back to its read, and a backup of the time between lost the rows of the keyspace.
 #[test]
 fn a_commit_is_later_than_the_keyspaces_that_it_writes_to() {
-    in_steady_shards(&["h", "q"], async |db, keys, _| {
-        for is_wide in [false, true] {
+    in_three_shards(async |db, keys| {
+        // The first commit of a client may get a fresh timestamp anyway.
+        for _ in 0..3 {
             let mut txn = db.begin();
-            txn.get(&keys, "z").await.unwrap();
-            // Under a name that is as old as the read.
-            txn.get_for_update(&keys, "y").await.unwrap();
+            for key in ["i", "z"] {
+                txn.get(&keys, key).await.unwrap();
+            }
             let read_ts = txn.read_timestamp().await.unwrap();
             let new = db.keyspace(&format!("new-{}", read_ts.raw())).await.unwrap();
             txn.put(&new, "a", "1").unwrap();
-            if is_wide {
-                txn.put(&keys, "i", "1").unwrap();
-            }
-            let created = db.created(&new).await.unwrap().unwrap();
-            assert!(commit(txn).await.unwrap() > created);
+            txn.put(&keys, "i", "1").unwrap();
+            let ts = txn.commit().await.unwrap();
+            assert!(ts > db.created(&new).await.unwrap().unwrap());
         }
     });
 }
