@@ -11,7 +11,6 @@
 //! afterwards: one message to each node, one write.
 
 mod members;
-mod order;
 mod pace;
 mod quiet;
 mod telling;
@@ -155,12 +154,6 @@ impl Driver {
             self.node.learn_time(shared.take_reached());
             for event in events.drain(..) {
                 self.take(event, now);
-            }
-            let heartbeats = order::take_heartbeats(&mut self.inputs);
-            if !heartbeats.is_empty() {
-                self.step(now);
-                self.carry_out(now);
-                self.inputs.extend(heartbeats);
             }
             // Transactions wake this thread to have their commits replicated.
             self.inputs.push(Input::Timer);

@@ -153,11 +153,6 @@ pub fn encode_message(message: &Message, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns true if a message is a heartbeat or the reply to one, without decoding it.
-pub fn is_heartbeat(message: &[u8]) -> bool {
-    matches!(message, [FORMAT_VERSION, 8 | 9, ..])
-}
-
 fn kind_of(body: &Body) -> u8 {
     match body {
         Body::PreVote { .. } => 1,
