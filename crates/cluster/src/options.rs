@@ -66,7 +66,8 @@ pub struct NodeOptions {
     /// Interval at which it compares the replicas of the groups that it leads; zero: never.
     pub compare_ticks: u64,
     /// Maximum time for which the end of a transaction in several groups waits for other entries,
-    /// if nothing waits for it. A write of the log waits half as long for the other part of one.
+    /// if nothing waits for it. A write of the log waits up to half of this time for the entry of
+    /// a transaction's other group.
     pub postpone_ticks: u64,
 }
 

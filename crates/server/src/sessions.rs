@@ -14,7 +14,8 @@
 //! A lock call may arrive after its client has moved on, because it was delayed or sent twice. It
 //! would lock keys until the lease expires, while others queue for them. The lock calls of a
 //! transaction are therefore numbered, and the server remembers the last number after the
-//! transaction has ended.
+//! transaction has ended. That does not hold for names that programs choose: their next attempt
+//! begins with the first number again.
 //!
 //! # Invariants
 //! * A transaction is either here or with the call that works on it. After the call it only comes

@@ -27,7 +27,7 @@ use crate::replica::Replica;
 use crate::request::Request;
 use crate::state::Outcome;
 
-/// For how many times the wait of an end this node sends them at once, after one was wanted.
+/// After an end was wanted, ends are sent at once for this multiple of their usual wait.
 const WANTED_WAITS: u64 = 20;
 
 /// The postponed ends of a node.
