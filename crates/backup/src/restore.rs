@@ -27,6 +27,11 @@ use crate::set::{Kind, Set, lead};
 /// The keyspace with the notes. Its prefix is reserved for keyspaces of the program itself.
 pub(crate) const NOTES: &str = "holm.restores";
 
+/// The keyspace with the revisions of the API of etcd, and the hold whose presence tells that API
+/// that the database has their past.
+const ETCD_REVISIONS: &str = "etcd-revisions";
+const ETCD_HOLD: &str = "etcd";
+
 /// Size of a transaction in bytes and rows.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ROWS: usize = 1024;
@@ -125,6 +130,9 @@ impl Backups {
         filler.set_lifetimes(&targets, lifetimes).await?;
         db.sync().await?;
         if !options.is_new {
+            if targets.values().any(|target| target.name == ETCD_REVISIONS) {
+                db.release_hold(ETCD_HOLD).await?;
+            }
             let notes = db.keyspace(NOTES).await?;
             let mut txn = db.begin();
             for target in targets.values() {

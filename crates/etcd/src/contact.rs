@@ -8,7 +8,9 @@
 //! A node that is cut off still answers pings, so its clients cannot tell it from a quiet database.
 //! Streams with the metadata `hasleader`, which the client of Go sends for the watches of
 //! Kubernetes and for renewals of leases, therefore end, and their clients go to another node.
-//! Leases do not expire meanwhile, because they cannot be renewed ([`crate::leases`]).
+//! Leases do not expire meanwhile, because they cannot be renewed ([`crate::leases`]). Nor do they
+//! while only their own shard has no leader, or while clients renew them at an etcd that they were
+//! imported from.
 //!
 //! A read is the test, and not the state of the cluster, because that asks every node, and says
 //! nothing about the shard with the revisions.
@@ -16,8 +18,10 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Request;
+
+use crate::store::Store;
 
 /// The pause between reads. Leases expire up to this much late, as those of etcd do.
 const READ_EVERY: Duration = Duration::from_millis(500);
@@ -26,7 +30,24 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// waits as long.
 const LOST_AFTER: Duration = Duration::from_secs(4);
 
-/// The newest period with contact.
+/// What a successful read has shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Renewals {
+    /// Clients can renew their leases here.
+    Here,
+    /// They cannot, or do so elsewhere.
+    NotHere,
+}
+
+/// Reads the newest revision, and a lease; `None` if the first cannot be read.
+pub(crate) async fn probe(store: Store) -> Option<Renewals> {
+    let now = store.db.snapshot().await.ok()?;
+    let head = store.head(&now).await.ok()?;
+    let has_leases = matches!(timeout(LOST_AFTER / 2, store.lease(&now, 0)).await, Ok(Ok(_)));
+    Some(if has_leases && !head.is_as_imported() { Renewals::Here } else { Renewals::NotHere })
+}
+
+/// The newest period in which leases could be renewed.
 #[derive(Clone, Copy)]
 pub(crate) struct Period {
     pub(crate) since: Instant,
@@ -43,10 +64,10 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    /// Starts to call `read`, which returns true if it has succeeded.
+    /// Starts to call `read`, which returns `None` if it has failed.
     pub(crate) fn start<F>(read: impl Fn() -> F + Send + 'static) -> Contact
     where
-        F: Future<Output = bool> + Send + 'static,
+        F: Future<Output = Option<Renewals>> + Send + 'static,
     {
         let now = Instant::now();
         let period = watch::Sender::new(Period { since: now, until: now });
@@ -55,32 +76,34 @@ impl Contact {
         contact
     }
 
-    async fn follow<F: Future<Output = bool>>(self, mut read: impl FnMut() -> F) {
-        let mut since = Instant::now();
+    async fn follow<F: Future<Output = Option<Renewals>>>(self, mut read: impl FnMut() -> F) {
+        let (mut since, mut before) = (Instant::now(), Renewals::Here);
         loop {
             let deadline = Instant::now() + LOST_AFTER;
             let mut success = std::pin::pin!(async {
                 loop {
                     sleep(READ_EVERY).await;
                     let start = Instant::now();
-                    if read().await {
-                        return start;
+                    if let Some(renewals) = read().await {
+                        return (start, renewals);
                     }
                 }
             });
-            let until = tokio::select! {
-                start = &mut success => start,
+            let (until, renewals) = tokio::select! {
+                found = &mut success => found,
                 () = sleep_until(deadline) => {
                     self.is_lost.send_replace(true);
-                    let start = success.await;
+                    let found = success.await;
                     self.is_lost.send_replace(false);
-                    start
+                    found
                 }
             };
             // Also true after the process was frozen.
-            if Instant::now() >= deadline {
+            let is_late = Instant::now() >= deadline;
+            if is_late || [before, renewals].contains(&Renewals::NotHere) {
                 since = Instant::now();
             }
+            before = renewals;
             self.period.send_replace(Period { since, until });
         }
     }

@@ -140,6 +140,8 @@ struct Ring {
     bytes: usize,
     /// All changes after this revision are here.
     after: i64,
+    /// Bytes that have come since all streams were woken.
+    unseen_bytes: usize,
 }
 
 impl Ring {
@@ -166,7 +168,7 @@ pub(crate) struct Feed {
 impl Feed {
     /// Returns a feed, and the changes that it is to [`Feed::follow`].
     pub(crate) async fn start(store: &Store) -> Result<(Feed, holm_client::Watch)> {
-        let ring = Ring { commits: VecDeque::new(), bytes: 0, after: 0 };
+        let ring = Ring { commits: VecDeque::new(), bytes: 0, after: 0, unseen_bytes: 0 };
         let (ring, news) = (Arc::new(Mutex::new(ring)), watch::Sender::new(0));
         let feed = Feed { ring, news, interests: Arc::default() };
         let watch = feed.begin_anew(store).await?;
@@ -209,7 +211,7 @@ impl Feed {
         let after = store.head(&now).await?.revision;
         let watch = store.db.watch(&store.rows, .., WatchFrom::After(now.timestamp())).await?;
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        *ring = Ring { commits: VecDeque::new(), bytes: 0, after };
+        *ring = Ring { commits: VecDeque::new(), bytes: 0, after, unseen_bytes: 0 };
         drop(ring);
         self.news.send_replace(after);
         self.interests.wake_all();
@@ -222,9 +224,15 @@ impl Feed {
         ring.bytes += commit.bytes;
         ring.commits.push_back((commit.clone(), commit.bytes));
         ring.trim();
+        ring.unseen_bytes += commit.bytes;
+        let is_much = ring.unseen_bytes > BYTES_MAX / 4;
+        if is_much {
+            ring.unseen_bytes = 0;
+        }
         drop(ring);
         self.news.send_replace(last);
-        self.interests.wake(&commit.events);
+        // Streams pass over these while they are here: in the past they may meet a compaction.
+        if is_much { self.interests.wake_all() } else { self.interests.wake(&commit.events) }
     }
 
     /// Counts what a commit holds from now on, if it is kept here.
@@ -272,6 +280,21 @@ mod tests {
     use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use crate::turn::Ask;
     use crate::writer::Writer;
+
+    #[tokio::test]
+    async fn streams_are_woken_before_changes_of_other_keys_are_given_up() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let (feed, _watch) = Feed::start(&Store::open(db).await.unwrap()).await.unwrap();
+        let wake = Arc::new(tokio::sync::Notify::new());
+        let _interest = feed.interests.add(&crate::span::Span::new(b"x", b""), &wake);
+        let woken = [2, 3].map(|last| {
+            let (events, ts) = (vec![Event::put("other")], Timestamp::ZERO);
+            feed.add(Commit { events, last, ts, bytes: BYTES_MAX / 5 });
+            futures_util::FutureExt::now_or_never(wake.notified()).is_some()
+        });
+        assert_eq!(woken, [false, true]);
+    }
 
     /// A deletion is short, but the row before it may be long.
     #[tokio::test]

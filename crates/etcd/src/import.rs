@@ -29,10 +29,8 @@ use crate::proto::mvccpb::KeyValue;
 use crate::read::user_key;
 use crate::row::{Head, Lease, Record, Revisions};
 use crate::span::{Span, row_key};
-use crate::store::{HEAD, Store, read, revisions_between, write, wrong};
-
-/// The key of the row that says where the data is from, behind those of all revisions.
-const ORIGIN: u64 = u64::MAX;
+use crate::store::{HEAD, ORIGIN, Store, read, revisions_between, write, wrong};
+use crate::turn::LEASE_MIN;
 
 /// Rows that are written in one call, and their bytes, at most.
 const ROWS_TOGETHER: usize = 1000;
@@ -254,9 +252,15 @@ impl Target<'_> {
     }
 
     /// Replaces the leases, in parts.
-    async fn write_leases(&self, leases: &BTreeMap<i64, i64>) -> Result<()> {
+    async fn write_leases(&self, mut leases: BTreeMap<i64, i64>) -> Result<()> {
         let store = &self.store;
         let now = store.db.snapshot().await?;
+        // A lease may have ended at the source since its keys were read. They must end here, too.
+        let mut attached = now.scan(&store.attached, ..);
+        while let Some(row) = attached.try_next().await? {
+            let (lease, _) = typed::decode::<(i64, Vec<u8>)>(row.key()).map_err(wrong)?;
+            leases.entry(lease).or_insert(LEASE_MIN);
+        }
         let old: BTreeMap<i64, i64> =
             store.leases(&now).await?.into_iter().map(|(id, lease)| (id, lease.ttl)).collect();
         let gone = old.keys().filter(|id| !leases.contains_key(id)).map(|id| (*id, None));
@@ -283,7 +287,7 @@ impl Target<'_> {
         leases: &BTreeMap<i64, i64>,
         cluster: Option<u64>,
     ) -> Result<Imported> {
-        self.write_leases(leases).await?;
+        self.write_leases(leases.clone()).await?;
         let store = &self.store;
         let done = loop {
             // Users may have been changed meanwhile, but no keys.

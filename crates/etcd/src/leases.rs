@@ -147,13 +147,24 @@ impl Leases {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
+    use crate::contact::Renewals;
 
     /// Returns the second in which a lease of ten seconds is over, if reads fail in these seconds.
-    async fn end_with(outage: std::ops::Range<u64>) -> u64 {
+    async fn end_with(outage: Range<u64>) -> u64 {
+        end_after(outage, None).await
+    }
+
+    /// The same if reads show something else in these seconds.
+    async fn end_after(seconds: Range<u64>, shown: Option<Renewals>) -> u64 {
         let (start, leases) = (Instant::now(), Leases::default());
         leases.set(1, Some(Lease::new(10)));
-        let read = move || std::future::ready(!outage.contains(&start.elapsed().as_secs()));
+        let read = move || {
+            let is_then = seconds.contains(&start.elapsed().as_secs());
+            std::future::ready(if is_then { shown } else { Some(Renewals::Here) })
+        };
         let mut period = Contact::start(read).period();
         period.wait_for(|period| !leases.due(*period).is_empty()).await.unwrap();
         start.elapsed().as_secs()
@@ -167,5 +178,13 @@ mod tests {
         assert_eq!(end_with(9..11).await, 11);
         assert_eq!(end_with(2..9).await, 19);
         assert_eq!(end_with(9..60).await, 70);
+    }
+
+    /// An imported lease could end a moment after the first write, although it had just been
+    /// renewed at etcd.
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_has_its_whole_time_once_it_can_be_renewed_here() {
+        assert_eq!(end_after(0..9, Some(Renewals::NotHere)).await, 19);
+        assert_eq!(end_after(5..25, Some(Renewals::NotHere)).await, 35);
     }
 }

@@ -41,6 +41,7 @@ mod accounts;
 mod auth;
 mod bolt;
 pub mod client;
+mod compaction;
 mod connection;
 mod contact;
 mod feed;

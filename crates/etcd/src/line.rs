@@ -13,10 +13,7 @@ use std::time::Duration;
 use holm_client::Transaction;
 use tokio::time::{Instant, timeout};
 
-use crate::store::Store;
-
-/// The key whose lock is taken, behind those of all revisions.
-const KEY: u64 = u64::MAX;
+use crate::store::{LINE, Store};
 
 /// How long a server keeps the lock while it has more to write.
 const KEPT_FOR: Duration = Duration::from_millis(10);
@@ -49,7 +46,7 @@ impl Line {
             return;
         }
         let mut txn = self.store.db.transaction().label("etcd").begin();
-        let locking = txn.get_for_update(&self.store.revisions, typed::encode(&KEY));
+        let locking = txn.get_for_update(&self.store.revisions, typed::encode(&LINE));
         if let Ok(Ok(_)) = timeout(PATIENCE, locking).await {
             self.held = Some((txn, Instant::now()));
         }
@@ -59,7 +56,7 @@ impl Line {
     pub(crate) fn leave(&mut self) {
         let Some((mut txn, _)) = self.held.take() else { return };
         // A commit goes to one shard, and a rollback to all.
-        if txn.delete(&self.store.revisions, typed::encode(&KEY)).is_ok() {
+        if txn.delete(&self.store.revisions, typed::encode(&LINE)).is_ok() {
             tokio::spawn(async move { txn.commit().await.is_ok() });
         }
     }

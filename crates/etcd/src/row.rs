@@ -53,6 +53,12 @@ pub(crate) struct Head {
 }
 
 impl Head {
+    /// Returns true if nothing was written since an import: clients may still use the etcd that the
+    /// data is from.
+    pub(crate) fn is_as_imported(self) -> bool {
+        self.imported == self.revision
+    }
+
     /// Returns the first revision whose changes are kept: none of what was imported or restored.
     pub(crate) fn first_event(self) -> i64 {
         match self.imported.max(self.restored) {

@@ -19,6 +19,11 @@ const HOLD: &str = "etcd";
 /// The key of the newest revision, before those of all transactions.
 pub(crate) const HEAD: u64 = 0;
 
+/// Keys behind those of all transactions: that of the row that says where imported data is from,
+/// and one without a row, whose lock is the [line](crate::line).
+pub(crate) const ORIGIN: u64 = u64::MAX;
+pub(crate) const LINE: u64 = u64::MAX - 1;
+
 /// Accounts, with the number of changes that have led to them.
 type KnownAccounts = Option<(i64, Arc<Accounts>)>;
 

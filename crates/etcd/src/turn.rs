@@ -38,7 +38,7 @@ use crate::span::{Span, is_too_long, row_key};
 use crate::store::{HEAD, Store, read, write};
 
 /// The shortest and the longest lease, in seconds.
-const LEASE_MIN: i64 = 2;
+pub(crate) const LEASE_MIN: i64 = 2;
 const LEASE_MAX: i64 = 9_000_000_000;
 
 /// Deletions of one transaction that are listed, in one row: so many fit, however long their keys
@@ -200,6 +200,8 @@ pub(crate) struct Turn<'t, A> {
     /// True if the last request is done in part. The next transaction goes on with it, before all
     /// others.
     is_partial: bool,
+    /// Number of keys that are deleted in this transaction when their lease ends, at most.
+    pub(crate) ended_max: usize,
     /// Rows that the answers depend on.
     read: HashSet<(Place, Vec<u8>)>,
 }
@@ -220,6 +222,7 @@ impl<'t, A: Access> Turn<'t, A> {
             changing: Vec::new(),
             deleted: Vec::new(),
             is_partial: false,
+            ended_max: usize::MAX,
             read: HashSet::new(),
         };
         if let Some(bytes) = turn.get(Place::Revisions, typed::encode(&HEAD)).await? {
@@ -347,10 +350,8 @@ impl<'t, A: Access> Turn<'t, A> {
             }
             Ask::Expire { id, renewals } => {
                 let lease = self.lease(*id).await?;
-                // Until something is written here, clients may still renew it where it is from.
-                let is_elsewhere = self.head.imported == self.head.revision;
-                let is_due =
-                    !is_elsewhere && lease.is_some_and(|lease| lease.renewals == *renewals);
+                let is_due = !self.head.is_as_imported()
+                    && lease.is_some_and(|lease| lease.renewals == *renewals);
                 if is_due {
                     self.end_lease(*id).await?;
                 }
@@ -389,9 +390,9 @@ impl<'t, A: Access> Turn<'t, A> {
     /// Ends a lease, and deletes its keys before, in several transactions if they are too many.
     async fn end_lease(&mut self, id: i64) -> Done<()> {
         let mut bytes = 0;
-        for key in self.attached(id).await? {
+        for (count, key) in self.attached(id).await?.into_iter().enumerate() {
             bytes += key.len();
-            if bytes > ENDED_BYTES_MAX {
+            if bytes > ENDED_BYTES_MAX || count == self.ended_max {
                 self.is_partial = true;
                 let ending = self.lease(id).await?.map(|lease| Lease { is_ending: true, ..lease });
                 let ending = ending.as_ref().map(write).transpose()?;

@@ -9,7 +9,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::KEY_BYTES_MAX;
+use base::limits::{KEY_BYTES_MAX, TRANSACTION_SHARDS_MAX};
 use futures_util::FutureExt;
 use holm_client::{Error, Result};
 use tokio::runtime::Handle;
@@ -42,6 +42,10 @@ const ATTEMPTS: u32 = 8;
 /// Requests of one transaction that have to wait for the next, at most: all of them are evaluated
 /// again.
 const LATER_MAX: usize = 64;
+
+/// Keys of a lease that end together if all of them are in too many shards. Each has two rows, and
+/// the transaction a few more.
+const ENDED_IN_SHARDS: usize = TRANSACTION_SHARDS_MAX / 2 - 50;
 
 /// Time after which a renewal also takes the second queue. A lease lasts two seconds at least.
 const RENEWAL_TIME: Duration = Duration::from_millis(250);
@@ -295,12 +299,17 @@ async fn carry_out(store: &Store, waiting: &[Job]) -> Result<Replies> {
     let (store, runtime) = (store.clone(), Handle::current());
     let asks: Vec<Asked> = waiting.iter().map(|job| job.asked.clone()).collect();
     // In a thread, because the compiler cannot prove that this future may change threads.
-    let work = move || runtime.block_on(run_locked(&store, &asks));
+    let work = move || match (runtime.block_on(run_locked(&store, &asks, usize::MAX)), &asks[..]) {
+        (Err(Error::Invalid(_)), [Asked { ask: Ask::Revoke(_) | Ask::Expire { .. }, .. }]) => {
+            runtime.block_on(run_locked(&store, &asks, ENDED_IN_SHARDS))
+        }
+        (done, _) => done,
+    };
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|failed| Err(Error::Invalid(format!("a request has failed: {failed}"))))
 }
 
-async fn run_locked(store: &Store, asks: &[Asked]) -> Result<Replies> {
+async fn run_locked(store: &Store, asks: &[Asked], ended_max: usize) -> Result<Replies> {
     let asks: Vec<&Asked> = asks.iter().collect();
     let transaction = store.db.transaction().label("etcd");
     let done = transaction.run(async |txn| {
@@ -308,6 +317,7 @@ async fn run_locked(store: &Store, asks: &[Asked]) -> Result<Replies> {
         txn.get_for_update(&store.revisions, typed::encode(&HEAD)).await?;
         let turned = async {
             let mut turn = Turn::begin(store, Locked::new(store, txn)).await?;
+            turn.ended_max = ended_max;
             let replies = answer_all(&mut turn, &asks).await?;
             turn.end()?;
             Ok(replies)

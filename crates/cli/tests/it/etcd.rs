@@ -63,13 +63,20 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
     let (original, address) = serve("db");
     ["MQ==", "Mg=="].into_iter().for_each(|value| _ = put(&address, value));
     bed.ok(&["--db", &original.url(), "backup", "target"]);
-    bed.ok(&["--db", "new", "restore", "target"]);
-    let (_restored, address) = serve("new");
-    assert_eq!(put(&address, "Mw==")["header"]["revision"], "4");
-    let at =
-        |revision: u64| post(&address, "kv/range", &json!({"key": "YQ==", "revision": revision}));
-    assert!(at(2).to_string().contains("has been compacted"), "{}", at(2));
-    assert_eq!([3, 4].map(|it| at(it)["kvs"][0]["value"].clone()), ["Mg==", "Mw=="]);
+    // As if it had served this API before.
+    bed.ok(&["--db", "used", "put", "other", "1"]);
+    bed.ok(&["--db", "used", "holds", "set", "etcd"]);
+    bed.ok(&["--db", "used", "delete", "other"]);
+    for name in ["new", "used"] {
+        bed.ok(&["--db", name, "restore", "target"]);
+        let (_restored, address) = serve(name);
+        assert_eq!(put(&address, "Mw==")["header"]["revision"], "4");
+        let at = |revision: u64| {
+            post(&address, "kv/range", &json!({"key": "YQ==", "revision": revision}))
+        };
+        assert!(at(2).to_string().contains("has been compacted"), "{name}: {}", at(2));
+        assert_eq!([3, 4].map(|it| at(it)["kvs"][0]["value"].clone()), ["Mg==", "Mw=="]);
+    }
 }
 
 #[test]

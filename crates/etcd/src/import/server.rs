@@ -154,8 +154,6 @@ pub(super) async fn import(
         .filter(|origin| origin.cluster == cluster && origin.revision == target.head.revision);
     target.is_continued = known.is_some_and(|origin| origin.revision <= revision);
     target.look(known).await?;
-    // A lease may end meanwhile, and its keys must not stay for ever.
-    let mut leases = etcd.leases().await?;
     let is_done = match known {
         Some(origin) if target.is_continued => {
             changes_since(&etcd, target, origin.revision, revision).await?
@@ -166,8 +164,7 @@ pub(super) async fn import(
         target.is_continued = false;
         rows_at(&etcd, target, revision).await?;
     }
-    leases.extend(etcd.leases().await?);
-    target.end(revision, &leases, Some(cluster)).await
+    target.end(revision, &etcd.leases().await?, Some(cluster)).await
 }
 
 /// Takes over all rows at a revision, and removes those that are not there any more.

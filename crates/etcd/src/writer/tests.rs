@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::access::{Access, Values};
+use crate::contact::{Renewals, probe};
 use crate::feed::Event;
 use crate::proto::etcdserverpb::compare::CompareResult;
 use crate::proto::etcdserverpb::{
@@ -94,11 +95,39 @@ async fn a_lease_that_has_lost_some_keys_is_over() {
         writer.ask(Caller::Server, put(&format!("{number:0100}"), 7)).await.unwrap();
     }
     let revoke = [Asked { caller: Caller::Server, ask: Ask::Revoke(7) }];
-    assert!(matches!(run_locked(&store, &revoke).await.unwrap()[..], [None]));
+    assert!(matches!(run_locked(&store, &revoke, usize::MAX).await.unwrap()[..], [None]));
     let renewed = writer.ask(Caller::Server, Ask::Renew(7)).await;
     assert!(matches!(renewed, Ok(Reply::Lease(_, None))), "{renewed:?}");
     let refused = writer.ask(Caller::Server, put("a", 7)).await.unwrap_err();
     assert!(refused.message().contains("lease not found"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_lease_ends_in_parts_if_its_keys_are_in_too_many_shards() {
+    let (_directory, store, writer) = start().await;
+    writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+    for key in ["a", "b", "c"] {
+        writer.ask(Caller::Server, put(key, 7)).await.unwrap();
+    }
+    let revoke = [Asked { caller: Caller::Server, ask: Ask::Revoke(7) }];
+    assert!(matches!(run_locked(&store, &revoke, 2).await.unwrap()[..], [None]));
+    assert!(matches!(run_locked(&store, &revoke, 2).await.unwrap()[..], [Some(Ok(_))]));
+    let now = store.db.snapshot().await.unwrap();
+    assert_eq!(now.scan(&store.rows, ..).try_next().await.unwrap(), None);
+}
+
+/// Both had the same key, so the next import was refused.
+#[tokio::test]
+async fn the_line_leaves_the_row_of_an_import() {
+    let (_directory, store) = open().await;
+    let origin = typed::encode(&crate::store::ORIGIN);
+    store.db.put(&store.revisions, &origin, "there").await.unwrap();
+    let mut changes = store.db.watch(&store.revisions, .., WatchFrom::Now).await.unwrap();
+    let mut line = Line::new(store.clone(), Arc::new(|| true));
+    line.enter().await;
+    line.leave();
+    changes.next_change().await.unwrap();
+    assert!(store.db.get(&store.revisions, &origin).await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -139,7 +168,9 @@ async fn an_imported_lease_ends_only_after_a_change() {
         other => panic!("{other:?}"),
     };
     assert_eq!(left().await, Some(lease));
+    assert!(probe(store.clone()).await == Some(Renewals::NotHere));
     writer.ask(Caller::Server, put("a", 0)).await.unwrap();
+    assert!(probe(store.clone()).await == Some(Renewals::Here));
     assert_eq!(left().await, None);
 }
 

@@ -97,6 +97,21 @@ async fn a_running_etcd_is_taken_over_in_two_steps() {
     assert_eq!(imported.call("kv/range", None, count).await["count"], "22");
 }
 
+/// Its keys stayed for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_that_ends_during_an_import_is_there_for_its_keys() {
+    let source = Target::new().await;
+    let db = source.db.clone();
+    let (server, target) = (source.serve().await, Target::new().await);
+    fill(&server).await;
+    // The import reads the keys at a revision, and the leases as they are later.
+    db.delete(&db.keyspace("etcd-leases").await.unwrap(), typed::encode(&7_i64)).await.unwrap();
+    target.import(&from(&server)).await.unwrap();
+    let imported = target.serve().await;
+    imported.call("lease/revoke", None, json!({ "ID": "7" })).await;
+    assert!(imported.call("kv/range", None, json!({ "key": "leased" })).await["kvs"].is_null());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_of_others_are_not_overwritten() {
     let (server, other) = (Server::start().await, Server::start().await);
