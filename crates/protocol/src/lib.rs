@@ -38,6 +38,10 @@ pub const LEADER: &str = "holm-leader";
 /// The header of an answer with the [`v1::LedShard`] that has given it, if another node leads that.
 pub const SHARD: &str = "holm-shard-bin";
 
+/// The message of the status `UNAVAILABLE`, without details, for a call during which its shard was
+/// split or got another leader. The call may have taken place; the node itself is well.
+pub const MOVED: &str = "another node leads the database now: ask that one";
+
 /// Maximum size of a message in bytes: a transaction of the maximum size
 /// ([`base::limits::TRANSACTION_BYTES_MAX`]), with the overhead of its keys and ranges.
 pub const MESSAGE_BYTES_MAX: usize = base::limits::TRANSACTION_BYTES_MAX + (16 << 20);

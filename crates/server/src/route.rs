@@ -51,6 +51,9 @@ const CALL_TIME: Duration = Duration::from_secs(60);
 /// Time limit for connecting to the leader.
 const CONNECT_TIME: Duration = Duration::from_secs(1);
 
+/// The same for the handshake of TLS: a frozen process still accepts connections.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(4);
+
 /// Interval of pings to a silent leader, and the time limit for the answer.
 const PING_EVERY: Duration = Duration::from_secs(2);
 
@@ -185,7 +188,8 @@ impl Connections {
             let tls = ClientTlsConfig::new()
                 .ca_certificate(Certificate::from_pem(authority))
                 .identity(Identity::from_pem(certificate, key))
-                .domain_name(NODE_NAME);
+                .domain_name(NODE_NAME)
+                .timeout(HANDSHAKE_TIME);
             endpoint = endpoint.tls_config(tls).ok()?;
         }
         let endpoint = endpoint

@@ -35,6 +35,17 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         db.get(&keys, "r").await.unwrap();
         let db = Options::new().timeout(Duration::from_secs(3)).open(&url).await.unwrap();
         let keys = db.keyspace("default").await.unwrap();
+        // Each rollback waited for seconds, for a silent node that had led the stopped shard.
+        nodes[3..].iter().for_each(|node| node.signal("-STOP"));
+        let mut waited = Duration::ZERO;
+        for _ in 0..5 {
+            let mut txn = db.begin();
+            txn.get_for_update(&keys, "a").await.unwrap();
+            let began = std::time::Instant::now();
+            txn.rollback().await;
+            waited += began.elapsed();
+        }
+        assert!(waited < Duration::from_secs(8), "{waited:?}");
         for node in &mut nodes[3..] {
             node.signal("-KILL");
             node.wait();

@@ -67,8 +67,8 @@ pub(crate) enum Meaning {
     Unsent(Error),
     /// The connection broke. It is unknown whether the call has happened.
     Lost(Error),
-    /// A proxy answered that it has lost the call or cannot reach the server. It is unknown whether
-    /// the call has happened.
+    /// A proxy or node answered that it has lost the call or cannot reach the leader. It is unknown
+    /// whether the call has happened.
     Proxied(Error),
     /// There was no answer in time. It is unknown whether the call has happened.
     Silent(Error),
@@ -127,6 +127,27 @@ pub(crate) fn meaning(status: &Status, address: &str) -> Meaning {
     }
 }
 
+/// What is known of the locks of a transaction after an attempt to take more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Locks {
+    /// It has those that it had.
+    Held,
+    /// Those of one shard may have ended with its leader: the next attempt asks for all of them.
+    PerhapsLost,
+    /// The server may still wait for this attempt: the next one gives all up, and takes them again.
+    InDoubt,
+}
+
+impl Locks {
+    pub(crate) fn after(status: &Status) -> Locks {
+        match kind_of(status) {
+            None => Locks::InDoubt,
+            Some(Kind::NotLeader(_) | Kind::StaleEpoch(_)) => Locks::PerhapsLost,
+            Some(_) => Locks::Held,
+        }
+    }
+}
+
 /// Interprets a status that no Holm server made.
 fn foreign(status: &Status, error: Error) -> Meaning {
     if was_never_sent(status) {
@@ -146,6 +167,7 @@ fn foreign(status: &Status, error: Error) -> Meaning {
     match (Foreign::in_status(status), status.code()) {
         (Some(answer), _) if answer.may_pass() => Meaning::Proxied(error),
         (Some(_), _) => Meaning::Barred(error),
+        (None, Code::Unavailable) if status.message() == protocol::MOVED => Meaning::Proxied(error),
         // A stream that breaks in the middle of a message is reported as internal.
         (
             None,

@@ -43,7 +43,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use base::{KeyspaceId, Timestamp};
@@ -59,6 +59,7 @@ use tonic::Response;
 use types::{Error, Result, TxnId};
 
 use self::alive::Alive;
+use self::failure::Locks;
 use self::leader::Heard;
 use self::losses::Losses;
 use self::names::Anchors;
@@ -143,11 +144,10 @@ impl Remote {
         })
     }
 
-    /// Locks keys for a transaction. `all` are all keys that it holds or wants: after a lost
-    /// answer, the next attempt releases its locks and takes all of them again, because the server
-    /// may still be waiting for the first attempt. `request.number` is the number of the
-    /// transaction's last lock call, and is incremented. `own` returns the keys that the
-    /// transaction has touched, to complete truncated keys in errors.
+    /// Locks keys for a transaction. `all` are all keys that it holds or wants, for the repetitions
+    /// that [`Locks`] names. `request.number` is the number of the transaction's last lock call,
+    /// and is incremented. `own` returns the keys that the transaction has touched, to complete
+    /// truncated keys in errors.
     ///
     /// # Errors
     /// `Conflict`, `Deadlock`.
@@ -162,16 +162,24 @@ impl Remote {
         // the place in the queue.
         pending.patience = self.options.timeout;
         let mut all = Some(all);
-        let mut is_repeated = false;
+        let last = Mutex::new(Locks::Held);
+        let set = |locks| {
+            std::mem::replace(&mut *last.lock().unwrap_or_else(PoisonError::into_inner), locks)
+        };
         let locked = self.attempt(&mut pending, |node| {
             request.number += 1;
-            if std::mem::replace(&mut is_repeated, true)
-                && let Some(all) = all.take()
-            {
-                (request.keys, request.anew) = (all, true);
+            let before = set(Locks::InDoubt);
+            request.anew |= before == Locks::InDoubt;
+            if let Some(all) = all.take_if(|_| before != Locks::Held) {
+                request.keys = all;
             }
             let (mut client, request) = (node.client(), request.clone());
-            async move { client.lock_keys(request).await.map_err(|status| complete(status, own)) }
+            async move {
+                client.lock_keys(request).await.map_err(|status| {
+                    set(Locks::after(&status));
+                    complete(status, own)
+                })
+            }
         });
         let locked = locked.await;
         pending.end(locked)

@@ -14,6 +14,10 @@ use super::*;
 
 /// Serves a new database, with a keyspace `k`.
 async fn serve(options: Options) -> (server::Running, Arc<Remote>) {
+    serve_with(ServerOptions::new(), options).await
+}
+
+async fn serve_with(server: ServerOptions, options: Options) -> (server::Running, Arc<Remote>) {
     let environment = holm::Environment {
         disk: Arc::new(env::SimDisk::new()),
         clock: Arc::new(env::ManualClock::new(0)),
@@ -23,7 +27,7 @@ async fn serve(options: Options) -> (server::Running, Arc<Remote>) {
     let db = holm::Options::new().open_in(environment, "db").unwrap();
     db.keyspace("k").unwrap();
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(db, ServerOptions::new().address(address)).await.unwrap();
+    let server = Server::start(db, server.address(address)).await.unwrap();
     let addresses = [server.address().to_string()];
     let remote = Remote::open(&addresses, options).await.unwrap();
     (server, remote)
@@ -306,8 +310,40 @@ async fn calls_go_to_the_leader_of_the_shard_while_it_responds() {
     remote.execute(vec![put("n")], true, "", 0).await.unwrap();
     let read = async || remote.get(&k, "n".into(), Timestamp::ZERO).await.unwrap().0;
     assert!(read().await.is_some());
+    // A call that has met a split does not make the node count as failed.
+    let near = remote.near("k", b"n").unwrap();
+    let moved = failure::meaning(&Status::unavailable(protocol::MOVED), &near.address);
+    remote.recover(&mut remote.begin_call("get"), &near, moved).await.unwrap();
+    remote.hear_of_shards(vec![led]);
     remote.near("k", b"n").unwrap().has_failed();
     assert!(read().await.is_none(), "the other one is asked");
+}
+
+/// Each repetition gave up all locks first, and those that waited took them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_keeps_its_locks_while_the_server_is_busy() {
+    let mut options = ServerOptions::new();
+    options.limits.lock_waits = 1;
+    let (server, _) = serve_with(options, Options::new()).await;
+    let url = format!("holm://{}", server.address());
+    let lock = async |options: Options, key| {
+        let db = options.open(&url).await.unwrap();
+        let (keys, mut txn) = (db.keyspace("k").await.unwrap(), db.begin());
+        txn.get_for_update(&keys, key).await.unwrap();
+        (keys, txn)
+    };
+    let (keys, mut refused) = lock(Options::new().timeout(Duration::from_secs(2)), "a").await;
+    let _other = lock(Options::new(), "b").await;
+    let asks_for_more = async {
+        while server.holding().lock_waits == 0 {
+            tokio::task::yield_now().await;
+        }
+        refused.get_for_update(&keys, "b").await
+    };
+    tokio::select! {
+        _ = lock(Options::new(), "a") => panic!("the lock was given up"),
+        more = asks_for_more => assert!(more.is_err()),
+    }
 }
 
 /// The end of a lifetime may conflict with a transaction over a row that no client can lock.

@@ -403,7 +403,7 @@ impl Transaction {
                 }
             }
             // The server knows the locks under this id.
-            let kept = self.moment.kept.take();
+            let mut kept = self.moment.kept.take();
             let held = kept.as_ref().filter(|_| !self.locked.is_empty()).map(|kept| kept.id);
             let mut id = match self.settings.id.or(held) {
                 Some(id) => id,
@@ -445,6 +445,13 @@ impl Transaction {
                     _ => break answer,
                 }
             };
+            if answer.is_err()
+                && let Some(kept) = kept.take_if(|_| self.settings.id.and(held).is_some())
+            {
+                // Not in the background, where it could end the next attempt under this name.
+                kept.forget();
+                let _ = remote.roll_back(id).await;
+            }
             let v1::CommitResponse { commit_ts, pause_ms } = answer.map_err(lifetimes::explain)?;
             if let Some(kept) = kept.filter(|kept| kept.id == id) {
                 kept.end_with_commit();

@@ -15,12 +15,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use holm::{Conflict, Error, KeyspaceName, Touched, TxnId};
 use protocol::error::{to_status, with_cycle};
+use protocol::ids;
 use protocol::v1::database_server::Database;
 use protocol::v1::{
     Anchor, CheckRequest, Keys, LockKeysRequest, LockKeysResponse, MaybeValue, ReadSet,
     RollbackRequest, RunningTransaction, Waiter,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 
 use super::several::txn_id;
@@ -69,6 +70,10 @@ fn rollback(TxnId { start, home, nonce }: TxnId) -> RollbackRequest {
 
 /// Leases after which it is forgotten that a transaction has taken a lock.
 const LEASES: u32 = 3;
+
+/// Pauses before a shard is told again to release locks. After that, they end with their lease.
+const ROLLBACK_PAUSES: [Duration; 3] =
+    [Duration::from_millis(20), Duration::from_millis(200), Duration::from_secs(1)];
 
 impl Gateway {
     /// Remembers that a transaction takes locks.
@@ -248,11 +253,28 @@ impl Gateway {
 
     /// Has the shards with these numbers release the locks of a transaction, in the background.
     pub(super) fn roll_back_in(&self, numbers: HashSet<u64>, id: TxnId) {
-        let gateway = self.clone();
+        let mut gateway = self.clone();
+        // The next attempt under a name that a program has chosen may have locks by then.
+        let pauses = if ids::is_of_client(id.home) { &ROLLBACK_PAUSES[..] } else { &[] };
         tokio::spawn(async move {
-            let (head, asked) = (Head::default(), rollback(id));
-            let shards = numbers.iter().filter_map(|shard| gateway.numbered(*shard));
-            join_all(shards.map(|shard| gateway.ask(shard, &head, asked))).await;
+            let mut left = gateway.try_roll_back_in(numbers, id).await;
+            for pause in pauses {
+                if left.is_empty() {
+                    break;
+                }
+                sleep(*pause).await;
+                gateway = gateway.host.gateway().map_or(gateway.clone(), |now| (*now).clone());
+                left = gateway.try_roll_back_in(left, id).await;
+            }
         });
+    }
+
+    /// Returns the shards that have not answered.
+    async fn try_roll_back_in(&self, numbers: HashSet<u64>, id: TxnId) -> HashSet<u64> {
+        let (head, asked) = (Head::default(), rollback(id));
+        let shards: Vec<_> = numbers.iter().filter_map(|shard| self.numbered(*shard)).collect();
+        let answers = join_all(shards.iter().map(|shard| self.ask(shard, &head, asked))).await;
+        let failed = shards.iter().zip(answers).filter(|(_, answer)| answer.is_err());
+        failed.map(|(shard, _)| shard.place.shard).collect()
     }
 }

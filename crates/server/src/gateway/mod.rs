@@ -41,6 +41,7 @@ mod waits;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use std::vec::IntoIter;
 
 use base::{KeyspaceId, Timestamp};
@@ -53,6 +54,7 @@ use node::{Node, NodeId};
 use protocol::error::{from_status, in_shard, to_status};
 use protocol::v1;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status};
 
@@ -73,6 +75,13 @@ use crate::service::{Answered, Place, Service, going_down, moved};
 /// Number of shards that one call asks at once. Each may have to be woken, or need one of the
 /// threads of a node that wait for the disk.
 const ASKED_AT_ONCE: usize = 64;
+
+/// Time after which a call for all nodes is answered without one of them. The last leader of a shard
+/// that has lost its majority counts as its leader for as long as that lasts.
+const SILENT_AFTER: Duration = Duration::from_millis(250);
+
+/// Time after which the call to that node is given up.
+const UNAWAITED_TIME: Duration = Duration::from_secs(5);
 
 /// The shards of the database as this node sees them, and the way to each. Made anew with each
 /// change; clones are handles to the same.
@@ -206,6 +215,19 @@ fn in_turns<F: Future>(asked: impl Iterator<Item = F>) -> Buffered<Iter<IntoIter
     // With the closures of the iterator in it, the compiler could not tell that a caller is `Send`.
     let asked: Vec<_> = asked.collect();
     stream::iter(asked).buffered(ASKED_AT_ONCE)
+}
+
+/// Has another node answer a call; `None` if it takes long. The call then goes on for a while.
+async fn unless_silent<M: Asked>(
+    leader: Arc<Leader>,
+    head: Head,
+    message: M,
+) -> Option<Answered<Response<M::Answer>>> {
+    let asked = tokio::spawn(async move {
+        let answer = timeout(UNAWAITED_TIME, M::there(&leader, &head, message)).await.ok()?;
+        Some(answer.map_err(|status| leader.explain(&status)))
+    });
+    timeout(SILENT_AFTER, asked).await.ok()?.ok()?
 }
 
 /// Says in a refusal which shard has a conflict, too much to do, or no space.
@@ -392,12 +414,11 @@ impl Gateway {
         let here = join_all(shards.into_iter().map(|shard| self.ask(shard, head, message.clone())));
         let is_for_all = named == 0 && !head.was_forwarded();
         let others = if is_for_all { self.other_leaders() } else { Vec::new() };
-        let there = join_all(others.iter().map(|leader| async {
-            M::there(leader, head, message.clone()).await.map_err(|status| leader.explain(&status))
-        }));
+        let there = others.into_iter().map(|it| unless_silent(it, head.clone(), message.clone()));
+        let there = join_all(there);
         let (here, there) = tokio::join!(here, there);
         let (mut answers, mut failed) = (Vec::new(), None);
-        for answer in here.into_iter().chain(there) {
+        for answer in here.into_iter().chain(there.into_iter().flatten()) {
             match answer {
                 Ok(answer) => answers.push(answer.into_inner()),
                 Err(status) => failed = Some(status),

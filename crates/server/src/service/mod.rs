@@ -518,7 +518,7 @@ fn no_keyspace(name: &str) -> Error {
 
 /// Returns a status after which the client repeats its call on another node.
 pub(crate) fn moved() -> Status {
-    Status::unavailable("another node leads the database now: ask that one")
+    Status::unavailable(protocol::MOVED)
 }
 
 /// Returns the status of a failure in the middle of a stream.
