@@ -15,6 +15,7 @@
 //! and both responses have to be the same.
 
 mod ranges;
+mod sent;
 
 use std::cell::{Ref, RefCell};
 use std::future::Future;
@@ -27,6 +28,7 @@ use bytes::Bytes;
 use env::SeededRandom;
 use raft::LogIndex;
 
+pub(crate) use self::sent::Sent;
 use super::clock::{MS, SECOND, Time};
 use super::node::NodeId;
 use super::request::{ReplicaRequest, Reply, Request, Write};
@@ -95,6 +97,8 @@ struct State {
     has_splits: bool,
     /// The highest timestamp seen.
     seen_ts: u64,
+    /// Its commits, in a world with watchers.
+    sent: Option<Vec<Sent>>,
     ask: Option<Ask>,
     answer: Option<Answer>,
 }
@@ -236,7 +240,15 @@ impl Client {
         writes: &[(&str, Option<&[u8]>)],
     ) -> Result<u64, Failure> {
         let reads = reads.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
-        let writes = owned(writes);
+        self.noted(owned(writes), |writes| self.send_commit(read_ts, reads, writes)).await
+    }
+
+    async fn send_commit(
+        &self,
+        read_ts: u64,
+        reads: Vec<Bytes>,
+        writes: Vec<Write>,
+    ) -> Result<u64, Failure> {
         if let Some((name, read_ts)) = self.next_name(read_ts) {
             let request =
                 ReplicaRequest::Commit { name, is_repeated: false, read_ts, reads, writes };
@@ -443,6 +455,7 @@ impl Session {
             name: None,
             has_splits: false,
             seen_ts: 0,
+            sent: None,
             ask: None,
             answer: None,
         };

@@ -38,6 +38,7 @@
 //! * `run`: the event loop, built on `processes`, `machine` and `network`
 //! * `chaos`: the faults
 //! * `placed`: worlds whose nodes place their groups themselves
+//! * `watchers`: clients that follow ranges of keys, and the check of their feeds
 //! * [`judge`]: checks the invariants after each step
 //! * [`raft_node`], [`cluster_node`]: the smallest node, and the one that a server runs
 //!
@@ -68,6 +69,7 @@ mod shrink;
 mod stage;
 mod trace;
 mod watch;
+mod watchers;
 mod words;
 
 pub mod client;

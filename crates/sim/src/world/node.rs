@@ -23,6 +23,7 @@ use env::{Disk, ManualClock, SeededRandom};
 use raft::{Body, LogIndex, Message, Position, Raft, ReplicaId, Term};
 
 use super::clock::{MS, SECOND, Time};
+use super::cluster_node::ClusterNode;
 
 /// The id of a node, and of its replicas. Ids are never reused: a node that returns with an empty
 /// disk gets a new one.
@@ -183,6 +184,11 @@ pub trait Node: Sized {
     /// the keys. Not before the first split.
     fn keys_here(&self) -> Vec<(usize, u64, KeyRange)> {
         Vec::new()
+    }
+
+    /// Returns the node of the database, if this is one. Only worlds of those have watchers.
+    fn as_cluster_node(&mut self) -> Option<&mut ClusterNode> {
+        None
     }
 
     /// Checks the internal invariants of the node. Called now and then.

@@ -24,6 +24,7 @@ use super::request::{ReplicaRequest, Reply};
 use super::setup::Setup;
 use super::trace::{Trace, Who};
 use super::watch::WATCH_MICROS;
+use super::watchers::Watchers;
 use super::workload::Workload;
 use crate::history::Recorder;
 
@@ -89,6 +90,10 @@ pub(crate) enum Event {
     },
     Mend,
     Watch,
+    /// A watcher takes the messages of its feeds.
+    Poll {
+        watcher: usize,
+    },
 }
 
 pub(crate) struct World<N: Node> {
@@ -114,6 +119,7 @@ pub(crate) struct World<N: Node> {
     /// All clients pause at times, so that a group may become quiet.
     has_lulls: bool,
     pub(super) sessions: Vec<Session>,
+    pub(super) watchers: Watchers,
     /// The recorder of each set of clients.
     recorders: Vec<Rc<Recorder>>,
     requests: u64,
@@ -140,6 +146,7 @@ pub(crate) fn run<N: Node>(setup: &Setup, workload: &dyn Workload) -> Outcome {
     // With several histories, the outcome holds the one with the violation.
     let group = wrong.as_ref().map_or(0, |(group, _)| *group);
     let verdict = verdict.and_then(|()| wrong.map_or(Ok(()), |(_, violation)| Err(violation)));
+    let verdict = verdict.and_then(|()| world.judge_watches());
     let digests = histories.iter().map(|history| digest::of(history.to_string().as_bytes()));
     let digest = digests.fold(world.trace.digest(), digest::mix);
     let history = histories.into_iter().nth(group).unwrap_or_default();
@@ -210,6 +217,7 @@ impl<N: Node> World<N> {
             is_calm: false,
             has_lulls: stream(seed, 103).chance(300),
             sessions: Vec::new(),
+            watchers: Watchers::default(),
             recorders: (0..sets).map(|_| Rc::new(Recorder::new())).collect(),
             requests: 0,
             outputs: Vec::new(),
@@ -249,6 +257,7 @@ impl<N: Node> World<N> {
         self.trace.line(self.now, Who::World, line);
         self.schedule_faults();
         self.queue.push(Time(WATCH_MICROS), Event::Watch);
+        self.add_watchers(self.setup.seed, self.setup.length_micros());
         for index in 0..self.sessions.len() {
             self.resume(index, None);
         }
@@ -276,6 +285,7 @@ impl<N: Node> World<N> {
             }
             self.run_until(self.now.after(100 * MS))?;
         }
+        self.finish_watchers()?;
         if self.has_placement {
             self.judge_placement()?;
         }
@@ -430,6 +440,7 @@ impl<N: Node> World<N> {
             }
             Event::Mend => self.mend(),
             Event::Watch => self.watch(),
+            Event::Poll { watcher } => self.poll_watcher(watcher),
         }
     }
 

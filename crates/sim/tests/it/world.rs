@@ -136,6 +136,13 @@ fn the_same<N: Node>(seeds: u64) {
 }
 
 #[test]
+fn watchers_are_told_of_commits() {
+    let outcome = world::run::<ClusterNode>(&Setup { keeps_trace: true, ..Setup::new(0) });
+    let told = outcome.trace.lines().filter(|line| line.contains("of watcher 1 tells"));
+    assert!(told.filter(|line| !line.ends_with(" 0 changes")).count() > 0);
+}
+
+#[test]
 fn a_run_that_fails_is_made_small() {
     let careless = Some(WorkloadKind::Careless);
     let failed = world::run::<RaftNode>(&Setup { workload: careless, ..Setup::new(11) });

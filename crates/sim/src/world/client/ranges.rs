@@ -45,10 +45,15 @@ impl Client {
         writes: &[(&str, Option<&[u8]>)],
     ) -> Result<u64, Failure> {
         let (name, _) = self.next_name(read_ts.max(1)).ok_or(Failure::NotDone)?;
-        let (range, writes) = (owned_range(range), owned(writes));
-        let request =
-            ReplicaRequest::CommitScanned { name, is_repeated: false, read_ts, range, writes };
-        self.commit_by_name(request).await
+        let range = owned_range(range);
+        let request = |writes| ReplicaRequest::CommitScanned {
+            name,
+            is_repeated: false,
+            read_ts,
+            range,
+            writes,
+        };
+        self.noted(owned(writes), |writes| self.commit_by_name(request(writes))).await
     }
 
     /// Asks once for a split at a key, as an operator would. Does nothing in a world without

@@ -33,6 +33,7 @@
 //! node may switch to the newer program when it restarts, and never goes back.
 
 mod background;
+mod feeds;
 mod placing;
 mod requests;
 
@@ -51,6 +52,8 @@ use env::{Clock, Disk, ManualClock, OpenMode, SeededRandom};
 use placement::ANNOUNCED;
 use raft::{LogIndex, Raft, ReadMode, ReplicaId, Role, Ticks};
 
+use self::feeds::Feeds;
+pub(crate) use self::feeds::Told;
 use self::placing::Placing;
 use super::clock::{MS, SECOND, Time};
 use super::node::{Applied, Host, Node, NodeInput, NodeOutput, Order, Promise, draw_quiet};
@@ -111,6 +114,10 @@ enum Call {
     Commit {
         is_repeated: bool,
     },
+    /// Waits for the newest timestamp, for a feed.
+    Reach {
+        feed: u64,
+    },
     /// A request of the replica itself.
     Own,
     /// A request of this module: no client waits for the response.
@@ -148,6 +155,7 @@ pub struct ClusterNode {
     has_merges: bool,
     raft_options: raft::Options,
     placing: Option<Placing>,
+    feeds: Feeds,
     /// Open client requests, by the request number within the node: the set of clients, the request
     /// number in the world, and the state of the request.
     calls: BTreeMap<u64, (usize, u64, Call)>,
@@ -247,6 +255,7 @@ impl Node for ClusterNode {
             has_merges: has_merges(config),
             raft_options: config.options.raft.clone(),
             placing: None,
+            feeds: Feeds::default(),
             calls: BTreeMap::new(),
             next_call: 1,
             outputs: Vec::new(),
@@ -406,6 +415,7 @@ impl Node for ClusterNode {
         if let Some(input) = input {
             self.drive(ticks, input);
         }
+        self.reach_for_feeds(ticks);
         self.settle(ticks, out);
         self.place(ticks, out);
         self.read_beside(ticks, out);
@@ -447,6 +457,10 @@ impl Node for ClusterNode {
         known.map(|(of, it)| (number_of(of), it.epoch(), it.keys().clone())).collect()
     }
 
+    fn as_cluster_node(&mut self) -> Option<&mut ClusterNode> {
+        Some(self)
+    }
+
     fn check(&self) -> Result<(), String> {
         let replicas = self.node.groups().filter_map(|group| self.node.replica(group));
         replicas.for_each(Replica::check_invariants);
@@ -485,7 +499,7 @@ fn number_of(group: u64) -> usize {
     if group == TIME { TIME_GROUP } else { (group - FIRST_GROUP) as usize }
 }
 
-fn keyspace_of(set: usize) -> KeyspaceId {
+pub(super) fn keyspace_of(set: usize) -> KeyspaceId {
     KeyspaceId(set as u32 + 1)
 }
 

@@ -194,6 +194,7 @@ impl ClusterNode {
     ) {
         let reply = match (call, response) {
             (Call::Order, _) => return,
+            (Call::Reach { feed }, response) => return self.feed_reached(feed, &response),
             (Call::Own, response) => {
                 let bytes = cluster::codec::encode_response(&response);
                 return out.push((of.0, NodeOutput::Reply { id: of.1, bytes }));
