@@ -244,7 +244,9 @@ impl Sequencer {
         let mut order = lock(&self.order);
         order.promises.driver = Some(driver.clone());
         promises.for_each(|promise| order.promises.add(promise));
-        order.promises.missing_through = order.promises.safe().map(|_| order.last);
+        if !cfg!(mutant = "watches_skip_held_commits") {
+            order.promises.missing_through = order.promises.safe().map(|_| order.last);
+        }
         self.promised.store(order.promises.len(), Ordering::SeqCst);
     }
 
