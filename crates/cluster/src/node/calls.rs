@@ -8,6 +8,7 @@
 //!
 //!   message   | 1 | id | key, with its length | request |      | 2 | id | response |
 //!             | 3 | 0 | key, with its length | transaction |   a reminder ([`super::ends`])
+//!             | 4 | id | …                                     an early answer ([`super::early`])
 //! ```
 //!
 //! A request that gets no answer is sent again. So only those are sent that may arrive twice.
@@ -20,6 +21,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{ReplicaId, Ticks};
 
+use super::early::Asked;
 use super::{Node, Output};
 use crate::codec::{
     decode_request, decode_response, decode_txn, encode_request, encode_response, put_txn,
@@ -35,6 +37,7 @@ pub const CALLS: u64 = u64::MAX;
 const ASK: u8 = 1;
 const ANSWER: u8 = 2;
 const REMINDER: u8 = 3;
+pub(super) const EARLY: u8 = 4;
 
 /// Marks the ids of requests that the node itself has given to its replicas, for another node and
 /// for itself.
@@ -124,6 +127,11 @@ impl Calls {
     /// Returns a pause before a request is sent again, longer if many are open.
     fn stretch(&self, ticks: u64) -> u64 {
         ticks * (1 + self.open.len() / OPEN_PER_PAUSE) as u64
+    }
+
+    /// Returns true if a request still waits for its answer.
+    pub(super) fn is_open(&self, id: u64) -> bool {
+        self.open.contains_key(&id)
     }
 
     /// Returns when a request is sent again.
@@ -364,13 +372,15 @@ impl Node {
                 let Some(group) = self.group_for(key, &request) else {
                     let hint = self.calls.told_leader(key, &request);
                     let hint = hint.filter(|leader| *leader != self.options.id);
-                    return answer_call(from, id, &Response::NotLeader { hint }, out);
+                    return answer_call(from, id, &Response::NotLeader { hint }, false, out);
                 };
-                if let Request::Promise(_) = request {
-                    self.pairs.add_caller(from);
-                }
                 let number = self.calls.next;
                 self.calls.next += 1;
+                if matches!(request, Request::Promise(_)) && self.pairs.is_used() {
+                    self.pairs.add_caller(from);
+                    let request = FOR_OTHERS | number;
+                    self.early_answers.asked = Some(Asked { group, request, from, call: id });
+                }
                 self.calls.served.insert(number, (from, id));
                 self.ask_replica(group, FOR_OTHERS | number, request, out);
             }
@@ -379,6 +389,7 @@ impl Node {
                     self.called(id, response, out);
                 }
             }
+            EARLY => self.hear_early(id, &mut reader),
             REMINDER => {
                 if let Ok(key) = reader.bytes()
                     && let Ok(txn) = decode_txn(&bytes.slice_ref(reader.rest()))
@@ -404,15 +415,17 @@ impl Node {
             let Output::Reply { id, response } = answer else { continue };
             if id & FOR_OTHERS == 0 {
                 self.called(id & !OWN, response, out);
-            } else if let Some((to, id)) = self.calls.served.remove(&(id & !FOR_OTHERS)) {
-                answer_call(to, id, &response, out);
+            } else if let Some((to, call)) = self.calls.served.remove(&(id & !FOR_OTHERS)) {
+                // Nearly always the answer to the end of a promise; otherwise to a step of a merge.
+                let may_wait = response == Response::Done || self.was_answered_early(id);
+                answer_call(to, call, &response, may_wait, out);
             }
         }
         is_more
     }
 
     /// Handles the answer to a request of this node.
-    fn called(&mut self, id: u64, response: Response, out: &mut Vec<Output>) {
+    pub(super) fn called(&mut self, id: u64, response: Response, out: &mut Vec<Output>) {
         let pause = self.calls.stretch(self.options.raft.heartbeat_ticks.max(1));
         let Some(open) = self.calls.open.get_mut(&id) else { return };
         open.is_busy = matches!(response, Response::Busy { .. });
@@ -475,11 +488,9 @@ impl Node {
     }
 }
 
-fn answer_call(to: ReplicaId, id: u64, response: &Response, out: &mut Vec<Output>) {
+fn answer_call(to: ReplicaId, id: u64, response: &Response, may_wait: bool, out: &mut Vec<Output>) {
     let mut bytes = vec![ANSWER];
     put_varint(&mut bytes, id);
     bytes.extend_from_slice(&encode_response(response));
-    // Nearly always the answer to the end of a promise; otherwise to a step of a merge.
-    let may_wait = *response == Response::Done;
     out.push(Output::Send { group: CALLS, to, bytes: bytes.into(), may_wait });
 }

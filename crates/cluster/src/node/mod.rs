@@ -53,6 +53,7 @@ mod clearing;
 mod commits;
 mod compare;
 mod copies;
+mod early;
 mod elections;
 mod ends;
 mod erasing;
@@ -85,6 +86,7 @@ pub use self::clearing::TableWrite;
 use self::commits::{Commits, Rounds};
 use self::compare::{Comparison, Suspects};
 pub use self::compare::{DAMAGED, Difference, DigestRead};
+use self::early::EarlyAnswers;
 use self::elections::Elections;
 use self::ends::Ends;
 pub use self::io::{Input, Output};
@@ -132,6 +134,7 @@ pub struct Node {
     commits: Commits,
     ends: Ends,
     pairs: Pairs,
+    early_answers: EarlyAnswers,
     comparison: Comparison,
     suspects: Suspects,
     waker: Waker,
@@ -314,11 +317,13 @@ impl Node {
             && (self.serve_replicas(out)
                 || self.keep_time(out)
                 || self.serve_calls(out)
+                || self.follow_early(out)
                 || self.follow_promises(out)
                 || self.follow_merges(out)
                 || self.follow_ends(out)
                 || self.erase_strays(out))
         {}
+        self.answer_early(out);
         self.serve_partner_first(out);
         self.write_log(out);
         self.collect();

@@ -28,6 +28,7 @@ use super::agenda::Agenda;
 use super::calls::Calls;
 use super::commits::Commits;
 use super::compare::{Comparison, Suspects};
+use super::early::EarlyAnswers;
 use super::elections::Elections;
 use super::ends::Ends;
 use super::pairs::Pairs;
@@ -86,6 +87,7 @@ impl Node {
             commits: Commits::default(),
             ends: Ends::new(postpone_ticks),
             pairs: Pairs::new(postpone_ticks / 2),
+            early_answers: EarlyAnswers::default(),
             comparison: Comparison::new(options.seed, compare_ticks, now),
             suspects: Suspects::default(),
             waker: Waker::noop().clone(),

@@ -61,9 +61,14 @@ impl Pairs {
         self.own = partner.map(|partner| Pair { partner, has_entry: false, until });
     }
 
+    /// Returns true if such transactions are treated in a way of their own.
+    pub(super) fn is_used(&self) -> bool {
+        self.wait_ticks > 0
+    }
+
     /// Records that a node asks for a promise.
     pub(super) fn add_caller(&mut self, node: ReplicaId) {
-        if self.wait_ticks > 0 && !self.callers.contains(&node) {
+        if !self.callers.contains(&node) {
             self.callers.push(node);
         }
     }

@@ -401,6 +401,11 @@ impl LeaderLog {
         state.unconfirmed.back().copied().filter(|ts| *ts > state.time)
     }
 
+    /// Returns true if the cluster is known to have reached a timestamp.
+    pub(super) fn has_reached(&self, ts: Timestamp) -> bool {
+        ts <= lock(&self.state).time
+    }
+
     /// Returns the number of applied commands.
     pub(super) fn applied(&self) -> u64 {
         lock(&self.state).applied

@@ -76,6 +76,7 @@ use crate::request::{Request, Response};
 use crate::state::ReplicaState;
 use crate::version::QUIET;
 pub(crate) use changes::Offspring;
+pub(crate) use commits::EarlyPromise;
 use commits::Leading;
 pub use copies::RowCopy;
 pub use digest::Digest;

@@ -24,6 +24,10 @@ pub(crate) struct Nodes {
     pub(crate) urgent: Vec<usize>,
     /// Loses messages: by the node that gets one, and whether it may wait.
     pub(crate) loses: Box<dyn Fn(usize, bool) -> bool>,
+    /// Nodes that get no messages of a group.
+    pub(crate) deaf: Vec<(usize, u64)>,
+    /// A node whose writes of the log do not end.
+    pub(crate) stalled: Option<usize>,
 }
 
 impl Nodes {
@@ -36,8 +40,9 @@ impl Nodes {
         };
         let (nodes, replies) = (members.iter().map(open).collect(), BTreeMap::new());
         let (writes, urgent) = (vec![0; members.len()], vec![0; members.len()]);
-        let loses = Box::new(|_, _| false);
-        let mut nodes = Nodes { nodes, now: 0, found: Vec::new(), replies, writes, urgent, loses };
+        let (loses, found, deaf) = (Box::new(|_, _| false), Vec::new(), Vec::new());
+        let mut nodes =
+            Nodes { nodes, now: 0, found, replies, writes, urgent, loses, deaf, stalled: None };
         nodes.run(10_000);
         nodes
     }
@@ -74,8 +79,11 @@ impl Nodes {
                         let to = to.0 as usize - 1;
                         self.urgent[to] += usize::from(!may_wait);
                         let message = Input::Message { group, from: self.nodes[at].id(), bytes };
-                        inputs.extend((!(self.loses)(to, may_wait)).then_some((to, message)));
+                        let is_lost =
+                            (self.loses)(to, may_wait) || self.deaf.contains(&(to, group));
+                        inputs.extend((!is_lost).then_some((to, message)));
                     }
+                    Output::Disk { .. } if self.stalled == Some(at) => {}
                     Output::Disk { ticket } => {
                         self.writes[at] += 1;
                         inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));

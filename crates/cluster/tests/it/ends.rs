@@ -47,7 +47,7 @@ impl Nodes {
         Request::CommitAtOnce(keys.iter().map(part).collect())
     }
 
-    fn has_promises(&self) -> [bool; 2] {
+    pub(crate) fn has_promises(&self) -> [bool; 2] {
         [FIRST_GROUP, SECOND].map(|group| self.shard(group).has_promises())
     }
 }

@@ -19,6 +19,54 @@ fn two_leaders_write_once_each_and_need_no_third_node() {
 }
 
 #[test]
+fn a_transaction_is_answered_before_the_other_leader_knows_that_its_promise_is_committed() {
+    let mut nodes = two_groups(POSTPONE_TICKS);
+    let partner = nodes.leader_of(SECOND);
+    let request = nodes.writing(1, ["a", "z"]);
+    nodes.deaf = vec![(partner, SECOND)];
+    let Some(Response::Committed { ts }) = nodes.call(FIRST_GROUP, request) else { panic!() };
+    // It never does: another one has to lead, and has the promise.
+    nodes.run(10_000);
+    assert_ne!(nodes.leader_of(SECOND), partner);
+    assert_eq!(nodes.has_promises(), [false, false]);
+    assert!(nodes.shard(SECOND).snapshot_at(ts).unwrap().get(&key("z")).unwrap().is_some());
+}
+
+#[test]
+fn an_early_answer_needs_the_entry_at_both_nodes() {
+    for is_written_there in [false, true] {
+        let mut nodes = two_groups(POSTPONE_TICKS);
+        let (driver, partner) = (nodes.leader(), nodes.leader_of(SECOND));
+        let request = nodes.writing(1, ["a", "z"]);
+        nodes.deaf = vec![(3 - driver - partner, SECOND)];
+        match is_written_there {
+            true => nodes.deaf.push((driver, SECOND)),
+            false => nodes.stalled = Some(partner),
+        }
+        assert_eq!(nodes.call(FIRST_GROUP, request), None);
+    }
+}
+
+#[test]
+fn no_answer_is_put_off_that_the_driving_node_needs() {
+    // It leads neither group, or lacks the entries of one.
+    for is_deaf in [false, true] {
+        let mut nodes = Nodes::open(3, |it| NodeOptions { postpone_ticks: POSTPONE_TICKS, ..it });
+        nodes.split([key("t"), key("m")]);
+        let driver = nodes.leader();
+        for (group, other) in [(SECOND, 1), (SECOND + 1, 2)] {
+            let other = nodes.nodes[(driver + other) % 3].id();
+            nodes.call(group, Request::Transfer(other));
+            nodes.run(5000);
+        }
+        let request = nodes.writing(1, ["n", "z"]);
+        nodes.deaf.extend(is_deaf.then_some((driver, SECOND)));
+        nodes.loses = Box::new(move |to, may_wait| to == driver && may_wait);
+        assert!(matches!(nodes.call(FIRST_GROUP, request), Some(Response::Committed { .. })));
+    }
+}
+
+#[test]
 fn a_write_waits_only_a_moment_for_a_partner_that_is_gone() {
     let mut nodes = two_groups(POSTPONE_TICKS);
     let (driver, partner) = (nodes.leader(), nodes.leader_of(SECOND));

@@ -176,6 +176,12 @@ impl Raft {
         self.send(to, Body::AppendReject { previous: previous.index, hint }, out);
     }
 
+    /// Returns true if this replica still is in the term of an entry, and has acknowledged that
+    /// entry to the leader of the term.
+    pub fn has_acknowledged(&self, entry: Position) -> bool {
+        self.hard_state.term == entry.term && self.following.acknowledged >= entry.index
+    }
+
     /// Acknowledges entries that are verified and durable, if the leader waits for that.
     pub(super) fn settle_acknowledgement(&mut self, out: &mut Vec<Output>) {
         let Some(owed) = self.following.owed else { return };

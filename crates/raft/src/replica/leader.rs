@@ -309,6 +309,15 @@ impl Raft {
         self.continue_change(out);
     }
 
+    /// Returns true if an entry of this leader's term is committed as soon as one other replica has
+    /// acknowledged it ([`Raft::has_acknowledged`]), whether this leader hears of that or not.
+    pub fn lacks_only(&self, other: ReplicaId, index: LogIndex) -> bool {
+        let has = |id| u64::from(id == other || id == self.id && self.log.durable() >= index);
+        self.role == Role::Leader
+            && self.log.term_at(index) == Some(self.hard_state.term)
+            && self.config().reached_by_quorum(has) == 1
+    }
+
     /// Applies configurations at their commit, as etcd does. Only a mutant uses it.
     fn apply_committed_config(&mut self, out: &mut Vec<Output>) {
         let newest = self.configs.newest().0;

@@ -21,6 +21,7 @@
 //!   the cluster in the others ([`super::time`]).
 
 mod blocked;
+mod early;
 mod requests;
 
 use std::collections::VecDeque;
@@ -32,6 +33,7 @@ use raft::{LogIndex, ReadMode, Role};
 use transaction::{PendingCommit, Shard};
 
 use self::blocked::Blocked;
+pub(crate) use self::early::EarlyPromise;
 use super::leader_log::LeaderLog;
 use super::log::Write;
 use super::{Replica, Teller};
