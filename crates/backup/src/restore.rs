@@ -121,6 +121,12 @@ impl Backups {
         let end = way.last().map_or(Timestamp::ZERO, |set| set.through);
         let timestamp = to.map_or(end, |to| to.min(end));
         let targets = self.targets(db, options, &way, timestamp).await?;
+        // Only who may administer the server can release a hold.
+        if targets.values().any(|target| target.name == ETCD_REVISIONS)
+            && db.holds().await?.iter().any(|hold| *hold.name == *ETCD_HOLD)
+        {
+            db.release_hold(ETCD_HOLD).await?;
+        }
         let durability = if options.is_new { Durability::None } else { Durability::Sync };
         let (progress, running) = (options.progress, JoinSet::new());
         let mut filler = Filler { db, durability, rows: 0, progress, running };
@@ -130,9 +136,6 @@ impl Backups {
         filler.set_lifetimes(&targets, lifetimes).await?;
         db.sync().await?;
         if !options.is_new {
-            if targets.values().any(|target| target.name == ETCD_REVISIONS) {
-                db.release_hold(ETCD_HOLD).await?;
-            }
             let notes = db.keyspace(NOTES).await?;
             let mut txn = db.begin();
             for target in targets.values() {

@@ -127,27 +127,6 @@ pub(crate) fn meaning(status: &Status, address: &str) -> Meaning {
     }
 }
 
-/// What is known of the locks of a transaction after an attempt to take more.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Locks {
-    /// It has those that it had.
-    Held,
-    /// Those of one shard may have ended with its leader: the next attempt asks for all of them.
-    PerhapsLost,
-    /// The server may still wait for this attempt: the next one gives all up, and takes them again.
-    InDoubt,
-}
-
-impl Locks {
-    pub(crate) fn after(status: &Status) -> Locks {
-        match kind_of(status) {
-            None => Locks::InDoubt,
-            Some(Kind::NotLeader(_) | Kind::StaleEpoch(_)) => Locks::PerhapsLost,
-            Some(_) => Locks::Held,
-        }
-    }
-}
-
 /// Interprets a status that no Holm server made.
 fn foreign(status: &Status, error: Error) -> Meaning {
     if was_never_sent(status) {

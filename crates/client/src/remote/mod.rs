@@ -42,14 +42,14 @@ pub(crate) mod watch;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use env::{Clock, SeededRandom, SystemClock};
-use protocol::error::complete;
+use protocol::error::{complete, kind_of};
 use protocol::lifetimes::{self, LIFETIMES};
 use protocol::shards::Shards;
 use protocol::{ids, v1};
@@ -59,7 +59,6 @@ use tonic::Response;
 use types::{Error, Result, TxnId};
 
 use self::alive::Alive;
-use self::failure::Locks;
 use self::leader::Heard;
 use self::losses::Losses;
 use self::names::Anchors;
@@ -144,10 +143,12 @@ impl Remote {
         })
     }
 
-    /// Locks keys for a transaction. `all` are all keys that it holds or wants, for the repetitions
-    /// that [`Locks`] names. `request.number` is the number of the transaction's last lock call,
-    /// and is incremented. `own` returns the keys that the transaction has touched, to complete
-    /// truncated keys in errors.
+    /// Locks keys for a transaction. `all` are all keys that it holds or wants: a repetition asks
+    /// for those, since some may have ended with their leader. After a lost answer it releases its
+    /// locks first, because the server may still be waiting for the earlier attempt.
+    /// `request.number` is the number of the transaction's last lock call, and is incremented.
+    /// `own` returns the keys that the transaction has touched, to complete truncated keys in
+    /// errors.
     ///
     /// # Errors
     /// `Conflict`, `Deadlock`.
@@ -162,21 +163,19 @@ impl Remote {
         // the place in the queue.
         pending.patience = self.options.timeout;
         let mut all = Some(all);
-        let last = Mutex::new(Locks::Held);
-        let set = |locks| {
-            std::mem::replace(&mut *last.lock().unwrap_or_else(PoisonError::into_inner), locks)
-        };
+        let (mut is_repeated, is_unanswered) = (false, &AtomicBool::new(false));
         let locked = self.attempt(&mut pending, |node| {
             request.number += 1;
-            let before = set(Locks::InDoubt);
-            request.anew |= before == Locks::InDoubt;
-            if let Some(all) = all.take_if(|_| before != Locks::Held) {
+            request.anew |= is_unanswered.swap(true, Ordering::Relaxed);
+            if std::mem::replace(&mut is_repeated, true)
+                && let Some(all) = all.take()
+            {
                 request.keys = all;
             }
             let (mut client, request) = (node.client(), request.clone());
             async move {
                 client.lock_keys(request).await.map_err(|status| {
-                    set(Locks::after(&status));
+                    is_unanswered.store(kind_of(&status).is_none(), Ordering::Relaxed);
                     complete(status, own)
                 })
             }

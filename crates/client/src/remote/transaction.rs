@@ -445,7 +445,7 @@ impl Transaction {
                     _ => break answer,
                 }
             };
-            if answer.is_err()
+            if matches!(answer, Err(Error::Conflict(_) | Error::Deadlock { .. }))
                 && let Some(kept) = kept.take_if(|_| self.settings.id.and(held).is_some())
             {
                 // Not in the background, where it could end the next attempt under this name.
