@@ -88,7 +88,7 @@ impl Identity {
             lost.iter().for_each(|node| _ = write!(text, " {node}"));
             text.push('\n');
         }
-        for (node, Place { address, since_ms }) in self.addresses.iter() {
+        for (node, Place { address, since_ms }) in self.addresses.with_empty() {
             let _ = writeln!(text, "at {node} {since_ms} {address}");
         }
         let sum = checksum::of(&[text.as_bytes()]);

@@ -3,6 +3,10 @@
 //! Each node announces its own address, with the time at which it began to use it, and passes on
 //! all others that it knows. The latest announcement holds. So all addresses may change at once: a
 //! node only has to find one other that knows the rest.
+//!
+//! A new node at the address of an earlier one replaces that one. A member that moves there
+//! replaces nobody: containers get the addresses of each other. The address of the earlier one is
+//! empty from then on, and counts as unknown until that node announces another.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,6 +34,13 @@ pub struct Place {
     pub since_ms: u64,
 }
 
+impl Place {
+    /// Returns true if this has the address that another one has had before.
+    fn follows(&self, other: &Place) -> bool {
+        self.address == other.address && self.since_ms >= other.since_ms
+    }
+}
+
 /// The known addresses of nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Addresses(BTreeMap<NodeId, Place>);
@@ -37,13 +48,17 @@ pub struct Addresses(BTreeMap<NodeId, Place>);
 impl Addresses {
     /// Stores an announced address; returns true if it is newer than the known one.
     pub fn learn(&mut self, node: NodeId, place: Place) -> bool {
-        match self.0.get(&node) {
-            Some(known) if known.since_ms >= place.since_ms => false,
-            _ => {
-                self.0.insert(node, place);
-                true
-            }
+        let known = self.0.get(&node);
+        let rank = |place: &Place| (place.since_ms, place.address.is_empty());
+        if known.is_some_and(|known| rank(known) >= rank(&place)) {
+            return false;
         }
+        if known.is_some_and(|known| known.address != place.address) {
+            let earlier = self.0.range_mut(..node).map(|(_, other)| other);
+            earlier.filter(|other| place.follows(other)).for_each(|other| other.address.clear());
+        }
+        self.0.insert(node, place);
+        true
     }
 
     /// Stores all addresses that another node knows; returns true if any was newer.
@@ -61,18 +76,22 @@ impl Addresses {
 
     /// Returns the address of a node.
     pub fn of(&self, node: NodeId) -> Option<&Place> {
-        self.0.get(&node)
+        self.0.get(&node).filter(|place| !place.address.is_empty())
     }
 
     /// Returns true if a later node has the address of this one: then this one is gone.
     pub fn is_taken(&self, node: NodeId) -> bool {
-        let Some(place) = self.0.get(&node) else { return false };
-        let mut later = self.0.range(NodeId(node.0 + 1)..);
-        later.any(|(_, other)| other.address == place.address && other.since_ms >= place.since_ms)
+        let Some(place) = self.of(node) else { return false };
+        self.0.range(NodeId(node.0 + 1)..).any(|(_, later)| later.follows(place))
     }
 
     /// Returns all addresses, by node.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Place)> {
+        self.with_empty().filter(|(_, place)| !place.address.is_empty())
+    }
+
+    /// The same with the empty ones.
+    pub fn with_empty(&self) -> impl Iterator<Item = (NodeId, &Place)> {
         self.0.iter().map(|(node, place)| (*node, place))
     }
 
@@ -105,9 +124,32 @@ impl Addresses {
 mod tests {
     use super::*;
 
+    fn place(address: &str, since_ms: u64) -> Place {
+        Place { address: address.into(), since_ms }
+    }
+
+    /// The other one was removed from the cluster for good.
+    #[test]
+    fn a_member_that_moves_to_the_address_of_another_does_not_replace_it() {
+        let mut before = Addresses::default();
+        for (node, address) in [(1, "a:1"), (2, "b:1"), (3, "c:1"), (4, "d:1")] {
+            before.learn(NodeId(node), place(address, 1));
+        }
+        let mut known = before.clone();
+        known.learn(NodeId(3), place("a:1", 2));
+        known.learn(NodeId(4), place("b:1", 2));
+        assert!(!known.learn_all(&before));
+        for mut other in [Addresses::default(), before] {
+            other.learn_all(&known);
+            assert_eq!(other, known);
+        }
+        assert!(!known.is_taken(NodeId(1)) && known.of(NodeId(1)).is_none());
+        assert!(known.learn(NodeId(1), place("c:1", 2)));
+        assert_eq!(known.of(NodeId(1)), Some(&place("c:1", 2)));
+    }
+
     #[test]
     fn the_latest_announcement_holds() {
-        let place = |address: &str, since_ms| Place { address: address.into(), since_ms };
         let mut known = Addresses::default();
         assert!(known.learn(NodeId(1), place("a:1", 5)));
         assert!(!known.learn(NodeId(1), place("old:1", 4)));
