@@ -1,8 +1,8 @@
 //! Remote administration of a server.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base::Timestamp;
@@ -408,9 +408,23 @@ impl Admin {
     }
 
     async fn split(&self, request: v1::SplitRequest) -> Result<u64> {
-        self.answer(|| async { self.node().await.split(request.clone()).await })
-            .await
-            .map(|split| split.shard)
+        let was_lost = AtomicBool::new(false);
+        let again = |failure: &Meaning, passed| {
+            was_lost.fetch_or(is_lost(failure), Ordering::Relaxed);
+            (is_elsewhere(failure) || is_lost(failure)) && passed < LEADER_TIME
+        };
+        match self.ask(|| async { self.node().await.split(request.clone()).await }, again).await {
+            // The attempt whose answer was lost may have made it.
+            Err(error @ Error::Invalid(_)) if was_lost.load(Ordering::Relaxed) => {
+                let start = v1::Anchor { keyspace: request.keyspace, key: request.key };
+                let is_it = |it: &Shard| {
+                    it.start.as_ref() == Some(&start)
+                        && request.bucket.is_none_or(|bucket| it.bucket == Some(bucket))
+                };
+                self.shards().await?.into_iter().find(is_it).map(|it| it.shard).ok_or(error)
+            }
+            split => split.map(|split| split.shard),
+        }
     }
 
     /// Merges a shard with the next one, which ends: its keys belong to the first one then. Returns
@@ -485,8 +499,11 @@ impl Admin {
 
     /// Makes a call that is safe to repeat, also after its connection has broken.
     async fn repeat<A, F: Answered<A>>(&self, call: impl Fn() -> F) -> Result<A> {
-        let may_pass = |failure: &_| is_elsewhere(failure) || matches!(failure, Meaning::Lost(_));
-        self.ask(call, |failure, passed| may_pass(failure) && passed < LEADER_TIME).await
+        // The call itself may take as long as the wait for a leader.
+        let failed_at = OnceLock::new();
+        let is_in_time = || failed_at.get_or_init(Instant::now).elapsed() < LEADER_TIME;
+        self.ask(call, |failure, _| (is_elsewhere(failure) || is_lost(failure)) && is_in_time())
+            .await
     }
 
     /// Repeats a call while `again` returns true for its failure and the time that has passed.
@@ -517,6 +534,11 @@ impl<A, F: Future<Output = std::result::Result<Response<A>, Status>>> Answered<A
 /// Returns true if a call has done nothing, because it reached no leader.
 fn is_elsewhere(failure: &Meaning) -> bool {
     matches!(failure, Meaning::Elsewhere(..))
+}
+
+/// Returns true if a call may have taken place, and another one may get an answer.
+fn is_lost(failure: &Meaning) -> bool {
+    matches!(failure, Meaning::Lost(_) | Meaning::Proxied(_))
 }
 
 impl Server {

@@ -126,7 +126,13 @@ impl Node {
             let has_learners = status.members.iter().any(|it| !it.is_voter);
             !may_drain || !has_learners || exchanged(&status).is_ok()
         });
-        self.change_members(node, at_most, exchanged, || !votes(&self.status()))
+        let drained = |status: &Status| {
+            let members = exchanged(status)?;
+            // Or it would get its vote back at once, for the sake of its zone.
+            self.shared.placement().drain(node, &self.shared.addresses());
+            Ok(members)
+        };
+        self.change_members(node, at_most, drained, || !votes(&self.status()))
     }
 
     /// Changes the voters and learners because of one node. `next` returns the new ones, or why

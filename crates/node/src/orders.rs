@@ -12,6 +12,9 @@ use crate::running::Node;
 /// Time in which a node hears of a shard that is new.
 const KNOWN_TIME: Duration = Duration::from_secs(2);
 
+/// Time for which a move waits for a node that counts as silent, or has just joined.
+const BACK_TIME: Duration = Duration::from_secs(5);
+
 /// Pause between two looks at a change under way.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -31,11 +34,15 @@ impl Node {
         at_most: Duration,
     ) -> Result<bool> {
         self.wait_for_shard(shard)?;
+        let is_no_member = || self.status().members.iter().all(|member| member.node != to);
+        let is_back = || self.shared.placement().is_up(to);
         let done = self.until(at_most, || {
+            self.comes_true(BACK_TIME, || is_back() || is_no_member());
             let moved = self.shared.placement().move_shard(shard, (from, to), self.shared.now());
             Ok(moved.map_err(Error::Refused)?.then_some(true))
         })?;
-        match done.is_none() && self.shared.placement().is_unclear(shard) {
+        let is_clear = || !self.shared.placement().is_unclear(shard);
+        match done.is_none() && !self.comes_true(KNOWN_TIME, is_clear) {
             true => Err(Error::Refused(say_place(shard, &[], None))),
             false => Ok(done.is_some()),
         }
@@ -61,14 +68,13 @@ impl Node {
 
     /// Waits until a shard is known that may have been split off a moment ago.
     fn wait_for_shard(&self, shard: u64) -> Result<()> {
-        let is_known = || {
-            let is_known = self.shared.placement().knows(shard);
-            Ok((is_known || shard == FIRST_GROUP).then_some(()))
-        };
-        let no_shard = || {
-            Error::Refused(format!("there is no shard {shard}: `holm cluster shards` lists them"))
-        };
-        self.until(KNOWN_TIME, is_known)?.ok_or_else(no_shard)
+        let is_known = || shard == FIRST_GROUP || self.shared.placement().knows(shard);
+        match self.comes_true(KNOWN_TIME, is_known) {
+            true => Ok(()),
+            false => Err(Error::Refused(format!(
+                "there is no shard {shard}: `holm cluster shards` lists them"
+            ))),
+        }
     }
 
     /// Empties a node of the votes and leaderships of all shards but the first, until it starts
@@ -79,21 +85,29 @@ impl Node {
     pub fn empty(&self, node: NodeId, at_most: Duration) -> Result<Vec<u64>> {
         self.shared.placement().drain(node, &self.shared.addresses());
         let left = || self.shared.placement().left_on(node);
-        let is_empty = self.until(at_most, || Ok(left().is_empty().then_some(())))?.is_some();
-        if is_empty {
+        if self.comes_true(at_most, || left().is_empty()) {
             return Ok(Vec::new());
         }
-        let placement = self.shared.placement();
-        let left = placement.left_on(node);
-        match left.iter().find_map(|shard| placement.blocker(*shard)) {
+        let blocker = || {
+            let placement = self.shared.placement();
+            placement.left_on(node).into_iter().find_map(|shard| placement.blocker(shard))
+        };
+        // No node speaks for a shard while its leader changes, and a drain changes many.
+        let has_passed = self.comes_true(KNOWN_TIME, || blocker().is_none());
+        match blocker().filter(|_| !has_passed) {
             Some(what) => Err(Error::Refused(what)),
-            None => Ok(left),
+            None => Ok(left()),
         }
     }
 
     /// Returns what keeps drained nodes from being empty, one sentence for each.
     pub fn not_empty(&self) -> Vec<String> {
         self.shared.placement().not_empty()
+    }
+
+    /// Returns true as soon as something is so, and false after a limited time.
+    fn comes_true(&self, at_most: Duration, is_so: impl Fn() -> bool) -> bool {
+        matches!(self.until(at_most, || Ok(is_so().then_some(()))), Ok(Some(())))
     }
 
     /// Looks again and again until there is something, for a limited time.

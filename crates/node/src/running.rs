@@ -341,7 +341,10 @@ impl Node {
             None => member.node != status.node && member.is_voter && member.failure.is_none(),
         });
         let Some(heir) = others.min_by_key(|member| (member.behind, member.silent_ms)) else {
-            return refused("there is no other node that could lead".into());
+            return refused(match wanted {
+                Some(node) => format!("there is no node {node}: `holm cluster` lists them"),
+                None => "there is no other node that could lead".into(),
+            });
         };
         let node = heir.node;
         match self.ask(Request::Transfer(ReplicaId(node.0)), HAND_OVER_TIME) {
@@ -351,7 +354,13 @@ impl Node {
         }
         let is_done = || self.status().leader != Some(status.node);
         if self.wait_until(HAND_OVER_TIME, is_done) {
-            return Ok(());
+            let is_led = || self.status().leader.is_some();
+            let has_won =
+                || self.wait_until(HAND_OVER_TIME, is_led) && self.status().leader == wanted;
+            return match wanted.is_none() || has_won() {
+                true => Ok(()),
+                false => Err(Error::Unsettled(format!("node {node} has not won the election"))),
+            };
         }
         let what = format!("node {node} has not taken the leadership over in time");
         // Commits wait during each attempt, so none is repeated for a node that was gone before.

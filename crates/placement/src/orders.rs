@@ -18,6 +18,11 @@ impl Placement {
         self.layout().shards.contains_key(&shard)
     }
 
+    /// Returns true if a node was heard of late.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.layout().nodes.get(&node).is_some_and(|node| node.is_up)
+    }
+
     /// Returns true if no leader has told yet on which nodes a shard is.
     pub fn is_unclear(&self, shard: u64) -> bool {
         is_unclear(self.layout(), shard)

@@ -317,8 +317,13 @@ pub(crate) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         gets_data: member.gets_snapshot,
         problem: member.failure.clone().unwrap_or_default(),
     });
-    let can_lose = there.saturating_sub(votes / 2 + 1);
+    let lacks_data = |it: &&MemberStatus| it.is_voter && it.gets_snapshot && is_there(it);
+    let lacking = status.members.iter().filter(lacks_data);
+    let can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
     let mut advice = advice(status, votes, there, is_there);
+    advice.extend(lacking.map(|MemberStatus { node, .. }| {
+        format!("node {node} gets the data: wait until it has them, before another node stops")
+    }));
     let weakest = status.weakest.as_ref();
     let weakest = weakest.filter(|weakest| weakest.can_lose < can_lose || !weakest.has_majority);
     if let Some(Weakest { shard, missing, has_majority, .. }) = weakest {
@@ -415,6 +420,9 @@ fn advice(
 mod tests {
     use super::*;
 
+    /// The time of silence that stands for a node that gets a snapshot.
+    const GETS_DATA: u64 = 1;
+
     fn check(silent: &[u64], votes: &[bool], can_lose: u32, advice: &[&str]) {
         let member = |(at, (silent_ms, is_voter)): (usize, (&u64, &bool))| MemberStatus {
             node: NodeId(at as u64 + 1),
@@ -423,7 +431,7 @@ mod tests {
             behind: 0,
             has_answered: true,
             silent_ms: *silent_ms,
-            gets_snapshot: false,
+            gets_snapshot: *silent_ms == GETS_DATA,
             failure: None,
         };
         let members = silent.iter().zip(votes).enumerate().map(member).collect();
@@ -453,6 +461,7 @@ mod tests {
         check(&[0, 0], &[true, false], 0, &["one more node"]);
         check(&[0, 0, 0], &[true, false, false], 0, &["as soon as they have all the data"]);
         check(&[0, 10, 20], &[true; 3], 1, &[]);
+        check(&[0, GETS_DATA, 20], &[true; 3], 0, &["node 2 gets the data"]);
         check(&[0, 10, 90_000], &[true; 3], 0, &["node 3 at db3:4656 does not answer"]);
         check(&[0, 0, 0, 0, 9000], &[true; 5], 1, &["node 5"]);
     }

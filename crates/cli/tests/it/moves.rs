@@ -132,6 +132,9 @@ fn copies_and_votes_are_in_all_zones_there_are() {
         votes(0) != votes(1) && votes(2) && votes(3)
     });
     until_explained(&bed, &first, "3", "its copies are in the zones a, b and c");
+    // The only node of its zone got its vote back.
+    bed.ok(&["--db", &first.url(), "cluster", "drain", "4"]);
+    until(&bed, &first, |status| status["members"][3]["votes"] == false);
 }
 
 #[test]
