@@ -1,18 +1,18 @@
 //! The replicas of a node, by group and by key.
 //!
-//! Each is allocated alone: in the nodes of a tree, which are half empty, a replica of two
-//! kilobytes would take four.
+//! A step looks each of its replicas up dozens of times, and they rarely come or go. So they are in
+//! a sorted list. Each is allocated alone, so that the list is short.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::options::FIRST_GROUP;
 use crate::replica::Replica;
 
 #[derive(Default)]
 pub(super) struct Replicas {
-    by_group: BTreeMap<u64, Box<Replica>>,
+    by_group: Vec<(u64, Box<Replica>)>,
     /// The first keys of those that have any, in order, and their groups. Made when it is needed.
     order: OnceCell<Vec<(Bytes, u64)>>,
 }
@@ -20,12 +20,25 @@ pub(super) struct Replicas {
 impl Replicas {
     pub(super) fn insert(&mut self, group: u64, replica: Replica) {
         self.forget_order();
-        self.by_group.insert(group, Box::new(replica));
+        match self.position(group) {
+            Ok(at) => *self.by_group[at].1 = replica,
+            Err(at) => self.by_group.insert(at, (group, Box::new(replica))),
+        }
     }
 
     pub(super) fn remove(&mut self, group: &u64) -> Option<Replica> {
         self.forget_order();
-        self.by_group.remove(group).map(|replica| *replica)
+        self.position(*group).ok().map(|at| *self.by_group.remove(at).1)
+    }
+
+    /// Returns where a group is, or where it would be.
+    fn position(&self, group: u64) -> Result<usize, usize> {
+        // Most nodes have all groups, or all up to some one.
+        let usual = group.wrapping_sub(FIRST_GROUP) as usize;
+        match self.by_group.get(usual) {
+            Some((found, _)) if *found == group => Ok(usual),
+            _ => self.by_group.binary_search_by_key(&group, |(group, _)| *group),
+        }
     }
 
     /// Must be called when a replica may have another first key.
@@ -64,11 +77,11 @@ impl Replicas {
     }
 
     pub(super) fn get(&self, group: &u64) -> Option<&Replica> {
-        self.by_group.get(group).map(|replica| &**replica)
+        self.position(*group).ok().map(|at| &*self.by_group[at].1)
     }
 
     pub(super) fn get_mut(&mut self, group: &u64) -> Option<&mut Replica> {
-        self.by_group.get_mut(group).map(|replica| &mut **replica)
+        self.position(*group).ok().map(|at| &mut *self.by_group[at].1)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -76,19 +89,19 @@ impl Replicas {
     }
 
     pub(super) fn contains_key(&self, group: &u64) -> bool {
-        self.by_group.contains_key(group)
+        self.position(*group).is_ok()
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &u64> {
-        self.by_group.keys()
+        self.iter().map(|(group, _)| group)
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &Replica> {
-        self.by_group.values().map(|replica| &**replica)
+        self.iter().map(|(_, replica)| replica)
     }
 
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
-        self.by_group.values_mut().map(|replica| &mut **replica)
+        self.iter_mut().map(|(_, replica)| replica)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&u64, &Replica)> {
@@ -96,11 +109,12 @@ impl Replicas {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut Replica)> {
-        self.by_group.iter_mut().map(|(group, replica)| (group, &mut **replica))
+        self.by_group.iter_mut().map(|(group, replica)| (&*group, &mut **replica))
     }
 
     /// Returns the replicas from a group on.
     pub(super) fn from(&self, group: u64) -> impl Iterator<Item = (&u64, &Replica)> {
-        self.by_group.range(group..).map(|(group, replica)| (group, &**replica))
+        let (Ok(at) | Err(at)) = self.position(group);
+        self.by_group[at..].iter().map(|(group, replica)| (group, &**replica))
     }
 }
