@@ -33,6 +33,7 @@ use crate::disk::DiskThreads;
 use crate::mailbox::{Answer, Event};
 use crate::outgoing::Outgoing;
 use crate::presence::{self, Presence};
+use crate::seeking::Seeking;
 use crate::shared::Shared;
 use crate::wire::Frame;
 use crate::{Cause, Leadership, Options, recovery};
@@ -60,6 +61,7 @@ pub(crate) struct Driver {
     /// Inputs for the next step.
     inputs: Vec<Input>,
     outgoing: Outgoing,
+    _seeking: Seeking,
     disk: DiskThreads,
     out: Vec<Output>,
     answers: HashMap<u64, Answer<Response>>,
@@ -113,6 +115,7 @@ impl Driver {
         Ok(Driver {
             disk: DiskThreads::start(&shared, node.engine())?,
             outgoing: Outgoing::new(shared.clone()),
+            _seeking: Seeking::start(&shared, &options.seeds)?,
             given_up: shared.recovery().map(|recovery| recovery.lost).unwrap_or_default(),
             is_over: None,
             shared,
@@ -409,10 +412,11 @@ impl Driver {
         let mut nodes: Vec<_> = config.members().iter().map(|id| NodeId(id.0)).collect();
         // A node with a higher number may have joined in an entry that is not here yet.
         let highest = NodeId(config.highest_id.0);
-        if config.contains(self.replica().id())
-            && self.shared.forget_others(|node| nodes.contains(&node) || node > highest)
-        {
-            self.disk.save_identity();
+        if config.contains(self.replica().id()) {
+            if self.shared.forget_others(|node| nodes.contains(&node) || node > highest) {
+                self.disk.save_identity();
+            }
+            self.keep_address(&nodes);
         }
         let addresses = self.shared.addresses();
         if !config.contains(self.replica().id()) {

@@ -134,6 +134,12 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
     shared.learn(&addresses);
     // Durable before the answer: this node finds it even if all other addresses change now.
     shared.save();
+    if let Some(wanted) = hello.to.filter(|wanted| *wanted != shared.node) {
+        let (node, place) = (shared.node, &shared.place.address);
+        let what = format!("node {wanted} is not at {place} any more: node {node} is");
+        refused.log(from, &what);
+        return answer(link, &Frame::Refused(what));
+    }
     let (node, addresses) = (shared.node, shared.addresses());
     answer(link, &Frame::Welcome { node, addresses, version: VERSION })?;
     shared.mailbox.put(Event::Near { node: from, version: hello.version });
@@ -153,7 +159,7 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
     Ok(())
 }
 
-/// Returns the answer to a node that is refused; none for any other.
+/// Returns the answer to a node that is not one of the other members; none for any other.
 fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
     let (node, place) = (shared.node, &shared.place.address);
     if hello.database != Some(shared.database) {
@@ -164,7 +170,7 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
              that of {other:032x}: give each node addresses of its own cluster only"
         )));
     }
-    if hello.from == Some(node) && hello.place == shared.place {
+    if hello.from == Some(node) && hello.place == shared.own_place() {
         // It has asked for a node that had this address before.
         return Some(Frame::Later { what: "it is this node".into(), ask: None });
     }
@@ -205,10 +211,5 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
              recover`): to keep it, make a new plan and apply that"
         )));
     }
-    match hello.to {
-        Some(wanted) if wanted != node => Some(Frame::Refused(format!(
-            "node {wanted} is not at {place} any more: node {node} is"
-        ))),
-        _ => None,
-    }
+    None
 }

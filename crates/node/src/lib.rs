@@ -37,6 +37,7 @@ mod outgoing;
 mod presence;
 mod recovery;
 mod running;
+mod seeking;
 mod shards;
 mod shared;
 mod status;

@@ -61,6 +61,8 @@ pub struct Options {
     pub directory: PathBuf,
     /// The address on which it listens, and the one that others use.
     pub listening: Listening,
+    /// Addresses at which other nodes may be found if all known ones have changed.
+    pub seeds: Vec<String>,
     /// The certificates for connections to other nodes; none for connections without TLS.
     pub certs: Option<Arc<NodeCerts>>,
     /// Maximum memory for its data.
@@ -181,9 +183,7 @@ impl Node {
         let known: Vec<_> = others.map(|(_, place)| &*place.address).collect();
         options.listening.check(known.iter().copied())?;
         if let Some(address) = options.listening.address_towards(known.into_iter()) {
-            let known = identity.addresses.of(identity.node).map_or(0, |place| place.since_ms);
-            let since_ms = clock.wall_ms().max(known + 1);
-            identity.addresses.learn(identity.node, Place { address, since_ms });
+            identity.addresses.claim(identity.node, Place { address, since_ms: clock.wall_ms() });
             identity.write(&**disk, directory)?;
         }
         let place = identity.addresses.of(identity.node).cloned();

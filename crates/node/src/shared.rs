@@ -137,6 +137,28 @@ impl Shared {
         self.identity().addresses.learn_all(addresses)
     }
 
+    /// Returns the latest announcement of this node's own address.
+    pub(crate) fn own_place(&self) -> Place {
+        let known = self.identity().addresses.of(self.node).cloned();
+        known.unwrap_or_else(|| self.place.clone())
+    }
+
+    /// Adds an address that a node is known to have now.
+    pub(crate) fn claim(&self, node: NodeId, place: Place) {
+        self.identity().addresses.claim(node, place);
+    }
+
+    /// Takes this node's address back if it has come to count as that of another; returns true
+    /// then.
+    pub(crate) fn claim_again(&self) -> bool {
+        let addresses = &mut self.identity().addresses;
+        let is_lost = addresses.of(self.node).is_none() && !self.place.address.is_empty();
+        if is_lost {
+            addresses.claim(self.node, self.place.clone());
+        }
+        is_lost
+    }
+
     /// Removes the addresses of nodes that have left the cluster; returns true if there were any.
     pub(crate) fn forget_others(&self, is_member: impl Fn(NodeId) -> bool) -> bool {
         self.identity().addresses.retain(is_member)
@@ -252,7 +274,7 @@ impl Shared {
             database: Some(self.database),
             from: Some(self.node),
             to,
-            place: self.place.clone(),
+            place: self.own_place(),
             program: env!("CARGO_PKG_VERSION").to_string(),
         })
     }

@@ -83,13 +83,14 @@ struct Bed {
     disk: Arc<NodeFileDisk>,
     listener: TcpListener,
     address: String,
+    seeds: Vec<String>,
 }
 
 impl Bed {
     fn new() -> Bed {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        Bed { disk: Arc::default(), listener, address }
+        Bed { disk: Arc::default(), listener, address, seeds: Vec::new() }
     }
 
     fn listening(&self) -> Listening {
@@ -122,6 +123,7 @@ impl Bed {
             clock: Arc::new(SystemClock),
             directory: "db".into(),
             listening: self.listening(),
+            seeds: self.seeds.clone(),
             certs: None,
             memory_bytes: MEMORY_BYTES,
             voters: 3,
@@ -229,13 +231,7 @@ fn a_panic_on_a_thread_is_a_failure_of_the_node_and_ends_what_waits_for_it() {
 #[test]
 fn a_learner_that_does_not_know_its_number_is_removed_by_the_next_leader() {
     let beds = [Bed::new(), Bed::new(), Bed::new()];
-    let first = beds[0].found();
-    let others = [&beds[1], &beds[2]].map(|bed| {
-        bed.join(&beds[0]);
-        bed.start()
-    });
-    let voters = |status: &Status| status.members.iter().filter(|it| it.is_voter).count();
-    until(&first, |status| voters(status) == 3);
+    let [first, others @ ..] = three(&beds);
     let new = Bed::new();
     let lost = new.join(&beds[0]).node;
     // Any node may win an election meanwhile.
@@ -251,4 +247,53 @@ fn a_learner_that_does_not_know_its_number_is_removed_by_the_next_leader() {
     let joined = new.join(&beds[1]).node;
     assert!(joined > lost);
     until(&others[0], |status| status.members.iter().all(|member| member.node != lost));
+}
+
+/// Starts a cluster of three voters.
+fn three(beds: &[Bed; 3]) -> [Arc<Node>; 3] {
+    let first = beds[0].found();
+    let [second, third] = [&beds[1], &beds[2]].map(|bed| {
+        bed.join(&beds[0]);
+        bed.start()
+    });
+    let nodes = [first, second, third];
+    for node in &nodes {
+        until(node, |status| status.members.iter().filter(|it| it.is_voter).count() == 3);
+    }
+    nodes
+}
+
+/// Waits until each node has a leader, and the addresses of all others.
+fn until_all_are_found(nodes: &[Arc<Node>]) {
+    for node in nodes {
+        until(node, |status| {
+            let is_found =
+                |it: &Arc<Node>| node.address_of(it.id()).as_deref() == Some(it.address());
+            status.leader.is_some() && nodes.iter().all(is_found)
+        });
+    }
+}
+
+#[test]
+fn nodes_that_all_have_new_addresses_find_each_other_through_a_seed() {
+    let before = [Bed::new(), Bed::new(), Bed::new()];
+    drop(three(&before));
+    let mut after = before.map(|old| Bed { disk: old.disk, ..Bed::new() });
+    let seeds = vec![after[0].address.clone()];
+    after.iter_mut().for_each(|bed| bed.seeds.clone_from(&seeds));
+    until_all_are_found(&after.each_ref().map(Bed::start));
+}
+
+/// It stayed unknown until its next start.
+#[test]
+fn a_node_whose_address_counts_as_that_of_another_announces_it_again() {
+    let beds = [Bed::new(), Bed::new(), Bed::new()];
+    let nodes = three(&beds);
+    let mut addresses = Addresses::default();
+    let since_ms = SystemClock.wall_ms() + 3_600_000;
+    addresses.learn(nodes[0].id(), Place { address: String::new(), since_ms });
+    for node in nodes.iter().rev() {
+        node.shared.learn(&addresses);
+    }
+    until_all_are_found(&nodes);
 }

@@ -4,9 +4,9 @@
 //! all others that it knows. The latest announcement holds. So all addresses may change at once: a
 //! node only has to find one other that knows the rest.
 //!
-//! A new node at the address of an earlier one replaces that one. A member that moves there
-//! replaces nobody: containers get the addresses of each other. The address of the earlier one is
-//! empty from then on, and counts as unknown until that node announces another.
+//! A new node at the address of an earlier one replaces that one. A member that moves there does
+//! not: containers get the addresses of each other. The address of the earlier one is empty from
+//! then on, and counts as unknown until that node announces one again.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,6 +59,17 @@ impl Addresses {
         }
         self.0.insert(node, place);
         true
+    }
+
+    /// Stores an address that a node is known to have now. Its time is raised above that of all it
+    /// follows, because the clocks of nodes may differ.
+    pub fn claim(&mut self, node: NodeId, mut place: Place) {
+        for (other, known) in &self.0 {
+            if *other == node || known.address == place.address {
+                place.since_ms = place.since_ms.max(known.since_ms.saturating_add(1));
+            }
+        }
+        self.learn(node, place);
     }
 
     /// Stores all addresses that another node knows; returns true if any was newer.
@@ -146,6 +157,21 @@ mod tests {
         assert!(!known.is_taken(NodeId(1)) && known.of(NodeId(1)).is_none());
         assert!(known.learn(NodeId(1), place("c:1", 2)));
         assert_eq!(known.of(NodeId(1)), Some(&place("c:1", 2)));
+    }
+
+    #[test]
+    fn a_claim_holds_whatever_the_clock_of_its_node_says() {
+        let mut known = Addresses::default();
+        for (node, address) in [(1, "a:1"), (2, "b:1"), (3, "c:1")] {
+            known.learn(NodeId(node), place(address, 100));
+        }
+        known.claim(NodeId(2), place("a:1", 1));
+        assert_eq!(known.of(NodeId(1)), None);
+        known.claim(NodeId(1), place("c:1", 1));
+        assert_eq!(known.of(NodeId(1)), Some(&place("c:1", 101)));
+        assert!(!known.is_taken(NodeId(1)), "node 3 has had the address before");
+        known.claim(NodeId(4), place("a:1", 1));
+        assert!(known.is_taken(NodeId(2)));
     }
 
     #[test]

@@ -48,9 +48,7 @@ impl Driver {
             return answer(later("another node is joining, or leaving", None));
         }
         tracing::info!(event = "node_joins", node = node.0, address = place.address);
-        let mut addresses = Addresses::default();
-        addresses.learn(node, place);
-        self.shared.learn(&addresses);
+        self.shared.claim(node, place);
         // On its way before the entry with the new member, which is still in `out`.
         self.tell_addresses();
         self.joining.push(Joining { node, answer });
@@ -76,6 +74,15 @@ impl Driver {
                 self.outgoing.send(NodeId(voter.0), ANNOUNCED, bytes.clone());
             }
             self.told = now;
+        }
+    }
+
+    /// Announces this node's address again if the others may think that it has none.
+    pub(super) fn keep_address(&mut self, others: &[NodeId]) {
+        if self.shared.claim_again() {
+            self.disk.save_identity();
+            let bytes = encode_addresses(&self.shared.addresses());
+            others.iter().for_each(|node| self.outgoing.send(*node, ANNOUNCED, bytes.clone()));
         }
     }
 

@@ -76,8 +76,8 @@ use crate::service::{Answered, Place, Service, going_down, moved};
 /// threads of a node that wait for the disk.
 const ASKED_AT_ONCE: usize = 64;
 
-/// Time after which a call for all nodes is answered without one of them. The last leader of a shard
-/// that has lost its majority counts as its leader for as long as that lasts.
+/// Time after which a call for all nodes is answered without one of them. The last leader of a
+/// shard that has lost its majority counts as its leader for as long as that lasts.
 const SILENT_AFTER: Duration = Duration::from_millis(250);
 
 /// Time after which the call to that node is given up.

@@ -174,6 +174,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             clock: self.environment.clock.clone(),
             directory: self.config.db.clone(),
             listening: self.listening(),
+            seeds: self.config.join.clone(),
             certs: self.options.certs.clone(),
             memory_bytes: self.config.memory_bytes,
             voters: self.config.replicas,

@@ -143,6 +143,7 @@ mod tests {
             clock: Arc::new(SystemClock),
             directory: "db".into(),
             listening: Listening { listen: ([127, 0, 0, 1], 1).into(), advertised: None },
+            seeds: Vec::new(),
             certs: None,
             memory_bytes: 16 << 20,
             voters: 1,

@@ -1,0 +1,46 @@
+//! Finds the other nodes when all of them have new addresses.
+//!
+//! While a node knows no leader, it introduces itself at the addresses of `--join`. The node that
+//! answers learns this one's address, and tells all that it knows.
+
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+
+use crate::outgoing::introduce;
+use crate::shared::Shared;
+use crate::wire::Frame;
+
+/// Pause before each round of the addresses. An election is over sooner.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The thread that asks. It ends when this is dropped.
+pub(crate) struct Seeking {
+    _goes_on: Sender<()>,
+}
+
+impl Seeking {
+    pub(crate) fn start(shared: &Arc<Shared>, seeds: &[String]) -> std::io::Result<Seeking> {
+        let (goes_on, ended) = channel();
+        if !seeds.is_empty() {
+            let (shared, seeds) = (shared.clone(), seeds.to_vec());
+            std::thread::Builder::new().name("holm-seeks".into()).spawn(move || {
+                while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
+                    if shared.status().leader.is_none() {
+                        seeds.iter().for_each(|seed| ask(&shared, seed));
+                    }
+                }
+            })?;
+        }
+        Ok(Seeking { _goes_on: goes_on })
+    }
+}
+
+fn ask(shared: &Shared, seed: &str) {
+    let answer = introduce(seed, shared.certs.as_deref(), |_| Some(shared.hello(None)));
+    if let Ok(Some((_, Frame::Welcome { addresses, .. }))) = answer
+        && shared.learn(&addresses)
+    {
+        shared.save();
+    }
+}
