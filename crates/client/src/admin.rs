@@ -16,11 +16,11 @@ use protocol::v1::{
     StatusResponse as ServerStatus, User,
 };
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 use types::{Checkpoint, Error, Result, Verified};
 
 use crate::options::{CONNECT_TIMEOUT, Options};
+use crate::remote::connector::Connector;
 use crate::remote::failure::{Meaning, meaning};
 use crate::remote::http::Checked;
 use crate::remote::nodes::channel;
@@ -85,9 +85,10 @@ impl Admin {
             }
         };
         let certs = options.certs.as_deref();
-        let set = |endpoint: Endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT);
         let servers = addresses.into_iter().map(|address| {
-            let channel = channel(&address, certs, set)?;
+            let (timeout, is_known) = (CONNECT_TIMEOUT, Arc::default());
+            let connector = Connector { address: address.clone(), timeout, is_known };
+            let channel = channel(connector, certs, |endpoint| endpoint)?;
             let connection = Checked::new(channel, options.session.as_ref());
             Ok(Server { address, connection })
         });

@@ -15,6 +15,8 @@
 //!     no connection             no                 the next address
 //!     a broken connection,      UNKNOWN            another connection; from here on the call is
 //!     silence                                      in doubt, until an answer ends that
+//!   "unavailable" with the      UNKNOWN            as a broken connection, but the server still
+//!   text `protocol::MOVED`                         counts as well
 //!   a status without an Error,
 //!   from a proxy or library:
 //!     "unavailable", HTTP 502   UNKNOWN            as a broken connection

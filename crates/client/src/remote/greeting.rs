@@ -1,5 +1,5 @@
-//! Greetings: the client asks each server once whether it serves the right database. If a port is
-//! not a Holm server, the error says what it is.
+//! Greetings: the client asks each server whether it serves the right database, and again when a
+//! connection has ended. If a port is not a Holm server, the error says what it is.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -76,22 +76,27 @@ impl Remote {
         let mut to = node.client();
         let asked = to.hello(v1::HelloRequest { client });
         let hello = self.answer(node, self.options.answer_timeout.min(left), asked).await?;
-        // The server may be behind the newest timestamp received, because a crash loses commits
-        // that were not synced. It would refuse ids from its future.
-        self.heard(hello.now);
-        self.newest.store(hello.now, Ordering::Relaxed);
         let known = self.database.get_or_init(|| Database {
             id: hello.database_id.clone(),
             address: node.address.clone(),
             lease: Duration::from_millis(hello.lock_lease_ms.into()),
         });
         if known.id != hello.database_id {
-            return Err(Meaning::Refused(Error::Invalid(format!(
+            let error = Error::Invalid(format!(
                 "{} serves another database than {} did when it was opened: name the servers of \
                  one database only, and open it anew if it was replaced",
                 node.address, known.address
-            ))));
+            ));
+            // Another address may still be right.
+            return Err(match self.nodes.len() {
+                1 => Meaning::Refused(error),
+                _ => Meaning::Unsent(error),
+            });
         }
+        // The server may be behind the newest timestamp received, because a crash loses commits
+        // that were not synced. It would refuse ids from its future.
+        self.heard(hello.now);
+        self.newest.store(hello.now, Ordering::Relaxed);
         node.is_known.store(true, Ordering::Release);
         Ok(())
     }

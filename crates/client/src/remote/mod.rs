@@ -19,6 +19,7 @@ pub(crate) mod alive;
 pub(crate) mod batch;
 mod call;
 mod commit;
+pub(crate) mod connector;
 mod execute;
 pub(crate) mod failure;
 mod greeting;

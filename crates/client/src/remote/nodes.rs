@@ -23,9 +23,9 @@ use tokio::time::Instant;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use types::{Error, Result};
 
+use super::connector::Connector;
 use super::failure::Whom;
 use super::http::Checked;
-use super::socket::Zoned;
 use crate::options::{Options, PING_EVERY, PING_TIMEOUT};
 
 /// The gRPC client of a connection.
@@ -57,8 +57,8 @@ pub(crate) struct Node {
     streams: Mutex<Vec<Streams>>,
     options: Options,
     turn: AtomicUsize,
-    /// True once the server was seen to serve the right database, until a connection to it breaks.
-    pub(crate) is_known: AtomicBool,
+    /// True once the server was seen to serve the right database, until a connection to it ends.
+    pub(crate) is_known: Arc<AtomicBool>,
     /// When a call to the server was last lost or not answered.
     failed_at: Mutex<Option<Instant>>,
 }
@@ -82,12 +82,16 @@ pub(crate) type Lease = Arc<()>;
 
 /// Makes a connection to a server, which is opened on first use. `ahead` is the flow control window
 /// of an answer, in bytes.
-fn connection(address: &str, options: &Options, ahead: u32) -> Result<Client> {
-    let certs = options.certs.as_deref();
-    let channel = channel(address, certs, |endpoint| {
+fn connection(
+    address: &str,
+    is_known: &Arc<AtomicBool>,
+    options: &Options,
+    ahead: u32,
+) -> Result<Client> {
+    let (address, is_known) = (address.to_string(), is_known.clone());
+    let connector = Connector { address, timeout: options.connect_timeout, is_known };
+    let channel = channel(connector, options.certs.as_deref(), |endpoint| {
         endpoint
-            .connect_timeout(options.connect_timeout)
-            .tcp_nodelay(true)
             .initial_stream_window_size(ahead)
             .initial_connection_window_size(CONNECTION_AHEAD_BYTES)
     })?;
@@ -100,10 +104,11 @@ fn connection(address: &str, options: &Options, ahead: u32) -> Result<Client> {
 /// # Errors
 /// `Invalid` for an invalid address.
 pub(crate) fn channel(
-    address: &str,
+    connector: Connector,
     certs: Option<&Pem>,
     set: impl Fn(Endpoint) -> Endpoint,
 ) -> Result<Channel> {
+    let address = connector.address.as_str();
     // The interface of a link-local address is only meaningful on this machine.
     let (host, zone) = address
         .split_once('%')
@@ -125,10 +130,7 @@ pub(crate) fn channel(
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT);
-    Ok(match zone {
-        None => endpoint.connect_lazy(),
-        Some(_) => endpoint.connect_with_connector_lazy(Zoned(address.to_string())),
-    })
+    Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
 impl Node {
@@ -137,15 +139,17 @@ impl Node {
     /// # Errors
     /// `Invalid` for an invalid address.
     pub(crate) fn new(address: &str, options: &Options) -> Result<Arc<Node>> {
-        let calls = (0..options.connections)
-            .map(|_| connection(address, options, ANSWER_AHEAD_BYTES).map(SmallCalls::new));
+        let is_known = Arc::default();
+        let calls = (0..options.connections).map(|_| {
+            connection(address, &is_known, options, ANSWER_AHEAD_BYTES).map(SmallCalls::new)
+        });
         Ok(Arc::new(Node {
             address: address.to_string(),
             calls: calls.collect::<Result<_>>()?,
             streams: Mutex::default(),
             options: options.clone(),
             turn: AtomicUsize::new(0),
-            is_known: AtomicBool::new(false),
+            is_known,
             failed_at: Mutex::default(),
         }))
     }
@@ -227,7 +231,7 @@ impl Node {
         if let Some(free) = all.iter().find(|it| open(it) < STREAMS_PER_CONNECTION) {
             return Ok((free.client.clone(), free.lease.clone()));
         }
-        let client = connection(&self.address, &self.options, STREAM_AHEAD_BYTES)?;
+        let client = connection(&self.address, &self.is_known, &self.options, STREAM_AHEAD_BYTES)?;
         let lease = Lease::default();
         all.push(Streams { client: client.clone(), lease: lease.clone() });
         Ok((client, lease))

@@ -3,16 +3,11 @@
 
 use std::fmt;
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
-use tonic::codegen::Service;
-use tonic::codegen::http::Uri;
 
 /// The first bytes of an HTTP/2 client: the preface, and settings that change nothing.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -37,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const SHOWN_CHARS_MAX: usize = 60;
 
 /// Connects to HOST:PORT. An IPv6 address is in brackets and may have a zone.
-async fn connect(address: &str) -> io::Result<TcpStream> {
+pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse().map_err(|_| io::Error::other("the address has no port"))?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -49,29 +44,6 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
         }
     }
     Err(failed)
-}
-
-/// Connects to a link-local address, whose interface a URL of HTTP cannot express.
-#[derive(Clone)]
-pub(super) struct Zoned(pub(super) String);
-
-impl Service<Uri> for Zoned {
-    type Response = TokioIo<TcpStream>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<TcpStream>>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let address = self.0.clone();
-        Box::pin(async move {
-            let stream = connect(&address).await?;
-            stream.set_nodelay(true)?;
-            Ok(TokioIo::new(stream))
-        })
-    }
 }
 
 /// A port's answer to the greeting of HTTP/2.

@@ -18,19 +18,23 @@ async fn serve(options: Options) -> (server::Running, Arc<Remote>) {
 }
 
 async fn serve_with(server: ServerOptions, options: Options) -> (server::Running, Arc<Remote>) {
+    let server = start(server, 7).await;
+    let remote = Remote::open(&[server.address().to_string()], options).await.unwrap();
+    (server, remote)
+}
+
+/// The seed determines the id of the database.
+async fn start(server: ServerOptions, seed: u64) -> server::Running {
     let environment = holm::Environment {
         disk: Arc::new(env::SimDisk::new()),
         clock: Arc::new(env::ManualClock::new(0)),
-        seed: 7,
+        seed,
         has_background: true,
     };
     let db = holm::Options::new().open_in(environment, "db").unwrap();
     db.keyspace("k").unwrap();
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(db, server.address(address)).await.unwrap();
-    let addresses = [server.address().to_string()];
-    let remote = Remote::open(&addresses, options).await.unwrap();
-    (server, remote)
+    Server::start(db, server.address(address)).await.unwrap()
 }
 
 fn put(key: &'static str) -> v1::Operation {
@@ -353,4 +357,39 @@ async fn only_keyspaces_that_a_client_has_opened_are_locked_after_conflicts() {
     let known = remote.keyspace("k", None).await.unwrap().id_in(&remote).unwrap();
     assert_eq!(remote.opened(known).unwrap().name(), "k");
     assert!(remote.opened(base::KeyspaceId(known.0 + 1)).is_none());
+}
+
+/// An idle client connected again without a greeting, and wrote into the other database.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_that_another_database_gets_is_noticed_by_an_idle_client() {
+    let first = start(ServerOptions::new(), 7).await;
+    let second = start(ServerOptions::new(), 8).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addresses = [listener.local_addr().unwrap().to_string()];
+    let mut target = first.address();
+    let next = second.address();
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = listener.accept().await {
+            let mut far = TcpStream::connect(std::mem::replace(&mut target, next)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    let remote = Remote::open(&addresses, Options::new().connections(1)).await.unwrap();
+    first.shutdown().await.unwrap();
+    while remote.nodes.in_use().is_known.load(Ordering::Acquire) {
+        tokio::task::yield_now().await;
+    }
+    let error = remote.execute(vec![put("a")], true, "", 0).await.unwrap_err();
+    assert!(error.to_string().contains("serves another database"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_address_of_another_database_is_passed_over() {
+    let own = start(ServerOptions::new(), 7).await;
+    let other = start(ServerOptions::new(), 8).await;
+    let addresses = [&own, &other].map(|server| server.address().to_string());
+    let remote = Remote::open(&addresses, Options::new()).await.unwrap();
+    remote.nodes.turn_to(Whom::Next, &remote.nodes.in_use());
+    remote.execute(vec![put("a")], true, "", 0).await.unwrap();
+    assert_eq!(remote.nodes.in_use().address, addresses[0]);
 }

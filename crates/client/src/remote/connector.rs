@@ -1,0 +1,112 @@
+//! Opens the sockets of a gRPC channel, and notes when one of them ends.
+//!
+//! A channel connects again without a word. By then the address may belong to the server of another
+//! database, so the end of a socket has to be followed by a new greeting.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tonic::codegen::http::Uri;
+use tonic::codegen::{Service, StdError};
+
+use super::socket::connect;
+
+/// Connects to one server.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    pub(crate) address: String,
+    pub(crate) timeout: Duration,
+    /// Cleared when a socket ends.
+    pub(crate) is_known: Arc<AtomicBool>,
+}
+
+impl Connector {
+    async fn connect(self, uri: Uri) -> Result<TokioIo<Socket>, StdError> {
+        // A URL of HTTP cannot express the interface of a link-local address.
+        let stream = if self.address.contains('%') {
+            timeout(self.timeout, connect(&self.address)).await.map_err(io::Error::from)??
+        } else {
+            let mut connector = HttpConnector::new();
+            connector.enforce_http(false);
+            connector.set_connect_timeout(Some(self.timeout));
+            connector.call(uri).await?.into_inner()
+        };
+        stream.set_nodelay(true)?;
+        Ok(TokioIo::new(Socket { stream, is_known: self.is_known }))
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Socket>;
+    type Error = StdError;
+    type Future = Pin<Box<dyn Future<Output = Result<TokioIo<Socket>, StdError>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        Box::pin(self.clone().connect(uri))
+    }
+}
+
+/// An open connection.
+pub(crate) struct Socket {
+    stream: TcpStream,
+    is_known: Arc<AtomicBool>,
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.is_known.store(false, Ordering::Release);
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
