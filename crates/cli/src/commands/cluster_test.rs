@@ -16,6 +16,7 @@ mod etcd;
 pub(crate) mod faults;
 mod fill;
 mod network;
+mod shards;
 mod watches;
 
 use std::path::{Path, PathBuf};
@@ -24,11 +25,11 @@ use std::time::{Duration, Instant};
 
 use base::quantity::{self, Size};
 use env::SeededRandom;
-use holm_client::{Admin, Database, Error};
+use holm_client::Database;
 use serde_json::json;
 use tokio::time::sleep;
 
-use self::clients::{Counts, Workload};
+use self::clients::{Border, Counts, Workload};
 use self::etcd::Addresses;
 use self::network::Network;
 use super::Context;
@@ -90,9 +91,6 @@ const PAUSE_MS_MAX: u64 = 600;
 /// Maximum duration of a fault that ends, in milliseconds.
 const FAULT_MS_MAX: u64 = 1500;
 
-/// Maximum number of splits in a test.
-const SPLITS_MAX: u64 = 20;
-
 const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
 
 /// Maximum time for the cluster to become whole again after the faults of a round.
@@ -122,17 +120,18 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let counts = runtime.block_on(test(&args, &directory)).inspect_err(failed)?;
     let seconds = began.elapsed().as_secs();
-    let Counts { rounds, faults, committed, aborted, unknown, watched } = counts;
+    let Counts { rounds, faults, committed, across, aborted, unknown, watched } = counts;
     if context.output.is_json() {
         context.output.json(&json!({
             "rounds": rounds, "faults": faults, "committed": committed, "aborted": aborted,
-            "unknown": unknown, "watched": watched, "seconds": seconds,
+            "across_shards": across, "unknown": unknown, "watched": watched, "seconds": seconds,
         }))?;
     } else {
         context.output.line(&pairs([
             ("rounds", grouped(rounds)),
             ("faults", grouped(faults)),
             ("committed", grouped(committed)),
+            ("  across shards", grouped(across)),
             ("aborted", grouped(aborted)),
             ("outcome unknown", grouped(unknown)),
             ("told by watches", grouped(watched)),
@@ -154,7 +153,6 @@ struct Cluster {
     directories: Vec<u32>,
     /// The older program, until all nodes run this one.
     from: Option<PathBuf>,
-    splits: u64,
     /// Whether disks and clocks can fail, and nodes compare their data all the time.
     has_faults: bool,
     /// Where the nodes serve the API of etcd, if the clients use that.
@@ -173,7 +171,6 @@ async fn start(args: &Args, directory: &Path) -> Result<(Cluster, Database)> {
         replicas,
         directories: vec![0; count],
         from: args.from.clone(),
-        splits: 0,
         has_faults: args.fill.is_none(),
         etcd: args.etcd.then(|| Arc::new(Mutex::new(vec![String::new(); count]))),
     };
@@ -267,12 +264,17 @@ impl Cluster {
     /// Runs clients while faults happen, then checks their histories.
     async fn round(&mut self, db: &Database, counts: &mut Counts) -> Result {
         let seed = self.random.next_u64();
+        self.make_room().await?;
         let workload = match &self.etcd {
             Some(addresses) => Workload::start_etcd(addresses, counts.rounds, seed),
             None => Workload::start(db, counts.rounds, seed).await?,
         };
+        // Some rounds are left to one shard, the first two among them.
+        if counts.rounds % 10 >= 2 {
+            self.split(counts.rounds, &workload.border).await?;
+        }
         for _ in 0..FAULTS_PER_ROUND {
-            self.fault(counts.rounds).await?;
+            self.fault(counts.rounds, &workload.border).await?;
             counts.faults += 1;
             sleep(Duration::from_millis(self.random.below(PAUSE_MS_MAX))).await;
         }
@@ -302,86 +304,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives the lists of a keyspace a shard of their own, if a node can be asked.
-    async fn split(&mut self, round: u64) -> Result {
-        if self.splits == SPLITS_MAX {
-            return Ok(());
-        }
-        let [_, keyspace] = clients::keyspaces(round);
-        for address in &self.network.addresses {
-            let split = Admin::new(&format!("holm://{address}"))?.split_shard(&keyspace, "").await;
-            tracing_line(&format!("split at {keyspace}: {split:?}"));
-            match split {
-                Ok(_) => self.splits += 1,
-                Err(Error::Unreachable { .. }) => continue,
-                // There is a shard already.
-                Err(_) => {}
-            }
-            break;
-        }
-        Ok(())
-    }
-
-    /// Merges a shard with the next one, if there are two. That may have to wait for other faults.
-    async fn merge(&mut self, at_most: Duration) {
-        let address = &self.network.addresses[0];
-        let Ok(admin) = Admin::new(&format!("holm://{address}")) else { return };
-        let draw = self.random.below(SPLITS_MAX) as usize;
-        let merged = async {
-            let shards = admin.shards().await?;
-            match shards.len().saturating_sub(1) {
-                0 => Ok(None),
-                pairs => admin.merge_shard(shards[draw % pairs].shard).await.map(Some),
-            }
-        };
-        let merged = tokio::time::timeout(at_most, merged).await;
-        tracing_line(&format!("merged: {merged:?}"));
-        if let Ok(Ok(Some(_))) = merged {
-            self.splits = self.splits.saturating_sub(1);
-        }
-    }
-
-    /// Begins to empty a node, which goes on until it starts again.
-    async fn drain(&self, at: usize, at_most: Duration) {
-        let address = &self.network.addresses[at];
-        let Ok(admin) = Admin::new(&format!("holm://{address}")) else { return };
-        let drained = async {
-            let status = admin.cluster().await?;
-            let member = status.members.iter().find(|member| member.address == *address);
-            admin.drain_node(member.map_or(0, |member| member.node)).await
-        };
-        let drained = tokio::time::timeout(at_most, drained).await;
-        tracing_line(&format!("drained: {drained:?}"));
-    }
-
-    /// Moves a copy of a shard to another node, which may go on after this returns.
-    async fn move_shard(&mut self, at_most: Duration) {
-        let address = &self.network.addresses[self.random.below(self.nodes.len() as u64) as usize];
-        let Ok(admin) = Admin::new(&format!("holm://{address}")) else { return };
-        let random = &mut self.random;
-        let moved = async {
-            let (status, shards) = (admin.cluster().await?, admin.shards().await?);
-            let mut any = |nodes: &[u64]| match nodes.len() {
-                0 => 0,
-                count => nodes[random.below(count as u64) as usize],
-            };
-            // The first one is on all nodes.
-            let numbers: Vec<_> = shards.iter().skip(1).map(|shard| shard.shard).collect();
-            let shard = any(&numbers);
-            let nodes = shards.iter().find(|it| it.shard == shard).map(|it| it.nodes.clone());
-            let (nodes, all) = (nodes.unwrap_or_default(), status.members.iter());
-            let others: Vec<_> =
-                all.map(|member| member.node).filter(|node| !nodes.contains(node)).collect();
-            let (from, to) = (any(&nodes), any(&others));
-            tracing_line(&format!("move shard {shard} from node {from} to node {to}"));
-            admin.move_shard(shard, from, to).await
-        };
-        // Without such a shard or node it is refused.
-        let moved = tokio::time::timeout(at_most, moved).await;
-        tracing_line(&format!("moved: {moved:?}"));
-    }
-
-    async fn fault(&mut self, round: u64) -> Result {
+    async fn fault(&mut self, round: u64, border: &Border) -> Result {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         let lasting = Duration::from_millis(self.random.below(FAULT_MS_MAX));
         let kind = self.random.below(17);
@@ -419,8 +342,8 @@ impl Cluster {
                 sleep(lasting).await;
                 self.network.heal();
             }
-            13 => self.split(round).await?,
-            14 => self.merge(lasting).await,
+            13 => self.split(round, border).await?,
+            14 => self.merge(border, lasting).await,
             15 | 16 => self.move_shard(lasting).await,
             _ => {
                 let fault = match kind {

@@ -1,10 +1,10 @@
 //! Clients that append to lists and read them, in transactions, and the check of their histories.
 //!
-//! The lists are in two keyspaces, which may come to be in different shards. Half of the
-//! transactions read and write in both.
+//! The lists are in two keyspaces, which are in different shards in most rounds. Half of the
+//! transactions choose either one for each operation.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use env::SeededRandom;
 use holm::Error;
@@ -29,10 +29,20 @@ pub(super) struct Counts {
     pub(super) rounds: u64,
     pub(super) faults: u64,
     pub(super) committed: u64,
+    /// Those of them that used both keyspaces, while these were known to be in different shards.
+    pub(super) across: u64,
     pub(super) aborted: u64,
     pub(super) unknown: u64,
     /// Commits that watches have told of.
     pub(super) watched: u64,
+}
+
+/// What the faults and the clients of a round share about the border between its keyspaces.
+#[derive(Default)]
+pub(super) struct Border {
+    /// True while a shard is known to begin there.
+    pub(super) is_split: AtomicBool,
+    crossed: AtomicU64,
 }
 
 /// A client that runs transactions on lists, and records them.
@@ -47,6 +57,7 @@ pub(super) struct Workload {
     is_over: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<holm_client::Result<()>>>,
     watchers: Vec<Watcher>,
+    pub(super) border: Arc<Border>,
 }
 
 impl Workload {
@@ -59,14 +70,17 @@ impl Workload {
         for keyspace in lists.iter().filter(|_| round % 2 == 1) {
             watchers.push(Watcher::start(db, keyspace).await?);
         }
+        let border = Arc::<Border>::default();
         let workload = Workload::of(|number, recorder| Client {
+            border: border.clone(),
+            used: [false; 2],
             number,
             db: db.clone(),
             lists: lists.clone(),
             random: SeededRandom::new(seed ^ number),
             recorder: recorder.clone(),
         });
-        Ok(Workload { watchers, ..workload })
+        Ok(Workload { watchers, border, ..workload })
     }
 
     /// Starts clients of the API of etcd.
@@ -97,7 +111,7 @@ impl Workload {
             })
         });
         let tasks = tasks.collect();
-        Workload { recorder, is_over, tasks, watchers: Vec::new() }
+        Workload { recorder, is_over, tasks, watchers: Vec::new(), border: Arc::default() }
     }
 
     /// Stops the clients and checks their history.
@@ -115,6 +129,7 @@ impl Workload {
             }
         }
         counts.rounds += 1;
+        counts.across += self.border.crossed.load(Ordering::Relaxed);
         let check = Check::at(Level::StrictSerializable);
         for report in [list_append::check(&history, &check), timestamps::check(&history, &check)] {
             if !report.is_valid() {
@@ -133,10 +148,18 @@ pub(super) fn keyspaces(round: u64) -> [String; 2] {
     ["a", "b"].map(|name| format!("round{round}{name}"))
 }
 
+/// Returns the key of one of the lists of a keyspace.
+pub(super) fn any_key(random: &mut SeededRandom) -> String {
+    format!("k{:02}", random.below(KEYS))
+}
+
 struct Client {
     number: u64,
     db: Database,
     lists: [Keyspace; 2],
+    /// Which of them the current transaction has used.
+    used: [bool; 2],
+    border: Arc<Border>,
     random: SeededRandom,
     recorder: Arc<Recorder>,
 }
@@ -162,6 +185,9 @@ impl Append for Client {
                 if let Some(ts) = ts {
                     self.recorder.commit_ts(id, Timestamp::raw(ts));
                 }
+                if self.used == [true; 2] && self.border.is_split.load(Ordering::Relaxed) {
+                    self.border.crossed.fetch_add(1, Ordering::Relaxed);
+                }
                 Outcome::Committed
             }
             Err(error) if error.is_retryable() => Outcome::Aborted,
@@ -184,13 +210,15 @@ impl Client {
         n: u64,
     ) -> holm_client::Result<bool> {
         let mut wrote = false;
+        self.used = [false; 2];
         let (only_reads, is_wide) = (self.random.chance(250), self.random.chance(500));
         let mut at = self.random.below(2) as usize;
         for op in 0..1 + self.random.below(4) {
             if is_wide {
                 at = self.random.below(2) as usize;
             }
-            let (lists, key) = (&self.lists[at], format!("k{:02}", self.random.below(KEYS)));
+            self.used[at] = true;
+            let (lists, key) = (&self.lists[at], any_key(&mut self.random));
             let name = format!("{}/{key}", lists.name());
             let value = match self.random.below(8) {
                 0 if !only_reads => txn.get_for_update(lists, &key).await?,
