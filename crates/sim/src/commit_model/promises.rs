@@ -53,7 +53,8 @@
 //! Merges, moves, deletes, snapshot isolation, watches, and records without an anchor. Raft and its
 //! leases are assumed: a shard has one leader at a time. The oracle has no keys of its own. There
 //! is no clock, so the rules that only shorten waits are missing: timers end a cycle of promises or
-//! of locks, not wound-wait or the search for deadlocks.
+//! of locks, not wound-wait or the search for deadlocks. A promise is durable in one step, so early
+//! answers are missing, too: the worlds of the server's node have them.
 
 mod client;
 mod driver;

@@ -10,6 +10,7 @@
 //!   ReplicaRequest::ScanAt ─► Scan, of the part in one group
 //!   a request of the replica itself, after a zero byte ─► that request ─► its response
 //!   now and then           ─► SetGc: old versions are removed
+//!   a watcher              ─► the feeds of the shards that the node leads (`feeds`)
 //! ```
 //!
 //! # Several groups
