@@ -1,5 +1,7 @@
 //! Read access to a replica, for tests and for people.
 
+use std::collections::BTreeSet;
+
 use base::key::anchored_record_start;
 use base::{KeyRange, Timestamp};
 use raft::{Config, HardState, LogIndex, Position, Raft, ReplicaId, Role, Term};
@@ -122,7 +124,8 @@ impl Replica {
     /// versions above the watermark, and those that are visible at it. None while a replica that
     /// was just opened has not yet applied the watermark of a compaction before the restart. Groups
     /// other than the first do not follow the cluster's watermark in their logs: for them it reads
-    /// the newest versions.
+    /// the newest versions. Keys that a promise will write are left out, because a snapshot can
+    /// bring such a version before the entry that ends the promise.
     ///
     /// # Errors
     /// Those of the disk.
@@ -134,12 +137,15 @@ impl Replica {
             Err(_) if is_first => return Ok(None),
             Err(_) => self.engine.pin_newest(|| oldest),
         };
+        let writes = self.state.promises.values().flat_map(|(_, part)| &part.writes);
+        let promised: BTreeSet<&[u8]> = writes.map(|(key, _)| &key[..]).collect();
+        // Records with an anchor expire at each node by itself.
+        let counts = |key: &[u8]| anchored_record_start(key).is_none() && !promised.contains(key);
         // A hash of each version, sorted by hash, because versions have no fixed order.
         let mut versions = Vec::new();
         for range in parts_of(self.group, std::slice::from_ref(&self.state.keys)) {
             pin.rows(range.clone(), Direction::Forward).visit(|key, ts, value| {
-                // Records with an anchor expire at each node by itself.
-                if anchored_record_start(key).is_none() {
+                if counts(key) {
                     versions.push(hash_of(key, ts, Some(value)));
                 }
                 Visit::Next
@@ -148,7 +154,7 @@ impl Replica {
                 continue;
             }
             pin.history(&range, pin.ts(), Timestamp::MAX, |key, ts, value| {
-                if anchored_record_start(key).is_none() {
+                if counts(key) {
                     versions.push(hash_of(key, ts, value.as_put()));
                 }
             })?;

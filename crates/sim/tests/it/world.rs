@@ -108,6 +108,10 @@ fn worlds_that_failed_once_are_sound() {
     // acknowledged; then the end of the first attempt arrived, and its writes were lost.
     let lost = world::run_with::<ClusterNode>(&Setup::new(103), &PredicateWorkload).violation;
     assert!(lost.is_none(), "{lost:?}");
+    // A bug of the judge: a snapshot brought the write of a promise before the entry that ends the
+    // promise, and the replica was taken for a different one.
+    let early = world::run_with::<ClusterNode>(&Setup::new(12_270_582), &PredicateWorkload);
+    assert!(early.violation.is_none(), "{:?}", early.violation);
 }
 
 fn check<N: Node>(printed: &str) {
