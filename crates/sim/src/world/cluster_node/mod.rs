@@ -37,6 +37,7 @@ mod background;
 mod feeds;
 mod placing;
 mod requests;
+mod splits;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -125,15 +126,6 @@ enum Call {
     Order,
 }
 
-/// Maximum number of groups of which a node has a replica before it splits none any more.
-const GROUPS_MAX: usize = 5;
-
-/// The same for splits that clients ask for.
-const ASKED_GROUPS_MAX: usize = 16;
-
-/// Keys at which groups are split, in any keyspace: some between the keys of each workload.
-const SPLIT_KEYS: [&str; 6] = ["", "a2", "l2", "r1", "r2", "r4"];
-
 /// The group number of messages about the time, in the world.
 pub(crate) const TIME_GROUP: usize = usize::MAX;
 
@@ -154,6 +146,7 @@ pub struct ClusterNode {
     keyspaces: usize,
     has_splits: bool,
     has_merges: bool,
+    has_many_groups: bool,
     raft_options: raft::Options,
     placing: Option<Placing>,
     feeds: Feeds,
@@ -253,7 +246,8 @@ impl Node for ClusterNode {
             hashed: RefCell::default(),
             keyspaces: config.groups,
             has_splits: config.has_splits,
-            has_merges: has_merges(config),
+            has_merges: splits::has_merges(config),
+            has_many_groups: splits::has_many_groups(config),
             raft_options: config.options.raft.clone(),
             placing: None,
             feeds: Feeds::default(),
@@ -481,12 +475,6 @@ impl Node for ClusterNode {
     }
 }
 
-/// Returns true for half of the worlds with splits. It depends on an option that does not matter
-/// here, because released programs make whole configurations.
-fn has_merges(config: &ClusterNodeConfig) -> bool {
-    config.has_splits && config.options.log_entries_kept.is_multiple_of(2)
-}
-
 /// Returns the group that has a number in the world, from 0.
 fn group_id(group: usize) -> u64 {
     match group {
@@ -561,47 +549,6 @@ impl ClusterNode {
         if is_due && replica.role() == Role::Leader {
             self.collected = (applied, replica.last_timestamp());
             let input = self.request(0, cluster::Request::SetGc(newest));
-            self.drive(now, input);
-        }
-    }
-
-    /// Splits a group that this node leads, now and then.
-    fn split(&mut self, now: Ticks) {
-        let groups = self.groups_here();
-        if !self.has_splits || groups.len() >= GROUPS_MAX || !self.random.chance(150) {
-            return;
-        }
-        let group = groups[self.random.below(groups.len() as u64) as usize];
-        let keyspace = keyspace_of(self.random.below(self.keyspaces as u64) as usize);
-        let key = SPLIT_KEYS[self.random.below(SPLIT_KEYS.len() as u64) as usize];
-        let at = Bytes::from(keyspace.encode(key.as_bytes()));
-        if let Some(input) = self.split_at(group, at) {
-            self.drive(now, input);
-        }
-    }
-
-    /// Returns the input that splits a group, if this node can do that at this key.
-    fn split_at(&mut self, group: usize, at: Bytes) -> Option<Input> {
-        let replica = self.replica(group);
-        (replica.is_ready() && replica.keys().contains(&at) && replica.keys().start != at).then(
-            || {
-                let new = FIRST_GROUP + 1 + self.random.below(1 << 40);
-                self.request(group, cluster::Request::Split { group: new, at })
-            },
-        )
-    }
-
-    /// Has a group that this node leads absorbed by the one before it, now and then.
-    fn merge(&mut self, now: Ticks) {
-        if !self.has_merges || !self.random.chance(150) {
-            return;
-        }
-        let groups = self.groups_here();
-        let group = groups[self.random.below(groups.len() as u64) as usize];
-        let replica = self.replica(group);
-        if replica.is_ready() {
-            let at = replica.keys().start.clone();
-            let input = self.request(group, cluster::Request::Merge { at });
             self.drive(now, input);
         }
     }

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use cluster::{Commit, Input, Isolation, Outcome, Response, TxnId};
 use raft::Ticks;
 
-use super::{ASKED_GROUPS_MAX, Call, ClusterNode, group_id, keyspace_of};
+use super::splits::GROUPS_MAX;
+use super::{Call, ClusterNode, group_id, keyspace_of};
 use crate::world::node::NodeOutput;
 use crate::world::request::{ReplicaRequest, Reply, Request, Write};
 
@@ -63,7 +64,7 @@ impl ClusterNode {
                 ReplicaRequest::Split { at } => {
                     let at = engine_key(set, &at);
                     let group = self.group_of([&at].into_iter()).ok().flatten();
-                    let group = group.filter(|_| self.node.groups().count() < ASKED_GROUPS_MAX);
+                    let group = group.filter(|_| self.node.groups().count() < GROUPS_MAX);
                     let nothing = self.refuse(of, Reply::Unknown, out);
                     group.and_then(|group| self.split_at(group, at)).unwrap_or(nothing)
                 }
