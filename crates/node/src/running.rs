@@ -182,7 +182,9 @@ impl Node {
         let others = identity.addresses.iter().filter(|(node, _)| *node != identity.node);
         let known: Vec<_> = others.map(|(_, place)| &*place.address).collect();
         options.listening.check(known.iter().copied())?;
-        if let Some(address) = options.listening.address_towards(known.into_iter()) {
+        // There may be no way to the old addresses any more.
+        let ways = known.into_iter().chain(options.seeds.iter().map(String::as_str));
+        if let Some(address) = options.listening.address_towards(ways) {
             identity.addresses.claim(identity.node, Place { address, since_ms: clock.wall_ms() });
             identity.write(&**disk, directory)?;
         }

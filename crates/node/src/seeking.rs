@@ -1,17 +1,18 @@
 //! Finds the other nodes when all of them have new addresses.
 //!
-//! While a node knows no leader, it introduces itself at the addresses of `--join`. The node that
-//! answers learns this one's address, and tells all that it knows.
+//! When a node starts, and while it knows no leader, it introduces itself at the addresses of
+//! `--join`. The node that answers learns this one's address, and tells all that it knows.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
+use crate::mailbox::Event;
 use crate::outgoing::introduce;
 use crate::shared::Shared;
 use crate::wire::Frame;
 
-/// Pause before each round of the addresses. An election is over sooner.
+/// Pause after each round of the addresses. An election is over sooner.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The thread that asks. It ends when this is dropped.
@@ -25,6 +26,8 @@ impl Seeking {
         if !seeds.is_empty() {
             let (shared, seeds) = (shared.clone(), seeds.to_vec());
             std::thread::Builder::new().name("holm-seeks".into()).spawn(move || {
+                // Nodes that were given up may have a leader among themselves.
+                seeds.iter().for_each(|seed| ask(&shared, seed));
                 while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
                     if shared.status().leader.is_none() {
                         seeds.iter().for_each(|seed| ask(&shared, seed));
@@ -38,9 +41,11 @@ impl Seeking {
 
 fn ask(shared: &Shared, seed: &str) {
     let answer = introduce(seed, shared.certs.as_deref(), |_| Some(shared.hello(None)));
-    if let Ok(Some((_, Frame::Welcome { addresses, .. }))) = answer
-        && shared.learn(&addresses)
-    {
-        shared.save();
+    match answer {
+        Ok(Some((_, Frame::Welcome { addresses, .. }))) if shared.learn(&addresses) => {
+            shared.save();
+        }
+        Ok(Some((_, Frame::GivenUp(what)))) => shared.mailbox.put(Event::GivenUp(what)),
+        _ => {}
     }
 }

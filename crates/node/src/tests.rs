@@ -284,6 +284,26 @@ fn nodes_that_all_have_new_addresses_find_each_other_through_a_seed() {
     until_all_are_found(&after.each_ref().map(Bed::start));
 }
 
+/// Several of them could have found each other, and been a second cluster.
+#[test]
+fn a_node_that_was_given_up_learns_that_from_a_seed() {
+    let (old, mut lost) = (Bed::new(), Bed::new());
+    let first = old.found();
+    let number = lost.join(&old).node;
+    until(&first, |status| status.members.len() == 2);
+    first.remove(number, PATIENCE).unwrap();
+    first.shared.set_recovery(Recovery { plan: 1, lost: vec![number] }).unwrap();
+    drop(first);
+    let moved = Bed { disk: old.disk, ..Bed::new() };
+    let first = moved.start();
+    until(&first, |status| status.leader.is_some() && status.members.len() == 1);
+    lost.seeds = vec![moved.address.clone()];
+    let (tell, told) = channel();
+    let _lost = lost.start_with(move |leadership| _ = tell.send(leadership));
+    let mut news = std::iter::from_fn(|| told.recv_timeout(PATIENCE).ok());
+    assert!(news.any(|it| matches!(it, Leadership::Failed { cause: Cause::GivenUp, .. })));
+}
+
 /// It stayed unknown until its next start.
 #[test]
 fn a_node_whose_address_counts_as_that_of_another_announces_it_again() {
