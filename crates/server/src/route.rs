@@ -40,7 +40,7 @@ use tower::Service as _;
 
 use crate::gateway::Gateway;
 use crate::identity::{NODE, Peer, Users, not_local, unknown};
-use crate::service::Service;
+use crate::service::{Place, Service};
 
 /// How long a call waits for a leader. An election takes less than a second.
 const LEADER_TIME: Duration = Duration::from_secs(3);
@@ -369,6 +369,16 @@ impl Leader {
                 Status::with_details(status.code(), status.message(), details)
             }
         }
+    }
+
+    /// As [`Leader::explain`], and names the shard if its leader has not answered.
+    pub(crate) fn explain_for(&self, place: Place, status: &Status) -> Status {
+        let said = self.explain(status);
+        if status.source().is_none() {
+            return said;
+        }
+        let what = format!("shard {}: {}", place.shard, said.message());
+        Status::with_details(said.code(), what, Bytes::copy_from_slice(said.details()))
     }
 
     async fn answer(&self, mut request: http::Request<Body>) -> http::Response<Body> {

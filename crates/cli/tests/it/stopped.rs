@@ -59,6 +59,12 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         });
         ended.await.expect("the lifetime ends");
 
+        // An attempt that runs out of time cannot know what it has waited for.
+        let named = tokio::time::timeout(Duration::from_secs(60), async {
+            while !db.get(&keys, "r").await.unwrap_err().to_string().contains("shard 3") {}
+        });
+        named.await.expect("the error names the shard");
+
         // This and the checkpoint asked again for ever, because the first shard answered each time.
         let now = db.snapshot().await.unwrap();
         let mut changes = now.changes(&keys, "b".., None);

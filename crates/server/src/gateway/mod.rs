@@ -327,7 +327,7 @@ impl Gateway {
             At::Here(led) => self.answer(led, head, message).await,
             At::There(leader) if !head.was_forwarded() => {
                 let answered = M::there(leader, head, message).await;
-                let mut answer = answered.map_err(|status| leader.explain(&status))?;
+                let mut answer = answered.map_err(|it| leader.explain_for(shard.place, &it))?;
                 shard.tell_leader(&mut answer);
                 Ok(answer)
             }
