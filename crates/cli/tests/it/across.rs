@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use holm_client::{Admin, Database, Keyspace};
+use holm_client::{Admin, Database, Error, Keyspace, Outcome, TxnId};
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
-use crate::cluster::PATIENCE;
-use crate::sharded::{in_three_shards, three_with_shards};
+use crate::cluster::{PATIENCE, can_lose, node, until};
+use crate::sharded::{in_three_shards, spread, three_with_shards};
 
 /// One key in each shard.
 const ACCOUNTS: [&str; 3] = ["b", "j", "r"];
@@ -98,6 +98,61 @@ fn a_transaction_that_only_reads_is_listed_while_it_keeps_old_versions() {
         listed.await.expect("the client reports it");
         let said = bed.ok(&["--db", &nodes[2].url(), "cluster", "transactions"]);
         assert!(said.lines().skip(1).any(|line| line.contains("reads")), "{said}");
+    });
+}
+
+/// Needs a quiet machine: a new leader of the first shard removes nothing while a hold is older than
+/// its term.
+#[test]
+#[ignore = "takes minutes: no server has a retention below one"]
+fn a_hold_outlasts_the_retention_in_all_shards_and_outcomes_expire_after_it() {
+    let bed = Bed::new();
+    let first = node(&bed, "n1", &["--retention", "60s"]);
+    let options = ["--retention", "60s", "--join", &first.address];
+    let others = ["n2", "n3"].map(|name| node(&bed, name, &options));
+    until(&bed, &first, can_lose(1));
+    bed.ok(&["--db", &first.url(), "put", "a", "1"]);
+    bed.ok(&["--db", &first.url(), "cluster", "split", "h", "q"]);
+    spread(&bed, &first);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let db = Database::open(&others[0].url()).await.unwrap();
+        let keys = db.keyspace("default").await.unwrap();
+        let write = async |value: &str| {
+            let id = TxnId { start: db.now().await.unwrap(), home: 7, nonce: 1 };
+            let mut txn = db.transaction().id(id).begin();
+            ACCOUNTS.into_iter().for_each(|key| txn.put(&keys, key, value).unwrap());
+            (id, txn.commit().await.unwrap())
+        };
+        let expire = async |id, ts| {
+            let expired = timeout(5 * PATIENCE, async {
+                loop {
+                    match db.outcome(id).await {
+                        Err(Error::TooOld { .. }) => break,
+                        known => assert_eq!(known.unwrap(), Some(Outcome::Committed(ts))),
+                    }
+                    sleep(Duration::from_millis(200)).await;
+                }
+            });
+            expired.await.expect("the outcome expires");
+        };
+        let (before, before_ts) = write("0").await;
+        let (_, held) = write("1").await;
+        db.hold("test", held, None).await.unwrap();
+        let (after, after_ts) = write("2").await;
+        expire(before, before_ts).await;
+        // Without the hold, the next rise of the watermark would have passed it by now.
+        sleep(PATIENCE).await;
+        for node in others.iter().chain([&first]) {
+            let reader = Database::open(&node.url()).await.unwrap();
+            let keys = reader.keyspace("default").await.unwrap();
+            let then = reader.at(held).await.unwrap();
+            for key in ACCOUNTS {
+                assert_eq!(then.get(&keys, key).await.unwrap().unwrap(), "1");
+            }
+        }
+        assert!(db.release_hold("test").await.unwrap());
+        expire(after, after_ts).await;
+        assert!(matches!(db.at(held).await, Err(Error::TooOld { .. })));
     });
 }
 

@@ -1,6 +1,6 @@
 //! Locks and conflicts in several shards, on clusters of real processes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use holm_client::{Admin, Batch, Conflict, Database, Error, Keyspace, Outcome, Transaction, TxnId};
 use tokio::task::{JoinHandle, JoinSet};
@@ -76,12 +76,13 @@ fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
                 begun.push(txn);
             }
             // Each wants what the next one has.
-            let mut running = JoinSet::new();
+            let (mut running, began) = (JoinSet::new(), Instant::now());
             for (n, mut txn) in begun.into_iter().enumerate() {
                 let keys = keys.clone();
                 running.spawn(async move {
                     let next = wanted[(n + 1) % parties];
-                    txn.get_for_update(&keys, next).await?;
+                    let tell = |_: &_| eprintln!("{parties} waited {:.0?}", began.elapsed());
+                    txn.get_for_update(&keys, next).await.inspect_err(tell)?;
                     txn.put(&keys, next, "1")?;
                     commit(txn).await
                 });
