@@ -101,8 +101,8 @@ fn a_transaction_that_only_reads_is_listed_while_it_keeps_old_versions() {
     });
 }
 
-/// Needs a quiet machine: a new leader of the first shard removes nothing while a hold is older than
-/// its term.
+/// Needs a quiet machine: a new leader of the first shard removes nothing while a hold is older
+/// than its term.
 #[test]
 #[ignore = "takes minutes: no server has a retention below one"]
 fn a_hold_outlasts_the_retention_in_all_shards_and_outcomes_expire_after_it() {
