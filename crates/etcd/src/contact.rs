@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Request;
 
+use crate::feed::Feed;
 use crate::store::Store;
 
 /// The pause between reads. Leases expire up to this much late, as those of etcd do.
@@ -40,9 +41,10 @@ pub(crate) enum Renewals {
 }
 
 /// Reads the newest revision, and a lease; `None` if the first cannot be read.
-pub(crate) async fn probe(store: Store) -> Option<Renewals> {
+pub(crate) async fn probe(store: Store, feed: Feed) -> Option<Renewals> {
     let now = store.db.snapshot().await.ok()?;
     let head = store.head(&now).await.ok()?;
+    feed.notice(head);
     let has_leases = matches!(timeout(LOST_AFTER / 2, store.lease(&now, 0)).await, Ok(Ok(_)));
     Some(if has_leases && !head.is_as_imported() { Renewals::Here } else { Renewals::NotHere })
 }

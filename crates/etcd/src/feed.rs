@@ -6,7 +6,8 @@
 //!                                       each stream of watches ◄─────┘
 //! ```
 //!
-//! Who needs older ones reads them from the database's past ([`crate::watch`]).
+//! Who needs older ones reads them from the database's past ([`crate::watch`]). An import brings
+//! rows and no events. The feed begins anew behind it, and earlier watches end as compacted.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,13 +15,13 @@ use std::time::Duration;
 
 use base::Timestamp;
 use holm_client::{ChangeSet, Error, Result, WatchFrom};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Notify, OnceCell, watch};
 use tracing::warn;
 
 use crate::interests::Interests;
 use crate::proto::mvccpb::KeyValue;
 use crate::read::user_key;
-use crate::row::Record;
+use crate::row::{Head, Record};
 use crate::store::{Store, read};
 
 /// Bytes of changes that are kept.
@@ -48,7 +49,7 @@ impl Event {
     }
 }
 
-/// The changes of one transaction, in the order of their revisions.
+/// The changes of one transaction, at least one, in the order of their revisions.
 pub(crate) struct Commit {
     pub(crate) events: Vec<Event>,
     /// The last revision.
@@ -93,12 +94,12 @@ impl Store {
             let Ok(key) = user_key(&change.key) else { continue };
             bytes += key.len() + change.value.as_ref().map_or(0, |value| value.len()) + 200;
             match change.value.map(|value| read::<Record>(&value)) {
-                Some(Ok(record)) => {
+                Some(Ok(record)) if !record.imported => {
                     let order = record.order;
                     let (row, previous) = (record.into_key_value(key), OnceCell::new());
                     events.push(Event { row, is_delete: false, order, previous });
                 }
-                Some(Err(_)) => {}
+                Some(_) => {}
                 None => deleted.push(key),
             }
         }
@@ -134,12 +135,15 @@ impl Store {
     }
 }
 
+#[derive(Default)]
 struct Ring {
     /// Each with its bytes.
     commits: VecDeque<(Arc<Commit>, usize)>,
     bytes: usize,
     /// All changes after this revision are here.
     after: i64,
+    /// The revision of the last import when the feed began.
+    imported: i64,
     /// Bytes that have come since all streams were woken.
     unseen_bytes: usize,
 }
@@ -163,20 +167,37 @@ pub(crate) struct Feed {
     ring: Arc<Mutex<Ring>>,
     news: watch::Sender<i64>,
     pub(crate) interests: Arc<Interests>,
+    /// Told of an import.
+    import: Arc<Notify>,
 }
 
 impl Feed {
     /// Returns a feed, and the changes that it is to [`Feed::follow`].
     pub(crate) async fn start(store: &Store) -> Result<(Feed, holm_client::Watch)> {
-        let ring = Ring { commits: VecDeque::new(), bytes: 0, after: 0, unseen_bytes: 0 };
-        let (ring, news) = (Arc::new(Mutex::new(ring)), watch::Sender::new(0));
-        let feed = Feed { ring, news, interests: Arc::default() };
+        let (ring, news) = (Arc::default(), watch::Sender::new(0));
+        let feed = Feed { ring, news, interests: Arc::default(), import: Arc::default() };
         let watch = feed.begin_anew(store).await?;
         Ok((feed, watch))
     }
 
     /// Follows the changes, for ever.
     pub(crate) async fn follow(self, store: Store, mut watch: holm_client::Watch) {
+        loop {
+            tokio::select! {
+                () = self.follow_to_gap(&store, watch) => {}
+                () = self.import.notified() => {}
+            }
+            watch = loop {
+                match self.begin_anew(&store).await {
+                    Ok(again) => break again,
+                    Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
+                }
+            };
+        }
+    }
+
+    /// Follows the changes until some are missing.
+    async fn follow_to_gap(&self, store: &Store, mut watch: holm_client::Watch) {
         loop {
             let next = match watch.next_change().await {
                 Ok(changes) => loop {
@@ -187,31 +208,34 @@ impl Feed {
                 },
                 Err(error) => Err(error),
             };
+            let expected = *self.news.borrow() + 1;
             match next {
+                Ok(Some(commit)) if commit.events[0].row.mod_revision > expected => return,
                 Ok(Some(commit)) => self.add(commit),
                 Ok(None) => {}
                 Err(error) if is_over(&error) => {
                     warn!(event = "etcd_feed_begins_anew", %error, "etcd watches catch up");
-                    // The old watch may have more, but a commit before that is missing.
-                    watch = loop {
-                        tokio::time::sleep(AGAIN_AFTER).await;
-                        if let Ok(again) = self.begin_anew(&store).await {
-                            break again;
-                        }
-                    };
+                    return tokio::time::sleep(AGAIN_AFTER).await;
                 }
                 Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
             }
         }
     }
 
+    /// Takes a head that was just read: nothing else tells of an import until the next change.
+    pub(crate) fn notice(&self, head: Head) {
+        if head.imported != self.ring.lock().unwrap_or_else(PoisonError::into_inner).imported {
+            self.import.notify_one();
+        }
+    }
+
     /// Begins to follow the changes from now on. Who needs those before finds them in the past.
     async fn begin_anew(&self, store: &Store) -> Result<holm_client::Watch> {
         let now = store.db.snapshot().await?;
-        let after = store.head(&now).await?.revision;
+        let Head { revision: after, imported, .. } = store.head(&now).await?;
         let watch = store.db.watch(&store.rows, .., WatchFrom::After(now.timestamp())).await?;
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        *ring = Ring { commits: VecDeque::new(), bytes: 0, after, unseen_bytes: 0 };
+        *ring = Ring { after, imported, ..Ring::default() };
         drop(ring);
         self.news.send_replace(after);
         self.interests.wake_all();

@@ -15,7 +15,7 @@
 mod file;
 mod server;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -38,6 +38,9 @@ const BYTES_TOGETHER: usize = 1 << 20;
 
 /// Calls at once.
 const CALLS: usize = 8;
+
+/// Keys by which the next import recognizes its source.
+const NEWEST_KEYS: usize = 16;
 
 /// Where the data comes from.
 #[derive(Debug, Clone)]
@@ -73,7 +76,8 @@ pub enum ImportError {
     /// The database has rows of its own.
     #[error(
         "the etcd API of this database has data already, at revision {revision}: import into a \
-         database without, or go on with the etcd that it was imported from"
+         database without. Only what came from a running etcd can be imported again, from that \
+         etcd, and until something else is written"
     )]
     HasData {
         /// Its newest revision.
@@ -97,11 +101,20 @@ pub struct Imported {
 }
 
 /// The etcd that data is from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Origin {
     cluster: u64,
     revision: i64,
+    /// The number of keys at that revision, and those that were written last. They tell an etcd
+    /// that has gone on from one that was restored from an earlier snapshot, and keeps its id.
+    #[serde(default)]
+    keys: i64,
+    #[serde(default)]
+    newest: Newest,
 }
+
+/// Some keys, each with the revision of its last put.
+type Newest = BTreeSet<(i64, Vec<u8>)>;
 
 /// Imports data. The database may be served meanwhile, but nothing may write through this API.
 ///
@@ -125,10 +138,11 @@ pub async fn import(
         is_continued: false,
         attached: HashMap::new(),
         is_empty: false,
+        newest: Newest::new(),
     };
     match source {
         Source::File(path) => {
-            target.look(None).await?;
+            target.look(false).await?;
             file::import(path, &mut target).await
         }
         Source::Server(remote) => server::import(remote, &mut target, origin).await,
@@ -151,16 +165,16 @@ struct Target<'p> {
     attached: HashMap<Vec<u8>, i64>,
     /// True if there was no key.
     is_empty: bool,
+    newest: Newest,
 }
 
 /// A changed key, and its row unless it was deleted.
 type Change = (Vec<u8>, Option<KeyValue>);
 
 impl Target<'_> {
-    /// Checks that nothing was written here, apart from what an import has left.
-    async fn look(&mut self, known: Option<Origin>) -> Result<()> {
-        let is_unchanged = known.is_some_and(|origin| origin.revision == self.head.revision);
-        if self.head.revision > Head::default().revision && !is_unchanged {
+    /// Checks that nothing was written here, unless the last write was an import from this source.
+    async fn look(&mut self, is_from_source: bool) -> Result<()> {
+        if self.head.revision > Head::default().revision && !is_from_source {
             return Err(ImportError::HasData { revision: self.head.revision });
         }
         let now = self.store.db.snapshot().await?;
@@ -194,6 +208,7 @@ impl Target<'_> {
     async fn apply(&mut self, changes: Vec<Change>) -> Result<()> {
         let (mut parts, mut bytes) = (vec![Vec::new()], 0);
         for change in changes {
+            self.note_newest(&change);
             let len = change.0.len() + change.1.as_ref().map_or(0, |row| row.value.len());
             let is_full =
                 |part: &Vec<Change>| part.len() == ROWS_TOGETHER || bytes > BYTES_TOGETHER;
@@ -213,6 +228,14 @@ impl Target<'_> {
             (self.progress)(self.keys);
         }
         Ok(())
+    }
+
+    fn note_newest(&mut self, (key, row): &Change) {
+        self.newest.retain(|(_, known)| known != key);
+        self.newest.extend(row.as_ref().map(|row| (row.mod_revision, key.clone())));
+        if self.newest.len() > NEWEST_KEYS {
+            self.newest.pop_first();
+        }
     }
 
     async fn write(&self, changes: Vec<Change>) -> Result<()> {
@@ -244,6 +267,7 @@ impl Target<'_> {
                 order: 0,
                 version: row.version,
                 lease: row.lease,
+                imported: true,
             };
             batch = batch.put(&store.rows, row_key(&key), write(&record)?);
         }
@@ -285,7 +309,7 @@ impl Target<'_> {
         &mut self,
         revision: i64,
         leases: &BTreeMap<i64, i64>,
-        cluster: Option<u64>,
+        origin: Option<Origin>,
     ) -> Result<Imported> {
         self.write_leases(leases.clone()).await?;
         let store = &self.store;
@@ -307,12 +331,9 @@ impl Target<'_> {
                 .delete_range(&store.revisions, revisions_between(1, i64::MAX - 1))
                 .put(&store.revisions, typed::encode(&(revision as u64)), write(&revisions)?)
                 .put(&store.revisions, typed::encode(&HEAD), write(&head)?);
-            let origin = typed::encode(&ORIGIN);
-            let batch = match cluster {
-                Some(cluster) => {
-                    batch.put(&store.revisions, origin, write(&Origin { cluster, revision })?)
-                }
-                None => batch.delete(&store.revisions, origin),
+            let batch = match &origin {
+                Some(origin) => batch.put(&store.revisions, typed::encode(&ORIGIN), write(origin)?),
+                None => batch.delete(&store.revisions, typed::encode(&ORIGIN)),
             };
             let done = store.db.execute(batch).await?;
             if done.is_committed() {

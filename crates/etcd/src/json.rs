@@ -21,8 +21,8 @@ use tonic::{Code, Status};
 use crate::VERSION;
 use crate::connection::call;
 use crate::http2::FRAME_BYTES;
-use crate::metrics;
 use crate::services::Api;
+use crate::{metrics, refusal};
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
@@ -103,7 +103,12 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
             return page;
         }
         (&Method::GET, "/health") => {
-            let (status, health) = match api.head().await {
+            let head = tokio::select! {
+                biased;
+                head = api.head() => head,
+                () = api.contact.lost() => Err(refusal::NO_LEADER.into()),
+            };
+            let (status, health) = match head {
                 Ok(_) => (StatusCode::OK, json!({ "health": "true", "reason": "" })),
                 Err(status) => (
                     StatusCode::SERVICE_UNAVAILABLE,

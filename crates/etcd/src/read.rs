@@ -183,7 +183,7 @@ mod tests {
         for (number, (key, create, modified)) in rows.into_iter().enumerate() {
             let record = || {
                 let (value, version) = (vec![9 - number as u8], 1);
-                Ok(Record { value, create, modified, order: 0, version, lease: 0 })
+                Ok(Record { value, create, modified, version, ..Record::default() })
             };
             selection.add(|| Ok(key.into()), record).unwrap();
         }
@@ -198,7 +198,7 @@ mod tests {
             let (mut selection, mut most) = (Selection::new(request), 0);
             for number in 0..200 {
                 let (value, version) = (vec![7; 100], number % 50);
-                let record = Record { value, create: 1, modified: 1, order: 0, version, lease: 0 };
+                let record = Record { value, create: 1, modified: 1, version, ..Record::default() };
                 selection.add(|| Ok(vec![number as u8]), || Ok(record)).unwrap();
                 most = most.max(selection.rows.iter().map(|row| row.value.capacity()).sum());
             }

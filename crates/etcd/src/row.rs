@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::proto::mvccpb::KeyValue;
 
 /// The row of a key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     #[serde(with = "octets")]
     pub(crate) value: Vec<u8>,
@@ -18,6 +18,9 @@ pub(crate) struct Record {
     pub(crate) version: i64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) lease: i64,
+    /// True if an import has written the row, which is no event for watches.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) imported: bool,
 }
 
 impl Record {
@@ -178,6 +181,7 @@ mod tests {
             order: 0,
             version: 3,
             lease: 0,
+            imported: false,
         };
         let bytes = typed::value::encode(&record).unwrap();
         assert_eq!(typed::value::decode::<Record>(&bytes), Ok(record));

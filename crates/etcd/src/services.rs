@@ -84,8 +84,8 @@ impl Api {
         let (feed, changes) = Feed::start(&store).await?;
         let (leases, renewals) = Leases::open(&store).await?;
         // Nothing can fail any more.
-        let read_from = store.clone();
-        let contact = Contact::start(move || probe(read_from.clone()));
+        let (read_from, told) = (store.clone(), feed.clone());
+        let contact = Contact::start(move || probe(read_from.clone(), told.clone()));
         tokio::spawn(compaction::resume(store.clone()));
         leases.start(store.clone(), renewals, writer.clone(), &contact);
         tokio::spawn(feed.clone().follow(store.clone(), changes));

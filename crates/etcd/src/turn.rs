@@ -465,6 +465,7 @@ impl<'t, A: Access> Turn<'t, A> {
             order: self.changing.len() as i64,
             version: kept.map_or(1, |old| old.version + 1),
             lease,
+            imported: false,
         };
         if lease != old_lease {
             self.detach(old_lease, &request.key)?;

@@ -21,6 +21,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::KeyValue;
 use crate::proto::mvccpb::event::EventType;
+use crate::refusal;
 use crate::span::Span;
 
 /// How long to wait for a connection, and for each answer.
@@ -77,8 +78,10 @@ impl Etcd<'_> {
         if let Some((name, password)) = remote.user.clone() {
             let mut client = AuthClient::new(etcd.channel.clone());
             let asked = client.authenticate(AuthenticateRequest { name, password });
-            let token = etcd.wait(asked).await?.into_inner().token;
-            etcd.token = MetadataValue::try_from(token).ok();
+            // As etcdctl does, it goes on without a login if there are no users.
+            let no_users = Status::from(refusal::NO_USERS);
+            let login = etcd.wait(unless(asked, |it| it.message() == no_users.message())).await?;
+            etcd.token = login.and_then(|login| login.into_inner().token.try_into().ok());
         }
         Ok(etcd)
     }
@@ -104,10 +107,19 @@ impl Etcd<'_> {
         answer.map_err(|status| self.failed(&status))
     }
 
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+    }
+
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
-        let client = KvClient::new(self.channel.clone());
-        let mut client = client.max_decoding_message_size(usize::MAX);
-        Ok(self.wait(client.range(self.request(request))).await?.into_inner())
+        Ok(self.wait(self.kv().range(self.request(request))).await?.into_inner())
+    }
+
+    /// The same for an earlier revision; `None` if that is compacted.
+    async fn range_if_kept(&self, request: RangeRequest) -> Result<Option<RangeResponse>> {
+        let mut client = self.kv();
+        let asked = unless(client.range(self.request(request)), |it| it.code() == Code::OutOfRange);
+        Ok(self.wait(asked).await?.map(tonic::Response::into_inner))
     }
 
     /// Returns the leases with their lengths in seconds.
@@ -127,6 +139,17 @@ impl Etcd<'_> {
         }
         Ok(leases)
     }
+}
+
+/// Returns `None` instead of a refusal that is expected.
+async fn unless<A>(
+    asked: impl Future<Output = std::result::Result<A, Status>>,
+    is_expected: impl Fn(&Status) -> bool,
+) -> std::result::Result<Option<A>, Status> {
+    asked
+        .await
+        .map(Some)
+        .or_else(|status| if is_expected(&status) { Ok(None) } else { Err(status) })
 }
 
 /// Checks that its keys can be read.
@@ -152,19 +175,38 @@ pub(super) async fn import(
     let (cluster, revision) = (header.cluster_id, header.revision);
     let known = origin
         .filter(|origin| origin.cluster == cluster && origin.revision == target.head.revision);
-    target.is_continued = known.is_some_and(|origin| origin.revision <= revision);
-    target.look(known).await?;
-    let is_done = match known {
-        Some(origin) if target.is_continued => {
-            changes_since(&etcd, target, origin.revision, revision).await?
-        }
-        _ => false,
-    };
-    if !is_done {
-        target.is_continued = false;
+    target.look(known.is_some()).await?;
+    if let Some(origin) = known.filter(|origin| origin.revision <= revision)
+        && is_same_history(&etcd, target, &origin).await?
+    {
+        target.newest = origin.newest;
+        target.is_continued = changes_since(&etcd, target, origin.revision, revision).await?;
+    }
+    if !target.is_continued {
+        target.newest.clear();
         rows_at(&etcd, target, revision).await?;
     }
-    target.end(revision, &etcd.leases().await?, Some(cluster)).await
+    let newest = std::mem::take(&mut target.newest);
+    let origin = Origin { cluster, revision, keys: first.count, newest };
+    target.end(revision, &etcd.leases().await?, Some(origin)).await
+}
+
+/// Returns true if the source has the revision of the last import, as it was then.
+async fn is_same_history(etcd: &Etcd<'_>, target: &Target<'_>, origin: &Origin) -> Result<bool> {
+    let revision = origin.revision;
+    let count = RangeRequest { revision, count_only: true, ..keys_from(vec![0]) };
+    if etcd.range_if_kept(count).await?.is_none_or(|all| all.count != origin.keys) {
+        return Ok(false);
+    }
+    let now = target.store.db.snapshot().await?;
+    for (_, key) in &origin.newest {
+        let here = target.store.record(&now, key).await?.map(|it| it.into_key_value(key.clone()));
+        let there = RangeRequest { key: key.clone(), revision, ..RangeRequest::default() };
+        if etcd.range_if_kept(there).await?.is_none_or(|there| there.kvs != here.as_slice()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Takes over all rows at a revision, and removes those that are not there any more.
@@ -236,6 +278,11 @@ async fn changes_since(
                 changes.insert(row.key.clone(), (!is_delete).then_some(row));
             }
         }
+    }
+    // A watch from a revision that was compacted meanwhile lacks the deletions of that one.
+    let before = RangeRequest { key: vec![0], revision: from, ..RangeRequest::default() };
+    if etcd.range_if_kept(before).await?.is_none() {
+        return Ok(false);
     }
     target.apply(changes.into_iter().collect()).await?;
     Ok(true)

@@ -10,10 +10,8 @@ fn target(compare: &Compare) -> CompareTarget {
 
 /// Returns true if a comparison holds although there is no row.
 pub(crate) fn holds_for_none(compare: &Compare) -> bool {
-    let (value, version) = (Vec::new(), 0);
-    let nothing = Record { value, create: 0, modified: 0, order: 0, version, lease: 0 };
     // No value stands for a key that is not there.
-    target(compare) != CompareTarget::Value && holds(compare, &nothing)
+    target(compare) != CompareTarget::Value && holds(compare, &Record::default())
 }
 
 /// Returns true if a comparison holds for a row.

@@ -168,9 +168,10 @@ async fn an_imported_lease_ends_only_after_a_change() {
         other => panic!("{other:?}"),
     };
     assert_eq!(left().await, Some(lease));
-    assert!(probe(store.clone()).await == Some(Renewals::NotHere));
+    let (feed, _) = crate::feed::Feed::start(&store).await.unwrap();
+    assert!(probe(store.clone(), feed.clone()).await == Some(Renewals::NotHere));
     writer.ask(Caller::Server, put("a", 0)).await.unwrap();
-    assert!(probe(store.clone()).await == Some(Renewals::Here));
+    assert!(probe(store.clone(), feed).await == Some(Renewals::Here));
     assert_eq!(left().await, None);
 }
 

@@ -97,6 +97,75 @@ async fn a_running_etcd_is_taken_over_in_two_steps() {
     assert_eq!(imported.call("kv/range", None, count).await["count"], "22");
 }
 
+/// A watch from there is accepted, and etcd has lost the deletion.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    target.import(&from(&server)).await.unwrap();
+    delete(&server, "k4").await;
+    server.call("kv/compaction", None, json!({ "revision": "44" })).await;
+    assert!(!target.import(&from(&server)).await.unwrap().is_continued);
+}
+
+/// Only the changes after the last import were taken, and the rows were of two histories.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_that_was_restored_is_imported_anew() {
+    let (old, new, target) = (Server::start().await, Server::start().await, Target::new().await);
+    for (server, value) in [(&old, "old"), (&new, "new")] {
+        fill(server).await;
+        put(server, "k1", value, 0).await;
+    }
+    put(&new, "k2", "later", 0).await;
+    target.import(&from(&old)).await.unwrap();
+    // A restored etcd has the id that it had.
+    let revisions = target.db.keyspace("etcd-revisions").await.unwrap();
+    let other = Target::new().await;
+    other.import(&from(&new)).await.unwrap();
+    let origin = async |db: &Database| {
+        let revisions = db.keyspace("etcd-revisions").await.unwrap();
+        let row = db.get(&revisions, typed::encode(&u64::MAX)).await.unwrap().unwrap();
+        typed::value::decode::<Value>(&row).unwrap()
+    };
+    let mut known = origin(&target.db).await;
+    known["cluster"] = origin(&other.db).await["cluster"].take();
+    let known = typed::value::encode(&known).unwrap();
+    target.db.put(&revisions, typed::encode(&u64::MAX), known).await.unwrap();
+
+    assert!(!target.import(&from(&new)).await.unwrap().is_continued);
+    assert!(target.import(&from(&new)).await.unwrap().is_continued);
+    assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&new).await));
+}
+
+/// It got some of the puts, no deletion, and went on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_ends_as_compacted_when_more_is_imported() {
+    for is_written in [false, true] {
+        let (server, target) = (Server::start().await, Target::new().await);
+        fill(&server).await;
+        target.import(&from(&server)).await.unwrap();
+        let db = target.db.clone();
+        let imported = target.serve().await;
+        let watched = json!({ "key": "\0", "range_end": "\0", "start_revision": "44" });
+        let ((_, end), ()) = tokio::join!(imported.watch(None, watched, 1), async {
+            delete(&server, "k4").await;
+            put(&server, "k1", "new", 0).await;
+            import(&db, &from(&server), &mut |_| {}).await.unwrap();
+            if is_written {
+                put(&imported, "own", "1", 0).await;
+            }
+        });
+        assert_eq!(end[0]["compact_revision"], "46", "{end:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_password_is_no_obstacle_if_the_source_has_no_users() {
+    let (server, user) = (Server::start().await, Some(("root".into(), "secret".into())));
+    let remote = Remote { address: server.address.to_string(), user, ..Remote::default() };
+    Source::Server(remote).check().await.unwrap();
+}
+
 /// Its keys stayed for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_that_ends_during_an_import_is_there_for_its_keys() {
