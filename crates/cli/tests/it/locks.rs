@@ -98,6 +98,34 @@ fn a_deadlock_over_several_shards_ends_one_of_its_transactions() {
     });
 }
 
+/// The youngest looked only at the shards that were there when it began to wait.
+#[test]
+fn a_deadlock_is_found_in_a_shard_that_is_newer_than_a_wait() {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
+        let new = format!("x{}", admin.shards().await.unwrap().len());
+        let mut old = db.begin();
+        old.get(&keys, "c").await.unwrap();
+        let mut middle = holding(&db, &keys, "j").await;
+        db.put(&keys, "d", "later").await.unwrap();
+        let mut young = holding(&db, &keys, "b").await;
+        let young = tokio::spawn({
+            let keys = keys.clone();
+            async move { young.get_for_update(&keys, "j").await }
+        });
+        until_waiting(&admin, 1, &young).await;
+        admin.split_shard("default", &new).await.unwrap();
+        old.get_for_update(&keys, &new).await.unwrap();
+        let middle = async move { middle.get_for_update(&keys, &new).await.map(drop) };
+        let keys = db.keyspace("default").await.unwrap();
+        let old = async move { old.get_for_update(&keys, "b").await.map(drop) };
+        let all = async { tokio::join!(young, middle, old) };
+        let ended = tokio::time::timeout(Duration::from_secs(4), all).await;
+        let (young, middle, old) = ended.expect("before the client sends a call again");
+        assert!(matches!(young, Ok(Err(Error::Deadlock { parties: 3, .. }))), "{young:?}");
+        assert!(middle.and(old).is_ok());
+    });
+}
+
 #[test]
 fn a_commit_that_waits_for_a_lock_can_be_part_of_a_deadlock() {
     in_steady_shards(&["h", "q"], async |db, keys, _| {
@@ -244,6 +272,25 @@ fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
             let free = tokio::time::timeout(Duration::from_secs(5), holding(&db, &keys, key));
             free.await.unwrap().rollback().await;
         }
+    });
+}
+
+/// It passed them, because its name counted as ended.
+#[test]
+fn a_commit_waits_for_locks_under_a_name_that_was_rolled_back() {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
+        let id = TxnId { start: db.put(&keys, "c", "1").await.unwrap(), home: 7, nonce: 1 };
+        let mut first = db.transaction().id(id).begin();
+        first.get_for_update(&keys, "r").await.unwrap();
+        first.rollback().await;
+        let holder = holding(&db, &keys, "r").await;
+        tokio::time::sleep(HEARD).await;
+        let mut second = db.transaction().id(id).begin();
+        ["b", "r"].into_iter().for_each(|key| second.put(&keys, key, "1").unwrap());
+        let second = tokio::spawn(second.commit());
+        until_waiting(&admin, 1, &second).await;
+        holder.rollback().await;
+        second.await.unwrap().unwrap();
     });
 }
 

@@ -13,13 +13,14 @@
 //!
 //! # Invariants
 //! * Only fairness depends on this: if a shard fails to answer, the commit goes on. So does one
-//!   that is sent again after it has waited, because the shard takes its name for ended.
+//!   that is sent again after it has waited, if the shard takes its name for ended.
 //! * A transaction waits for one lock at a time, as the search for deadlocks expects.
 
 use base::key;
 use bytes::Bytes;
 use holm::Error;
 use protocol::error::{from_status, to_status};
+use protocol::ids;
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1::{self, Keys, LockKeysRequest, LockKeysResponse};
 use tonic::{Response, Status};
@@ -92,7 +93,9 @@ impl<'g> Held<'g> {
                 continue;
             }
             let (id, label) = (self.id, self.label.clone());
-            let asked = LockKeysRequest { id, label, keys, only_held, ..Default::default() };
+            let may_reuse_id = !ids::is_of_client(txn_id(id).home);
+            let asked =
+                LockKeysRequest { id, label, keys, only_held, may_reuse_id, ..Default::default() };
             self.shards.push(shard.place.shard);
             match gateway.lock_held(shard, head, asked).await {
                 Ok(taken) if taken.get_ref().values.is_empty() => _ = self.shards.pop(),

@@ -38,7 +38,8 @@ pub(crate) struct Lockers {
     known: Mutex<HashMap<TxnId, Instant>>,
     /// Transactions that were rolled back, for the shards that were not told: they had no locks.
     rolled_back: Mutex<Ended>,
-    pub(super) last: waits::Last,
+    /// The last question for deadlocks.
+    pub(super) last: Mutex<Option<waits::Look>>,
 }
 
 impl Lockers {

@@ -7,18 +7,24 @@
 //! Each shard finds the cycles among its own locks when they close. No shard sees others, so a call
 //! that has waited for a while asks all leaders who waits for whom. The youngest transaction of a
 //! cycle ends itself. What the leaders say is from slightly different moments, so a cycle counts
-//! once it was seen twice: none of its locks can have been released meanwhile but by another end.
+//! once it was seen twice, the second time in answers to a question that was asked after the first:
+//! none of its locks can have been released meanwhile but by another end.
+//!
+//! Each answer counts when it comes, so a silent leader hides only the cycles through its shards.
 
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::PoisonError;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use holm::TxnId;
 use protocol::v1::{RunningTransaction, TransactionsResponse};
-use tokio::time::{Instant, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Gateway;
 use super::several::txn_id;
@@ -27,7 +33,7 @@ use crate::deadlocks::keep_last;
 /// How long a call waits for a lock before the first look, and between two.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// For how long an answer of the leaders serves all calls that wait at this node.
+/// For how long a question to the leaders serves all calls that wait at this node.
 const GOOD_FOR: Duration = Duration::from_millis(25);
 
 /// How long a leader has for its answer.
@@ -37,16 +43,70 @@ const ANSWER_TIME: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Waits(HashMap<TxnId, RunningTransaction>);
 
-/// What the leaders have said last.
-pub(super) type Last = tokio::sync::Mutex<Option<(Instant, Arc<Waits>)>>;
+/// One question to all leaders.
+#[derive(Clone)]
+pub(super) struct Look {
+    began: Instant,
+    /// Grows with each answer.
+    said: watch::Receiver<Waits>,
+}
 
 /// A cycle of transactions: each waits for a lock of the next one.
 pub(super) type Circle = Vec<RunningTransaction>;
 
+impl Look {
+    fn begin(
+        here: impl FnOnce() -> Vec<RunningTransaction>,
+        mut others: FuturesUnordered<
+            impl Future<Output = Option<TransactionsResponse>> + Send + 'static,
+        >,
+    ) -> Look {
+        let began = Instant::now();
+        let (tell, said) = watch::channel(Waits::default());
+        tell.send_modify(|waits| waits.add(here()));
+        tokio::spawn(timeout(ANSWER_TIME, async move {
+            while let Some(answer) = others.next().await {
+                tell.send_modify(|waits| waits.add(answer.unwrap_or_default().transactions));
+            }
+        }));
+        Look { began, said }
+    }
+
+    /// Waits until the answers show a cycle that this transaction has to break, or all are there.
+    async fn circle_of(mut self, id: TxnId) -> Option<(Instant, Circle)> {
+        let waits = self.said.wait_for(|waits| waits.circle_of(id).is_some()).await.ok()?;
+        Some((self.began, waits.circle_of(id)?))
+    }
+}
+
+/// Waits until a transaction has to end because of a deadlock.
+async fn deadlock_of(id: TxnId, look: impl Fn() -> Look) -> Circle {
+    let mut looks = FuturesUnordered::new();
+    let mut seen: Option<(Instant, Circle)> = None;
+    let mut pause = pin!(sleep(LOOK_EVERY));
+    loop {
+        tokio::select! {
+            Some(found) = looks.next() => match (found, &seen) {
+                (Some((began, circle)), Some((at, first))) if circle == *first => {
+                    if began > *at {
+                        return circle;
+                    }
+                }
+                (Some((_, circle)), _) => seen = Some((Instant::now(), circle)),
+                (None, _) => {}
+            },
+            () = &mut pause => {
+                looks.push(look().circle_of(id));
+                pause.set(sleep(LOOK_EVERY));
+            }
+        }
+    }
+}
+
 impl Waits {
-    fn of(running: Vec<RunningTransaction>) -> Waits {
+    fn add(&mut self, running: Vec<RunningTransaction>) {
         let waiting = running.into_iter().filter(|running| running.waits.is_some());
-        Waits(waiting.map(|running| (txn_id(running.id), running)).collect())
+        self.0.extend(waiting.map(|running| (txn_id(running.id), running)));
     }
 
     /// Returns the cycle that a transaction has to break, because it is the youngest in it. It
@@ -77,35 +137,26 @@ impl Gateway {
         id: TxnId,
         locking: impl Future<Output = A>,
     ) -> Result<A, Circle> {
-        let mut locking = pin!(locking);
-        let mut seen = None;
-        loop {
-            if let Ok(done) = timeout(LOOK_EVERY, &mut locking).await {
-                return Ok(done);
-            }
-            // The lock may come while the leaders are asked.
-            let waits = tokio::select! {
-                biased;
-                done = &mut locking => return Ok(done),
-                waits = self.waits() => waits,
-            };
-            match waits.circle_of(id) {
-                Some(circle) if seen.as_ref() == Some(&circle) => return Err(circle),
-                circle => seen = circle,
-            }
+        tokio::select! {
+            biased;
+            done = locking => Ok(done),
+            circle = deadlock_of(id, || self.look()) => Err(circle),
         }
     }
 
-    async fn waits(&self) -> Arc<Waits> {
-        let mut last = self.lockers.last.lock().await;
-        match &*last {
-            Some((at, waits)) if at.elapsed() < GOOD_FOR => waits.clone(),
-            _ => {
-                let waits = Arc::new(Waits::of(self.running(false).await.transactions));
-                *last = Some((Instant::now(), waits.clone()));
-                waits
-            }
-        }
+    /// Asks all leaders who waits for whom, unless that was done a moment ago.
+    fn look(&self) -> Look {
+        let mut last = self.lockers.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|look| look.began.elapsed() >= GOOD_FOR);
+        let begin = || {
+            // Shards may have been split or moved since the call began to wait.
+            let newest = self.host.gateway();
+            let gateway = newest.as_deref().unwrap_or(self);
+            let leaders = gateway.other_leaders().into_iter();
+            let others = leaders.map(|leader| async move { leader.running(false).await.ok() });
+            Look::begin(|| gateway.running_here(), others.collect())
+        };
+        last.get_or_insert_with(begin).clone()
     }
 
     /// Returns the transactions that hold locks, wait for one or keep what they read, at all nodes
@@ -133,6 +184,8 @@ impl Gateway {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use base::Timestamp;
     use protocol::v1::LockWait;
 
@@ -156,7 +209,8 @@ mod tests {
             let circle = running.clone();
             // These wait for the cycle, and are not part of it.
             running.extend([waiting(90, 200, 1), waiting(91, 200, 90)]);
-            let mut waits = Waits::of(running);
+            let mut waits = Waits::default();
+            waits.add(running);
             assert_eq!(waits.circle_of(id(1)), Some(circle));
             for other in (2..=parties).chain([90, 91, 92]) {
                 assert_eq!(waits.circle_of(id(other)), None);
@@ -164,5 +218,36 @@ mod tests {
             waits.0.remove(&id(2));
             assert_eq!(waits.circle_of(id(1)), None);
         }
+    }
+
+    /// Returns when transaction 1 is ended. It waits here for 2, which waits for it at a leader
+    /// that answers after `delay`, as long as the question is asked within `stands`. A third leader
+    /// is silent.
+    async fn ended_after(delay: u64, stands: Range<u64>) -> Option<u64> {
+        let start = Instant::now();
+        let now = || start.elapsed().as_millis() as u64;
+        let look = || {
+            let there = Vec::from_iter(stands.contains(&now()).then(|| waiting(2, 10, 1)));
+            let answer = async |(delay, transactions)| {
+                sleep(Duration::from_millis(delay)).await;
+                Some(TransactionsResponse { transactions, ..Default::default() })
+            };
+            let others = [(delay, there), (60_000, Vec::new())].into_iter().map(answer);
+            Look::begin(|| vec![waiting(1, 20, 2)], others.collect())
+        };
+        timeout(Duration::from_secs(10), deadlock_of(id(1), look)).await.ok().map(|_| now())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_leader_does_not_hold_up_the_end_of_a_deadlock() {
+        assert_eq!(ended_after(1, 0..u64::MAX).await, Some(101));
+        assert_eq!(ended_after(1, 420..u64::MAX).await, Some(501));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cycle_counts_only_if_it_is_still_there_after_it_was_seen() {
+        // Several questions are answered with the cycle, all asked before the first answer came.
+        assert_eq!(ended_after(320, 0..360).await, None);
+        assert_eq!(ended_after(320, 0..410).await, Some(720));
     }
 }
