@@ -34,6 +34,11 @@ impl Node {
         at_most: Duration,
     ) -> Result<bool> {
         self.wait_for_shard(shard)?;
+        // One that was removed may be that of an order that is repeated.
+        if from.0 == 0 || from > self.status().highest {
+            let what = format!("there is no node {from}: `holm cluster` lists the nodes");
+            return Err(Error::Refused(what));
+        }
         let is_no_member = || self.status().members.iter().all(|member| member.node != to);
         let is_back = || self.shared.placement().is_up(to);
         let done = self.until(at_most, || {

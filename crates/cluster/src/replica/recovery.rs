@@ -15,8 +15,10 @@ use crate::options::FIRST_GROUP;
 use crate::recovery::{Copy, Forced};
 use crate::state::TxnId;
 
-/// Rows of the catalogue that begin with this are no names of keyspaces.
+/// Rows of the catalogue that begin with this are no names of keyspaces, except for that of the
+/// lifetimes of keys.
 const NO_NAME: &[u8] = b"/";
+const LIFETIMES: &[u8] = b"/lifetimes";
 
 /// What the log of a replica changes once all of it is applied.
 struct End {
@@ -147,7 +149,7 @@ impl Replica {
         let mut add = |row: &[u8], value: &[u8]| {
             if let Some((_, name)) = key::decode(row)
                 && let Some(KeyspaceId(number)) = KeyspaceId::of_entry(value)
-                && !name.starts_with(NO_NAME)
+                && (name == LIFETIMES || !name.starts_with(NO_NAME))
             {
                 names.insert(String::from_utf8_lossy(name).into_owned(), number);
             }

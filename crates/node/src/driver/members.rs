@@ -111,13 +111,15 @@ impl Driver {
     pub(super) fn change_members(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
         let has_enough = self.replica().commit_index().0.saturating_sub(LAG_MAX);
         let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
+        let answers = |heard_at: Ticks| heard_at.after(silent_ticks) > now;
         let others = self.replica().raft().others().map(|other| Member {
             id: other.id,
             is_ready: other.matched >= LogIndex(has_enough.max(1))
                 && !other.gets_snapshot
                 && !self.shared.placement().is_drained(NodeId(other.id.0))
-                && other.heard_at.after(silent_ticks) > now,
-            is_gone: addresses.is_taken(NodeId(other.id.0)),
+                && answers(other.heard_at),
+            // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
+            is_gone: addresses.is_taken(NodeId(other.id.0)) && !answers(other.heard_at),
         });
         let others: Vec<_> = others.collect();
         let ready = others.iter().filter(|it| it.is_ready).map(|it| NodeId(it.id.0));

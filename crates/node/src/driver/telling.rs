@@ -76,7 +76,11 @@ impl Driver {
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),
                 silent_ms: other.map_or(0, |other| now.0.saturating_sub(other.heard_at.0)),
                 gets_snapshot: other.is_some_and(|other| other.gets_snapshot),
-                failure: if is_here { None } else { self.outgoing.failure(node) },
+                failure: match self.given_up.contains(&node) {
+                    // No connection to it is tried any more.
+                    true => Some("a recovery has given it up".into()),
+                    false => self.outgoing.failure(node).filter(|_| !is_here),
+                },
             }
         });
         let leader = self.replica().leader().map(|leader| NodeId(leader.0));

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::KeyRange;
 use bytes::Bytes;
 use holm::Error;
 use node::{FIRST_SHARD, Node, NodeId};
@@ -43,8 +44,8 @@ enum Pair {
     Apart { at: Bytes, needs: Option<(NodeId, NodeId)> },
 }
 
-/// What is known of a shard: its number, first key, and nodes.
-type Known = (u64, Bytes, Vec<u64>);
+/// What is known of a shard: its number, keys, and nodes.
+type Known = (u64, KeyRange, Vec<u64>);
 
 /// Merges two neighbours. Returns false if that takes longer: ask again then.
 pub(super) async fn merge(
@@ -99,10 +100,10 @@ fn known(route: &Route) -> Vec<Known> {
     match &**route.now() {
         Served::Split(split) => {
             let shards = split.gateway.shards().iter();
-            let known = shards.map(|it| (it.place.shard, it.keys.start.clone(), it.nodes.clone()));
+            let known = shards.map(|it| (it.place.shard, it.keys.clone(), it.nodes.clone()));
             known.collect()
         }
-        _ => vec![(FIRST_SHARD, Bytes::new(), Vec::new())],
+        _ => vec![(FIRST_SHARD, KeyRange::all(), Vec::new())],
     }
 }
 
@@ -113,10 +114,10 @@ fn pair(known: &[Known], shard: u64, next: u64) -> Result<Pair, String> {
     if !known.iter().any(|(known, ..)| *known == next) {
         return Ok(Pair::Gone);
     }
-    let (_, _, has) = &known[at];
+    let (_, keys, has) = &known[at];
     // A new leader has not told yet on which nodes its shard is.
     let is_unclear = |on: &[u64]| on.is_empty() && known.len() > 1;
-    let (_, start, on) =
+    let (_, KeyRange { start, .. }, on) =
         known.get(at + 1).filter(|(known, ..)| *known == next).ok_or_else(|| {
             format!(
                 "shard {next} does not follow shard {shard}: `holm cluster shards` has their order"
@@ -124,6 +125,12 @@ fn pair(known: &[Known], shard: u64, next: u64) -> Result<Pair, String> {
         })?;
     if is_unclear(has) || is_unclear(on) {
         return Ok(Pair::Unclear);
+    }
+    if keys.end.as_ref().is_some_and(|end| end < start) {
+        return Err(format!(
+            "the keys between shards {shard} and {next} are in neither, and no node leads them: \
+             `holm cluster` says what to do"
+        ));
     }
     let missing = |all: &[u64], of: &[u64]| all.iter().find(|node| !of.contains(node)).copied();
     // The first shard is on all nodes, whichever of them vote.
@@ -141,7 +148,8 @@ mod tests {
     #[test]
     fn only_neighbours_are_merged_and_on_the_same_nodes() {
         let shard = |number, key: &'static str, nodes: &[u64]| {
-            (number, Bytes::from_static(key.as_bytes()), nodes.to_vec())
+            let keys = KeyRange { start: Bytes::from_static(key.as_bytes()), end: None };
+            (number, keys, nodes.to_vec())
         };
         let known = [
             shard(2, "", &[1, 2, 3]),
@@ -160,5 +168,7 @@ mod tests {
         assert_eq!(pair(&[shard(2, "", &[1, 2, 3]), shard(7, "d", &[])], 2, 7), Ok(Pair::Unclear));
         assert!(pair(&known, 7, 6).unwrap_err().contains("does not follow"));
         assert!(pair(&known, 9, 6).unwrap_err().contains("no shard 9"));
+        let apart = [(2, ("a".."b").into(), vec![1]), shard(7, "d", &[1])];
+        assert!(pair(&apart, 2, 7).unwrap_err().contains("in neither"));
     }
 }
