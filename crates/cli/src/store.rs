@@ -84,6 +84,8 @@ pub(crate) struct Span {
     pub(crate) range: KeyRange,
     pub(crate) is_reverse: bool,
     pub(crate) limit: Option<usize>,
+    /// Leaves out the shards that have lost all copies.
+    pub(crate) skips_lost: bool,
 }
 
 /// A row, kept in its original type to avoid a copy.
@@ -401,7 +403,8 @@ impl Snapshot {
                 Box::new(spanned!(snapshot, keyspace, span).map(|row| row.map(Row::Directory)))
             }
             (Snapshot::Server(snapshot), Keyspace::Server(keyspace)) => {
-                Box::new(snapshot.rows(spanned!(snapshot, keyspace, span)))
+                let scan = spanned!(snapshot, keyspace, span);
+                Box::new(snapshot.rows(if span.skips_lost { scan.skip_lost() } else { scan }))
             }
             _ => Box::new(std::iter::once(Err(of_another()))),
         }
@@ -503,7 +506,7 @@ impl Span {
     }
 
     pub(crate) fn of_range(range: KeyRange) -> Span {
-        Span { range, is_reverse: false, limit: None }
+        Span { range, is_reverse: false, limit: None, skips_lost: false }
     }
 
     /// Rejects bounds above the size limit of keys, as a server does.

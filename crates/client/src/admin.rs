@@ -89,7 +89,7 @@ impl Admin {
             let (timeout, is_known) = (CONNECT_TIMEOUT, Arc::default());
             let connector = Connector { address: address.clone(), timeout, is_known };
             let channel = channel(connector, certs, |endpoint| endpoint)?;
-            let connection = Checked::new(channel, options.session.as_ref());
+            let connection = Checked::new(channel, options);
             Ok(Server { address, connection })
         });
         Ok(Admin { servers: servers.collect::<Result<_>>()?, in_use: Arc::default() })

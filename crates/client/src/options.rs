@@ -64,6 +64,9 @@ pub struct Options {
     /// The way to the first server, if it is in this process.
     #[cfg(feature = "remote")]
     pub(crate) local: Option<Arc<dyn LocalServer>>,
+    /// The id of the database that was opened, for all of its connections.
+    #[cfg(feature = "remote")]
+    pub(crate) database: crate::remote::http::DatabaseHeader,
 }
 
 impl Default for Options {
@@ -88,6 +91,8 @@ impl Options {
             session: None,
             #[cfg(feature = "remote")]
             local: None,
+            #[cfg(feature = "remote")]
+            database: Arc::default(),
         }
     }
 

@@ -100,6 +100,8 @@ pub(crate) struct Asked {
     pub(crate) is_reverse: bool,
     /// Number of rows that may still be returned.
     pub(crate) left: usize,
+    #[cfg(feature = "remote")]
+    pub(crate) skips_lost: bool,
 }
 
 /// Where a scan reads.
@@ -123,8 +125,14 @@ enum Feed<'t> {
 
 impl<'t> Scan<'t> {
     pub(crate) fn new(source: Source<'t>, keyspace: &Keyspace, range: KeyRange) -> Scan<'t> {
-        let asked =
-            Asked { keyspace: keyspace.clone(), range, is_reverse: false, left: usize::MAX };
+        let asked = Asked {
+            keyspace: keyspace.clone(),
+            range,
+            is_reverse: false,
+            left: usize::MAX,
+            #[cfg(feature = "remote")]
+            skips_lost: false,
+        };
         Scan { asked, feed: Feed::Unasked(source), returned: None, has_failed: false }
     }
 
@@ -137,6 +145,14 @@ impl<'t> Scan<'t> {
     /// Stops after this number of rows. Set it to avoid fetching rows that are not needed.
     pub fn limit(mut self, rows: usize) -> Scan<'t> {
         self.asked.left = rows;
+        self
+    }
+
+    /// Leaves out the keys of shards that have lost all their copies, instead of waiting for them:
+    /// for saving the rest. A shard that is just being split off may be left out, too.
+    #[cfg(feature = "remote")]
+    pub fn skip_lost(mut self) -> Scan<'t> {
+        self.asked.skips_lost = true;
         self
     }
 

@@ -213,7 +213,9 @@ impl Transaction {
         self.core.check().map_err(|error| self.note_lost(error))
     }
 
-    fn check_early(&self) -> Result<()> {
+    /// Checks as `get` does, if the transaction is to fail early.
+    #[doc(hidden)]
+    pub fn check_early(&self) -> Result<()> {
         match self.fails_early {
             true => self.core.check_often().map_err(|error| self.note_lost(error)),
             false => Ok(()),

@@ -38,6 +38,14 @@ pub const LEADER: &str = "holm-leader";
 /// The header of an answer with the [`v1::LedShard`] that has given it, if another node leads that.
 pub const SHARD: &str = "holm-shard-bin";
 
+/// Request header with the id of the database that the call is meant for, as 32 hexadecimal digits.
+/// The server of another database refuses the call with [`OTHER_DATABASE`].
+pub const DATABASE: &str = "holm-database";
+
+/// The message of the status `UNAVAILABLE`, without details, for a call that [`DATABASE`] keeps
+/// out. Nothing was done.
+pub const OTHER_DATABASE: &str = "this server has another database than the call is meant for";
+
 /// The message of the status `UNAVAILABLE`, without details, for a call during which its shard was
 /// split or got another leader. The call may have taken place; the node itself is well.
 pub const MOVED: &str = "another node leads the database now: ask that one";

@@ -251,7 +251,10 @@ impl Connection {
                     request.extensions_mut().insert(self.peer.clone());
                 }
                 self.pings.is_heard = true;
-                if request.uri().path() == calls::PATH && self.streams.len() < CALL_STREAMS_MAX {
+                if request.uri().path() == calls::PATH
+                    && self.streams.len() < CALL_STREAMS_MAX
+                    && self.dispatch.check_database(request.headers()).is_ok()
+                {
                     let opened = Calls::open(&self.dispatch, request, reply, &self.usage);
                     self.streams.extend(opened);
                 } else {

@@ -15,7 +15,7 @@ use std::convert::Infallible;
 use std::future::{self, Future};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -109,10 +109,11 @@ impl Dispatch {
             Served::Here(here) => Some(here),
             _ => None,
         };
-        let handed_over = match (open.check(), here) {
-            (Err(busy), _) => Some(self.turn_away(head.uri.path(), &busy)),
-            (Ok(()), Some(here)) => hand_over(&here.service, &mut head, &mut body, cx),
-            (Ok(()), None) => None,
+        let handed_over = match (open.check(), self.check_database(&head.headers), here) {
+            (Err(busy), ..) => Some(self.turn_away(head.uri.path(), &busy)),
+            (_, Err(other), _) => Some(Box::pin(future::ready(refuse(&other, &host))) as Answer),
+            (.., Some(here)) => hand_over(&here.service, &mut head, &mut body, cx),
+            (.., None) => None,
         };
         let service = here.map(|here| here.service.clone());
         let stop =
@@ -122,6 +123,25 @@ impl Dispatch {
         let _in_use = InUse::new(connection);
         let state = State::Answering { answer, deadline, reply };
         HttpCall { state, host, stop, _service: service, _in_use, _open: open }
+    }
+
+    /// Refuses a call that names another database than that of this server. Its client has not
+    /// noticed that the address has a new owner.
+    pub(crate) fn check_database(&self, headers: &HeaderMap) -> Result<(), Status> {
+        let Some(named) = headers.get(protocol::DATABASE) else { return Ok(()) };
+        let named = named.to_str().ok().and_then(|it| u128::from_str_radix(it, 16).ok());
+        let named = named.ok_or_else(|| {
+            let what = "the header `holm-database` must be the id in 32 hexadecimal digits";
+            to_status(&Error::Invalid(what.into()))
+        })?;
+        let own = match &**self.route.now() {
+            Served::Here(here) => Some(here.service.db.id()),
+            _ => self.host.node.get().and_then(Weak::upgrade).map(|node| node.database()),
+        };
+        match own.is_some_and(|own| own != named.to_be_bytes()) {
+            true => Err(Status::unavailable(protocol::OTHER_DATABASE)),
+            false => Ok(()),
+        }
     }
 
     /// Rejects a call because there are too many open calls. The rejection is sent at once: it has

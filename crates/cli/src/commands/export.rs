@@ -50,6 +50,11 @@ pub(crate) struct Args {
     /// timestamp (in JSON `timestamp_text`).
     #[arg(long, value_name = "WHEN", allow_hyphen_values = true)]
     at: Option<When>,
+
+    /// Leaves out the shards of a cluster that have lost all their copies, after `holm cluster
+    /// recover apply`.
+    #[arg(long)]
+    skip_lost: bool,
 }
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
@@ -57,12 +62,14 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let db = context.target.open_to_read()?;
     let snapshot = when::snapshot(&db, args.at)?;
     let range = range_of(args.prefix.as_ref(), args.start.as_ref(), args.end.as_ref());
-    let span = Span::of_range(range);
+    let span = Span { skips_lost: args.skip_lost, ..Span::of_range(range) };
     let keyspace = context.target.keyspace_to_read(&db)?;
     let rows = keyspace.iter().flat_map(|keyspace| snapshot.rows(keyspace, &span));
     let rows = write_file(&args.file, format, rows)?;
     tell(context, rows, snapshot.timestamp());
-    if rows == 0 && !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), None)? {
+    // The reason would be looked for in the lost shards.
+    let needs_reason = rows == 0 && !args.skip_lost;
+    if needs_reason && !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), None)? {
         explain_empty(context, &db, &snapshot)?;
     }
     Ok(())

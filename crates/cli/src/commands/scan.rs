@@ -56,7 +56,7 @@ pub(crate) struct What {
 impl What {
     pub(crate) fn span(&self) -> Span {
         let range = range_of(self.prefix.as_ref(), self.start.as_ref(), self.end.as_ref());
-        Span { range, is_reverse: self.reverse, limit: self.limit }
+        Span { is_reverse: self.reverse, limit: self.limit, ..Span::of_range(range) }
     }
 }
 

@@ -1,8 +1,17 @@
 //! Clusters of real processes that lose most of their nodes for good.
 
+use std::time::Duration;
+
+use serde_json::Value;
+
 use crate::bed::Bed;
-use crate::cluster::{can_lose, node, three, until, wait_for};
+use crate::cluster::{can_lose, five, node, three, until, wait_for};
+use crate::moves::{put_on, shards};
 use crate::served::Served;
+
+/// Time for a node to erase its copy of a shard that has left it, which no call shows. It asks
+/// about that every ten seconds.
+const ERASED: Duration = Duration::from_secs(14);
 
 fn kill(node: &mut Served) {
     node.signal("-KILL");
@@ -21,6 +30,7 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     ok(&["put", "z", "1"]);
     ok(&["keyspaces", "create", "events", "--hash", "4"]);
     ok(&["--keyspace", "events", "put", "e", "1"]);
+    ok(&["put", "z", "1", "--lifetime", "1h"]);
     assert!(ok(&["cluster", "recover", "plan"]).contains("Nothing is to be recovered"));
     assert!(!bed.path.join("recovery.plan").exists());
 
@@ -66,4 +76,55 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     let whole = until(&bed, &nodes[0], can_lose(1));
     assert_eq!(whole["members"].as_array().unwrap().len(), 3, "{whole}");
     assert_eq!(ok(&["scan"]), "a\t2\nb\t1\nz\t2\n");
+}
+
+/// The lost nodes could not be removed, and the buckets that were left not be read.
+#[test]
+fn the_rest_is_brought_back_when_shards_have_lost_all_copies() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    nodes.push(node(&bed, "n6", &["--join", &nodes[0].address]));
+    until(&bed, &nodes[0], |status| status["members"][5]["is_there"] == true);
+    let url = nodes[0].url();
+    let ok = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
+    ok(&["keyspaces", "create", "ordered", "--split-at", "g,p"]);
+    ok(&["keyspaces", "create", "hashed", "--hash", "2"]);
+    let keys = ["a", "b", "h", "i", "q", "r"];
+    for (keyspace, key) in ["ordered", "hashed"].iter().flat_map(|it| keys.map(|key| (it, key))) {
+        ok(&["--keyspace", keyspace, "put", key, "1"]);
+    }
+    let listed: Value = serde_json::from_str(&ok(&["cluster", "shards", "-o", "json"])).unwrap();
+    for shard in &listed["shards"].as_array().unwrap()[1..] {
+        let last = match (shard["key"].as_str(), shard["bucket"].as_u64()) {
+            (Some("g"), _) | (_, Some(1)) => [4, 5, 6],
+            (Some("p"), _) => [1, 5, 6],
+            _ => [1, 2, 3],
+        };
+        // One that was moved by hand stays where it is.
+        for on in [[1, 4, 5], last] {
+            put_on(&bed, &nodes[0], shard["shard"].as_u64().unwrap(), on);
+        }
+    }
+    std::thread::sleep(ERASED);
+    let last = shards(&bed, &nodes[0]).pop().unwrap().0.to_string();
+    let refused = ["--db", &url, "cluster", "move", &last, "--from", "9", "--to", "1"];
+    assert!(bed.holm(&refused, b"").err.contains("there is no node 9"));
+
+    nodes[3..].iter_mut().for_each(kill);
+    let plan = ok(&["cluster", "recover", "plan"]);
+    assert!(plan.contains("--skip-lost"), "{plan}");
+    ok(&["cluster", "recover", "apply"]);
+    until(&bed, &nodes[0], |status| status["members"].as_array().unwrap().len() == 3);
+    let exported = |keyspace, range: &[&str]| {
+        let export = ["--db", &url, "--keyspace", keyspace, "export", "--skip-lost"];
+        let said = bed.holm(&[&export[..], range].concat(), b"");
+        assert_eq!(said.code, 0, "{said:?}");
+        let text = String::from_utf8(said.out).unwrap();
+        keys.into_iter().filter(|key| text.contains(&format!("\"{key}\""))).collect::<Vec<_>>()
+    };
+    assert_eq!(exported("ordered", &[]), ["a", "b", "q", "r"]);
+    assert_eq!(exported("ordered", &["--start", "h"]), ["q", "r"]);
+    assert_eq!(exported("ordered", &["--start", "h", "--end", "j"]), [""; 0]);
+    let left = exported("hashed", &[]);
+    assert!((1..keys.len()).contains(&left.len()), "{left:?}");
 }

@@ -155,7 +155,10 @@ impl Transaction {
     /// Reads the next page of a range, without adding it to the transaction's read set.
     pub(crate) fn page(&self, keyspace: &Keyspace, next: &NextPage) -> Result<(Vec<Row>, bool)> {
         let keyspace = keyspace.embedded()?;
-        self.with(|txn| next.take(txn.scan(keyspace, next.range.clone()).unnoted()))
+        self.with(|txn| {
+            txn.check_early()?;
+            next.take(txn.scan(keyspace, next.range.clone()).unnoted())
+        })
     }
 
     /// Adds a range to the transaction's read set.

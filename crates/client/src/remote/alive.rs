@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use base::Timestamp;
-use protocol::v1;
+use protocol::{ids, v1};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use types::{Result, TxnId};
 
 use super::{Remote, to_wire};
@@ -37,12 +37,17 @@ pub(crate) struct Alive {
     /// Wakes the task when a reader with server state has ended, since others may wait for its
     /// locks.
     left: Notify,
+    /// Wakes those that wait for a name in `State::in_use`.
+    released: Notify,
 }
 
 #[derive(Default)]
 struct State {
     readers: BTreeMap<u64, Reader>,
     gone: Vec<TxnId>,
+    /// Names that a program has chosen and may use again, once for each rollback that has not
+    /// returned.
+    in_use: Vec<TxnId>,
 }
 
 struct Reader {
@@ -113,6 +118,7 @@ impl Drop for Kept {
         let mut state = self.alive.state();
         if state.readers.remove(&self.number).is_some_and(|reader| reader.is_known) {
             state.gone.push(self.id);
+            state.in_use.extend(Some(self.id).filter(|id| !ids::is_of_client(id.home)));
             self.alive.left.notify_one();
         }
     }
@@ -134,6 +140,7 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
                 for id in gone {
                     // If the rollback fails, the server drops the state when the lease expires.
                     let _ = remote.roll_back(id).await;
+                    remote.alive.release(id);
                 }
             });
         }
@@ -164,6 +171,15 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
 }
 
 impl Alive {
+    /// Records that a rollback in the background has returned.
+    fn release(&self, id: TxnId) {
+        let in_use = &mut self.state().in_use;
+        if let Some(at) = in_use.iter().position(|name| *name == id) {
+            in_use.swap_remove(at);
+            self.released.notify_waiters();
+        }
+    }
+
     /// Returns the readers to report, which count as known to the server from now on.
     fn to_name(&self) -> Vec<v1::LiveTransaction> {
         let mut state = self.state();
@@ -178,6 +194,22 @@ impl Alive {
 }
 
 impl Remote {
+    /// Waits for the rollbacks of dropped transactions with this name: they would end the locks of
+    /// the next one.
+    pub(super) async fn until_rolled_back(&self, id: TxnId) {
+        let rolled_back = async {
+            loop {
+                let released = self.alive.released.notified();
+                if !self.alive.state().in_use.contains(&id) {
+                    return;
+                }
+                released.await;
+            }
+        };
+        // Without its locks, the next one is still checked when it commits.
+        let _ = timeout(self.options.answer_timeout, rolled_back).await;
+    }
+
     /// Makes the server drop the state of a transaction.
     pub(crate) async fn roll_back(&self, id: TxnId) -> Result<()> {
         let forgotten = self.call("rollback", |node| {

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use types::{Error, Result, Retry, TxnId};
 
 use super::nodes::Node;
+use super::transaction::GIVEN_UP_MAX;
 use super::{Remote, to_wire};
 
 impl Remote {
@@ -31,6 +32,7 @@ impl Remote {
         });
         let results = operations.len();
         let (mut was_renamed, mut has_lost, mut retry) = (false, false, Retry::default());
+        let mut given_up = 0..GIVEN_UP_MAX;
         // These operations leave no record if there was nothing to delete.
         let may_be_idle = operations.iter().all(|step| {
             !matches!(step.action, Some(Action::Put(_) | Action::Delete(_) | Action::Add(_)))
@@ -83,6 +85,10 @@ impl Remote {
                     Err(error @ Error::Conflict(_)) => {
                         let pause = retry.failed(error, crate::transact::below)?;
                         sleep(pause).await;
+                        (id, has_lost) = (Some(self.new_name().await?), true);
+                    }
+                    // The server has aborted them, and the answer that said why was lost.
+                    Err(Error::GivenUp) if given_up.next().is_some() => {
                         (id, has_lost) = (Some(self.new_name().await?), true);
                     }
                     answer => break answer?,

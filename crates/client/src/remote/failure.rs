@@ -149,6 +149,9 @@ fn foreign(status: &Status, error: Error) -> Meaning {
         (Some(answer), _) if answer.may_pass() => Meaning::Proxied(error),
         (Some(_), _) => Meaning::Barred(error),
         (None, Code::Unavailable) if status.message() == protocol::MOVED => Meaning::Proxied(error),
+        (None, Code::Unavailable) if status.message() == protocol::OTHER_DATABASE => {
+            Meaning::Unsent(error)
+        }
         // A stream that breaks in the middle of a message is reported as internal.
         (
             None,

@@ -1,5 +1,6 @@
 //! Greetings: the client asks each server whether it serves the right database, and again when a
-//! connection has ended. If a port is not a Holm server, the error says what it is.
+//! connection has ended or a server has refused a call as meant for another. If a port is not a
+//! Holm server, the error says what it is.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -92,6 +93,10 @@ impl Remote {
                 1 => Meaning::Refused(error),
                 _ => Meaning::Unsent(error),
             });
+        }
+        let digits: String = known.id.iter().map(|byte| format!("{byte:02x}")).collect();
+        if let Ok(header) = digits.try_into() {
+            self.options.database.get_or_init(|| header);
         }
         // The server may be behind the newest timestamp received, because a crash loses commits
         // that were not synced. It would refuse ids from its future.

@@ -11,7 +11,7 @@ use std::error::Error;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use tonic::body::Body;
@@ -21,6 +21,7 @@ use tonic::codegen::{Service, StdError};
 use tonic::transport::Channel;
 
 use super::session::Session;
+use crate::options::Options;
 
 /// The prefix of the content type of every gRPC response.
 const GRPC: &[u8] = b"application/grpc";
@@ -34,16 +35,24 @@ const UNAUTHENTICATED: &[u8] = b"16";
 /// The gRPC status of a call that is refused for good.
 const PERMISSION_DENIED: &str = "7";
 
-/// A connection that rejects responses other than gRPC, and names the user, if there is one.
+/// The path of a greeting, which any database answers with its id.
+const HELLO: &str = "/holm.v1.Database/Hello";
+
+/// The value of [`protocol::DATABASE`], once the database is known.
+pub(crate) type DatabaseHeader = Arc<OnceLock<HeaderValue>>;
+
+/// A connection that rejects responses other than gRPC, and names the user and the database, if it
+/// knows them.
 #[derive(Clone)]
 pub(crate) struct Checked {
     channel: Channel,
     session: Option<Arc<Session>>,
+    database: DatabaseHeader,
 }
 
 impl Checked {
-    pub(crate) fn new(channel: Channel, session: Option<&Arc<Session>>) -> Checked {
-        Checked { channel, session: session.cloned() }
+    pub(crate) fn new(channel: Channel, options: &Options) -> Checked {
+        Checked { channel, session: options.session.clone(), database: options.database.clone() }
     }
 }
 
@@ -72,6 +81,10 @@ impl Service<Request<Body>> for Checked {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Answer {
+        if let Some(database) = self.database.get().filter(|_| request.uri().path() != HELLO) {
+            let name = HeaderName::from_static(protocol::DATABASE);
+            request.headers_mut().insert(name, database.clone());
+        }
         let Some(session) = &self.session else {
             return Answer { state: State::Sent(self.channel.call(request)), sent_by: None };
         };

@@ -119,6 +119,8 @@ impl Remote {
             // The standard library seeds its hash maps from the system's entropy.
             let random = RandomState::new().hash_one(std::process::id());
             let (leaders, heard) = mpsc::channel(1);
+            // The same options may open several databases.
+            let options = Options { database: Arc::default(), ..options };
             let remote = Arc::new(Remote {
                 nodes: Nodes::new(addresses, options.clone())?,
                 options,

@@ -95,7 +95,7 @@ fn connection(
             .initial_stream_window_size(ahead)
             .initial_connection_window_size(CONNECTION_AHEAD_BYTES)
     })?;
-    let client = Client::new(Checked::new(channel, options.session.as_ref()));
+    let client = Client::new(Checked::new(channel, options));
     Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 

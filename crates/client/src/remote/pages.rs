@@ -39,6 +39,7 @@ pub(crate) struct Pages {
     since: Option<Timestamp>,
     /// The last changed key.
     behind: Option<Bytes>,
+    pub(super) skips_lost: bool,
 }
 
 /// A batch of rows.
@@ -68,6 +69,7 @@ impl Pages {
             is_over,
             since: None,
             behind: None,
+            skips_lost: false,
         }
     }
 
@@ -188,6 +190,7 @@ impl Pages {
             keys_only: false,
             since: self.since.map(Timestamp::raw),
             behind: self.behind.clone(),
+            skip_lost: self.skips_lost,
         }
     }
 

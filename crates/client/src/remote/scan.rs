@@ -27,6 +27,13 @@ impl<'t> Source<'t> {
             Source::Snapshot(moment) => moment,
         }
     }
+
+    async fn fetch(self, pages: Pages) -> Result<(Pages, Page)> {
+        let read = self.moment().read(|ts| pages.next_at(ts));
+        let Source::Transaction(txn) = self else { return read.await };
+        let (checked, fetched) = tokio::join!(txn.check_early(), read);
+        checked.and(fetched)
+    }
 }
 
 /// The rows of a range that is being read.
@@ -64,7 +71,8 @@ impl<'t> Rows<'t> {
         };
         let limit = asked.left.saturating_add(hidden);
         let (keyspace, range) = (asked.keyspace.clone(), asked.range.clone());
-        let pages = Pages::new(remote.clone(), keyspace, range, asked.is_reverse, limit);
+        let mut pages = Pages::new(remote.clone(), keyspace, range, asked.is_reverse, limit);
+        pages.skips_lost = asked.skips_lost;
         let page = Page { rows: VecDeque::new(), is_last: false };
         Ok(Rows { source, overlay, fetch: Fetch::Idle(pages), page })
     }
@@ -82,7 +90,7 @@ impl<'t> Rows<'t> {
             match merged {
                 Merged::Row(row) => return Poll::Ready(Ok(Some(row))),
                 Merged::End => return Poll::Ready(Ok(None)),
-                Merged::Page => self.page = ready!(self.fetch.poll(self.source.moment(), cx))?,
+                Merged::Page => self.page = ready!(self.fetch.poll(self.source, cx))?,
             }
         }
     }
@@ -102,11 +110,11 @@ impl<'t> Rows<'t> {
 }
 
 impl<'t> Fetch<'t> {
-    fn poll(&mut self, moment: &'t Moment, cx: &mut Context<'_>) -> Poll<Result<Page>> {
+    fn poll(&mut self, source: Source<'t>, cx: &mut Context<'_>) -> Poll<Result<Page>> {
         if let Fetch::Idle(_) = self
             && let Fetch::Idle(pages) = std::mem::replace(self, Fetch::Over)
         {
-            *self = Fetch::Busy(Box::pin(moment.read(|ts| pages.next_at(ts))));
+            *self = Fetch::Busy(Box::pin(source.fetch(pages)));
         }
         let Fetch::Busy(fetching) = self else { return Poll::Ready(Ok(Page::end())) };
         let fetched = ready!(fetching.as_mut().poll(cx));

@@ -359,21 +359,41 @@ async fn only_keyspaces_that_a_client_has_opened_are_locked_after_conflicts() {
     assert!(remote.opened(base::KeyspaceId(known.0 + 1)).is_none());
 }
 
-/// An idle client connected again without a greeting, and wrote into the other database.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_address_that_another_database_gets_is_noticed_by_an_idle_client() {
-    let first = start(ServerOptions::new(), 7).await;
-    let second = start(ServerOptions::new(), 8).await;
+/// Returns an address whose first connection leads to one server, and all later ones to another.
+async fn taken_over(first: &server::Running, second: &server::Running) -> [String; 1] {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = [listener.local_addr().unwrap().to_string()];
-    let mut target = first.address();
-    let next = second.address();
+    let (mut target, next) = (first.address(), second.address());
     tokio::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
             let mut far = TcpStream::connect(std::mem::replace(&mut target, next)).await.unwrap();
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
         }
     });
+    addresses
+}
+
+/// A host that vanishes ends no connection. The next one that was opened led to the other database.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_connection_writes_nothing_into_another_database() {
+    let first = start(ServerOptions::new(), 7).await;
+    let second = start(ServerOptions::new(), 8).await;
+    // In turn: the greeting, the call, and the greeting that follows its refusal.
+    let options = Options::new().connections(3);
+    let remote = Remote::open(&taken_over(&first, &second).await, options.clone()).await.unwrap();
+    let error = remote.execute(vec![put("a")], true, "", 0).await.unwrap_err();
+    assert!(error.to_string().contains("serves another database"), "{error}");
+    let db = options.open(&format!("holm://{}", second.address())).await.unwrap();
+    let keys = db.keyspace("k").await.unwrap();
+    assert_eq!(db.get(&keys, "a").await.unwrap(), None);
+}
+
+/// An idle client connected again without a greeting, and wrote into the other database.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_that_another_database_gets_is_noticed_by_an_idle_client() {
+    let first = start(ServerOptions::new(), 7).await;
+    let second = start(ServerOptions::new(), 8).await;
+    let addresses = taken_over(&first, &second).await;
     let remote = Remote::open(&addresses, Options::new().connections(1)).await.unwrap();
     first.shutdown().await.unwrap();
     while remote.nodes.in_use().is_known.load(Ordering::Acquire) {
@@ -392,4 +412,46 @@ async fn the_address_of_another_database_is_passed_over() {
     remote.nodes.turn_to(Whom::Next, &remote.nodes.in_use());
     remote.execute(vec![put("a")], true, "", 0).await.unwrap();
     assert_eq!(remote.nodes.in_use().address, addresses[0]);
+}
+
+/// That happens when a server has aborted a commit, and its answer is lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_the_client_has_chosen_is_never_reported_as_given_up() {
+    let (_server, remote) = serve(Options::new()).await;
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let give_up_next = async || {
+        let last = remote.new_name().await.unwrap();
+        remote.settle(TxnId { nonce: last.nonce + 1, ..last }).await.unwrap();
+    };
+    give_up_next().await;
+    remote.execute(vec![put("a")], true, "", 0).await.unwrap();
+
+    let mut txn = transaction::Transaction::new(remote.clone(), Default::default());
+    txn.write(&keys, b"b", Some(b"1")).unwrap();
+    give_up_next().await;
+    txn.commit().await.unwrap();
+
+    // One with locks has lost them, and has to run again.
+    let mut txn = transaction::Transaction::new(remote.clone(), Default::default());
+    txn.get_for_update(&keys, b"c").await.unwrap();
+    txn.write(&keys, b"c", Some(b"1")).unwrap();
+    remote.settle(txn.moment().kept.get().unwrap().id).await.unwrap();
+    assert_eq!(txn.commit().await.unwrap_err().as_conflict().unwrap().key, "c");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rollback_of_a_dropped_attempt_ends_no_lock_of_the_next() {
+    let (_server, remote) = serve(Options::new()).await;
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let id = TxnId { start: remote.now().await.unwrap(), home: 7, nonce: 1 };
+    for _ in 0..50 {
+        let settings = crate::transaction::Settings { id: Some(id), ..Default::default() };
+        let mut txn = transaction::Transaction::new(remote.clone(), settings);
+        txn.get_for_update(&keys, b"a").await.unwrap();
+        remote.until_rolled_back(id).await;
+        let transactions = vec![v1::LiveTransaction { id: Some(to_wire(id)), read_ts: 0 }];
+        let asked = v1::KeepAliveRequest { transactions, route: None };
+        let answer = remote.nodes.in_use().client().keep_alive(asked).await.unwrap();
+        assert_eq!(answer.into_inner().is_alive, [true]);
+    }
 }

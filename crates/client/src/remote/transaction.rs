@@ -17,7 +17,7 @@ use protocol::lifetimes::{self, LIFETIMES};
 use protocol::v1;
 use tokio::time::{Instant, sleep, timeout};
 use types::check::{check_key, check_label, check_value};
-use types::{Durability, Error, Result, Savepoint, TxnId};
+use types::{Conflict, Durability, Error, KeyspaceName, Result, Savepoint, Touched, TxnId};
 use types::{ReadSet, WriteSet};
 
 use super::moment::Moment;
@@ -33,7 +33,7 @@ const OVERTAKEN_MAX: usize = 5;
 
 /// How often a commit in several shards is sent under a new name, after it was given up for an
 /// older transaction. Each time there is one fewer of those.
-const GIVEN_UP_MAX: u32 = 64;
+pub(super) const GIVEN_UP_MAX: u32 = 64;
 
 /// The buffered reads and writes.
 #[derive(Default)]
@@ -55,7 +55,8 @@ pub(crate) struct Transaction {
     is_finished: bool,
     /// True if keys were given lifetimes.
     has_lifetimes: bool,
-    /// When the server is next asked whether this transaction can still commit.
+    /// When the server is next asked whether this transaction can still commit; `None` unless it is
+    /// to fail early and has written.
     check_at: Mutex<Option<Instant>>,
 }
 
@@ -119,14 +120,13 @@ impl Transaction {
     }
 
     /// Checks for conflicts from time to time, if the transaction is to fail early.
-    async fn check_early(&self) -> Result<()> {
+    pub(super) async fn check_early(&self) -> Result<()> {
         if !self.settings.fails_early || self.gathered().writes.is_empty() {
             return Ok(());
         }
         let check_at = || self.check_at.lock().unwrap_or_else(PoisonError::into_inner);
         let began = Instant::now();
-        // The first one is not due when the transaction begins to write.
-        if began < *check_at().get_or_insert(began + CHECK_EVERY) {
+        if check_at().is_none_or(|due| began < due) {
             return Ok(());
         }
         *check_at() = Some(began + CHECK_TIME);
@@ -202,6 +202,10 @@ impl Transaction {
     ) -> Result<()> {
         self.check_writable()?;
         let prefix = keyspace.id_in(self.moment.remote())?.prefix();
+        if self.settings.fails_early {
+            let check_at = self.check_at.get_mut().unwrap_or_else(PoisonError::into_inner);
+            check_at.get_or_insert_with(|| Instant::now() + CHECK_EVERY);
+        }
         let has_lifetimes = self.has_lifetimes;
         let writes = &mut self.gathered_mut().writes;
         if has_lifetimes {
@@ -318,6 +322,9 @@ impl Transaction {
             (None, Some(kept)) => kept.id,
             (None, None) => remote.new_name().await?,
         };
+        if self.settings.id.is_some() && self.lock_calls == 0 {
+            remote.until_rolled_back(id).await;
+        }
         // From here on, the transaction must be reported to the server.
         self.moment.keep_as(id, read_ts.unwrap_or(id.start));
         let mut request = self.lock_request(id, read_ts, key)?;
@@ -422,6 +429,13 @@ impl Transaction {
                     async move { asked.await.map_err(|status| complete(status, || txn.own_keys())) }
                 };
                 let answer = remote.commit("commit", (id, self.anchor()), send, answer_at).await;
+                let answer = answer.map_err(|error| match error {
+                    // The server has aborted it, and the answer that said why was lost.
+                    Error::GivenUp if self.settings.id.is_none() => {
+                        self.without_winner(read_ts.unwrap_or(id.start)).unwrap_or(error)
+                    }
+                    error => error,
+                });
                 let has_no_winner =
                     matches!(&answer, Err(Error::Conflict(it)) if it.winner_ts == it.read_ts);
                 match remote.renamed(id, &answer) {
@@ -462,6 +476,19 @@ impl Transaction {
         })
     }
 
+    /// Returns the conflict of a commit that was given up.
+    fn without_winner(&self, read_ts: Timestamp) -> Option<Error> {
+        let (id, key) = self.first_written()?;
+        Some(Error::Conflict(Box::new(Conflict {
+            keyspace: KeyspaceName { id, name: Some(self.name_of(id).into()) },
+            key,
+            touched: Touched::Wrote,
+            winner: None,
+            winner_ts: read_ts,
+            read_ts,
+        })))
+    }
+
     /// Discards all writes; returns once the locks are released.
     pub(crate) fn rollback(mut self) -> Boxed<'static, ()> {
         Box::pin(async move {
@@ -495,11 +522,15 @@ impl Transaction {
 
     /// Returns the first key that the transaction writes, if it may ask for its outcome with that.
     fn anchor(&self) -> Option<v1::Anchor> {
+        let (id, key) = self.first_written()?;
+        self.settings.id.is_none().then(|| v1::Anchor { keyspace: self.name_of(id), key })
+    }
+
+    fn first_written(&self) -> Option<(KeyspaceId, Bytes)> {
         let gathered = self.gathered();
         let mut written = gathered.writes.entries().filter_map(|(key, _)| key::decode(key));
         let (id, key) = written.find(|(id, _)| *id != KeyspaceId::CATALOGUE)?;
-        let key = Bytes::copy_from_slice(key);
-        self.settings.id.is_none().then(|| v1::Anchor { keyspace: self.name_of(id), key })
+        Some((id, Bytes::copy_from_slice(key)))
     }
 
     fn name_of(&self, id: KeyspaceId) -> String {

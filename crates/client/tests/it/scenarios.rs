@@ -280,6 +280,12 @@ async fn a_transaction_that_has_lost_can_know_before_it_commits() {
         other.get(&keys, "b").await.unwrap();
         assert!(other.check().await.unwrap_err().is_retryable());
 
+        let mut txn = db.transaction().fail_early().begin();
+        txn.get(&keys, "e").await.unwrap();
+        txn.put(&keys, "c", "1").unwrap();
+        db.put(&keys, "e", "1").await.unwrap();
+        while txn.scan(&keys, "x"..).collect().await.is_ok() {}
+
         let mut attempts = 0;
         let read = db.transaction().fail_early().run(async |txn| {
             attempts += 1;

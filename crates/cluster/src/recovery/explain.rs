@@ -111,7 +111,7 @@ impl Plan {
         if groups.iter().any(|group| matches!(group.fate, Fate::Lost)) {
             add(
                 "Lost keys are only in a backup. Import it into a new cluster, with an export of\n\
-                 the shards that are left: `holm export --start KEY --end KEY`.",
+                 the shards that are left: `holm export --skip-lost`.",
             );
         }
         if !self.has_work() {

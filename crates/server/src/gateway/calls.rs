@@ -197,7 +197,14 @@ impl Database for Gateway {
             (asked.limit, asked.reverse) = (0, false);
         }
         let id = self.keyspace(&asked.keyspace).await?;
-        let (mut keys, mut shards) = self.ranged(id, asked.range.as_ref(), asked.route.as_ref())?;
+        let range = range_of(asked.range.as_ref())?;
+        // Not passed on: each shard has all keys of its part.
+        let skips =
+            std::mem::take(&mut asked.skip_lost) && asked.since.is_none() && !range.is_empty();
+        let (mut keys, mut shards) = match skips {
+            true => (id.range(&range), self.map.overlapping(&id.range(&range))),
+            false => self.ranged(id, asked.range.as_ref(), asked.route.as_ref())?,
+        };
         if let Some(behind) = asked.behind.as_ref().filter(|_| shards.len() > 1) {
             keys.start = keys.start.max(successor(&id.encode(behind)));
             shards = if keys.is_empty() {
@@ -206,7 +213,7 @@ impl Database for Gateway {
                 self.map.within(&keys)?
             };
         }
-        if shards.len() == 1 {
+        if shards.len() == 1 && !skips {
             return self.ask(&self.shards()[shards.start], &head, asked).await;
         }
         if asked.read_ts == 0 {
@@ -218,7 +225,8 @@ impl Database for Gateway {
             let parts = Box::new(shards.map(move |at| (at, range.clone())));
             return Ok(Response::new(self.rows(head, asked, parts)));
         }
-        if id.buckets().is_some() {
+        // Of no shards, too, this makes an answer with the read timestamp.
+        if id.buckets().is_some() || shards.is_empty() {
             return self.merged(&head, asked, shards).await.map(Response::new);
         }
         let map = self.map.clone();

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use base::{KeyRange, KeyspaceId};
+use bytes::Bytes;
 use holm::Error;
 use protocol::error::to_status;
 use protocol::v1::LedShard;
@@ -119,10 +120,19 @@ impl Map {
         };
         if is_whole && reaches_end { Ok(found) } else { Err(unknown()) }
     }
+
+    /// Returns the positions of the shards that have any key of a range.
+    pub(super) fn overlapping(&self, keys: &KeyRange) -> Range<usize> {
+        let ends_by = |it: &KeyRange, key: &Bytes| it.end.as_ref().is_some_and(|end| end <= key);
+        let first = self.shards.partition_point(|shard| ends_by(&shard.keys, &keys.start));
+        first..first + self.shards[first..].partition_point(|it| !ends_by(keys, &it.keys.start))
+    }
 }
 
 fn unknown() -> tonic::Status {
-    no_leader("this node does not know all shards yet: ask again".into())
+    let what = "this node knows no shard for some of the keys: ask again, and if that lasts, \
+                `holm cluster` says what to do";
+    no_leader(what.into())
 }
 
 /// Collects the shards that a transaction touches.

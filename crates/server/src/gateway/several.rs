@@ -24,7 +24,7 @@ use super::{Gateway, Head, Shard};
 use crate::identity::Asks;
 use crate::observe::Operation;
 use crate::route::no_leader;
-use crate::service::{Answered, Call, Needs, Place, moved, txn_id as named};
+use crate::service::{Answered, Call, Needs, Place, has_read, moved, txn_id as named};
 
 /// Stands for several shards: no shard has this number.
 const SEVERAL: Place = Place { shard: 0, epoch: 0 };
@@ -229,7 +229,7 @@ impl Gateway {
         call: &mut Call,
     ) -> Answered<WideCommit> {
         let id = txn_id(asked.id);
-        let has_read = asked.has_read || !asked.reads.is_empty();
+        let has_read = has_read(&asked).map_err(|error| to_status(&error))?;
         let mut commit = WideCommit {
             id,
             read_ts: if has_read { Timestamp::from_raw(asked.read_ts) } else { id.start },

@@ -141,7 +141,9 @@ impl Database for Service {
         call.check_route(request.route.as_ref())?;
         let id = request.id;
         match self.lock(request, &mut call).await {
-            Err(holm::Error::Finished) if self.sessions.are_closed() => call.end_elsewhere(),
+            Err(holm::Error::Finished) if self.sessions.are_closed() => {
+                call.end_elsewhere(&self.db)
+            }
             answer => self.end(call, answer).await.map_err(|status| self.with_cycle(status, id)),
         }
     }

@@ -42,12 +42,14 @@ use crate::host::Host;
 use crate::identity::{Asks, Caller};
 use crate::message::Room;
 use crate::observe::{Clock, Finished, Observe, Operation, Stage, code_of_dropped};
+use crate::route::no_leader;
 use crate::sessions::Sessions;
 use crate::throttle::Throttle;
 
 pub(crate) use self::execute::{answer_lost, is_blind};
 pub(crate) use self::reading::{Answer, key_range};
 pub(crate) use self::watching::{EAGER, enter_watch};
+pub(crate) use self::writing::has_read;
 
 /// During shutdown: time without reads after which no unregistered transaction is assumed to be
 /// running. Clients register a transaction within two seconds.
@@ -430,9 +432,12 @@ impl Call {
         Err(moved())
     }
 
-    /// Ends the call because of a shutdown, so that the client repeats it on another server.
-    fn end_elsewhere<M>(mut self) -> Answered<M> {
-        let status = going_down();
+    /// Ends the call because its service has stopped, so that the client repeats it elsewhere.
+    fn end_elsewhere<M>(mut self, db: &Db) -> Answered<M> {
+        let status = match db.has_moved() {
+            true => no_leader("the shard was split, or has another leader: ask again".into()),
+            false => going_down(),
+        };
         self.code = Some(status.code());
         Err(status)
     }

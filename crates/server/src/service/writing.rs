@@ -44,6 +44,19 @@ pub(super) struct Waiting {
     _room: Permit,
 }
 
+/// Returns true if a commit depends on what its transaction has read.
+///
+/// # Errors
+/// `Invalid` if it does not say when that was.
+pub(crate) fn has_read(request: &v1::CommitRequest) -> Result<bool> {
+    let has_read = request.has_read || !request.reads.is_empty();
+    if has_read && request.read_ts == 0 {
+        let what = "the transaction has read, but not when: fill in `read_ts`";
+        return Err(Error::Invalid(what.into()));
+    }
+    Ok(has_read)
+}
+
 impl Service {
     /// Creates the keyspace with the lifetimes of keys if a transaction sets the first one. That
     /// waits for the log.
@@ -99,11 +112,7 @@ impl Service {
     fn gather(&self, request: v1::CommitRequest, call: &mut Call) -> Result<Transaction> {
         let id = txn_id(request.id)?;
         let read_ts = Timestamp::from_raw(request.read_ts);
-        let has_read = request.has_read || !request.reads.is_empty();
-        if has_read && read_ts == Timestamp::ZERO {
-            let what = "the transaction has read, but not when: fill in `read_ts`";
-            return Err(Error::Invalid(what.into()));
-        }
+        let has_read = has_read(&request)?;
         let durability = durability(request.durability);
         let anchor = anchor(&self.db, request.anchored, of_writes(&request.writes))?;
         // The transaction may hold locks. They are only valid at the read timestamp of the request.
