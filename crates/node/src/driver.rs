@@ -413,7 +413,10 @@ impl Driver {
         // A node with a higher number may have joined in an entry that is not here yet.
         let highest = NodeId(config.highest_id.0);
         if config.contains(self.replica().id()) {
-            if self.shared.forget_others(|node| nodes.contains(&node) || node > highest) {
+            let left = self.shared.forget_others(|node| nodes.contains(&node) || node > highest);
+            if !left.is_empty() {
+                // If a shard has gone with them, nobody else will ever tell of it.
+                self.placer.forget(&left);
                 self.disk.save_identity();
             }
             self.keep_address(&nodes);

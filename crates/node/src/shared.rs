@@ -159,9 +159,13 @@ impl Shared {
         is_lost
     }
 
-    /// Removes the addresses of nodes that have left the cluster; returns true if there were any.
-    pub(crate) fn forget_others(&self, is_member: impl Fn(NodeId) -> bool) -> bool {
-        self.identity().addresses.retain(is_member)
+    /// Removes the addresses of nodes that have left the cluster; returns those nodes.
+    pub(crate) fn forget_others(&self, is_member: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let addresses = &mut self.identity().addresses;
+        let left =
+            addresses.iter().map(|(node, _)| node).filter(|node| !is_member(*node)).collect();
+        addresses.retain(is_member);
+        left
     }
 
     fn saved(&self) -> MutexGuard<'_, Saved> {

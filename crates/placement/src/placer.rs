@@ -107,7 +107,7 @@ impl Placer {
         placement.hear(from, bytes, now);
     }
 
-    /// Forgets the shards of which some nodes have told, because those were given up.
+    /// Forgets the shards of which some nodes have told, because those were given up or removed.
     pub fn forget(&mut self, nodes: &[NodeId]) {
         self.announced.forget(nodes);
     }

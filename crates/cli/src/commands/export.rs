@@ -51,8 +51,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "WHEN", allow_hyphen_values = true)]
     at: Option<When>,
 
-    /// Leaves out the shards of a cluster that have lost all their copies, after `holm cluster
-    /// recover apply`.
+    /// Leaves out the shards of a cluster that have lost all their copies, once their nodes
+    /// are out of the cluster.
     #[arg(long)]
     skip_lost: bool,
 }

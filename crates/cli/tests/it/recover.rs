@@ -81,6 +81,17 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
 /// The lost nodes could not be removed, and the buckets that were left not be read.
 #[test]
 fn the_rest_is_brought_back_when_shards_have_lost_all_copies() {
+    lose_all_copies(true);
+}
+
+/// Calls went on waiting for the last leaders of the lost shards.
+#[test]
+fn shards_are_forgotten_when_all_their_nodes_are_removed() {
+    lose_all_copies(false);
+}
+
+/// Two shards lose all their copies, and a third one most of them if `needs_plan`.
+fn lose_all_copies(needs_plan: bool) {
     let bed = Bed::new();
     let mut nodes = five(&bed);
     nodes.push(node(&bed, "n6", &["--join", &nodes[0].address]));
@@ -97,7 +108,7 @@ fn the_rest_is_brought_back_when_shards_have_lost_all_copies() {
     for shard in &listed["shards"].as_array().unwrap()[1..] {
         let last = match (shard["key"].as_str(), shard["bucket"].as_u64()) {
             (Some("g"), _) | (_, Some(1)) => [4, 5, 6],
-            (Some("p"), _) => [1, 5, 6],
+            (Some("p"), _) if needs_plan => [1, 5, 6],
             _ => [1, 2, 3],
         };
         // One that was moved by hand stays where it is.
@@ -113,7 +124,16 @@ fn the_rest_is_brought_back_when_shards_have_lost_all_copies() {
     nodes[3..].iter_mut().for_each(kill);
     let plan = ok(&["cluster", "recover", "plan"]);
     assert!(plan.contains("--skip-lost"), "{plan}");
-    ok(&["cluster", "recover", "apply"]);
+    if needs_plan {
+        ok(&["cluster", "recover", "apply"]);
+    } else {
+        for node in ["4", "5", "6"] {
+            wait_for(|| match bed.holm(&["--db", &url, "cluster", "remove", node], b"") {
+                said if said.code == 0 => Ok(()),
+                said => Err(said.err.into()),
+            });
+        }
+    }
     until(&bed, &nodes[0], |status| status["members"].as_array().unwrap().len() == 3);
     let exported = |keyspace, range: &[&str]| {
         let export = ["--db", &url, "--keyspace", keyspace, "export", "--skip-lost"];
