@@ -149,7 +149,7 @@ impl<'t> Scan<'t> {
     }
 
     /// Leaves out the keys of shards that have lost all their copies, instead of waiting for them:
-    /// for saving the rest. A shard that is just being split off may be left out, too.
+    /// for saving the rest. Recover the others first: one without a leader may be left out, too.
     #[cfg(feature = "remote")]
     pub fn skip_lost(mut self) -> Scan<'t> {
         self.asked.skips_lost = true;

@@ -142,8 +142,8 @@ struct Ring {
     bytes: usize,
     /// All changes after this revision are here.
     after: i64,
-    /// The revision of the last import when the feed began.
-    imported: i64,
+    /// The head when the feed began.
+    began: Head,
     /// Bytes that have come since all streams were woken.
     unseen_bytes: usize,
 }
@@ -224,20 +224,28 @@ impl Feed {
 
     /// Takes a head that was just read: nothing else tells of an import until the next change.
     pub(crate) fn notice(&self, head: Head) {
-        if head.imported != self.ring.lock().unwrap_or_else(PoisonError::into_inner).imported {
+        let began = self.began();
+        if (head.imported, head.replaced) != (began.imported, began.replaced) {
             self.import.notify_one();
         }
+    }
+
+    /// Returns the head with which the feed has last begun.
+    pub(crate) fn began(&self) -> Head {
+        self.ring.lock().unwrap_or_else(PoisonError::into_inner).began
     }
 
     /// Begins to follow the changes from now on. Who needs those before finds them in the past.
     async fn begin_anew(&self, store: &Store) -> Result<holm_client::Watch> {
         let now = store.db.snapshot().await?;
-        let Head { revision: after, imported, .. } = store.head(&now).await?;
+        let began = store.head(&now).await?;
+        let after = began.revision;
         let watch = store.db.watch(&store.rows, .., WatchFrom::After(now.timestamp())).await?;
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        *ring = Ring { after, imported, ..Ring::default() };
-        drop(ring);
+        *ring = Ring { after, began, ..Ring::default() };
+        // Under the lock, for streams that find the new head: this revision may be a lower one.
         self.news.send_replace(after);
+        drop(ring);
         self.interests.wake_all();
         Ok(watch)
     }

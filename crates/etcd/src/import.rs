@@ -187,6 +187,17 @@ impl Target<'_> {
         Ok(())
     }
 
+    /// Makes sure that the next import reads everything, if this one does not come to its end.
+    async fn break_with(&self, origin: Origin) -> Result<()> {
+        let broken = write(&Origin { keys: -1, ..origin })?;
+        let batch = Batch::new().label("import").durability(Durability::Sync);
+        self.store
+            .db
+            .execute(batch.put(&self.store.revisions, typed::encode(&ORIGIN), broken))
+            .await?;
+        Ok(())
+    }
+
     /// Deletes the keys of a range that the source does not have.
     async fn keep_only(&mut self, keys: &Span, has: impl Fn(&[u8]) -> bool) -> Result<()> {
         if self.is_empty {
@@ -321,8 +332,15 @@ impl Target<'_> {
             if head.revision != self.head.revision {
                 return Err(ImportError::HasData { revision: head.revision });
             }
-            let head =
-                Head { revision, compacted: revision, imported: revision, restored: 0, ..head };
+            let replaced = head.replaced + i64::from(head.imported > 0 && !self.is_continued);
+            let head = Head {
+                revision,
+                compacted: revision,
+                imported: revision,
+                restored: 0,
+                replaced,
+                ..head
+            };
             let revisions = Revisions { last: revision, deleted: Vec::new() };
             let batch = Batch::new()
                 .label("import")

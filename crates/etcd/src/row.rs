@@ -53,6 +53,9 @@ pub(crate) struct Head {
     /// The revision at which the rows were found without their past; zero if they never were.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) restored: i64,
+    /// How often an import has replaced the rows of an earlier one, whatever their revisions.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) replaced: i64,
 }
 
 impl Head {
@@ -73,7 +76,15 @@ impl Head {
 
 impl Default for Head {
     fn default() -> Head {
-        Head { revision: 1, compacted: 0, accounts: 0, guarded: false, imported: 0, restored: 0 }
+        Head {
+            revision: 1,
+            compacted: 0,
+            accounts: 0,
+            guarded: false,
+            imported: 0,
+            restored: 0,
+            replaced: 0,
+        }
     }
 }
 

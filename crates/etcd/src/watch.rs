@@ -67,6 +67,8 @@ struct Watcher {
     span: Span,
     /// The first revision that it has not seen.
     next: i64,
+    /// [`Head::replaced`] when it began.
+    replaced: i64,
     wants_puts: bool,
     wants_deletes: bool,
     wants_previous: bool,
@@ -154,6 +156,8 @@ pub(crate) struct Watchers {
     caught_up: (mpsc::Sender<Caught>, mpsc::Receiver<Caught>),
     /// The revision up to which all of `watchers` were served.
     seen: i64,
+    /// [`Head::replaced`] of the history that this revision is of.
+    replaced: i64,
     next_id: i64,
     /// Told of changes that concern one of the watches.
     wake: Arc<Notify>,
@@ -164,6 +168,7 @@ type Caught = Result<Watcher, i64>;
 
 impl Watchers {
     pub(crate) fn new(api: Api, caller: Caller, out: Sender) -> Watchers {
+        let replaced = api.feed.began().replaced;
         let seen = *api.feed.news().borrow();
         let (watchers, behind) = (BTreeMap::new(), BTreeMap::new());
         Watchers {
@@ -174,6 +179,7 @@ impl Watchers {
             behind,
             caught_up: mpsc::channel(16),
             seen,
+            replaced,
             next_id: 0,
             wake: Arc::default(),
         }
@@ -318,6 +324,7 @@ impl Watchers {
             id,
             span,
             next,
+            replaced: head.replaced,
             wants_puts: !filters.contains(&FilterType::Noput),
             wants_deletes: !filters.contains(&FilterType::Nodelete),
             wants_previous: request.prev_kv,
@@ -332,6 +339,9 @@ impl Watchers {
 
     /// Adds a watch that may lack some of the events that the others have.
     async fn add(&mut self, mut watcher: Watcher) -> Result<(), Gone> {
+        if watcher.replaced < self.replaced {
+            return self.cancelled(watcher.id, 0, self.api.feed.began().first_event()).await;
+        }
         if watcher.next <= self.seen {
             let Some(commits) = self.api.feed.after(watcher.next - 1) else {
                 self.behind.insert(watcher.id, false);
@@ -369,8 +379,11 @@ impl Watchers {
     }
 
     async fn tell_news(&mut self) -> Result<(), Gone> {
-        let Some(commits) = self.api.feed.after(self.seen) else {
-            // The client was slower than the last changes are kept.
+        let commits = self.api.feed.after(self.seen);
+        let replaced = self.api.feed.began().replaced;
+        let Some(commits) = commits.filter(|_| replaced == self.replaced) else {
+            // The client was slower than the last changes are kept, or there was an import.
+            self.replaced = replaced;
             self.seen = *self.api.feed.news().borrow();
             for (_, watcher) in std::mem::take(&mut self.watchers) {
                 self.add(watcher).await?;
@@ -522,6 +535,7 @@ mod tests {
         let watcher = Watcher {
             id: 1,
             next: 2,
+            replaced: 0,
             wants_puts: true,
             wants_deletes: true,
             wants_previous: false,

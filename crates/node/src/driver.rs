@@ -415,7 +415,7 @@ impl Driver {
         if config.contains(self.replica().id()) {
             let left = self.shared.forget_others(|node| nodes.contains(&node) || node > highest);
             if !left.is_empty() {
-                // If a shard has gone with them, nobody else will ever tell of it.
+                // A shard that was lost with them is never announced again.
                 self.placer.forget(&left);
                 self.disk.save_identity();
             }

@@ -163,7 +163,7 @@ impl Shared {
     pub(crate) fn forget_others(&self, is_member: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let addresses = &mut self.identity().addresses;
         let left =
-            addresses.iter().map(|(node, _)| node).filter(|node| !is_member(*node)).collect();
+            addresses.with_empty().map(|(node, _)| node).filter(|node| !is_member(*node)).collect();
         addresses.retain(is_member);
         left
     }

@@ -21,7 +21,7 @@ use transaction::WAITING_BYTES_MAX;
 use crate::admission::Semaphore;
 use crate::connections::Connections;
 use crate::deadlocks::Deadlocks;
-use crate::gateway::Gateway;
+use crate::gateway::{Gaps, Gateway};
 use crate::health::Health;
 use crate::identity::Users;
 use crate::idle::IdleTimeouts;
@@ -61,6 +61,7 @@ pub(crate) struct Host {
     pub(crate) started: Instant,
     pub(crate) counts: Counts,
     pub(crate) deadlocks: Deadlocks,
+    pub(crate) gaps: Gaps,
     /// The node, if the server is one of a cluster.
     pub(crate) node: OnceLock<Weak<node::Node>>,
     /// The way to all shards, if the database has several.
@@ -169,6 +170,7 @@ impl Host {
             started: Instant::now(),
             counts: Counts::default(),
             deadlocks: Deadlocks::default(),
+            gaps: Gaps::default(),
             node: OnceLock::new(),
             gateway: Mutex::default(),
             gone: Some(gone),

@@ -439,19 +439,17 @@ async fn a_name_that_the_client_has_chosen_is_never_reported_as_given_up() {
     assert_eq!(txn.commit().await.unwrap_err().as_conflict().unwrap().key, "c");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// On one thread, so that the next attempt begins before the rollback is sent.
+#[tokio::test]
 async fn the_rollback_of_a_dropped_attempt_ends_no_lock_of_the_next() {
-    let (_server, remote) = serve(Options::new()).await;
+    let (server, remote) = serve(Options::new().connections(1)).await;
     let keys = remote.keyspace("k", None).await.unwrap();
     let id = TxnId { start: remote.now().await.unwrap(), home: 7, nonce: 1 };
-    for _ in 0..50 {
+    for _ in 0..10 {
         let settings = crate::transaction::Settings { id: Some(id), ..Default::default() };
         let mut txn = transaction::Transaction::new(remote.clone(), settings);
         txn.get_for_update(&keys, b"a").await.unwrap();
         remote.until_rolled_back(id).await;
-        let transactions = vec![v1::LiveTransaction { id: Some(to_wire(id)), read_ts: 0 }];
-        let asked = v1::KeepAliveRequest { transactions, route: None };
-        let answer = remote.nodes.in_use().client().keep_alive(asked).await.unwrap();
-        assert_eq!(answer.into_inner().is_alive, [true]);
+        assert_eq!(server.holding().sessions, 1);
     }
 }

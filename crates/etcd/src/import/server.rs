@@ -176,13 +176,16 @@ pub(super) async fn import(
     let known = origin
         .filter(|origin| origin.cluster == cluster && origin.revision == target.head.revision);
     target.look(known.is_some()).await?;
-    if let Some(origin) = known.filter(|origin| origin.revision <= revision)
-        && is_same_history(&etcd, target, &origin).await?
+    if let Some(origin) = known.as_ref().filter(|origin| origin.revision <= revision)
+        && is_same_history(&etcd, target, origin).await?
     {
-        target.newest = origin.newest;
+        target.newest.clone_from(&origin.newest);
         target.is_continued = changes_since(&etcd, target, origin.revision, revision).await?;
     }
     if !target.is_continued {
+        if let Some(origin) = known {
+            target.break_with(origin).await?;
+        }
         target.newest.clear();
         rows_at(&etcd, target, revision).await?;
     }

@@ -1,8 +1,10 @@
 //! Moving data in and out: from a server to another database, and through the file of a snapshot.
 
 use std::io::Write;
+use std::panic::AssertUnwindSafe;
 
 use etcd::import::{ImportError, Imported, Remote, Source, import};
+use futures_util::FutureExt;
 use holm_client::Database;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -108,33 +110,55 @@ async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {
     assert!(!target.import(&from(&server)).await.unwrap().is_continued);
 }
 
+/// Returns a source, and a target with the rows of another one that had the same id, as an etcd has
+/// before it is restored. Each has so many puts that the other one lacks.
+async fn restored(lost: usize, new: usize) -> (Server, Target) {
+    let import_of = async |value, puts| {
+        let (server, target) = (Server::start().await, Target::new().await);
+        fill(&server).await;
+        for _ in 0..puts {
+            put(&server, "k1", value, 0).await;
+        }
+        target.import(&from(&server)).await.unwrap();
+        let revisions = target.db.keyspace("etcd-revisions").await.unwrap();
+        let row = target.db.get(&revisions, typed::encode(&u64::MAX)).await.unwrap().unwrap();
+        (server, target, revisions, typed::value::decode::<Value>(&row).unwrap())
+    };
+    let (_, target, revisions, mut origin) = import_of("lost", lost).await;
+    let (source, .., mut other) = import_of("new", new).await;
+    origin["cluster"] = other["cluster"].take();
+    let origin = typed::value::encode(&origin).unwrap();
+    target.db.put(&revisions, typed::encode(&u64::MAX), origin).await.unwrap();
+    (source, target)
+}
+
 /// Only the changes after the last import were taken, and the rows were of two histories.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_that_was_restored_is_imported_anew() {
-    let (old, new, target) = (Server::start().await, Server::start().await, Target::new().await);
-    for (server, value) in [(&old, "old"), (&new, "new")] {
-        fill(server).await;
-        put(server, "k1", value, 0).await;
-    }
-    put(&new, "k2", "later", 0).await;
-    target.import(&from(&old)).await.unwrap();
-    // A restored etcd has the id that it had.
-    let revisions = target.db.keyspace("etcd-revisions").await.unwrap();
-    let other = Target::new().await;
-    other.import(&from(&new)).await.unwrap();
-    let origin = async |db: &Database| {
-        let revisions = db.keyspace("etcd-revisions").await.unwrap();
-        let row = db.get(&revisions, typed::encode(&u64::MAX)).await.unwrap().unwrap();
-        typed::value::decode::<Value>(&row).unwrap()
-    };
-    let mut known = origin(&target.db).await;
-    known["cluster"] = origin(&other.db).await["cluster"].take();
-    let known = typed::value::encode(&known).unwrap();
-    target.db.put(&revisions, typed::encode(&u64::MAX), known).await.unwrap();
+    let (source, target) = restored(1, 1).await;
+    put(&source, "k2", "later", 0).await;
+    // This import fails after it has replaced the rows that tell the histories apart.
+    let mut stop = |_| panic!("interrupted");
+    let from_source = from(&source);
+    let interrupted = AssertUnwindSafe(import(&target.db, &from_source, &mut stop));
+    assert!(interrupted.catch_unwind().await.is_err());
+    assert!(!target.import(&from_source).await.unwrap().is_continued);
+    assert!(target.import(&from_source).await.unwrap().is_continued);
+    assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&source).await));
+}
 
-    assert!(!target.import(&from(&new)).await.unwrap().is_continued);
-    assert!(target.import(&from(&new)).await.unwrap().is_continued);
-    assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&new).await));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_ends_when_an_import_brings_no_higher_revision() {
+    for new in [1, 3] {
+        let (source, target) = restored(3, new).await;
+        let db = target.db.clone();
+        let imported = target.serve().await;
+        let mut next =
+            imported.answers("watch", json!({ "create_request": { "key": "k1" } })).await;
+        assert_eq!(next().await["created"], true);
+        import(&db, &from(&source), &mut |_| {}).await.unwrap();
+        assert_eq!(next().await["compact_revision"], (44 + new).to_string());
+    }
 }
 
 /// It got some of the puts, no deletion, and went on.
@@ -148,8 +172,8 @@ async fn a_watch_ends_as_compacted_when_more_is_imported() {
         let imported = target.serve().await;
         let watched = json!({ "key": "\0", "range_end": "\0", "start_revision": "44" });
         let ((_, end), ()) = tokio::join!(imported.watch(None, watched, 1), async {
-            delete(&server, "k4").await;
             put(&server, "k1", "new", 0).await;
+            delete(&server, "k4").await;
             import(&db, &from(&server), &mut |_| {}).await.unwrap();
             if is_written {
                 put(&imported, "own", "1", 0).await;

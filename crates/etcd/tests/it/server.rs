@@ -134,13 +134,18 @@ impl Server {
 
     /// Observes an election. Each call of the result returns the next value of a leader.
     pub(crate) async fn observe(&self, name: &str) -> impl AsyncFnMut() -> Value {
-        let mut body = self.send("election/observe", None, json!({ "name": name })).await;
+        let mut next = self.answers("election/observe", json!({ "name": name })).await;
+        async move || next().await["kv"]["value"].take()
+    }
+
+    /// Calls a method with many answers. Each call of the result returns the next one.
+    pub(crate) async fn answers(&self, path: &str, request: Value) -> impl AsyncFnMut() -> Value {
+        let mut body = self.send(path, None, request).await;
         let mut text = Vec::new();
         async move || loop {
             if let Some(end) = text.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = text.drain(..=end).collect();
-                return shown(serde_json::from_slice(&line).unwrap())["result"]["kv"]["value"]
-                    .take();
+                return shown(serde_json::from_slice(&line).unwrap())["result"].take();
             }
             let frame = tokio::time::timeout(PATIENCE, body.frame()).await.unwrap();
             text.extend_from_slice(frame.unwrap().unwrap().data_ref().unwrap());

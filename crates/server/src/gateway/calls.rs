@@ -202,7 +202,7 @@ impl Database for Gateway {
         let skips =
             std::mem::take(&mut asked.skip_lost) && asked.since.is_none() && !range.is_empty();
         let (mut keys, mut shards) = match skips {
-            true => (id.range(&range), self.map.overlapping(&id.range(&range))),
+            true => (id.range(&range), self.left_of(&id.range(&range))?),
             false => self.ranged(id, asked.range.as_ref(), asked.route.as_ref())?,
         };
         if let Some(behind) = asked.behind.as_ref().filter(|_| shards.len() > 1) {

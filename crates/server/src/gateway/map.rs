@@ -121,6 +121,15 @@ impl Map {
         if is_whole && reaches_end { Ok(found) } else { Err(unknown()) }
     }
 
+    /// Returns the keys behind the first shard that are in none.
+    pub(super) fn gaps(&self) -> Vec<KeyRange> {
+        let gap = |at: usize| {
+            let start = self.shards.get(at.checked_sub(1)?)?.keys.end.clone()?;
+            Some(KeyRange { start, end: self.shards.get(at).map(|next| next.keys.start.clone()) })
+        };
+        self.after_gaps.iter().copied().chain([self.shards.len()]).filter_map(gap).collect()
+    }
+
     /// Returns the positions of the shards that have any key of a range.
     pub(super) fn overlapping(&self, keys: &KeyRange) -> Range<usize> {
         let ends_by = |it: &KeyRange, key: &Bytes| it.end.as_ref().is_some_and(|end| end <= key);
