@@ -76,12 +76,15 @@ pub(crate) struct Transfer {
     pub(crate) sent: VecDeque<u64>,
     /// The last one was sent.
     pub(crate) is_whole: bool,
+    /// An offset before those of `sent` that the last answer has asked for.
+    pub(crate) behind: Option<u64>,
 }
 
 impl Transfer {
     /// Returns a transfer whose next chunk begins there, for which the driver is asked.
     pub(crate) fn from(meta: Option<SnapshotMeta>, offset: u64) -> Transfer {
-        Transfer { meta, offset, awaits_driver: true, sent: VecDeque::new(), is_whole: false }
+        let sent = VecDeque::new();
+        Transfer { meta, offset, awaits_driver: true, sent, is_whole: false, behind: None }
     }
 
     /// Returns true if the driver has to be asked for the next chunk, and expects it from then on.

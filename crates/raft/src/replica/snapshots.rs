@@ -100,6 +100,7 @@ impl Raft {
             return;
         }
         let first = transfer.sent.front().copied().unwrap_or(transfer.offset);
+        transfer.behind = None;
         if wanted == transfer.offset && !transfer.is_whole {
             transfer.sent.clear();
         } else if let Some(at) = transfer.sent.iter().position(|sent| *sent == wanted) {
@@ -108,7 +109,9 @@ impl Raft {
             // after a timeout.
             transfer.sent.drain(..at);
         } else if wanted > 0 && wanted < first {
-            // A late copy.
+            // Probably a late copy. But the late one may have been the answer that led this far,
+            // from before the follower lost its chunks. The timeout decides.
+            transfer.behind = Some(wanted);
             return;
         } else {
             // The follower chooses the offset: it may have a part of this snapshot, or have lost
@@ -125,12 +128,13 @@ impl Raft {
         }
     }
 
-    /// Asks the driver again for the first chunk that was not answered.
+    /// Asks the driver again for the first chunk that the follower lacks.
     pub(super) fn ask_driver_again(&mut self, to: ReplicaId, out: &mut Vec<Output>) {
         let now = self.now;
         let Some(progress) = self.leading.find(to) else { return };
         if let Feeding::Snapshot(transfer) = &mut progress.feeding {
-            let offset = transfer.sent.front().copied().unwrap_or(transfer.offset);
+            let offset =
+                transfer.behind.or(transfer.sent.front().copied()).unwrap_or(transfer.offset);
             *transfer = Transfer::from(transfer.meta.take(), offset);
             progress.sent_at = now;
             let id = transfer.meta.as_ref().map(|meta| meta.id);

@@ -112,6 +112,11 @@ fn worlds_that_failed_once_are_sound() {
     // promise, and the replica was taken for a different one.
     let early = world::run_with::<ClusterNode>(&Setup::new(12_270_582), &PredicateWorkload);
     assert!(early.violation.is_none(), "{:?}", early.violation);
+    // A follower lost a part of a snapshot, and an answer from before that came late. The leader
+    // went on from there for ever, and took all later answers for the late ones.
+    let setup = "13016667:faults=duplicate+slow-link+kill+power+drift+full-disk+transfer";
+    let stuck = world::run_with::<ClusterNode>(&setup.parse().unwrap(), &PredicateWorkload);
+    assert!(stuck.violation.is_none(), "{:?}", stuck.violation);
 }
 
 fn check<N: Node>(printed: &str) {
