@@ -56,6 +56,12 @@ impl Anchor {
 
 #[doc(hidden)]
 impl Db {
+    /// Returns the counts of [`Db::stats`] for transactions, which cost next to nothing.
+    #[doc(hidden)]
+    pub fn transaction_stats(&self) -> transaction::ShardStats {
+        self.inner().shard.stats()
+    }
+
     /// Opens the first of several shards, as [`Db::of_leader`].
     pub fn of_first_shard(
         shard: Arc<Shard>,

@@ -130,6 +130,10 @@ pub(crate) struct Counts {
     pub(crate) begins: AtomicU64,
     /// Numbers the calls that take a transaction out of its session.
     pub(crate) takes: AtomicU64,
+    /// Transactions in the shards that this server has led, and those in several that it drove.
+    pub(crate) commits: AtomicU64,
+    pub(crate) conflicts: AtomicU64,
+    pub(crate) deadlocks: AtomicU64,
 }
 
 impl Host {
@@ -230,8 +234,11 @@ impl Host {
         }
     }
 
-    /// Returns the status, except for values of transactions and of the process.
+    /// Returns the status, except for open transactions and values of the process.
     pub(crate) fn report(&self, stats: &holm::Stats, directory: &Path) -> v1::StatusResponse {
+        if let Some(gateway) = self.gateway() {
+            gateway.services().for_each(|service| service.count());
+        }
         let is_draining = self.health.is_draining();
         let problems = [&stats.background_error, &stats.damage];
         let engine = &stats.engine;
@@ -243,9 +250,9 @@ impl Host {
             state: if is_draining { "draining" } else { "serving" }.into(),
             problems: problems.into_iter().flatten().cloned().collect(),
             now: stats.visible.raw(),
-            commits_total: stats.transactions.commits,
-            conflicts_total: stats.transactions.conflicts,
-            deadlocks_total: stats.transactions.deadlocks,
+            commits_total: total(&self.counts.commits),
+            conflicts_total: total(&self.counts.conflicts),
+            deadlocks_total: total(&self.counts.deadlocks),
             reads_total: total(&self.counts.reads),
             requests_total: total(&self.counts.requests),
             connections: self.semaphores.connections.inside() as u32,

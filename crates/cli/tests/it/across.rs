@@ -7,7 +7,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
 use crate::cluster::{PATIENCE, can_lose, node, until};
-use crate::sharded::{in_three_shards, spread, three_with_shards};
+use crate::served::Served;
+use crate::sharded::{in_three_shards, spread, three_with_shards, through_each};
+use crate::steady::on_steady_nodes;
 
 /// One key in each shard.
 const ACCOUNTS: [&str; 3] = ["b", "j", "r"];
@@ -32,6 +34,35 @@ fn a_transaction_learns_early_that_it_has_lost_in_any_shard() {
             });
             assert_eq!(lost.await.expect("a read fails").as_conflict().unwrap().key, changed);
         }
+    });
+}
+
+/// Only those in the first shard were.
+#[test]
+fn transactions_in_all_shards_are_counted() {
+    on_steady_nodes(&["h", "q"], |nodes| {
+        let total = |name: &str| -> u64 {
+            let of = |node: &Served| {
+                let page = node.page("/metrics").1;
+                let line = page.lines().find_map(|line| line.strip_prefix(name));
+                line.unwrap().trim().parse::<u64>().unwrap()
+            };
+            nodes.iter().map(of).sum()
+        };
+        let names = ["holm_transactions_committed_total", "holm_transactions_conflicts_total"];
+        through_each(&nodes[..1], async |db, keys, _| {
+            let before = names.map(total);
+            for also in ["s", "j"] {
+                let mut loser = db.begin();
+                loser.get(&keys, "r").await.unwrap();
+                loser.put(&keys, also, "1").unwrap();
+                let both = holm_client::Batch::new().put(&keys, "r", "1").put(&keys, also, "1");
+                db.execute(both).await.unwrap();
+                assert!(loser.commit().await.is_err());
+            }
+            let after = names.map(total);
+            assert!((0..2).all(|at| after[at] >= before[at] + 2), "{before:?}, then {after:?}");
+        });
     });
 }
 

@@ -7,6 +7,7 @@
 //! other reads then confirm that those are the same at the new timestamp, or it is a conflict.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -212,6 +213,7 @@ impl Gateway {
         let waiter = |it: &RunningTransaction| Waiter { label: it.label.clone(), shard: it.shard };
         let cycle = circle.iter().map(waiter).collect();
         self.host.deadlocks.add(circle);
+        self.host.counts.deadlocks.fetch_add(1, Ordering::Relaxed);
         let Anchor { keyspace, key } = wait.unwrap_or_default();
         let id = self.keyspace(&keyspace).await.unwrap_or(KeyspaceId::CATALOGUE);
         let keyspace = KeyspaceName { id, name: Some(keyspace.into()) };

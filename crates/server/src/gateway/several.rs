@@ -1,5 +1,6 @@
 //! Commits in several shards. The nodes drive them among themselves ([`node::WideCommit`]).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::limits::TRANSACTION_SHARDS_MAX;
@@ -195,8 +196,13 @@ impl Gateway {
             self.release_in(shards.iter().copied(), id);
         }
         match outcome {
-            WideOutcome::Committed(ts) => Ok(Ok(ts)),
+            WideOutcome::Committed(ts) => {
+                self.host.counts.commits.fetch_add(1, Ordering::Relaxed);
+                Ok(Ok(ts))
+            }
             WideOutcome::Failed(error) => {
+                let is_conflict = error.as_conflict().is_some();
+                self.host.counts.conflicts.fetch_add(is_conflict.into(), Ordering::Relaxed);
                 let shard = error.as_conflict().and_then(|conflict| match conflict {
                     Conflict { winner_ts, read_ts, .. } if winner_ts == read_ts => {
                         awaited.map(|(shard, _)| shard)

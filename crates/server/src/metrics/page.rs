@@ -159,23 +159,23 @@ fn requests(page: &mut Page, shown: &Shown<'_>) {
 }
 
 fn transactions(page: &mut Page, shown: &Shown<'_>) {
-    let transactions = &shown.stats.transactions;
+    let status = &shown.status;
     page.counter("holm_transactions_committed_total", "Transactions that wrote and committed.")
-        .is(transactions.commits);
+        .is(status.commits_total);
     page.counter(
         "holm_transactions_conflicts_total",
         "Transactions that others were in the way of.",
     )
-    .is(transactions.conflicts);
+    .is(status.conflicts_total);
     page.counter("holm_transactions_deadlocks_total", "Transactions ended to break a deadlock.")
-        .is(transactions.deadlocks);
+        .is(status.deadlocks_total);
     let what = "Transactions in several shards that this node has committed, by their rounds.";
     let mut wide = page.counter("holm_transactions_across_shards_total", what);
     for (rounds, count) in ["one", "more"].iter().zip(&shown.metrics.commit_rounds) {
         wide.with(format_args!("rounds=\"{rounds}\""), count.load(Ordering::Relaxed));
     }
     page.gauge("holm_transactions_open", "Transactions that hold locks or old versions.")
-        .is(shown.status.open_transactions);
+        .is(status.open_transactions);
 }
 
 fn engine(page: &mut Page, stats: &Stats) {

@@ -185,6 +185,7 @@ impl Service {
 
     /// Returns the status of the server.
     pub(crate) fn report(&self) -> v1::StatusResponse {
+        self.count();
         let stats = self.db.stats();
         let mut status = self.host.report(&stats, self.db.path());
         status.open_transactions = self.sessions.open() as u32;

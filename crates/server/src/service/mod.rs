@@ -34,6 +34,7 @@ use protocol::v1::error::Kind;
 use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use tonic::{Code, Request, Response, Status};
+use transaction::ShardStats;
 
 use self::load::Load;
 use crate::admission::Permit;
@@ -99,6 +100,8 @@ pub(crate) struct Service {
     last_read: Mutex<(u64, Option<tokio::time::Instant>)>,
     /// The number of the last deadlock that was reported.
     deadlocks_told: AtomicU64,
+    /// The transactions that the host's counts include.
+    counted: Mutex<ShardStats>,
     /// False once another node serves the database.
     is_current: watch::Sender<bool>,
 }
@@ -124,6 +127,7 @@ impl Service {
             crowded: AtomicU32::new(0),
             last_read: Mutex::default(),
             deadlocks_told: AtomicU64::new(0),
+            counted: Mutex::default(),
             is_current: watch::Sender::new(true),
         })
     }
@@ -132,6 +136,17 @@ impl Service {
     pub(crate) fn retire(&self) {
         self.is_current.send_replace(false);
         self.sessions.close();
+        self.count();
+    }
+
+    /// Adds the transactions since the last call to the counts of the host.
+    pub(crate) fn count(&self) {
+        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, counts) = (self.db.transaction_stats(), &self.host.counts);
+        counts.commits.fetch_add(now.commits - counted.commits, Ordering::Relaxed);
+        counts.conflicts.fetch_add(now.conflicts - counted.conflicts, Ordering::Relaxed);
+        counts.deadlocks.fetch_add(now.deadlocks - counted.deadlocks, Ordering::Relaxed);
+        *counted = now;
     }
 
     /// Returns whether this service has the database, as a channel that reports changes.
