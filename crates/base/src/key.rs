@@ -29,6 +29,9 @@ pub const ANCHORED_RECORD: u8 = 0;
 /// Kind byte of versioned data.
 const DATA: u8 = 3;
 
+/// The name of the keyspace with the lifetimes of keys. No user's keyspace has a slash in its name.
+pub const LIFETIMES: &str = "/lifetimes";
+
 /// Bytes in front of the user key in an ordered keyspace.
 pub const PREFIX_BYTES: usize = 5;
 

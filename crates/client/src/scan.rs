@@ -113,6 +113,17 @@ pub(crate) enum Source<'t> {
     Remote(remote::scan::Source<'t>),
 }
 
+#[cfg(feature = "remote")]
+impl Source<'_> {
+    fn is_transaction(self) -> bool {
+        match self {
+            #[cfg(feature = "embedded")]
+            Source::Embedded(source) => matches!(source, embedded::scan::Source::Transaction(_)),
+            Source::Remote(source) => matches!(source, remote::scan::Source::Transaction(_)),
+        }
+    }
+}
+
 /// Where further rows come from.
 enum Feed<'t> {
     /// Nothing was read yet.
@@ -150,6 +161,9 @@ impl<'t> Scan<'t> {
 
     /// Leaves out the keys of shards that have lost all their copies, instead of waiting for them:
     /// for saving the rest. Recover the others first: one without a leader may be left out, too.
+    ///
+    /// The scan of a transaction fails with `Invalid` then: its commit would rely on keys that it
+    /// has not seen. Use a snapshot.
     #[cfg(feature = "remote")]
     pub fn skip_lost(mut self) -> Scan<'t> {
         self.asked.skips_lost = true;
@@ -196,6 +210,11 @@ impl<'t> Scan<'t> {
     fn poll_any(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Row>>> {
         if let Feed::Unasked(source) = self.feed {
             check_range(&self.asked.range)?;
+            #[cfg(feature = "remote")]
+            if self.asked.skips_lost && source.is_transaction() {
+                let what = "a transaction cannot skip lost keys: scan a snapshot";
+                return Poll::Ready(Err(types::Error::Invalid(what.into())));
+            }
             self.feed = match source {
                 #[cfg(feature = "embedded")]
                 Source::Embedded(source) => {

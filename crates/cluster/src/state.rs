@@ -55,6 +55,7 @@ use crate::command::decode_part;
 use crate::ids::node_of;
 use crate::options::FIRST_GROUP;
 use crate::pieces::Pieces;
+use crate::recovery::Replacement;
 use crate::refused::Refused;
 use crate::request::Commit;
 use crate::version::{MERGES, ONE_ROUND, PIECES, PROMISES, SPLITS};
@@ -246,6 +247,26 @@ impl ReplicaState {
         })
     }
 
+    /// Returns the state of an empty group that takes the place of lost keys. This is the state of
+    /// the first group; `None` if it is from before the first split.
+    pub(crate) fn in_place_of(&self, keys: &KeyRange, how: &Replacement) -> Option<ReplicaState> {
+        let config = Arc::new(Config::new(&[how.node.0], &[]));
+        // The next group may be frozen, and wait for a lost one to absorb it.
+        let kept = if self.version < MERGES { Timestamp::ZERO } else { how.time };
+        Some(ReplicaState {
+            version: self.version,
+            anchored_after: Some(self.anchored_after?),
+            border: Border { since: 0, kept },
+            applied: FIRST_POSITION,
+            epoch: how.epoch,
+            ceiling: how.time,
+            last_ts: how.time,
+            gc_ts: how.time,
+            config_index: FIRST_POSITION.index,
+            ..ReplicaState::new(config, keys.clone())
+        })
+    }
+
     /// Freezes the group, so that the one before it can absorb it.
     pub(crate) fn freeze(&mut self, ts: Timestamp) -> Result<(), String> {
         if self.config.is_joint() || !self.promises.is_empty() || self.frozen.is_some() {
@@ -294,7 +315,7 @@ impl ReplicaState {
     }
 
     /// Returns true if a group has just begun with the data of its first replica
-    /// ([`crate::Node::found`]): nothing was decided in it yet.
+    /// ([`crate::Node::found`]), or without any: nothing was decided in it yet.
     pub(crate) fn has_just_begun(&self, first: ReplicaId) -> bool {
         self.applied.term == FIRST_TERM
             && self.config_index == self.applied.index

@@ -49,8 +49,8 @@ use crate::clock::STEP_MS_MIN;
 use crate::db::Inner;
 use crate::{Db, Keyspace, KeyspaceOptions, Transaction};
 
-/// The keyspace of the rows. No user's keyspace has a slash in its name.
-pub(crate) const NAME: &str = "/lifetimes";
+/// The keyspace of the rows.
+pub(crate) const NAME: &str = base::key::LIFETIMES;
 
 const BY_KEY: u8 = b'k';
 const BY_TIME: u8 = b't';

@@ -50,7 +50,7 @@ mod wire;
 mod tests;
 
 pub use cluster::FIRST_GROUP as FIRST_SHARD;
-pub use cluster::recovery::{Plan as RecoveryPlan, Survey};
+pub use cluster::recovery::{FIRST_REPLACEMENT, Plan as RecoveryPlan, Survey};
 pub use cluster::{Awaited, DAMAGED, RowCopy};
 pub use commits::{CommitMode, WideCommit, WideOutcome};
 pub use error::{Error, Result};

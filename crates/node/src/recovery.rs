@@ -4,7 +4,8 @@
 //!   the node that is asked        each surviving node
 //!     │ Look ─────────────────────► what its replicas have                      nothing changes
 //!     │ Accept {plan} ────────────► still the same? ─► the file NODE            durable
-//!     │ CarryOut {plan} ──────────► accepted? ─► forces the shards that it is to lead
+//!     │ CarryOut {plan} ──────────► accepted? ─► forces the shards that it is to lead,
+//!                                                begins empty ones in place of lost keys
 //! ```
 //!
 //! [`cluster::recovery`] says why that is safe. All of it happens on the replica's thread, so no
@@ -93,6 +94,10 @@ pub(crate) fn take(
                 let lost = plan.given_up().iter().map(|node| NodeId(node.0)).collect();
                 let recovery = Recovery { plan: plan.id(), lost };
                 shared.set_recovery(recovery).map_err(|error| error.to_string())?;
+                // Before any node begins an empty shard: this one would go on answering for it.
+                if plan.replaces_lost {
+                    node.give_keys_up(Vec::new());
+                }
                 tracing::warn!(event = "recovery", plan = plan.id(), "a plan was accepted");
             }
         }
@@ -108,6 +113,10 @@ pub(crate) fn take(
                         .map_err(|what| format!("shard {shard}: {what}"))?;
                     tracing::warn!(event = "shard_recovered", shard, term, "this node leads it");
                 }
+            }
+            if let Some(replacement) = plan.replacement() {
+                node.replace_lost(now, &replacement, out)
+                    .map_err(|what| format!("no empty shard can begin: {what}"))?;
             }
         }
     }

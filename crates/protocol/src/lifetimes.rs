@@ -16,7 +16,7 @@ use std::time::Duration;
 use types::{Error, Result};
 
 /// The name of the keyspace.
-pub const LIFETIMES: &str = "/lifetimes";
+pub const LIFETIMES: &str = base::key::LIFETIMES;
 
 /// Returns the row's key for a key of a keyspace.
 pub fn row_key(keyspace: &str, key: &[u8]) -> Vec<u8> {

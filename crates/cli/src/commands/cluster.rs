@@ -1,19 +1,19 @@
 //! `holm cluster`: the nodes of a cluster, its leader, and its shards.
 
 mod recover;
+mod shards;
 pub(crate) mod split;
 mod transactions;
 
 use std::time::Duration;
 
-use base::text;
 use holm_client::{Admin, ClusterMember, ClusterStatus, Shard, ShardStart as Anchor};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::Context;
 use super::status::age;
 use crate::exit::{Failure, Result};
-use crate::form::{Text, insert_bytes};
+use crate::form::Text;
 use crate::store;
 use crate::table::{self, count, grouped};
 
@@ -134,7 +134,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                 transactions::list(context, admin.transactions().await?, &admin.deadlocks().await?)
             }
             Some(Change::Recover(step)) => recover::run(context, &admin, step).await,
-            Some(Change::Shards) => list(context, &admin.shards().await?),
+            Some(Change::Shards) => shards::list(context, &admin.shards().await?),
             Some(Change::Move { shard, from, to }) => {
                 admin.move_shard(shard, from, to).await?;
                 done(context, &format!("shard {shard} is on node {to}, and not on node {from}"))
@@ -172,54 +172,6 @@ fn done(context: &mut Context, what: &str) -> Result {
 /// Returns the keyspace and the key with which a shard begins; `None` for the first one.
 pub(crate) fn first_key(shard: &Shard) -> Option<(&str, &[u8])> {
     shard.start.as_ref().map(|Anchor { keyspace, key }| (&**keyspace, &key[..]))
-}
-
-fn list(context: &mut Context, shards: &[Shard]) -> Result {
-    if context.output.is_json() {
-        let shards = shards.iter().map(|shard| {
-            let mut object = Map::new();
-            object.insert("shard".to_string(), shard.shard.into());
-            if let Some(Anchor { keyspace, key }) = &shard.start {
-                object.insert("keyspace".to_string(), keyspace.clone().into());
-                insert_bytes(&mut object, "key", key);
-            }
-            if let Some(bucket) = shard.bucket {
-                object.insert("bucket".to_string(), bucket.into());
-            }
-            object.insert("leader".to_string(), shard.leader.into());
-            object.insert("nodes".to_string(), shard.nodes.clone().into());
-            object.insert("epoch".to_string(), shard.epoch.into());
-            object.insert("bytes".to_string(), shard.bytes.into());
-            object.insert("calls_per_s".to_string(), shard.calls_per_s.into());
-            Value::Object(object)
-        });
-        return context.output.json(&json!({ "shards": shards.collect::<Vec<_>>() }));
-    }
-    if shards.is_empty() {
-        return context.output.line("this server is by itself, and has everything in one");
-    }
-    let rows = shards.iter().map(|shard| {
-        let start = shard.start.as_ref().map(|Anchor { keyspace, key }| {
-            let bucket = shard.bucket.map(|bucket| format!(" in bucket {bucket}"));
-            format!("{keyspace}/{}{}", text::escape(key), bucket.unwrap_or_default())
-        });
-        let leader = match shard.leader {
-            0 => "none".to_string(),
-            leader => format!("node {leader}"),
-        };
-        let nodes: Vec<_> = shard.nodes.iter().map(u64::to_string).collect();
-        let or_unknown = |known: Option<String>| known.unwrap_or_else(|| "?".to_string());
-        vec![
-            shard.shard.to_string(),
-            start.unwrap_or_else(|| "the beginning".to_string()),
-            or_unknown(shard.bytes.map(table::bytes)),
-            or_unknown(shard.calls_per_s.map(grouped)),
-            leader,
-            nodes.join(" "),
-        ]
-    });
-    let header = ["shard", "from", "size", "calls/s", "led by", "on"];
-    context.output.line(&table::plain(&header, rows))
 }
 
 fn show(context: &mut Context, cluster: &ClusterStatus) -> Result {

@@ -25,6 +25,7 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     let url = nodes[0].url();
     let ask = |arguments: &[&str]| bed.holm(&[&["--db", &url], arguments].concat(), b"");
     let ok = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
+    assert!(ask(&["cluster", "split", "m"]).err.contains("no keyspace \"default\" to split"));
     ok(&["put", "a", "1"]);
     ok(&["cluster", "split", "m"]);
     ok(&["put", "z", "1"]);
@@ -147,4 +148,46 @@ fn lose_all_copies(needs_plan: bool) {
     assert_eq!(exported("ordered", &["--start", "h", "--end", "j"]), [""; 0]);
     let left = exported("hashed", &[]);
     assert!((1..keys.len()).contains(&left.len()), "{left:?}");
+    wait_for(|| {
+        let listed = ok(&["cluster", "shards"]);
+        let gaps: Vec<_> = listed.lines().filter(|row| row.trim_start().starts_with('?')).collect();
+        let is_there = |from| gaps.iter().any(|row| row.contains(from));
+        let is_right = gaps.len() == 2 && is_there("ordered/g") && is_there("in bucket 1");
+        if is_right { Ok(()) } else { Err(listed.clone().into()) }
+    });
+    if needs_plan {
+        replace_lost(&bed, &nodes[0]);
+    }
+}
+
+/// Has the cluster go on with empty shards in place of the keys from g to p, and of a bucket.
+fn replace_lost(bed: &Bed, node: &Served) {
+    let url = node.url();
+    let ok = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
+    let ordered = |arguments: &[&str]| ok(&[&["--keyspace", "ordered"], arguments].concat());
+    let before = ordered(&["put", "a", "1"]);
+    let before = before.trim().trim_start_matches("ok ");
+    assert!(ok(&["cluster", "recover", "plan"]).contains("make a plan with --replace-lost"));
+    let plan = ok(&["cluster", "recover", "plan", "--replace-lost"]);
+    assert!(plan.contains("shard 1000000001, from ordered/g to ordered/p"), "{plan}");
+    for _ in 0..2 {
+        assert!(ok(&["cluster", "recover", "apply"]).contains("1000000001, 1000000002"));
+    }
+    ordered(&["put", "i", "2"]);
+    assert_eq!(ordered(&["scan"]), "a\t1\nb\t1\ni\t2\nq\t1\nr\t1\n");
+    ok(&["--keyspace", "hashed", "scan"]);
+    until(bed, node, can_lose(1));
+    ok(&["backup", "saved"]);
+
+    let read_past =
+        |key| bed.holm(&["--db", &url, "--keyspace", "ordered", "get", key, "--at", before], b"");
+    assert_eq!(read_past("a").out, b"1\n");
+    let lost = read_past("h");
+    assert!(
+        lost.err.contains("older than what is kept"),
+        "it is not said to have been absent: {lost:?}"
+    );
+    // Splits go on with their own numbers.
+    ordered(&["cluster", "split", "j"]);
+    assert_eq!(shards(bed, node).iter().filter(|shard| shard.0 > 100).count(), 2);
 }

@@ -40,6 +40,18 @@ async fn keyspaces_are_created_found_and_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_snapshot_can_skip_lost_keys() {
+    everywhere(async |db| {
+        let keys = db.keyspace("k").await.unwrap();
+        db.put(&keys, "a", "1").await.unwrap();
+        let (snapshot, txn) = (db.snapshot().await.unwrap(), db.begin());
+        assert_eq!(snapshot.scan(&keys, ..).skip_lost().collect().await.unwrap().len(), 1);
+        assert!(matches!(txn.scan(&keys, ..).skip_lost().collect().await, Err(Error::Invalid(_))));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_scan_of_many_rows_sees_one_moment() {
     everywhere(async |db| {
         let keys = db.keyspace("k").await.unwrap();

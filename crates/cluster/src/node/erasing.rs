@@ -107,11 +107,11 @@ impl Node {
         strays
     }
 
-    fn may_erase_later(&self, error: &storage::Error) -> bool {
+    pub(super) fn may_erase_later(&self, error: &storage::Error) -> bool {
         error.is_disk_full() && self.engine.is_certain()
     }
 
-    fn fail_erasing(&mut self, error: &storage::Error) {
+    pub(super) fn fail_erasing(&mut self, error: &storage::Error) {
         let what = self.blame_disk(error);
         self.fail(format!("a replica could not be erased: {what}"));
     }
@@ -122,7 +122,11 @@ impl Node {
     }
 
     /// Removes all rows of some ranges, and writes one instead. They are in no memtable.
-    fn erase(&mut self, ranges: &[KeyRange], row: Option<(&[u8], &[u8])>) -> storage::Result<()> {
+    pub(super) fn erase(
+        &mut self,
+        ranges: &[KeyRange],
+        row: Option<(&[u8], &[u8])>,
+    ) -> storage::Result<()> {
         let mut nothing = self.engine.begin_snapshot()?;
         if let Some((key, value)) = row {
             nothing.add(key, Timestamp::from_raw(1), Value::Put(value))?;

@@ -8,11 +8,12 @@ use storage::Visit;
 use storage::memtable::Direction;
 
 use super::{Node, Output};
+use crate::log::GroupLog;
 use crate::options::FIRST_GROUP;
-use crate::recovery::{Forced, Survey};
+use crate::recovery::{Forced, Replacement, Survey};
 use crate::replica::Replica;
 use crate::request::{Request, Response};
-use crate::state::Outcome;
+use crate::state::{Outcome, parts_of, state_key};
 
 impl Node {
     /// Describes the node for a plan. `accepted` is the plan that it has accepted last, or 0, and
@@ -68,6 +69,66 @@ impl Node {
     /// Every survivor has to have accepted the plan. It holds until the node is opened again.
     pub fn give_keys_up(&mut self, lost: Vec<KeyRange>) {
         self.lost_keys = lost;
+    }
+
+    /// Does this node's part in putting empty groups in place of lost keys. Every survivor has to
+    /// have accepted the plan, and to have taken back [`Node::give_keys_up`]. Repeat it until the
+    /// groups are there: outdated replicas are erased first.
+    ///
+    /// # Errors
+    /// Why a group cannot begin now.
+    pub fn replace_lost(
+        &mut self,
+        now: Ticks,
+        replacement: &Replacement,
+        out: &mut Vec<Output>,
+    ) -> Result<(), String> {
+        self.now = self.now.max(now);
+        for group in &replacement.outdated {
+            self.touch(*group).into_iter().for_each(Replica::was_removed);
+        }
+        let is_own = replacement.node == self.options.id;
+        let mut own = replacement.groups.iter().filter(|_| is_own);
+        let done =
+            own.try_for_each(|(group, keys)| self.begin_empty(*group, keys, replacement, out));
+        self.finish(out);
+        done
+    }
+
+    /// Begins a group without data, unless it has begun, or another replica has some of its keys.
+    fn begin_empty(
+        &mut self,
+        group: u64,
+        keys: &KeyRange,
+        replacement: &Replacement,
+        out: &mut Vec<Output>,
+    ) -> Result<(), String> {
+        let has_begun = self.replicas.contains_key(&group) || self.gone.contains_key(&group);
+        if has_begun || self.replicas.values().any(|other| other.keys().overlaps(keys)) {
+            return Ok(());
+        }
+        let first = self.replica(FIRST_GROUP);
+        let state = first.and_then(|first| first.state_in_place_of(keys, replacement));
+        let state = state.ok_or("its copy of the first shard is behind")?;
+        // Rows of a group that this node has left may still be there, also in memory.
+        self.flush_applied(out).map_err(|error| error.to_string())?;
+        self.failure.clone().map_or(Ok(()), Err)?;
+        let (row, mut parts) = (state_key(group), parts_of(group, std::slice::from_ref(keys)));
+        parts.push(KeyRange::point(&row));
+        parts.sort_by(|a, b| a.start.cmp(&b.start));
+        if let Err(error) = self.erase(&parts, Some((&row, &state.encode()))) {
+            if !self.may_erase_later(&error) {
+                self.fail_erasing(&error);
+            }
+            return Err(error.to_string());
+        }
+        // From here on it is as after a restart. Without the replica, the state would be written
+        // again.
+        let opened = self.open_replica(self.options.id, group, state, GroupLog::default());
+        let replica = opened.inspect_err(|what| self.fail(what.clone()))?;
+        self.replicas.insert(group, replica);
+        self.touch(group);
+        Ok(())
     }
 
     /// Returns the answer in place of a group that is lost; `None` if the request is for another

@@ -1,13 +1,13 @@
 //! A survey as bytes, for the node that makes a plan, and a plan as a text file.
 //!
 //! ```text
-//!   holm recovery plan 1
+//!   holm recovery plan 1            2 if it replaces lost keys: older programs refuse that
 //!   # what the plan says, for people
 //!   data 0011223344556677…          the plan, in lines of 48 bytes
 //!   crc32c 1a2b3c4d                 of everything before this line
 //!
 //!   plan     | database: 16 | made | lost: count | node | address | …
-//!            | survivors: count | survey | …
+//!            | survivors: count | survey | … | in a plan 2: the byte 1
 //!   survey   | node | accepted | refuses: count | node | … | time | copies: count | copy | …
 //!            | gone: count | group | replica | … | names: count | keyspace | name | …
 //!            | keyspaces: count | keyspace | …
@@ -28,7 +28,10 @@ use raft::{Config, LogIndex, Position, ReplicaId, Term};
 
 use super::{Copy, Plan, Survey};
 
-const FIRST_LINE: &str = "holm recovery plan 1";
+/// The first line of a plan, and of one that replaces lost keys.
+const FIRST_LINES: [&str; 2] = ["holm recovery plan 1", "holm recovery plan 2"];
+
+const REPLACES_LOST: u8 = 1;
 
 /// Bytes in a line of the file.
 const LINE_BYTES: usize = 48;
@@ -172,6 +175,7 @@ impl Plan {
         }
         put_varint(&mut out, self.survivors.len() as u64);
         self.survivors.iter().for_each(|survey| survey.put(&mut out));
+        out.extend(self.replaces_lost.then_some(REPLACES_LOST));
         out
     }
 
@@ -186,7 +190,8 @@ impl Plan {
         for _ in 0..number(&mut reader)? {
             survivors.push(Survey::take(&mut reader)?);
         }
-        Ok(Plan { database, made_ms, lost, survivors })
+        let replaces_lost = reader.rest() == [REPLACES_LOST];
+        Ok(Plan { database, made_ms, lost, survivors, replaces_lost })
     }
 
     /// Returns the number by which nodes remember the plan. It is never 0.
@@ -197,7 +202,7 @@ impl Plan {
 
     /// Returns the plan as a text file, which says what it does, too.
     pub fn to_text(&self) -> String {
-        let mut text = format!("{FIRST_LINE}\n");
+        let mut text = format!("{}\n", FIRST_LINES[usize::from(self.replaces_lost)]);
         // Writing to a string cannot fail.
         for line in self.explain().lines() {
             let _ = writeln!(text, "{}", format!("# {line}").trim_end());
@@ -217,7 +222,7 @@ impl Plan {
     /// # Errors
     /// What is wrong with it.
     pub fn parse(text: &str) -> Result<Plan, String> {
-        if text.lines().next() != Some(FIRST_LINE) {
+        if !text.lines().next().is_some_and(|line| FIRST_LINES.contains(&line)) {
             return Err("this is no plan: `holm cluster recover plan` writes one".into());
         }
         let changed = "the plan was changed, or is cut short: make a new one";

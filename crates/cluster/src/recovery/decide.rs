@@ -105,9 +105,12 @@ impl Plan {
     }
 
     /// Returns the keys that no group will ever have again, in order: none unless the plan gives
-    /// their nodes up.
+    /// their nodes up, and none if it replaces them.
     pub fn lost_keys(&self) -> Vec<KeyRange> {
-        if self.given_up().is_empty() { Vec::new() } else { self.keys_without_group() }
+        match self.given_up().is_empty() || self.replacement().is_some() {
+            true => Vec::new(),
+            false => self.keys_without_group(),
+        }
     }
 
     /// Returns the keys that no group has that goes on, nor gets by a merge in its log.

@@ -7,7 +7,7 @@ use base::buckets::bucket_in;
 use base::{KeyRange, Timestamp, key, text};
 use raft::ReplicaId;
 
-use super::{Fate, Group, Plan};
+use super::{Fate, Group, Plan, Replacement};
 use crate::options::FIRST_GROUP;
 
 /// Maximum number of characters of a key that are shown.
@@ -16,7 +16,10 @@ const KEY_CHARS: usize = 60;
 impl Plan {
     /// Returns true if there is something to apply.
     pub fn has_work(&self) -> bool {
-        self.ends_another() || self.has_stranded() || !self.given_up().is_empty()
+        self.ends_another()
+            || self.has_stranded()
+            || self.replacement().is_some()
+            || !self.given_up().is_empty()
     }
 
     /// Says what is lost, shard by shard, and what applying the plan does.
@@ -33,6 +36,10 @@ impl Plan {
         for group in &groups {
             line("");
             self.explain_group(group).iter().for_each(|said| line(said));
+        }
+        if let Some(replacement) = self.replacement() {
+            line("");
+            self.explain_replacement(&replacement).iter().for_each(|said| line(said));
         }
         line("");
         self.advise(&groups).iter().for_each(|said| line(said));
@@ -105,13 +112,30 @@ impl Plan {
         said
     }
 
+    fn explain_replacement(&self, replacement: &Replacement) -> Vec<String> {
+        let Replacement { node, groups, outdated, .. } = replacement;
+        let mut said = vec![format!("Node {node} begins EMPTY shards in place of the lost keys:")];
+        let begun = |(number, keys): &_| format!("  shard {number}, {}", self.show_keys(keys));
+        said.extend(groups.iter().map(begun));
+        let erased = |number| format!("The outdated copies of shard {number} are erased.");
+        said.extend(outdated.iter().map(erased));
+        said
+    }
+
     fn advise(&self, groups: &[Group]) -> Vec<String> {
         let mut said = Vec::new();
         let mut add = |text: &str| said.extend(text.lines().map(str::to_string));
-        if groups.iter().any(|group| matches!(group.fate, Fate::Lost)) {
+        if self.replacement().is_some() {
+            add("Programs then find no value for a lost key, and no error. Stop those that must\n\
+                 not, until you have imported these keys from a backup.");
+        } else if self.possible_replacement().is_some() {
+            add("Lost keys are only in a backup, and calls for them wait. To go on with empty\n\
+                 shards in their place, make a plan with --replace-lost. Without that, the rest\n\
+                 can be read with `holm export --skip-lost`.");
+        } else if groups.iter().any(|group| matches!(group.fate, Fate::Lost)) {
             add(
-                "Lost keys are only in a backup. Import it into a new cluster, with an export of\n\
-                 the shards that are left: `holm export --skip-lost`.",
+                "Lost keys are only in a backup. This plan cannot replace them: make another one\n\
+                 after it, or export the shards that are left with `holm export --skip-lost`.",
             );
         }
         if !self.has_work() {

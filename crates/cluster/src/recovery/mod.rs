@@ -7,7 +7,8 @@
 //!        takes no message of the lost nodes, and no other plan that was made before
 //!     2. in each group without a majority, the survivor with the newest log becomes the only voter
 //!        (`Node::force`), and the others learn from it. What waits for keys that are lost with all
-//!        their replicas is aborted (`Node::give_keys_up`)
+//!        their replicas is aborted (`Node::give_keys_up`), or empty groups take their place
+//!        (`Node::replace_lost`)
 //! ```
 //!
 //! A plan is what was seen, and nothing else. Each node decides anew what follows from it, so all
@@ -27,6 +28,7 @@
 mod codec;
 mod decide;
 mod explain;
+mod replace;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +38,7 @@ use base::{KeyRange, Timestamp};
 use raft::{Config, Position, ReplicaId, Term};
 
 pub use self::decide::{Fate, Forced, Group};
+pub use self::replace::{FIRST_REPLACEMENT, Replacement};
 use crate::ids::node_of;
 
 /// What a surviving node has.
@@ -114,6 +117,8 @@ pub struct Plan {
     pub lost: BTreeMap<ReplicaId, String>,
     /// The surviving nodes.
     pub survivors: Vec<Survey>,
+    /// True if the operator wants empty groups in place of keys that are lost.
+    pub replaces_lost: bool,
 }
 
 /// What the acceptance of a plan by a node comes to.
@@ -134,7 +139,8 @@ impl Plan {
         known: &BTreeMap<u64, String>,
         survivors: Vec<Survey>,
     ) -> Plan {
-        let mut plan = Plan { database, made_ms, lost: BTreeMap::new(), survivors };
+        let lost = BTreeMap::new();
+        let mut plan = Plan { database, made_ms, lost, survivors, replaces_lost: false };
         let newest = plan.newest();
         let members = newest.values().flat_map(|(_, copy)| copy.members());
         let nodes: BTreeSet<_> = members.chain(known.keys().map(|node| ReplicaId(*node))).collect();
@@ -151,7 +157,7 @@ impl Plan {
     /// only ends an earlier one that was not carried out.
     pub fn given_up(&self) -> Vec<ReplicaId> {
         let is_forced = self.decide().iter().any(|group| group.forced().is_some());
-        if is_forced || self.has_stranded() {
+        if is_forced || self.has_stranded() || self.replacement().is_some() {
             self.lost.keys().copied().collect()
         } else {
             Vec::new()
@@ -161,7 +167,8 @@ impl Plan {
     /// Returns true if survivors are left with a group that still needs the lost nodes, and cannot
     /// go on.
     pub fn leaves_outdated(&self) -> bool {
-        self.decide().iter().any(|group| self.is_dead_end(group))
+        let erased = self.replacement().map(|it| it.outdated).unwrap_or_default();
+        self.decide().iter().any(|group| self.is_dead_end(group) && !erased.contains(&group.number))
     }
 
     /// Returns true if a group is outdated, and not because another one absorbs it.
@@ -212,7 +219,8 @@ impl Plan {
                 _ => return Err(format!("shard {number} has changed on node {node}")),
             }
         }
-        let lost = self.lost_keys();
+        let mut lost = self.lost_keys();
+        lost.extend(self.replacement().into_iter().flat_map(|it| it.groups).map(|(_, keys)| keys));
         for (number, copy) in &now.copies {
             let is_new = copy.is_led || then.copies.get(number).is_none_or(|it| !it.has_data);
             if is_new && lost.iter().any(|keys| keys.overlaps(&copy.keys)) {
@@ -224,7 +232,7 @@ impl Plan {
 
     /// Returns what is still to come, given what the survivors have after the plan was carried out.
     pub fn waits_for(&self, now: &[Survey]) -> Option<String> {
-        self.decide().iter().find_map(|group| {
+        let forced = self.decide().iter().find_map(|group| {
             let (number, node) = (group.number, group.forced()?.node);
             let survey = now.iter().find(|survey| survey.node == node);
             match survey.and_then(|survey| survey.copies.get(&number)) {
@@ -233,7 +241,8 @@ impl Plan {
                 Some(copy) if copy.is_led && copy.keys == copy.keys_left => None,
                 _ => Some(format!("shard {number} has no leader yet")),
             }
-        })
+        });
+        forced.or_else(|| self.replacement()?.waits_for(now))
     }
 
     /// Returns a group that needs another plan, given what the survivors have after this one. It

@@ -168,6 +168,63 @@ fn the_keys_of_a_group_that_is_being_absorbed_are_not_lost() {
     assert_eq!(plan.leaves_over(vec![split]), Some(4));
 }
 
+/// Returns the plan as one that replaces lost keys, and who begins which groups.
+fn replacing(plan: Plan) -> (Plan, String) {
+    let plan = Plan { replaces_lost: true, ..plan };
+    let said = plan.explain();
+    let said = said.lines().skip_while(|line| !line.contains("EMPTY"));
+    let said: Vec<_> = said.take_while(|line| !line.is_empty()).map(str::trim).collect();
+    (plan, said.join(" | "))
+}
+
+#[test]
+fn lost_keys_are_replaced_only_on_request() {
+    let nodes = [
+        "1: 2 = 1/2 at 7.41 keys=..d epoch=4, 5 = 1/2 at 2.2 keys=m..t epoch=9",
+        "2: 2 = 1/2 at 7.41 keys=..d epoch=4, 5 = 1/2 at 2.2 keys=m..t epoch=9",
+    ];
+    let plain = plan(&[4], &nodes);
+    assert_eq!((plain.replacement(), plain.has_work()), (None, false));
+    assert!(plain.explain().contains("--replace-lost"), "{}", plain.explain());
+    let (plan, said) = replacing(plain.clone());
+    assert_eq!(
+        said,
+        "Node 1 begins EMPTY shards in place of the lost keys: | shard 1000000001, from events/d \
+         to events/m | shard 1000000002, from events/t to the end"
+    );
+    assert_eq!((plan.given_up(), plan.lost_keys()), (vec![ReplicaId(4)], vec![]));
+    assert_ne!(plan.id(), plain.id());
+    assert_eq!(Plan::parse(&plan.to_text()), Ok(plan.clone()));
+    assert!(plan.to_text().starts_with("holm recovery plan 2\n"));
+    assert!(plan.waits_for(&plan.survivors).unwrap().contains("1000000001 has no leader"));
+
+    // No node is lost any more, and a shard has moved while the nodes were asked.
+    let (mut plan, _) = replacing(self::plan(&[], &nodes));
+    let found = survey(&format!("{}, 9 = 2 at 1.1 keys=x..", nodes[1]));
+    assert!(plan.has_work() && plan.accept(&found).unwrap_err().contains("seemed lost"));
+    plan.survivors[1].gone.insert(FIRST_REPLACEMENT + 6, ReplicaId(2));
+    assert_eq!(plan.replacement().unwrap().groups[0].0, FIRST_REPLACEMENT + 7);
+}
+
+#[test]
+fn outdated_copies_make_way_for_an_empty_group_but_not_those_of_the_first() {
+    let first = "2 = 1/2 at 7.41 keys=..d epoch=2";
+    let nodes = [
+        format!("1: {first}, 3 = 1/4/5 at 2.2 keys=d.. epoch=2"),
+        format!("2: {first}, 4 = 2/4/5 at 2.2 keys=m.. epoch=3"),
+    ];
+    let plain = plan(&[4, 5], &nodes.each_ref().map(String::as_str));
+    assert!(plain.leaves_outdated());
+    let (plan, said) = replacing(plain);
+    assert!(said.starts_with("Node 2 begins") && said.contains("d to events/m | The"), "{said}");
+    assert_eq!((plan.replacement().unwrap().outdated, plan.leaves_outdated()), (vec![3], false));
+    let waits = plan.replacement().unwrap().waits_for(&plan.survivors);
+    assert_eq!(waits.as_deref(), Some("node 1 still has its copy of shard 3"));
+
+    let nodes = ["1: 2 = 1/4/5 at 7.41", "2: 4 = 2/4/5 at 2.2 keys=m.. epoch=3"];
+    assert_eq!(replacing(self::plan(&[4, 5], &nodes)).0.replacement(), None);
+}
+
 #[test]
 fn ids_and_terms_of_lost_replicas_are_not_used_again() {
     let plan = plan(&[2, 3, 12], &["1: 2 = 1/2/3 at 7.41, 3 = 1/2/3 at 9.1"]);

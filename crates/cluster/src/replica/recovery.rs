@@ -12,13 +12,12 @@ use super::Replica;
 use crate::command::{Body, Command, Write};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
-use crate::recovery::{Copy, Forced};
-use crate::state::TxnId;
+use crate::recovery::{Copy, Forced, Replacement};
+use crate::state::{ReplicaState, TxnId};
 
 /// Rows of the catalogue that begin with this are no names of keyspaces, except for that of the
 /// lifetimes of keys.
 const NO_NAME: &[u8] = b"/";
-const LIFETIMES: &[u8] = b"/lifetimes";
 
 /// What the log of a replica changes once all of it is applied.
 struct End {
@@ -81,6 +80,16 @@ impl Replica {
         });
         self.settle(out);
         refused.map_or(Ok(()), Err)
+    }
+
+    /// Returns the state of an empty group in place of lost keys; `None` if this replica of the
+    /// first group knows of no split.
+    pub(crate) fn state_in_place_of(
+        &self,
+        keys: &KeyRange,
+        how: &Replacement,
+    ) -> Option<ReplicaState> {
+        self.state.in_place_of(keys, how)
     }
 
     /// Looks through the entries that are not applied.
@@ -149,7 +158,7 @@ impl Replica {
         let mut add = |row: &[u8], value: &[u8]| {
             if let Some((_, name)) = key::decode(row)
                 && let Some(KeyspaceId(number)) = KeyspaceId::of_entry(value)
-                && (name == LIFETIMES || !name.starts_with(NO_NAME))
+                && (name == key::LIFETIMES.as_bytes() || !name.starts_with(NO_NAME))
             {
                 names.insert(String::from_utf8_lossy(name).into_owned(), number);
             }

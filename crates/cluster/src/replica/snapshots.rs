@@ -35,6 +35,7 @@ use storage::{Place, ReadPin, Visit};
 
 use super::Replica;
 use crate::node::Output;
+use crate::options::FIRST_GROUP;
 use crate::state::{ReplicaState, parts_of};
 use crate::version::SPLITS;
 
@@ -243,10 +244,13 @@ impl Replica {
             (hash ^ part).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(29)
         });
         let chunks = BTreeMap::from([(0, Place::before(ranges[0].start.clone()))]);
+        // The receiver gives up the past of all its groups below this. Only the watermark of the
+        // first group is that of the cluster: another one may have begun after a loss.
+        let watermark = if self.group == FIRST_GROUP { state.gc_ts } else { Timestamp::ZERO };
         let source = Source {
             meta: self.raft.snapshot_meta(state.applied.index, id)?,
             // The engine may have collected more, and nothing of this group since its last commit.
-            oldest: self.engine.pin_newest(|| state.gc_ts),
+            oldest: self.engine.pin_newest(|| watermark),
             newest: self.engine.pin_newest(|| state.last_ts),
             parts: ranges,
             state,

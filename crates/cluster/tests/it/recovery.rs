@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
-use cluster::recovery::{Acceptance, Forced, Plan};
+use cluster::recovery::{Acceptance, FIRST_REPLACEMENT, Forced, Plan};
 use cluster::{
-    Commit, FIRST_GROUP, Input, Isolation, Node, Output, Replica, ReplicaOptions, Request,
+    Commit, FIRST_GROUP, Input, Isolation, Node, Output, Refusal, Replica, ReplicaOptions, Request,
     Response, TxnId, VERSION, replica_on,
 };
 use env::{CrashMode, Disk, SeededRandom, SimDisk};
@@ -262,6 +262,31 @@ impl Nodes {
                 self.force(group.number, forced);
             }
         }
+        let Some(replacement) = plan.replacement() else { return };
+        for id in self.up.keys().copied().collect::<Vec<_>>() {
+            let (node, mut out) = (self.up.get_mut(&id).unwrap(), Vec::new());
+            node.replace_lost(Ticks(self.now), &replacement, &mut out).unwrap();
+            self.handle(id, out);
+        }
+    }
+
+    /// Gives a group to these nodes. Those that are new learn first.
+    fn move_to(&mut self, group: u64, nodes: &[u64]) {
+        let leader = self.leader(group);
+        let now = self.up[&leader].replica(group).unwrap().config().voters.clone();
+        let now: Vec<_> = now.into_iter().map(cluster::node_of).collect();
+        let voters: Vec<_> = nodes.iter().copied().map(ReplicaId).collect();
+        let learners: Vec<_> = voters.iter().copied().filter(|it| !now.contains(it)).collect();
+        let learn = (!learners.is_empty()).then_some(Request::Change { voters: now, learners });
+        for change in learn.into_iter().chain([Request::Change { voters, learners: vec![] }]) {
+            assert_eq!(self.ask(group, change), Response::Done);
+            self.run(3000);
+        }
+    }
+
+    /// Makes a plan that replaces lost keys.
+    fn replacing(&mut self, lost: &[u64]) -> Plan {
+        Plan { replaces_lost: true, ..self.plan(lost, WALL_MS) }
     }
 
     /// Compares all replicas that have applied the same.
@@ -394,9 +419,7 @@ fn a_plan_is_carried_out_although_one_of_its_groups_is_absorbed_then() {
 #[test]
 fn a_promise_ends_although_the_group_with_its_record_is_lost() {
     let mut nodes = five();
-    let voters = [4, 5].map(ReplicaId).to_vec();
-    assert_eq!(nodes.ask(SECOND, Request::Change { voters, learners: vec![] }), Response::Done);
-    nodes.run(3000);
+    nodes.move_to(SECOND, &[4, 5]);
     let part = Commit { anchor: Some(key("z")), ..nodes.writing(FIRST_GROUP, "a", "2") };
     [4, 5].into_iter().for_each(|id| nodes.lose(id));
     nodes.run(1000);
@@ -414,6 +437,90 @@ fn a_promise_ends_although_the_group_with_its_record_is_lost() {
     assert_eq!(first(&nodes.plan(&[4, 5], WALL_MS)).unfinished, 0);
     assert_eq!(nodes.get(FIRST_GROUP, "a"), Some("1".into()));
     nodes.put(FIRST_GROUP, "a", "3");
+}
+
+const EMPTY: u64 = FIRST_REPLACEMENT;
+
+#[test]
+fn an_empty_group_takes_the_place_of_a_lost_one_and_is_like_any_other() {
+    let mut nodes = five();
+    nodes.move_to(SECOND, &[4, 5]);
+    let past = nodes.put(FIRST_GROUP, "a", "2");
+    nodes.put(FIRST_GROUP, "a", "3");
+    let has_read = Commit { points: vec![key("z")], ..nodes.writing(SECOND, "y", "1") };
+    let part = Commit { anchor: Some(key("z")), ..nodes.writing(FIRST_GROUP, "a", "4") };
+    [4, 5].into_iter().for_each(|id| nodes.lose(id));
+    nodes.run(1000);
+    assert!(matches!(nodes.ask(FIRST_GROUP, Request::Promise(part)), Response::Promised { .. }));
+
+    let plan = nodes.replacing(&[4, 5]);
+    nodes.apply(&plan);
+    nodes.run(3000);
+    let now = nodes.plan(&[], WALL_MS).survivors;
+    assert_eq!((plan.waits_for(&now), now[0].copies[&FIRST_GROUP].unfinished), (None, 0));
+    assert_eq!((nodes.get(FIRST_GROUP, "a"), nodes.get(EMPTY, "z")), (Some("3".into()), None));
+    let refused = nodes.ask(EMPTY, Request::Commit(has_read));
+    assert!(matches!(refused, Response::Refused(Refusal::TooOld { .. })), "{refused:?}");
+    assert!(nodes.put(EMPTY, "z", "2") < nodes.put(FIRST_GROUP, "b", "1"));
+
+    // The node that began it does not begin it again once it has left.
+    nodes.move_to(EMPTY, &[2, 3]);
+    nodes.apply(&plan);
+    assert!(nodes.up[&1].replica(EMPTY).is_none());
+    for node in nodes.up.values() {
+        assert!(node.engine().pin_at(past).is_ok(), "other groups keep their past");
+    }
+    nodes.move_to(EMPTY, &[1, 2, 3]);
+    nodes.move_to(FIRST_GROUP, &[1, 2, 3]);
+    nodes.compare();
+    assert_eq!(nodes.ask(EMPTY, Request::Merge { at: key("m") }), Response::Done);
+    nodes.run(2000);
+    assert_eq!(nodes.get(FIRST_GROUP, "z"), Some("2".into()));
+}
+
+#[test]
+fn an_empty_group_survives_a_crash_at_any_moment_of_its_beginning() {
+    for ticks in (0..=300).step_by(30) {
+        let mut nodes = five();
+        nodes.move_to(SECOND, &[4, 5]);
+        [4, 5].into_iter().for_each(|id| nodes.lose(id));
+        nodes.run(1000);
+        let plan = nodes.replacing(&[4, 5]);
+        nodes.apply(&plan);
+        nodes.run(ticks);
+        nodes.crash(1);
+        nodes.put(EMPTY, "y", "1");
+        // Its state goes to the tables, and the log is released.
+        (0..ticks / 3).for_each(|_| _ = nodes.put(FIRST_GROUP, "a", "1"));
+        nodes.crash(1);
+        nodes.apply(&plan);
+        assert_eq!((nodes.get(EMPTY, "y"), nodes.get(EMPTY, "z")), (Some("1".into()), None));
+    }
+}
+
+/// Node 1 has missed a split, and node 2 has only the shard that was split off.
+#[test]
+fn rows_of_an_outdated_copy_do_not_come_back_in_the_empty_group() {
+    let mut nodes = five();
+    nodes.put(SECOND, "n", "1");
+    nodes.move_to(SECOND, &[1, 2, 4, 5]);
+    let late = nodes.up.remove(&1).unwrap();
+    let third = SECOND + 1;
+    assert_eq!(nodes.ask(SECOND, Request::Split { group: third, at: key("t") }), Response::Done);
+    nodes.run(1000);
+    nodes.move_to(SECOND, &[4, 5]);
+    [4, 5].into_iter().for_each(|id| nodes.lose(id));
+    nodes.run(1000);
+    nodes.up.insert(1, late);
+    nodes.run(1000);
+
+    let plan = nodes.replacing(&[4, 5]);
+    assert_eq!(plan.replacement().unwrap().outdated, [SECOND], "{}", plan.explain());
+    nodes.apply(&plan);
+    nodes.run(1000);
+    assert_eq!(plan.waits_for(&nodes.plan(&[], WALL_MS).survivors), None);
+    nodes.move_to(EMPTY, &[1]);
+    assert_eq!((nodes.get(EMPTY, "n"), nodes.get(third, "z")), (None, Some("1".into())));
 }
 
 /// A crash at any moment leaves the group without a leader, as before, or with the new one.

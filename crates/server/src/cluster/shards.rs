@@ -12,7 +12,7 @@ use base::buckets::bucket_in;
 use base::{KeyspaceId, key};
 use bytes::Bytes;
 use holm::{Db, Error};
-use node::{FIRST_SHARD, Node};
+use node::{FIRST_REPLACEMENT, FIRST_SHARD, Node};
 use protocol::error::{kind_of, to_status};
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
@@ -52,7 +52,9 @@ pub(super) async fn names(route: &Route, here: bool) -> HashMap<u32, String> {
     }
     let now = Arc::clone(&route.now());
     let (Served::Split(split), false) = (&*now, here) else { return HashMap::new() };
-    let starts = split.gateway.shards().iter().filter_map(|shard| key::decode(&shard.keys.start));
+    let keys = split.gateway.shards().iter().map(|shard| &shard.keys);
+    let starts = keys.flat_map(|keys| keys.end.iter().chain([&keys.start]));
+    let starts = starts.filter_map(|start| key::decode(start));
     let ids: HashSet<u32> = starts.map(|(KeyspaceId(id), _)| id).collect();
     let mut names = HashMap::new();
     for id in ids {
@@ -85,14 +87,21 @@ pub(super) fn list(route: &Route, node: &Node, names: &HashMap<u32, String>) -> 
         let keyspace = names.get(&id).cloned().unwrap_or_else(|| format!("/{id}"));
         Some(v1::Anchor { keyspace, key: Bytes::copy_from_slice(key) })
     };
-    let shards = split.gateway.shards().iter().map(|shard| v1::Shard {
-        shard: shard.place.shard,
-        start: start(&shard.keys.start),
-        leader: shard.leader,
-        epoch: shard.place.epoch,
-        nodes: shard.nodes.clone(),
-        bucket: bucket_in(&shard.keys.start),
-        ..Default::default()
+    let (all, last) = (split.gateway.shards(), key::all_data().end);
+    let shards = all.iter().enumerate().map(|(at, shard)| {
+        let next = all.get(at + 1).map(|next| &next.keys.start).or(last.as_ref());
+        let gap = shard.keys.end.as_ref().filter(|end| Some(*end) != next);
+        v1::Shard {
+            shard: shard.place.shard,
+            start: start(&shard.keys.start),
+            leader: shard.leader,
+            epoch: shard.place.epoch,
+            nodes: shard.nodes.clone(),
+            bucket: bucket_in(&shard.keys.start),
+            gap: gap.and_then(|gap| start(gap)),
+            gap_bucket: gap.and_then(|gap| bucket_in(gap)),
+            ..Default::default()
+        }
     });
     shards.collect()
 }
@@ -237,13 +246,13 @@ fn find(db: &Db, keyspace: &str) -> Result<KeyspaceId, Status> {
     }
 }
 
-/// Returns the highest number of a known shard. After a recovery of the first shard, the last
-/// number that it has given may be lost.
+/// Returns the highest number of a known shard that a split has made. After a recovery of the first
+/// shard, the last number that it has given may be lost.
 fn highest(route: &Route) -> u64 {
     let now = route.now();
     let Served::Split(split) = &**now else { return FIRST_SHARD };
     let numbers = split.gateway.shards().iter().map(|shard| shard.place.shard);
-    numbers.max().unwrap_or(FIRST_SHARD)
+    numbers.filter(|number| *number < FIRST_REPLACEMENT).max().unwrap_or(FIRST_SHARD)
 }
 
 pub(super) async fn blocking<R: Send + 'static>(

@@ -17,6 +17,9 @@ pub(super) enum Step {
         /// The file for the plan. An older plan in it is replaced.
         #[arg(default_value = "recovery.plan")]
         file: PathBuf,
+        /// Plans empty shards in place of keys that are lost with all their copies.
+        #[arg(long)]
+        replace_lost: bool,
     },
     /// Says what a plan does. Needs no server.
     Show {
@@ -37,15 +40,16 @@ pub(super) enum Step {
 /// Runs a step that needs a server.
 pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Result {
     match step {
-        Step::Plan { file } => {
+        Step::Plan { file, replace_lost } => {
             // Before the nodes are asked, so that a wrong name is noticed at once.
             if file.exists() {
                 read(&file)?;
             }
             let text = admin.plan_recovery().await?;
-            let plan = RecoveryPlan::parse(&text).map_err(Failure::new)?;
+            let mut plan = RecoveryPlan::parse(&text).map_err(Failure::new)?;
+            plan.replaces_lost = replace_lost;
             if plan.has_work() {
-                std::fs::write(&file, &text).map_err(Failure::io(&file, "write"))?;
+                std::fs::write(&file, plan.to_text()).map_err(Failure::io(&file, "write"))?;
             }
             explain(context, &plan, plan.has_work().then_some(&file))
         }
@@ -58,6 +62,15 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
                 return context.output.json(&json!({ "done": true }));
             }
             context.output.line("each shard of the plan has a leader again")?;
+            if let Some(replacement) = plan.replacement() {
+                let shards: Vec<_> = replacement.groups.iter().map(|it| it.0.to_string()).collect();
+                context
+                    .output
+                    .line(&format!("empty in place of lost keys: {}", shards.join(", ")))?;
+            }
+            if lost.is_empty() {
+                return Ok(());
+            }
             context.output.line(&format!(
                 "given up for good: {}. Start new nodes with --join, until `holm cluster` finds \
                  nothing to do",

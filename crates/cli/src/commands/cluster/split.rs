@@ -10,11 +10,11 @@
 
 use base::text;
 use futures_util::future::join_all;
-use holm_client::Admin;
+use holm_client::{Admin, Error};
 use serde_json::json;
 
 use super::super::Context;
-use crate::exit::Result;
+use crate::exit::{Failure, Result};
 
 /// Maximum number of splits under way. So many keys are taken one by one, in their order.
 const AT_ONCE: usize = 128;
@@ -35,6 +35,12 @@ pub(crate) async fn split_at(
                 Ok(shard) => say_split(context, shard, keyspace, key)?,
                 Err(error) => failure = failure.and(Err(error)),
             }
+        }
+        if let Err(Error::NoSuchKeyspace { name }) = &failure {
+            return Err(Failure::new(format!(
+                "there is no keyspace {name:?} to split: `holm keyspaces` lists those there are, \
+                 and `holm keyspaces create NAME --split-at KEYS` makes one with its shards"
+            )));
         }
         failure?;
     }
