@@ -151,7 +151,7 @@ impl Placed {
 /// The cluster and its shards, without the first, which is on all nodes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Layout {
-    /// The number of copies asked for.
+    /// The highest number of copies that a node asks for.
     pub(crate) copies: usize,
     pub(crate) nodes: BTreeMap<NodeId, Candidate>,
     pub(crate) shards: BTreeMap<u64, Placed>,
@@ -227,7 +227,7 @@ impl Layout {
     fn fill(&self, group: u64, voters: &[NodeId], nodes: &mut Vec<NodeId>) -> bool {
         loop {
             // The emptiest ones may be fewer than are needed.
-            let (targets, has_busy) = self.targets(&[voters, nodes].concat());
+            let (targets, has_busy) = self.targets(&[voters, nodes].concat(), nodes);
             if targets.is_empty() || nodes.len() >= self.copies {
                 return has_busy;
             }
@@ -246,7 +246,7 @@ impl Layout {
         if zones.len() >= self.copies || others.next().is_none() {
             return Next::Stay;
         }
-        let (targets, has_busy) = self.targets(voters);
+        let (targets, has_busy) = self.targets(voters, voters);
         match self.other_zone(group, voters, targets, None) {
             Some((from, to)) => Next::Go(replaced(voters, from, to, Reason::Zone)),
             None if has_busy => Next::Wait,
@@ -284,17 +284,24 @@ impl Layout {
     }
 
     /// Returns the nodes that can take a copy of a shard with these voters, and whether there are
-    /// more that are busy.
-    fn targets(&self, voters: &[NodeId]) -> (Vec<NodeId>, bool) {
+    /// more that are busy. A zone in which none of `kept` is counts for more than the load.
+    fn targets(&self, voters: &[NodeId], kept: &[NodeId]) -> (Vec<NodeId>, bool) {
         let (mut load, busy) = (self.held(), self.busy());
         load.retain(|node, _| !voters.contains(node));
         let roomiest = load.keys().map(|node| self.room(*node)).min();
         load.retain(|node, _| Some(self.room(*node)) == roomiest);
         let before = load.len();
         load.retain(|node, _| !busy.contains(node));
+        let (has_busy, zones) = (load.len() < before, self.zones(kept));
+        let adds_zone = |node: &NodeId| {
+            let zone = self.zone(*node);
+            !zone.is_empty() && !zones.contains(zone)
+        };
+        if load.keys().any(adds_zone) {
+            load.retain(|node, _| adds_zone(node));
+        }
         let pressures = load.iter().map(|(node, held)| self.pressure(*node, *held));
         let least = pressures.fold(f64::INFINITY, f64::min);
-        let has_busy = load.len() < before;
         load.retain(|node, held| !is_clearly_more(self.pressure(*node, *held), least));
         (load.into_keys().collect(), has_busy)
     }

@@ -210,6 +210,23 @@ fn a_shard_stays_until_there_is_a_reason() {
     check("1a 2b 3c! 4a 5c", &[1, 2, 3], &[], "Drained 1 2 5");
 }
 
+/// Shards stayed in two zones for good, because the only node of the third one had much data.
+#[test]
+fn a_zone_counts_for_more_than_the_load() {
+    for drained in 1..=5 {
+        let mut world = World::new(5, 40);
+        world.layout.nodes = layout("1a 2a 3a 4b 5c").nodes;
+        for is_drained in [false, true, false] {
+            world.layout.nodes.get_mut(&NodeId(drained)).unwrap().is_drained = is_drained;
+            world.settle();
+            let zones = if is_drained && drained > 3 { 2 } else { 3 };
+            for shard in world.layout.shards.values() {
+                assert_eq!(world.layout.zones(&shard.voters).len(), zones, "{drained}: {shard:?}");
+            }
+        }
+    }
+}
+
 #[test]
 fn load_moves_what_an_operator_has_not_placed_and_no_copy_to_a_zone_that_has_one() {
     let check = |nodes: &str, shards: &[&[u64]], expected: &[(u64, &[u64])]| {
