@@ -94,6 +94,20 @@ impl Replica {
         }
     }
 
+    /// Writes the rows of a transaction, and counts them.
+    fn put_committed<'w>(
+        &self,
+        ts: Timestamp,
+        writes: impl Iterator<Item = (&'w [u8], Value<'w>)> + Clone,
+    ) {
+        let bytes = |(key, value): (&[u8], Value<'_>)| match value {
+            Value::Put(value) => key.len() + value.len(),
+            _ => key.len(),
+        };
+        self.engine.count_committed(writes.clone().map(bytes).sum());
+        self.engine.put_applied(ts, writes);
+    }
+
     fn apply_command(&mut self, body: Body) -> Result<(), String> {
         let last_ts = self.state.last_ts;
         let check_order = |ts| match ts > last_ts {
@@ -104,8 +118,10 @@ impl Replica {
             Body::Commit { ts, writes } => {
                 check_order(ts)?;
                 self.note_unfinished(ts, &writes);
-                let writes = writes.iter().map(|(key, value)| (&key[..], as_value(value)));
-                self.engine.put_applied(ts, writes);
+                self.put_committed(
+                    ts,
+                    writes.iter().map(|(key, value)| (&key[..], as_value(value))),
+                );
                 self.state.last_ts = ts;
                 self.last_write_ts = ts;
             }
@@ -150,7 +166,7 @@ impl Replica {
                 {
                     self.note_unfinished(at, &part.writes);
                     let writes = part.writes.iter().map(|(key, value)| (&key[..], as_value(value)));
-                    self.engine.put_applied(at, writes);
+                    self.put_committed(at, writes);
                     self.last_write_ts = ts;
                 }
                 self.state.last_ts = ts;

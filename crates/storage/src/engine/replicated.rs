@@ -123,6 +123,11 @@ impl Engine {
         self.note_writes(writes);
     }
 
+    /// Counts bytes of keys and values that a replicated group has committed.
+    pub fn count_committed(&self, bytes: usize) {
+        self.counters.user_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     /// Returns the number of sealed memtables still to be flushed. A flush can return an error
     /// although it took place, if it could not release log segments.
     pub fn sealed_memtables(&self) -> usize {
