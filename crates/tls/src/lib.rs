@@ -20,6 +20,7 @@
 
 mod create;
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -89,7 +90,14 @@ impl Pem {
     /// For the first file that cannot be read.
     pub fn read(folder: &Path, role: Role) -> Result<Pem, Error> {
         let [authority, certificate, key] = files(folder, role);
-        let read = |path: &Path| std::fs::read(path).map_err(|error| Error::new(path, error));
+        let read = |path: &Path| {
+            std::fs::read(path).map_err(|error| match (error.kind(), role) {
+                (ErrorKind::NotFound, Role::Client) if path != authority => {
+                    Error::new(path, format!("{error}: `holm cert client NAME` makes it"))
+                }
+                _ => Error::new(path, error),
+            })
+        };
         Ok(Pem { authority: read(&authority)?, certificate: read(&certificate)?, key: read(&key)? })
     }
 }
@@ -190,7 +198,10 @@ impl Current {
         let authorities = Arc::new(authorities);
         let own = certificates(&certificate_path, &pem.certificate)?;
         if !is_node(Some(&own)) {
-            let what = "it is no certificate of a node: `holm cert node HOST` makes one";
+            let what = format!(
+                "it is no certificate of a node, because it lacks the name {NODE_NAME}: `holm cert \
+                 node HOST` makes one"
+            );
             return Err(Error::new(&certificate_path, what));
         }
         let wrong = |error: rustls::Error| Error::new(&certificate_path, error);

@@ -68,12 +68,12 @@ use crate::table::{count, grouped};
 /// be separated by commas, semicolons, tabs or vertical bars. The file is text in UTF-8 or UTF-16,
 /// and may be packed with gzip.
 ///
-/// Nothing is promised before the closing line; it says that all records are durable. Into a
-/// keyspace that is empty, all records are imported at once or, if it is interrupted, none. With
-/// --batches, and into a keyspace that has rows, they come bit by bit, and an import that was
-/// interrupted goes on where it was with --continue, once the part of the input before that place
-/// was found to be the same. Of records with equal keys the last one stays, and the closing line
-/// counts the others.
+/// Nothing is promised before the closing line; it says that all records are durable. Into an empty
+/// keyspace of a directory, all records are imported at once or, if it is interrupted, none. On a
+/// server, with --batches, and into a keyspace that has rows, they come bit by bit, and an import
+/// that was interrupted goes on where it was with --continue, once the part of the input before
+/// that place was found to be the same. Of records with equal keys the last one stays, and the
+/// closing line counts the others.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The file; `-` is standard input.

@@ -153,6 +153,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             let password = login::new_password(&name)?;
             (name, Change::Password(password), "has another password now")
         }
+        UserChange::Remove { name } if db.users()?.len() == 1 => {
+            let done = "is no user any more; without users, everyone may do everything";
+            (name, Change::Remove(true), done)
+        }
         UserChange::Remove { name } => (name, Change::Remove(true), "is no user any more"),
         UserChange::Token { name, lasting } => {
             let token = db.create_token(&name, lasting)?;

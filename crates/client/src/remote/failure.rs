@@ -134,7 +134,7 @@ fn foreign(status: &Status, error: Error) -> Meaning {
     if was_never_sent(status) {
         return Meaning::Unsent(match error {
             Error::Unreachable { address, what } => {
-                let what = format!("{what}; is a server running there (`holm start`)?");
+                let what = format!("{what}; {}", hint(&what));
                 Error::Unreachable { address, what }
             }
             error => error,
@@ -163,6 +163,27 @@ fn foreign(status: &Status, error: Error) -> Meaning {
         ) => Meaning::Lost(broken(status, error)),
         (None, Code::ResourceExhausted | Code::Aborted) => Meaning::Throttled(error),
         (None, _) => Meaning::Barred(error),
+    }
+}
+
+/// Says what to look at if there is no connection. The libraries have the cause in their text only.
+fn hint(what: &str) -> &'static str {
+    let has = |part| what.contains(part);
+    match () {
+        () if has("not valid for name") => {
+            "name the server as its certificate does, or make one for this name (`holm cert node`)"
+        }
+        () if has("certificate expired") || has("not valid yet") => {
+            "renew the server's certificate (`holm cert node`), or set the clock"
+        }
+        () if has("invalid peer certificate") => {
+            "`ca.crt` here is not that of the server's authority"
+        }
+        () if has("NoApplicationProtocol") => "is this the admin port, and not that for clients?",
+        () if has("reset by peer") || has("handshake eof") || has("corrupt message") => {
+            "does the server have certificates, too (`holm start --certs`)?"
+        }
+        () => "is a server running there (`holm start`)?",
     }
 }
 
