@@ -20,7 +20,6 @@ use holm::{
     Stats, Timestamp, Verified,
 };
 use holm_client::ServerStatus;
-use tokio::time::timeout;
 use transaction::check::{check_key_bytes, check_range};
 
 use crate::exit::Failure;
@@ -96,6 +95,16 @@ pub(crate) enum Row {
 
 /// An iterator over rows in order.
 pub(crate) type Rows<'a> = Box<dyn Iterator<Item = Result<Row>> + 'a>;
+
+/// Returns the way to ask a server about itself, which needs no leader of its cluster.
+pub(crate) fn admin(
+    url: &str,
+    options: &holm_client::Options,
+) -> Result<Waiting<holm_client::Admin>> {
+    let runtime = waiting::runtime()?;
+    let admin = runtime.block_on(async { holm_client::Admin::with(url, options) })?;
+    Ok(Waiting::new(runtime, admin))
+}
 
 impl Store {
     /// Connects to a server.
@@ -256,14 +265,6 @@ impl Store {
         }
     }
 
-    /// Returns the status of the server's cluster; `None` for a standalone server, or one from
-    /// before there were clusters.
-    pub(crate) fn cluster(&self) -> Option<holm_client::ClusterStatus> {
-        let Store::Server(server) = self else { return None };
-        let cluster = server.wait(server.admin.cluster()).ok();
-        cluster.filter(|cluster| cluster.node > 0)
-    }
-
     /// Returns the shards in the order of their keys; none for a directory or a standalone server.
     pub(crate) fn shards(&self) -> Result<Vec<holm_client::Shard>> {
         match self {
@@ -281,20 +282,6 @@ impl Store {
             Store::Directory(_) => Err(Error::Invalid("a directory has no shards".into())),
             Store::Server(server) => server.wait(server.admin.split_bucket(keyspace, bucket)),
         }
-    }
-
-    /// As [`Store::figures`], with a time limit for a server.
-    ///
-    /// # Errors
-    /// `Unreachable` if the server does not answer in time.
-    pub(crate) fn figures_within(&self, patience: Duration) -> Result<Figures> {
-        let Store::Server(server) = self else { return self.figures() };
-        let status = server.wait(async { timeout(patience, server.admin.status()).await });
-        let status = status.unwrap_or_else(|_| {
-            let what = format!("no answer within {} s", patience.as_secs());
-            Err(Error::Unreachable { address: server.admin.address().to_string(), what })
-        });
-        Ok(Figures::Server(Box::new(status?)))
     }
 
     /// Reads all files of the database and checks them.

@@ -13,7 +13,7 @@ use crate::commands::status::HERE;
 use crate::exit::{Code, Failure, Result};
 use crate::form::shown;
 use crate::login::log_in;
-use crate::store::{Keyspace, Store};
+use crate::store::{self, Keyspace, Store, Waiting};
 
 /// The default keyspace.
 pub(crate) const DEFAULT_KEYSPACE: &str = "default";
@@ -117,6 +117,12 @@ impl Target {
 
     fn connect(&self) -> Result<Store> {
         Ok(Store::connect(&self.db.0.to_string_lossy(), self.client_options()?)?)
+    }
+
+    /// Returns the way to ask the server about itself; `None` for a directory.
+    pub(crate) fn admin(&self) -> Result<Option<Waiting<holm_client::Admin>>> {
+        let Place::Servers(_) = self.place()? else { return Ok(None) };
+        Ok(Some(store::admin(&self.db.0.to_string_lossy(), &self.client_options()?)?))
     }
 
     /// Returns the options for connecting to a server.

@@ -387,11 +387,11 @@ impl Admin {
     }
 
     /// Splits a shard in two: the new one has the keys of a keyspace from `key` on, and all that
-    /// follow in the old one. Returns its number. Transactions reach over both.
+    /// follow in the old one. Returns its number, also if a shard begins there already.
+    /// Transactions reach over both, and the cluster does not merge them by itself.
     ///
     /// # Errors
-    /// `Invalid` if a shard begins there already, or if the database has keys with lifetimes;
-    /// `NoSuchKeyspace`; network errors.
+    /// `Invalid` if a node runs a program that is too old; `NoSuchKeyspace`; network errors.
     pub async fn split_shard(&self, keyspace: &str, key: impl AsRef<[u8]>) -> Result<u64> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let keyspace = keyspace.to_string();

@@ -57,6 +57,17 @@ pub fn next_members(
         }
         voters.extend(spares.drain(..missing));
     }
+    if voters.len() > wanted {
+        // The leader is not among the others. It stays, with those that could commit at once.
+        let rank = |id: &ReplicaId| (known(*id).is_some(), !is_ready(id), *id);
+        let mut ranked = voters.clone();
+        ranked.sort_by_key(rank);
+        if ranked[..wanted].iter().all(|id| is_ready(id) || known(*id).is_none()) {
+            learners.extend(ranked.split_off(wanted));
+            learners.sort_unstable();
+            voters = ranked;
+        }
+    }
     voters.sort_unstable();
     learners.retain(|id| !voters.contains(id));
     (voters != config.voters || learners != config.learners).then_some((voters, learners))
@@ -102,5 +113,18 @@ mod tests {
         let (voters, learners) = next_members(&config, &others, 5).unwrap();
         assert_eq!((voters.len(), learners.len()), (5, 0));
         assert_eq!(next_members(&config, &others[..4], 5), None);
+    }
+
+    #[test]
+    fn the_leader_and_two_that_are_ready_stay_when_three_are_wanted_again() {
+        let config = Config::new(&[1, 2, 3, 4, 5], &[6]);
+        let next = |ready: &[u64]| {
+            let member =
+                |id| Member { id: ReplicaId(id), is_ready: ready.contains(&id), is_gone: false };
+            next_members(&config, &[1, 2, 3, 4, 6].map(member), 3)
+        };
+        let expected = Config::new(&[2, 3, 5], &[1, 4, 6]);
+        assert_eq!(next(&[2, 3, 4, 6]), Some((expected.voters, expected.learners)));
+        assert_eq!(next(&[2, 6]), None);
     }
 }

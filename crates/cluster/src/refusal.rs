@@ -55,8 +55,8 @@ pub enum Refusal {
     NoAnchor,
     /// Two groups are to be merged that are on different nodes.
     #[error(
-        "the shard and the one before it are on different nodes: ask again once neither moves. The \
-         first shard is on all nodes, so it takes no other in a cluster with more nodes than copies"
+        "the two shards are on different nodes. The first shard is on all nodes, so it takes in no \
+         other while there are more nodes than copies; for others, ask again once neither moves"
     )]
     OtherNodes,
     /// A replica does not support this request.

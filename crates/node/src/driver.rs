@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use base::Timestamp;
 use cluster::{FIRST_GROUP, Input, Output, Replica, Request, Response, VERSION};
 use placement::{ANNOUNCED, Action, Addresses, NodeId, Placer, Weakest, decode_addresses};
 use raft::{Config, ReplicaId, Ticks};
@@ -92,6 +93,10 @@ pub(crate) struct Driver {
     given_up: Vec<NodeId>,
     /// Why this node was given up itself.
     is_over: Option<String>,
+    /// Another node says that this one was removed.
+    was_removed: bool,
+    /// The newest commit in its copies, a moment ago.
+    newest: Timestamp,
 }
 
 /// A node that is being made a learner.
@@ -118,6 +123,8 @@ impl Driver {
             _seeking: Seeking::start(&shared, &options.seeds)?,
             given_up: shared.recovery().map(|recovery| recovery.lost).unwrap_or_default(),
             is_over: None,
+            was_removed: false,
+            newest: Timestamp::ZERO,
             shared,
             options,
             node,
@@ -437,7 +444,7 @@ impl Driver {
         }
         if is_time {
             self.tell_shards();
-            self.weakest = None;
+            (self.weakest, self.newest) = (None, self.node.newest_write());
             let (mut placement, mut actions) = (self.shared.placement(), Vec::new());
             self.placer.place(
                 &mut self.node,

@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use cluster::TIME;
-use placement::NodeId;
+use placement::{ANNOUNCED, NodeId};
 use raft::{LEARNERS_MAX, ReplicaId, VOTERS_MAX};
 
 use crate::link::Link;
 use crate::mailbox::Event;
 use crate::shared::Shared;
+use crate::status::WAS_REMOVED;
 use crate::wire::{Frame, Hello, Parts, VERSION, has_frame};
 
 /// Maximum number of connections. A cluster has half as many nodes, with one each; some old ones
@@ -130,7 +131,7 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         return answer(link, &refusal);
     }
     let mut addresses = crate::Addresses::default();
-    addresses.learn(from, hello.place);
+    addresses.learn(from, hello.place.clone());
     shared.learn(&addresses);
     // Durable before the answer: this node finds it even if all other addresses change now.
     shared.save();
@@ -149,6 +150,11 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         if let Some((group, bytes)) = parts.take(frame)?
             && !(group == TIME && shared.hear_of_time(from, &bytes))
         {
+            // A node that was removed connects again, and is told so then.
+            let is_forgotten = group == ANNOUNCED && shared.address_of(from).is_none();
+            if is_forgotten && refusal(&hello, shared).is_some() {
+                return Ok(());
+            }
             arrived.push(Event::Message { group, from: ReplicaId(from.0), bytes });
         }
         // What has come together is handled in one step, and written to the log in one write.
@@ -196,7 +202,7 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
                  new node"
             ),
             false => format!(
-                "node {from} was removed from the cluster: remove its directory; with --join it \
+                "node {from} {WAS_REMOVED}: stop it, and remove its directory; with --join it \
                  comes back as a new node"
             ),
         };

@@ -104,9 +104,13 @@ impl Node {
                     && !member.gets_snapshot
             });
             let Some(spare) = spares.min_by_key(|member| (member.behind, member.silent_ms)) else {
+                let drained = status.members.iter().find(|it| it.is_drained && it.node != node);
+                let mend = drained.map_or("start one with `holm start --join`".into(), |it| {
+                    format!("restart node {}, which is drained", it.node)
+                });
                 return Err(format!(
-                    "no node stands by that could vote in place of node {node}: start one with \
-                     `holm start --join`; or stop node {node} as it is, and start it again soon"
+                    "no node stands by that could vote in place of node {node}: {mend}; or stop \
+                     node {node} as it is, and start it again soon"
                 ));
             };
             let ids = |is_voter: bool| {

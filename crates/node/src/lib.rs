@@ -59,7 +59,7 @@ pub use join::{Listening, NOT_JOINED, answer_later, found, join};
 pub use link::Link;
 pub use placement::{
     ALL_PROCESSORS, Addresses, NodeId, Place, Room, ShardUsage, ShardView, UNKNOWN_SHARD, Usage,
-    Weakest,
+    Weakest, names,
 };
 pub use raft::ReadMode;
 pub use recovery::Step as RecoveryStep;

@@ -254,6 +254,24 @@ impl Node {
         self.engine.stats()
     }
 
+    /// Returns its directory.
+    pub fn directory(&self) -> &std::path::Path {
+        self.engine.directory().path()
+    }
+
+    /// Reads and checks all its files, while work goes on.
+    ///
+    /// # Errors
+    /// `Damaged` for the first damage found.
+    pub fn verify(&self) -> storage::Result<storage::Verified> {
+        self.engine.verify()
+    }
+
+    /// Says which nodes ask for more copies than others, if any do.
+    pub fn disagreement(&self) -> Option<String> {
+        self.shared.placement().disagreement()
+    }
+
     /// Returns the size of a range of the engine's keys on this node, in bytes. May read.
     ///
     /// # Errors
@@ -349,6 +367,11 @@ impl Node {
             });
         };
         let node = heir.node;
+        if !heir.is_voter {
+            return refused(format!(
+                "node {node} has no vote, so it cannot lead: `holm cluster` shows those that vote"
+            ));
+        }
         match self.ask(Request::Transfer(ReplicaId(node.0)), HAND_OVER_TIME) {
             Some(Response::Done) => {}
             Some(Response::Refused(why)) => return refused(format!("node {node}: {why}")),

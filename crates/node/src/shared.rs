@@ -95,6 +95,7 @@ impl Shared {
                 differences: Vec::new(),
                 commit_rounds: [0; 2],
                 disk_problem: None,
+                newest: Timestamp::ZERO,
             }),
             saved: Mutex::new(Saved::Identity(identity.clone())),
             identity: Mutex::new(identity),

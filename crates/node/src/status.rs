@@ -1,9 +1,13 @@
 //! The status of a cluster, as one of its nodes reports it.
 
+use base::Timestamp;
 use placement::{NodeId, Weakest};
 
 /// Time without an answer after which a node counts as down, in milliseconds.
 const SILENT_MS_MAX: u64 = 1000;
+
+/// A part of the refusal of a node that was removed. Programs of other versions look for it.
+pub(crate) const WAS_REMOVED: &str = "was removed from the cluster";
 
 /// The cluster as a node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +33,16 @@ pub struct Status {
     pub commit_rounds: [u64; 2],
     /// The damage of this node's files, or why it cannot write tables.
     pub disk_problem: Option<String>,
+    /// The newest commit in its copies.
+    pub newest: Timestamp,
+}
+
+impl Status {
+    /// Returns what another node has answered, if this one was removed from the cluster.
+    pub fn removal(&self) -> Option<&str> {
+        let mut failures = self.members.iter().filter_map(|member| member.failure.as_deref());
+        failures.find(|failure| failure.contains(WAS_REMOVED))
+    }
 }
 
 /// A node of the cluster. Only the leader knows its progress.
@@ -40,6 +54,10 @@ pub struct MemberStatus {
     pub address: Option<String>,
     /// Whether it counts in the majority that a commit needs.
     pub is_voter: bool,
+    /// Whether it is to have no votes until it starts again.
+    pub is_drained: bool,
+    /// Its zone; empty if it has told none.
+    pub zone: String,
     /// Number of log entries that it has not confirmed.
     pub behind: u64,
     /// Whether it has answered the current leader.

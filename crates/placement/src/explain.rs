@@ -15,8 +15,10 @@ pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
         return said;
     }
     said.push(reason(layout, group, shard));
-    if !shard.missing.is_empty() && shard.plan.as_ref().is_none_or(Plan::is_done) {
-        let nodes = names(&shard.missing);
+    let mut missing = shard.missing.clone();
+    missing.retain(|node| layout.nodes.contains_key(node));
+    if !missing.is_empty() && shard.plan.as_ref().is_none_or(Plan::is_done) {
+        let nodes = names(&missing);
         said.push(format!(
             "{nodes} lacked data or did not answer a moment ago: until that is over, no load is \
              evened out with this shard. If a machine is lost, `holm cluster remove NODE` has \
@@ -64,6 +66,9 @@ pub(crate) fn say_stopped(group: u64, shard: &Placed, away: &[NodeId]) -> String
 fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
     if layout.is_everywhere() {
         let copies = layout.copies;
+        if shard.voters.len() < layout.nodes.len() {
+            return "it has the same voters as the first shard: `holm cluster` says why".into();
+        }
         return format!("each node has it, because {copies} copies are asked for (--replicas)");
     }
     let plan = match &shard.plan {
@@ -182,7 +187,7 @@ fn work(layout: &Layout, shard: &Placed) -> Vec<String> {
 }
 
 /// Returns "node 1", or "nodes 1, 2 and 3".
-pub(crate) fn names(nodes: &[NodeId]) -> String {
+pub fn names(nodes: &[NodeId]) -> String {
     let word = if nodes.len() == 1 { "node" } else { "nodes" };
     let nodes: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
     let nodes: Vec<_> = nodes.iter().map(String::as_str).collect();

@@ -7,10 +7,11 @@
 //!
 //! ```text
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
-//!   | is damaged | stops
+//!   | is damaged | stops | copies
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
+//!   copies a byte: how many of each shard the node asks for
 //! ```
 
 use std::collections::BTreeMap;
@@ -37,6 +38,8 @@ pub(crate) struct Facts {
     pub(crate) is_damaged: bool,
     /// It hands its shards over, and is about to end.
     pub(crate) is_stopping: bool,
+    /// How many copies of each shard it asks for; 0 if it has not told.
+    pub(crate) copies: u8,
 }
 
 impl Reason {
@@ -74,9 +77,7 @@ impl Facts {
         }
         if let Some(usage) = &self.usage {
             usage.encode(&mut out);
-            if self.is_damaged || self.is_stopping {
-                out.extend([self.is_damaged, self.is_stopping].map(u8::from));
-            }
+            out.extend([self.is_damaged.into(), self.is_stopping.into(), self.copies]);
         }
         Bytes::from(out)
     }
@@ -110,7 +111,8 @@ impl Facts {
         }
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
         let [is_damaged, is_stopping] = [0, 1].map(|at| reader.rest().get(at) == Some(&1));
-        Ok(Facts { zone, room, drained, plans, usage, is_damaged, is_stopping })
+        let copies = reader.rest().get(2).copied().unwrap_or_default();
+        Ok(Facts { zone, room, drained, plans, usage, is_damaged, is_stopping, copies })
     }
 }
 
@@ -130,11 +132,14 @@ mod tests {
         let shard = ShardUsage { bytes: 1 << 33, calls_per_s: 900, processors: 70_000, hot_key };
         let shards = BTreeMap::from([(900, shard)]);
         let usage = Some(Usage { capacity_bytes: 1 << 42, cores: 8, processors: 300_000, shards });
-        let facts = Facts { usage, ..older.clone() };
+        let measured = Facts { usage, ..older.clone() };
+        let facts = Facts { copies: 5, ..measured.clone() };
         let bytes = facts.encode();
         assert_eq!(Facts::decode(&bytes), Some(facts.clone()));
-        let cut: Vec<_> = (0..bytes.len()).filter_map(|len| Facts::decode(&bytes[..len])).collect();
-        assert_eq!(cut, [older], "only where the message of an older program ends");
+        let mut cut: Vec<_> =
+            (0..bytes.len()).filter_map(|len| Facts::decode(&bytes[..len])).collect();
+        cut.dedup();
+        assert_eq!(cut, [older, measured], "only where the message of an older program ends");
         let damaged = Facts { is_damaged: true, ..facts.clone() };
         assert_eq!(Facts::decode(&damaged.encode()), Some(damaged));
         let stopping = Facts { is_stopping: true, ..facts.clone() };

@@ -13,6 +13,9 @@
 //! carried out, and the next leader of the shard takes it over. A plan of an operator is announced
 //! for longer, so that the load does not move the shard again; after a restart of all nodes it may.
 //!
+//! Nodes may ask for different numbers of copies, as they do while an operator changes it. The
+//! highest one counts: with its own, each leader would undo what the last one did.
+//!
 //! A node is drained until it starts again: then its address has a later time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +25,7 @@ use cluster::{FIRST_GROUP, Replica, Request, node_of};
 use raft::{Config, LogIndex, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
+use crate::explain::names;
 use crate::facts::Facts;
 use crate::leaders::LAG_MAX;
 use crate::losses::has_gap;
@@ -79,13 +83,13 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Returns that of a node which has just started. `copies` is the number asked for of each
-    /// shard. All times are in the ticks of the replicas.
+    /// Returns that of a node which has just started. `copies` is the number that it asks for of
+    /// each shard. All times are in the ticks of the replicas.
     pub fn new(own: NodeId, zone: &str, copies: usize, ticks_per_ms: u64) -> Placement {
         Placement {
             own,
             ticks_per_ms,
-            facts: Facts { zone: zone.to_string(), ..Facts::default() },
+            facts: Facts { zone: zone.to_string(), copies: copies as u8, ..Facts::default() },
             held_until: BTreeMap::new(),
             heard: BTreeMap::new(),
             layout: Layout { copies, ..Layout::default() },
@@ -126,6 +130,35 @@ impl Placement {
     /// Returns true if a node is to have neither votes nor leaderships.
     pub fn is_drained(&self, node: NodeId) -> bool {
         self.facts.drained.contains_key(&node)
+    }
+
+    /// Returns the zone of a node; empty if it has told none.
+    pub fn zone_of(&self, node: NodeId) -> &str {
+        self.facts_of(node).map_or("", |facts| &facts.zone)
+    }
+
+    /// Returns how many copies a group should have that has so many `now`. It gets fewer only once
+    /// each node that answers has told how many it asks for.
+    pub fn copies_for(&self, now: usize) -> usize {
+        let mut nodes = self.layout.nodes.values().filter(|node| node.is_up);
+        let have_told = nodes.clone().count() > 1 && nodes.all(|node| node.processors.is_some());
+        if have_told { self.layout.copies } else { self.layout.copies.max(now) }
+    }
+
+    /// Says which nodes ask for more copies than others, if any do.
+    pub fn disagreement(&self) -> Option<String> {
+        let told = |node: &NodeId| Some((*node, self.facts_of(*node)?.copies.into()));
+        let told = self.layout.nodes.keys().filter_map(told).filter(|(_, copies)| *copies > 0);
+        let (most, fewer): (Vec<(NodeId, usize)>, Vec<_>) =
+            told.partition(|(_, copies)| *copies >= self.layout.copies);
+        let (other, few) = fewer.first()?;
+        let most: Vec<_> = most.into_iter().map(|(node, _)| node).collect();
+        Some(format!(
+            "--replicas is {} at {}, which counts, and {few} at node {other}: start all nodes \
+             with the same",
+            self.layout.copies,
+            names(&most)
+        ))
     }
 
     /// Returns true if others are to lead the shards of a node.
@@ -186,7 +219,11 @@ impl Placement {
         let heard = self.heard.entry(from).or_default();
         heard.at = now;
         // Of a message that is cut short, nothing is used: another one follows.
-        if let Some(facts) = Facts::decode(bytes) {
+        if let Some(mut facts) = Facts::decode(bytes) {
+            // A node that has just started again has not told yet.
+            if facts.usage.is_none() {
+                facts.copies = heard.facts.as_ref().map_or(0, |old| old.copies);
+            }
             // An order may be for a shard that this node leads.
             self.is_stale |= heard.facts.as_ref().is_none_or(|old| old.plans != facts.plans);
             let before = heard.facts.as_ref().and_then(|old| old.usage.as_ref());
@@ -311,6 +348,8 @@ impl Placement {
         });
         self.layout.nodes = nodes.collect();
         self.heard.retain(|node, _| self.layout.nodes.contains_key(node));
+        let asked = self.heard.values().flat_map(|heard| &heard.facts).map(|facts| facts.copies);
+        self.layout.copies = asked.fold(self.facts.copies, u8::max).into();
     }
 
     fn look_at_shards(&mut self, all: &[ShardView], leads: impl Fn(u64) -> bool, now: Ticks) {
@@ -428,7 +467,10 @@ impl Placement {
             return;
         }
         let members = [&config.voters, &config.learners].map(|ids| sorted(ids));
-        if waiting.contains(&members) {
+        // One voter too many may be left of a move, and two of a higher number of copies.
+        let has = config.voters.len();
+        let may_be_wanted = has > self.layout.copies + 1 && self.copies_for(has) == has;
+        if may_be_wanted || waiting.contains(&members) {
             return;
         }
         let [voters, learners] = &members;
@@ -507,6 +549,29 @@ fn next_members(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_highest_number_of_copies_counts() {
+        let mut nodes = [3, 3, 5].map(|copies| Placement::new(NodeId(0), "", copies, 1));
+        (1..).zip(&mut nodes).for_each(|(id, node)| node.own = NodeId(id));
+        let first = |nodes: &mut [Placement; 3]| {
+            for from in [1, 2] {
+                let bytes = nodes[from].encode();
+                nodes[0].hear(NodeId(from as u64 + 1), &bytes, Ticks(1));
+            }
+            nodes[0].look_at_nodes(&Config::new(&[1, 2, 3], &[]), &Addresses::default(), Ticks(1));
+            ([3, 5].map(|now| nodes[0].copies_for(now)), nodes[0].disagreement())
+        };
+        assert_eq!(first(&mut nodes), ([3, 5], None), "the others have not told");
+        nodes.iter_mut().for_each(|node| node.set_usage(Usage::default(), Ticks(1)));
+        let (copies, said) = first(&mut nodes);
+        assert!(said.unwrap().contains("5 at node 3, which counts, and 3 at node 1"));
+        assert_eq!(copies, [5, 5]);
+        nodes[2] = Placement::new(NodeId(3), "", 3, 1);
+        assert_eq!(first(&mut nodes).0, [5, 5], "it has just started again");
+        nodes[2].set_usage(Usage::default(), Ticks(1));
+        assert_eq!(first(&mut nodes), ([3, 3], None));
+    }
 
     #[test]
     fn a_plan_is_void_once_it_waits_for_a_node_that_is_gone() {

@@ -15,7 +15,7 @@ use holm::Error;
 use protocol::v1;
 use tls::NodeCerts;
 use tokio::sync::oneshot;
-use tonic::Status;
+use tonic::{Request, Status};
 use transaction::WAITING_BYTES_MAX;
 
 use crate::admission::Semaphore;
@@ -23,7 +23,7 @@ use crate::connections::Connections;
 use crate::deadlocks::Deadlocks;
 use crate::gateway::{Gaps, Gateway};
 use crate::health::Health;
-use crate::identity::Users;
+use crate::identity::{Asks, Users};
 use crate::idle::IdleTimeouts;
 use crate::observe::{Observe, Operation};
 use crate::options::{Holding, Limits, ServerOptions};
@@ -180,6 +180,18 @@ impl Host {
             gone: Some(gone),
         };
         (Arc::new(host), is_gone)
+    }
+
+    /// Checks the caller's permission for a call that needs no database; returns the message.
+    pub(crate) fn admit<M: Asks>(
+        &self,
+        operation: Operation,
+        request: Request<M>,
+    ) -> Result<M, Status> {
+        let (metadata, connection, message) = request.into_parts();
+        let caller = self.users.admit(operation, metadata.as_ref(), &connection, &message);
+        caller.inspect_err(|status| self.tell_refused(operation, status))?;
+        Ok(message)
     }
 
     /// Lets the node know if a call has failed because one of its files is damaged.

@@ -30,6 +30,7 @@ use http_body::Body as _;
 use prost::Message;
 use protocol::error::to_status;
 use protocol::v1::LedShard;
+use protocol::v1::admin_server::AdminServer;
 use protocol::v1::database_server::Database;
 use tokio::time::{Instant, Sleep};
 use tonic::body::Body;
@@ -38,6 +39,7 @@ use tonic::{Request, Response, Status};
 use tower::Service as _;
 
 use crate::connections::{InUse, Usage};
+use crate::follower::Follower;
 use crate::host::{Host, OpenCall};
 use crate::message::{RequestBody, ResponseBody, Room};
 use crate::observe::{Operation, drop_late};
@@ -154,6 +156,13 @@ impl Dispatch {
         Box::pin(future::ready(refuse(&busy, &self.host)))
     }
 
+    /// Returns who answers a call about this server itself, if it is a node that does not lead.
+    fn follower(&self, operation: Option<Operation>) -> Option<Follower> {
+        let is_own = matches!(operation, Some(Operation::Status | Operation::Verify));
+        let node = self.host.node.get().filter(|_| is_own && self.route.service().is_none())?;
+        Some(Follower { host: self.host.clone(), route: self.route.clone(), node: node.upgrade()? })
+    }
+
     /// Passes a call to its generated service, on this node or on the one that has the database.
     fn serve(&self, mut request: http::Request<RequestBody>, here: Option<&Here>) -> Answer {
         let operation = operation_of(request.uri().path());
@@ -165,10 +174,11 @@ impl Dispatch {
         let is_for_leader =
             name == Some(CLUSTER) && !is_for_any && self.route.leads_elsewhere(request.headers());
         let own = own.filter(|_| !is_for_leader);
-        let answer: Answered = match (own, here) {
-            (Some((_, own)), _) => own(request.map(Body::new)),
-            (None, Some(here)) => serve_here(here, request.map(Body::new)),
-            (None, None) => {
+        let answer: Answered = match (own, here, self.follower(operation)) {
+            (Some((_, own)), ..) => own(request.map(Body::new)),
+            (None, Some(here), _) => serve_here(here, request.map(Body::new)),
+            (None, None, Some(own)) => AdminServer::new(own).call(request.map(Body::new)),
+            (None, None, None) => {
                 let route = self.route.clone();
                 let serve = async |here: &Here, request| {
                     let Ok(answer) = serve_here(here, request).await;

@@ -36,6 +36,7 @@ mod cluster;
 mod connection;
 mod connections;
 mod deadlocks;
+mod follower;
 mod gateway;
 mod host;
 mod http_call;

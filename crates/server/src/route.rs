@@ -476,6 +476,11 @@ impl Route {
         }
     }
 
+    /// Returns the services of all shards that this node leads.
+    pub(crate) fn services(&self) -> Vec<Arc<Service>> {
+        self.now.load().services()
+    }
+
     /// Routes calls elsewhere from now on. Returns the services that are out of use.
     pub(crate) fn turn_to(&self, served: Served) -> Vec<Arc<Service>> {
         let kept: HashSet<_> = served.services().iter().map(Arc::as_ptr).collect();

@@ -58,7 +58,8 @@ enum Change {
     Transactions,
     /// Splits shards, so that other nodes can lead the keys from these on.
     ///
-    /// Transactions go on meanwhile, and reach over all shards.
+    /// Transactions go on meanwhile, and reach over all shards. It is safe to repeat. In a hashed
+    /// keyspace, only the bucket that has a key is split at it.
     #[command(args = super::flags(&["keyspace"]))]
     Split {
         /// The first key of each new shard, in text form; the first one of the keyspace if none is
@@ -117,7 +118,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             }
             Some(Change::Lead { node }) => {
                 admin.lead(node).await?;
-                done(context, "another node leads")
+                let leader = node.map_or("another node".into(), |node| format!("node {node}"));
+                done(context, &format!("{leader} leads"))
             }
             Some(Change::Drain { node }) => {
                 admin.drain_node(node).await?;
@@ -197,6 +199,7 @@ pub(crate) fn headline(cluster: &ClusterStatus) -> String {
     let nodes = count(cluster.members.len() as u64, "node");
     match (cluster.node, cluster.leader, cluster.can_lose) {
         (0, ..) => "no cluster".to_string(),
+        (node, ..) if cluster.members.is_empty() => format!("node {node} knows no others"),
         (_, 0, _) => format!("{nodes}, and none leads: commits wait"),
         (_, leader, 0) => format!("{nodes}, node {leader} leads; none can be lost now"),
         (_, leader, can_lose) => {
@@ -210,6 +213,7 @@ fn row(cluster: &ClusterStatus, member: &ClusterMember) -> Vec<String> {
         () if cluster.node == 0 => "by itself",
         () if cluster.leader == member.node => "leads",
         () if member.votes => "votes",
+        () if member.is_drained => "drained",
         () => "learns",
     };
     let behind = match () {
@@ -224,7 +228,8 @@ fn row(cluster: &ClusterStatus, member: &ClusterMember) -> Vec<String> {
     };
     let address = if member.address.is_empty() { "unknown" } else { &member.address };
     let node = if member.node == 0 { "-".to_string() } else { member.node.to_string() };
-    vec![node, address.to_string(), role.to_string(), behind, state]
+    let zone = if member.zone.is_empty() { String::new() } else { format!(" in {}", member.zone) };
+    vec![node, format!("{address}{zone}"), role.to_string(), behind, state]
 }
 
 /// Returns a cluster as a JSON object, with the names of the protocol.
@@ -239,6 +244,8 @@ pub(crate) fn to_json(cluster: &ClusterStatus) -> serde_json::Value {
             "behind": member.behind,
             "gets_data": member.gets_data,
             "problem": member.problem,
+            "is_drained": member.is_drained,
+            "zone": member.zone,
         })
     });
     json!({

@@ -5,18 +5,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Arg;
-use holm_client::{ClusterStatus, ServerStatus};
+use holm_client::{Admin, ClusterStatus, ServerStatus};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::{Context, cluster};
 use crate::exit::{Failure, Result};
-use crate::store::Figures;
 use crate::table::{self, count, grouped};
 
 /// Shows how a server is: its health, its work in the last minute, its storage.
 ///
-/// Without --db it asks the one on this machine. Exits with 1 if the server says that something is
-/// wrong, and with 7 if there is none.
+/// Without --db it asks the one on this machine. A node of a cluster tells of itself. Exits with 1
+/// if the server says that something is wrong, and with 7 if there is none.
 #[derive(Debug, clap::Args)]
 #[command(args = super::unused(&["keyspace", "memory"]), args = server_flag())]
 pub(crate) struct Args {
@@ -48,23 +48,30 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     context.target.choose(args.target);
     context.target.serves_by_default(HERE);
-    let db = context.target.open()?;
+    let Some(admin) = context.target.admin()? else {
+        // This says so if a server has it open.
+        context.target.open()?;
+        return Err(Failure::usage(format!(
+            "{}: no server has this directory open: `holm stats` tells of it, and --db \
+             holm://HOST:PORT names a server",
+            context.target.db
+        )));
+    };
     if !args.watch {
-        let status = of_server(context, db.figures()?)?;
-        show(context, &status, db.cluster())?;
+        let status = admin.wait(admin.status())?;
+        show(context, &status, admin.wait(cluster_of(&admin)))?;
         return if status.problems.is_empty() { Ok(()) } else { Err(Failure::Silent) };
     }
     let mut answered = Instant::now();
     loop {
-        let figures = db.figures_within(PATIENCE);
+        let status = admin.wait(status_in_time(&admin));
         if !context.output.is_json() && io::stdout().is_terminal() {
             context.output.bytes(CLEAR.as_bytes())?;
         }
-        match figures {
-            Ok(figures) => {
+        match status {
+            Ok(status) => {
                 answered = Instant::now();
-                let status = of_server(context, figures)?;
-                show(context, &status, db.cluster())?;
+                show(context, &status, admin.wait(cluster_of(&admin)))?;
             }
             // The server may come back, so watching continues.
             Err(error) => show_silence(context, answered.elapsed(), &error)?,
@@ -74,15 +81,16 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
 }
 
-fn of_server(context: &Context, figures: Figures) -> Result<Box<ServerStatus>> {
-    let Figures::Server(status) = figures else {
-        return Err(Failure::usage(format!(
-            "{}: no server has this directory open: `holm stats` tells of it, and --db \
-             holm://HOST:PORT names a server",
-            context.target.db
-        )));
-    };
-    Ok(status)
+async fn status_in_time(admin: &Admin) -> holm::Result<ServerStatus> {
+    timeout(PATIENCE, admin.status()).await.unwrap_or_else(|_| {
+        let what = format!("no answer within {} s", PATIENCE.as_secs());
+        Err(holm::Error::Unreachable { address: admin.address().to_string(), what })
+    })
+}
+
+/// Returns the cluster of the server, if it is a node and tells.
+async fn cluster_of(admin: &Admin) -> Option<ClusterStatus> {
+    admin.cluster().await.ok().filter(|cluster| cluster.node > 0)
 }
 
 /// Shows that the server does not answer, and since when.

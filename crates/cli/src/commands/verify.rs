@@ -8,14 +8,18 @@ use crate::table::{self, count};
 
 /// Reads everything on disk and checks it; exits with 4 and names file and offset if something is
 /// damaged.
+///
+/// In a cluster it checks the files of the one node that --db names.
 #[derive(Debug, clap::Args)]
 #[command(args = super::unused(&["keyspace"]))]
 pub(crate) struct Args {}
 
 pub(crate) fn run(context: &mut Context, _: Args) -> Result {
-    // Opening the database reads most files already, and reports damage with the same message.
-    let db = context.target.open_to_read()?;
-    let verified = db.verify()?;
+    let verified = match context.target.admin()? {
+        Some(admin) => admin.wait(admin.verify())?,
+        // Opening the database reads most files already, and reports damage with the same message.
+        None => context.target.open_to_read()?.verify()?,
+    };
     let output = &mut context.output;
     if output.is_json() {
         return output.json(&json!({

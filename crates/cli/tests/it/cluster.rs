@@ -307,16 +307,16 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     assert!(said.err.contains("there is no node 9: there are 1, 2, 4, 5"), "{said:?}");
 }
 
-/// Damages the tables of node 1, and has it notice that.
-fn spoil_first_tables(bed: &Bed, first: &Served) {
-    for table in std::fs::read_dir(bed.path.join("n1/tables")).unwrap() {
+/// Damages the tables of a node, and has it notice that.
+pub(crate) fn spoil_tables(bed: &Bed, directory: &str, node: &Served) {
+    for table in std::fs::read_dir(bed.path.join(directory).join("tables")).unwrap() {
         let table = std::fs::OpenOptions::new().write(true).open(table.unwrap().path()).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&table, b"spoiled", 9).unwrap();
     }
-    // The leader verifies its own files.
-    wait_for(|| match bed.holm(&["--db", &first.url(), "verify"], b"") {
+    // The call is refused while the leadership changes.
+    wait_for(|| match bed.holm(&["--db", &node.url(), "verify"], b"") {
         said if said.code == 4 => Ok(()),
-        said => Err(format!("{said:?}, {:?}", try_to_lead(bed, first, "1")).into()),
+        said => Err(format!("{said:?}").into()),
     });
 }
 
@@ -332,7 +332,7 @@ fn a_damaged_node_says_so_and_leads_no_shards_until_it_is_replaced() {
     for key in ["p", "q", "r", "s", "t"] {
         bed.ok(&["--db", &first.url(), "cluster", "split", key]);
     }
-    spoil_first_tables(&bed, &first);
+    spoil_tables(&bed, "n1", &first);
     let unwell = first.log_to("unwell");
     assert!(unwell["problem"].as_str().unwrap().contains("damaged"), "{unwell}");
     assert_eq!(first.page("/readyz").0, 503);
@@ -353,7 +353,7 @@ fn a_node_that_reads_a_damaged_table_gets_its_data_from_the_others() {
     let join = [&often[..], &["--join", &first.address]].concat();
     let others = ["n2", "n3"].map(|name| node(&bed, name, &join));
     until(&bed, &first, can_lose(1));
-    spoil_first_tables(&bed, &first);
+    spoil_tables(&bed, "n1", &first);
     first.log_to("file_damaged");
     until(&bed, &others[0], |status| status.to_string().contains("node 1 has a damaged file"));
     first.log_to("node_damaged");
@@ -413,7 +413,8 @@ fn with_certificates_everything_is_encrypted_and_clients_need_one() {
     // Certificates of another authority.
     bed.ok(&["cert", "--certs", "other", "ca"]);
     bed.ok(&["cert", "--certs", "other", "client"]);
-    assert_eq!(ask(&["--certs", "other", "get", "a"]).code, 7);
+    let said = ask(&["--certs", "other", "get", "a"]);
+    assert!(said.code == 7 && said.err.contains("not that of the server's authority"), "{said:?}");
     // The certificate of a client does not allow a node to join.
     for file in ["crt", "key"] {
         let from = bed.path.join(format!("certs/client.{file}"));

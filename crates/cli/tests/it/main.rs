@@ -17,6 +17,7 @@ mod etcd;
 mod exit_codes;
 mod files;
 mod hashed;
+mod health;
 mod locks;
 mod merges;
 mod monitoring;

@@ -43,8 +43,8 @@ fn a_database_in_shards_answers_at_every_node_as_a_whole_one() {
             assert_eq!(bed.ok(&["--db", other, "get", key]), format!("{url}\n"));
         }
     }
-    let again = bed.holm(&["--db", &nodes[0].url(), "cluster", "split", "k100"], b"");
-    assert!(again.err.contains("a shard begins with this key already"), "{again:?}");
+    let again = bed.ok(&["--db", &nodes[0].url(), "cluster", "split", "k100"]);
+    assert_eq!(again, "shard 3 begins with default/k100\n");
     // What is imported and exported is in all shards.
     std::fs::write(bed.path.join("more.tsv"), "key\tvalue\nk299\tz\nk000\ty\nk150\tx\n").unwrap();
     bed.ok(&["--db", &nodes[1].url(), "import", "more.tsv"]);

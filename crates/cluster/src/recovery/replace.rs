@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   before   │ group 2 │  lost  │ group 7 │         lost          │
-//!   after    │ group 2 │ empty  │ group 7 │        empty          │   one voter; placement adds more
+//!   after    │ group 2 │ empty  │ group 7 │        empty          │   with one voter at first
 //! ```
 //!
 //! # Why each key still has one group

@@ -124,7 +124,8 @@ impl Driver {
         let others: Vec<_> = others.collect();
         let ready = others.iter().filter(|it| it.is_ready).map(|it| NodeId(it.id.0));
         let ready: Vec<_> = ready.collect();
-        let next = next_members(config, &others, self.options.voters).or_else(|| {
+        let wanted = self.shared.placement().copies_for(config.voters.len());
+        let next = next_members(config, &others, wanted).or_else(|| {
             self.shared
                 .placement()
                 .vote_in_zones(config, &ready)

@@ -14,14 +14,23 @@ use crate::status::{MemberStatus, Status};
 /// change makes all lists of shards anew, and many changes leave long buffers.
 const TRIM_TICKS: u64 = 5000;
 
+/// Time without a message after which a node knows no leader. One without a vote has no election
+/// timeout that would say so.
+const LED_TICKS: u64 = 3000;
+
 impl Driver {
+    /// Returns the leader of the first shard, if there is one as far as this node can tell.
+    fn leader(&self) -> Option<NodeId> {
+        let first = self.replica();
+        let is_heard = || first.heard_at().after(LED_TICKS) > self.shared.now();
+        first.leader().filter(|it| *it == first.id() || is_heard()).map(|it| NodeId(it.0))
+    }
+
     /// Calls `on_leadership` if the leader has changed.
     pub(super) fn tell_leadership(&mut self) {
-        let leadership = match (self.replica().shard(), self.replica().leader()) {
+        let leadership = match (self.replica().shard(), self.leader()) {
             (Some(shard), _) => Leadership::Here(shard.clone()),
-            (None, Some(leader)) if leader != self.replica().id() => {
-                Leadership::At(NodeId(leader.0))
-            }
+            (None, Some(leader)) if leader != self.shared.node => Leadership::At(leader),
             _ => Leadership::Unknown,
         };
         if leadership != self.leadership {
@@ -65,6 +74,7 @@ impl Driver {
         let last = self.replica().raft().last().index;
         let others: HashMap<_, _> =
             self.replica().raft().others().map(|other| (other.id, other)).collect();
+        let placement = self.shared.placement();
         let members = config.members().into_iter().map(|id| {
             let (node, other) = (NodeId(id.0), others.get(&id));
             let is_here = id == self.replica().id();
@@ -72,6 +82,8 @@ impl Driver {
                 node,
                 address: addresses.of(node).map(|place| place.address.clone()),
                 is_voter: config.is_voter(id),
+                is_drained: placement.is_drained(node),
+                zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),
                 silent_ms: other.map_or(0, |other| now.0.saturating_sub(other.heard_at.0)),
@@ -83,8 +95,8 @@ impl Driver {
                 },
             }
         });
-        let leader = self.replica().leader().map(|leader| NodeId(leader.0));
-        let (term, members) = (self.replica().term().0, members.collect());
+        let (leader, term, members) = (self.leader(), self.replica().term().0, members.collect());
+        drop(placement);
         let (node, highest) = (self.shared.node, NodeId(config.highest_id.0));
         let version = self.replica().version();
         let before = self.shared.version();
@@ -96,7 +108,7 @@ impl Driver {
         let weakest = self.weakest.get_or_insert_with(find).clone();
         let differences = self.node.differences();
         let differences = differences.map(|(shard, at)| (shard, at.map(|at| NodeId(at.0))));
-        self.shared.set_status(Status {
+        let status = Status {
             node,
             leader,
             term,
@@ -107,6 +119,12 @@ impl Driver {
             differences: differences.collect(),
             commit_rounds: self.node.commit_rounds(),
             disk_problem: self.disk_problem(),
-        });
+            newest: self.newest,
+        };
+        if let Some(what) = status.removal().filter(|_| !self.was_removed) {
+            tracing::error!(event = "removed", what, "this node serves nothing any more");
+        }
+        self.was_removed = status.removal().is_some();
+        self.shared.set_status(status);
     }
 }

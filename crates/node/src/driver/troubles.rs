@@ -50,7 +50,12 @@ impl Driver {
         let damage = self.troubles.damage.as_ref().map(|(what, _)| what);
         // The replicas' own thread may have written the tables since.
         let unflushed = self.troubles.unflushed.as_ref().filter(|_| self.node.wants_flush());
-        damage.or(unflushed).cloned()
+        let heals = |what: &String| {
+            // The error's own advice is for a database without other copies.
+            let what = what.rsplit_once("; ").map_or(&**what, |(what, _)| what);
+            format!("{what}; this node gets its data anew by itself: see `holm cluster`")
+        };
+        damage.map(heals).or(unflushed.cloned())
     }
 
     /// Reports damage, if there is any and it is time.

@@ -106,7 +106,7 @@ pub(super) fn list(route: &Route, node: &Node, names: &HashMap<u32, String>) -> 
     shards.collect()
 }
 
-/// Splits the shard that has a key; returns the number of the new one.
+/// Splits the shard that has a key; returns the number of the one that begins with it then.
 pub(super) async fn split(
     route: &Route,
     node: &Arc<Node>,
@@ -134,6 +134,10 @@ pub(super) async fn split(
         };
     }
     let Some(db) = first else { return Err(no_leader("another node leads now".into())) };
+    if let Some(shard) = beginning_at(route, &at).filter(|_| !request.may_merge) {
+        // So a long list of splits can be repeated.
+        return keep_apart(db, shard).await.map(|()| shard);
+    }
     if !node.commits_widely() && db.id_of(LIFETIMES).is_some() {
         let what = "keys have lifetimes, and some nodes of the cluster run a program without them \
                     in several shards: upgrade all nodes first";
@@ -198,6 +202,29 @@ fn first_key(id: KeyspaceId, request: &v1::SplitRequest) -> Result<Bytes, Status
             refused(format!("{} has no buckets: split it by a key", request.keyspace))
         }
     }
+}
+
+/// Returns the shard that begins with a key, if there is one.
+fn beginning_at(route: &Route, at: &Bytes) -> Option<u64> {
+    let Served::Split(split) = &**route.now() else { return None };
+    let shard = split.gateway.find(at).ok()?;
+    (shard.keys.start == at).then_some(shard.place.shard)
+}
+
+/// Keeps the cluster from merging a shard into the one before, because an operator wants it as it
+/// is. `first` is the first shard.
+pub(super) async fn keep_apart(first: Db, shard: u64) -> Result<(), Status> {
+    let forget = move || {
+        let forgotten = first.mergeable_shards().and_then(|all| match all.contains(&shard) {
+            true => first.forget_shards(&[shard]),
+            false => Ok(()),
+        });
+        forgotten.map_err(|error| match first.has_moved() {
+            true => no_leader("another node leads the first shard now: ask again".into()),
+            false => to_status(&error),
+        })
+    };
+    blocking(forget).await?
 }
 
 /// Returns true if there is a shard with this number.

@@ -24,10 +24,10 @@ use crate::cluster::{
     Joining, Limits, Part, end_lifetimes, merge_the_small, move_watches, split_the_large,
 };
 use crate::connection::TakeNode;
+use crate::follower;
 use crate::identity::LOOK_EVERY;
 use crate::last_state::Copies;
 use crate::local::LocalCalls;
-use crate::observe::Observe;
 use crate::route::{Leader, Served};
 use crate::server::{Running, Server};
 use crate::system::{DiskSpace, disk_space};
@@ -227,7 +227,12 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             let shards = views.borrow_and_update().clone();
             match shards.is_empty() {
                 true => self.follow(&running, &node, now, &mut opening).await?,
-                false => self.follow_shards(&running, &shards, &mut known).await?,
+                false => {
+                    // Not by the shards: they name the last leader that has announced itself.
+                    known.is_led = now != Leadership::Unknown;
+                    self.health.set_leader(Some(known.is_led));
+                    self.follow_shards(&running, &shards, &mut known).await?;
+                }
             }
             // There may be thousands.
             drop(shards);
@@ -334,7 +339,6 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         known: &mut Known,
     ) -> Result<(), ProcessError> {
         let Some(host) = running.host().upgrade() else { return Ok(()) };
-        self.health.set_leader(Some(views.first().is_some_and(|first| first.leader.is_some())));
         let split = known.split(&host, views).await?;
         running.turn_to(Served::Split(Box::new(split)));
         Ok(())
@@ -383,20 +387,17 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let copies = Copies { node: Arc::downgrade(node), options, environment };
         self.local.lead_to(running, Some((node.id(), copies)));
         let (route, node) = (running.route(), Arc::downgrade(node));
-        let (directory, observer) = (self.config.db.clone(), self.telemetry.clone());
+        let observer = self.telemetry.clone();
         self.figures.show({
             let (route, host, node) = (route.clone(), running.host(), node.clone());
             move || {
                 let host = host.upgrade()?;
                 let (route, node) = (route.upgrade()?, node.upgrade()?);
                 observer.metrics.set_commit_rounds(node.status().commit_rounds);
-                if let Some(service) = route.service() {
-                    return Some((service.db.stats(), service.report()));
-                }
-                let stats = holm::Stats { engine: node.engine_stats(), ..holm::Stats::default() };
-                let mut status = host.report(&stats, &directory);
-                observer.report(&mut status);
-                Some((stats, status))
+                Some(match route.service() {
+                    Some(service) => (service.db.stats(), service.report()),
+                    None => follower::report(&host, &route, &node),
+                })
             }
         });
         let directory = self.config.db.clone();

@@ -31,6 +31,8 @@ pub(super) struct Known {
     lockers: Arc<Lockers>,
     /// The attempts to open the first shard; all others open without reading.
     pub(super) opening: Opening,
+    /// False if this node's own copy of the first shard knows no leader.
+    pub(super) is_led: bool,
 }
 
 impl Known {
@@ -55,6 +57,7 @@ impl Known {
             names,
             lockers,
             opening,
+            is_led: true,
         }
     }
 
@@ -101,8 +104,8 @@ impl Known {
         let gateway = Gateway::new(self.node.clone(), host.clone(), shards, kept, split_at);
         let first = match gateway.shards().first().map(|first| &first.at) {
             Some(At::Here(led)) => Served::Here(Here::new(led.service.clone())),
-            Some(At::There(leader)) => Served::Away(Some(leader.clone())),
-            Some(At::Nowhere) | None => Served::Away(None),
+            Some(At::There(leader)) if self.is_led => Served::Away(Some(leader.clone())),
+            Some(At::There(_) | At::Nowhere) | None => Served::Away(None),
         };
         Ok(Split::new(first, gateway))
     }

@@ -53,15 +53,7 @@ impl Admin for Service {
         let db = self.db.clone();
         let verified = self.run_blocking(&mut call, move || db.verify()).await;
         self.host.look_for_damage(&verified);
-        call.end(verified.map(|verified| v1::VerifyResponse {
-            bytes: verified.table_bytes,
-            tables: verified.tables,
-            versions: verified.versions,
-            value_files: verified.value_files,
-            value_file_bytes: verified.value_file_bytes,
-            log_records: verified.log_records,
-            log_segments: verified.log_segments,
-        }))
+        call.end(verified.map(|verified| to_verified(&verified)))
     }
 
     async fn checkpoint(
@@ -209,4 +201,16 @@ const AHEAD_SHOWN_MIN: Duration = Duration::from_secs(5);
 
 fn to_wire(keyspace: &holm::Keyspace) -> v1::Keyspace {
     protocol::keyspaces::to_wire(KeyspaceId(keyspace.id()), keyspace.name())
+}
+
+pub(crate) fn to_verified(verified: &holm::Verified) -> v1::VerifyResponse {
+    v1::VerifyResponse {
+        bytes: verified.table_bytes,
+        tables: verified.tables,
+        versions: verified.versions,
+        value_files: verified.value_files,
+        value_file_bytes: verified.value_file_bytes,
+        log_records: verified.log_records,
+        log_segments: verified.log_segments,
+    }
 }

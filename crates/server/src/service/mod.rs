@@ -47,6 +47,7 @@ use crate::route::no_leader;
 use crate::sessions::Sessions;
 use crate::throttle::Throttle;
 
+pub(crate) use self::admin::to_verified;
 pub(crate) use self::execute::{answer_lost, is_blind};
 pub(crate) use self::reading::{Answer, key_range};
 pub(crate) use self::watching::{EAGER, enter_watch};

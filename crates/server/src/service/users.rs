@@ -21,6 +21,10 @@ impl Service {
         let work = move || db.change_accounts(|accounts| apply(accounts, &user, &change));
         call.run_blocking(pass, Stage::Log, work).await?;
         self.learn_users()?;
+        if self.host.node.get().is_some() {
+            // The next call of a script may go to another node.
+            tokio::time::sleep(2 * crate::identity::LOOK_EVERY).await;
+        }
         Ok(v1::ChangeUserResponse {})
     }
 

@@ -53,6 +53,7 @@ fn rounds<K: Ord>(mut keys: Vec<K>) -> Vec<Vec<K>> {
         return keys.into_iter().map(|key| vec![key]).collect();
     }
     keys.sort();
+    keys.dedup();
     let last = keys.len().ilog2();
     let mut rounds: Vec<_> = (0..=last).map(|_| Vec::new()).collect();
     for (key, number) in keys.into_iter().zip(1usize..) {

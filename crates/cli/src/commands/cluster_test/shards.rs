@@ -43,7 +43,7 @@ impl Cluster {
             match split {
                 Ok(_) => border.is_split.store(true, Ordering::Relaxed),
                 Err(Error::Unreachable { .. }) => continue,
-                // There is a shard already.
+                // A fault was in the way.
                 Err(_) => {}
             }
             break;

@@ -1,0 +1,102 @@
+//! What the nodes of a cluster say of themselves and of the others, when something is wrong.
+
+use serde_json::Value;
+
+use crate::bed::Bed;
+use crate::cluster::{can_lose, five, lead, node, spoil_tables, three, until, wait_for};
+use crate::moves::shards;
+use crate::served::Served;
+
+fn until_ready(node: &Served, is_ready: bool) {
+    wait_for(|| match node.page("/readyz") {
+        (code, _) if (code == 200) == is_ready => Ok(()),
+        (_, page) => Err(page.into()),
+    });
+}
+
+fn voters(status: &Value) -> usize {
+    status["members"].as_array().unwrap().iter().filter(|it| it["votes"] == true).count()
+}
+
+/// Both went on naming the last leader that they had heard of.
+#[test]
+fn neither_a_voter_nor_a_learner_is_ready_without_a_majority() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "keyspaces", "create", "k", "--split-at", "m"]);
+    lead(&bed, &nodes[0], "1");
+    let left = [nodes.remove(3), nodes.remove(1)];
+    left.iter().for_each(|node| until_ready(node, true));
+    drop(nodes);
+    for node in &left {
+        until_ready(node, false);
+        let said = bed.holm(&["--db", &node.url(), "status"], b"");
+        let text = String::from_utf8_lossy(&said.out);
+        assert!(said.code == 1 && text.contains("none leads"), "{said:?}");
+    }
+}
+
+/// The leader answered for it, and said that all was well.
+#[test]
+fn a_follower_checks_its_own_files_and_has_its_own_status() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "n1", "put", "old", "1"]);
+    let nodes = three(&bed);
+    let ask = |at: usize, command| bed.holm(&["--db", &nodes[at].url(), command], b"");
+    bed.ok(&["--db", &nodes[0].url(), "put", "new", "1"]);
+    wait_for(|| match nodes[2].page("/metrics").1 {
+        page if page.contains("\nholm_tables_committed_bytes_total 0\n") => Err(page.into()),
+        _ => Ok(()),
+    });
+    lead(&bed, &nodes[0], "1");
+    assert_eq!(ask(2, "verify").code, 0);
+    spoil_tables(&bed, "n3", &nodes[2]);
+    assert_eq!(ask(0, "verify").code, 0);
+    let text = wait_for(|| match ask(2, "status") {
+        said if said.code == 1 => Ok(String::from_utf8(said.out).unwrap()),
+        said => Err(format!("{said:?}").into()),
+    });
+    assert!(text.contains("n3/tables") && !text.contains("holm repair"), "{text}");
+}
+
+/// It took all others for lost, and advised a recovery.
+#[test]
+fn a_node_that_was_removed_while_it_ran_says_so() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    let url = nodes[0].url();
+    lead(&bed, &nodes[0], "1");
+    bed.ok(&["--db", &url, "cluster", "drain", "5"]);
+    until(&bed, &nodes[0], |status| status["members"][4]["is_drained"] == true);
+    bed.ok(&["--db", &url, "cluster", "remove", "3"]);
+    let said = nodes[2].log_to("removed");
+    assert!(said["what"].as_str().unwrap().contains("node 3 was removed"), "{said}");
+    let status = until(&bed, &nodes[2], |status| status["members"] == Value::Array(vec![]));
+    assert!(status["advice"][0].as_str().unwrap().contains("Ask another node"), "{status}");
+    until_ready(&nodes[2], false);
+}
+
+/// Each leader moved its shards to its own number, for ever, and the first shard kept five voters.
+#[test]
+fn the_highest_number_of_copies_counts_until_no_node_asks_for_it() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "keyspaces", "create", "k", "--split-at", "m"]);
+    for (copies, count) in [("5", 5), ("3", 3)] {
+        let address = nodes[4].address.clone();
+        nodes[4].signal("-TERM");
+        nodes[4].wait();
+        nodes[4] = node(&bed, "n5", &["--listen", &address, "--replicas", copies]);
+        let is_whole = |status: &Value| can_lose(count as u64 / 2)(status);
+        let status = until(&bed, &nodes[0], |status| voters(status) == count && is_whole(status));
+        assert_eq!(
+            status.to_string().contains("--replicas is 5 at node 5"),
+            count == 5,
+            "{status}"
+        );
+        wait_for(|| match shards(&bed, &nodes[0]) {
+            all if all.len() == 2 && all.iter().all(|(.., on)| on.len() == count) => Ok(()),
+            all => Err(format!("{all:?}").into()),
+        });
+    }
+}

@@ -1,0 +1,218 @@
+//! What `holm cluster` shows: the nodes, how many can be lost, and what to do.
+
+use node::{MemberStatus, NodeId, Status as NodeStatus, UNKNOWN_SHARD, Weakest, names};
+use protocol::v1;
+
+/// Describes a standalone server as a cluster of one.
+pub(super) fn alone(address: &str) -> v1::MembersResponse {
+    let advice = format!(
+        "this server is by itself: `holm start --join {address}` on two other machines makes a \
+         cluster that can lose one of them"
+    );
+    let address = address.to_string();
+    let member = v1::Member { address, votes: true, is_there: true, ..v1::Member::default() };
+    v1::MembersResponse { members: vec![member], advice: vec![advice], ..Default::default() }
+}
+
+/// Describes a cluster from the view of one of its nodes.
+pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
+    if let Some(removal) = status.removal() {
+        // It would take all others for lost.
+        let advice = vec![format!("{removal}. Ask another node about the cluster")];
+        return v1::MembersResponse { node: status.node.0, advice, ..Default::default() };
+    }
+    let leads = status.leader == Some(status.node);
+    let is_there = |member: &MemberStatus| member.answers() || !leads && member.failure.is_none();
+    let voters = status.members.iter().filter(|member| member.is_voter);
+    let (votes, there) = voters
+        .fold((0, 0), |(votes, there), member| (votes + 1, there + usize::from(is_there(member))));
+    let members = status.members.iter().map(|member| v1::Member {
+        node: member.node.0,
+        address: member.address.clone().unwrap_or_default(),
+        votes: member.is_voter,
+        is_there: is_there(member),
+        silent_ms: if is_there(member) { 0 } else { member.silent_ms },
+        behind: member.behind,
+        gets_data: member.gets_snapshot,
+        problem: member.failure.clone().unwrap_or_default(),
+        is_drained: member.is_drained,
+        zone: member.zone.clone(),
+    });
+    let lacks_data = |it: &&MemberStatus| it.is_voter && it.gets_snapshot && is_there(it);
+    let lacking = status.members.iter().filter(lacks_data);
+    let can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
+    let mut advice = advice(status, votes, there, is_there);
+    advice.extend(lacking.map(|MemberStatus { node, .. }| {
+        format!("node {node} gets the data: wait until it has them, before another node stops")
+    }));
+    let weakest = status.weakest.as_ref();
+    let weakest = weakest.filter(|weakest| weakest.can_lose < can_lose || !weakest.has_majority);
+    if let Some(Weakest { shard, missing, has_majority, .. }) = weakest {
+        let is_member = |node: &NodeId| status.members.iter().any(|it| it.node == *node);
+        let missing: Vec<_> = missing.iter().copied().filter(is_member).collect();
+        let nodes = names(&missing);
+        match has_majority {
+            true if missing.is_empty() => advice.push(format!(
+                "shard {shard} lacks a copy: wait until it has another, before a node stops; \
+                 `holm cluster explain {shard}` says what it waits for"
+            )),
+            true => advice.push(format!(
+                "shard {shard} is not whole at {nodes} yet: wait until it has the data, before \
+                 another node stops"
+            )),
+            false if missing.is_empty() => advice.insert(0, without_leader(*shard)),
+            false => advice.insert(
+                0,
+                format!(
+                    "shard {shard} does not answer, because most of its nodes are away: start \
+                     {nodes} again; if the machines are lost for good, `holm cluster recover plan`"
+                ),
+            ),
+        }
+    }
+    advice.extend(status.differences.iter().map(|(shard, node)| match node {
+        Some(node) if *shard == node::DAMAGED => format!(
+            "node {node} has a damaged file: it gets its data anew by itself after some minutes, \
+             if all other nodes are there and can spare it"
+        ),
+        Some(node) => format!(
+            "node {node} has other data in shard {shard} than most: it gets them anew by itself, \
+             once all other nodes are there"
+        ),
+        None => format!(
+            "nodes have different data in shard {shard}, and it is unknown which are right: keep a \
+             copy of each directory before a node is removed"
+        ),
+    }));
+    v1::MembersResponse {
+        node: status.node.0,
+        leader: status.leader.map_or(0, |leader| leader.0),
+        members: members.collect(),
+        can_lose: weakest.map_or(can_lose, |weakest| weakest.can_lose) as u32,
+        advice,
+        version: status.version,
+    }
+}
+
+/// Says what to do about a shard whose nodes are not known.
+fn without_leader(shard: u64) -> String {
+    let what = match shard {
+        UNKNOWN_SHARD => "some of the keys".to_string(),
+        _ => format!("shard {shard}"),
+    };
+    format!(
+        "no node leads {what}: start the nodes that are away; if their machines are lost for good, \
+         `holm cluster recover plan`"
+    )
+}
+
+/// Returns recommended actions.
+fn advice(
+    status: &NodeStatus,
+    votes: usize,
+    there: usize,
+    is_there: impl Fn(&MemberStatus) -> bool,
+) -> Vec<String> {
+    let mut advice = Vec::new();
+    if there < votes / 2 + 1 {
+        advice.push(format!(
+            "{there} of the {votes} nodes that vote answer, and commits need {}: start the others; \
+             if their machines are lost for good, `holm cluster recover plan`",
+            votes / 2 + 1
+        ));
+    }
+    for member in status.members.iter().filter(|member| !is_there(member)) {
+        let (node, address) =
+            (member.node, member.address.as_deref().unwrap_or("an unknown address"));
+        advice.push(format!(
+            "node {node} at {address} does not answer: start it again; if its machine is lost, \
+             start a new node with --join, and then run `holm cluster remove {node}`"
+        ));
+    }
+    if votes < 3 {
+        let missing = 3usize.saturating_sub(status.members.len());
+        let drained = status.members.iter().find(|member| member.is_drained && !member.is_voter);
+        advice.push(match missing {
+            0 => drained
+                .map_or("the other nodes vote as soon as they have all the data".into(), |it| {
+                    format!("node {} is drained, so only {votes} vote: restart it", it.node)
+                }),
+            1 => "one more node makes a cluster that can lose one: `holm start --join`".to_string(),
+            _ => format!(
+                "{missing} more nodes make a cluster that can lose one: `holm start --join`"
+            ),
+        });
+    }
+    advice
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The time of silence that stands for a node that gets a snapshot.
+    const GETS_DATA: u64 = 1;
+
+    fn status(silent: &[u64], votes: &[bool]) -> NodeStatus {
+        let member = |(at, (silent_ms, is_voter)): (usize, (&u64, &bool))| MemberStatus {
+            node: NodeId(at as u64 + 1),
+            address: Some(format!("db{}:4656", at + 1)),
+            is_voter: *is_voter,
+            is_drained: false,
+            zone: String::new(),
+            behind: 0,
+            has_answered: true,
+            silent_ms: *silent_ms,
+            gets_snapshot: *silent_ms == GETS_DATA,
+            failure: None,
+        };
+        NodeStatus {
+            commit_rounds: [0; 2],
+            disk_problem: None,
+            newest: base::Timestamp::ZERO,
+            node: NodeId(1),
+            leader: Some(NodeId(1)),
+            term: 4,
+            version: 2,
+            highest: NodeId(9),
+            members: silent.iter().zip(votes).enumerate().map(member).collect(),
+            weakest: None,
+            differences: Vec::new(),
+        }
+    }
+
+    fn check(silent: &[u64], votes: &[bool], can_lose: u32, advice: &[&str]) {
+        let described = describe(&status(silent, votes));
+        assert_eq!(described.can_lose, can_lose, "{described:?}");
+        assert_eq!(described.advice.len(), advice.len(), "{:?}", described.advice);
+        for (said, part) in described.advice.iter().zip(advice) {
+            assert!(said.contains(part), "{said}");
+        }
+    }
+
+    #[test]
+    fn it_is_said_what_can_be_lost_and_what_to_do() {
+        check(&[0], &[true], 0, &["2 more nodes"]);
+        check(&[0, 0], &[true, false], 0, &["one more node"]);
+        check(&[0, 0, 0], &[true, false, false], 0, &["as soon as they have all the data"]);
+        check(&[0, 10, 20], &[true; 3], 1, &[]);
+        check(&[0, GETS_DATA, 20], &[true; 3], 0, &["node 2 gets the data"]);
+        check(&[0, 10, 90_000], &[true; 3], 0, &["node 3 at db3:4656 does not answer"]);
+        check(&[0, 0, 0, 0, 9000], &[true; 5], 1, &["node 5"]);
+    }
+
+    #[test]
+    fn no_advice_is_about_a_node_that_has_left_or_waits_for_one_that_is_drained() {
+        let said = |missing: &[u64], has_majority| {
+            let missing = missing.iter().copied().map(NodeId).collect();
+            let weakest = Some(Weakest { shard: 7, can_lose: 0, has_majority, missing });
+            describe(&NodeStatus { weakest, ..status(&[0; 3], &[true; 3]) }).advice.concat()
+        };
+        assert!(said(&[5], true).starts_with("shard 7 lacks a copy"));
+        assert!(said(&[2, 5], false).contains("start node 2 again"));
+        assert!(said(&[2, 3], false).contains("start nodes 2 and 3 again"));
+        let mut status = status(&[0; 3], &[true, true, false]);
+        status.members[2].is_drained = true;
+        assert_eq!(describe(&status).advice, ["node 3 is drained, so only 2 vote: restart it"]);
+    }
+}
