@@ -340,11 +340,21 @@ impl Follower<'_> {
 async fn has_much_changed(db: &Database, since: Timestamp) -> Result<bool> {
     let (then, now) = (db.at(since).await?, db.snapshot().await?);
     let mut bytes = 0;
-    for space in spaces(db).await? {
-        let mut rows = now.changes(&space, .., Some(&then));
-        while let page = rows.next_page().await?
-            && !page.is_empty()
-        {
+    let lifetimes = lifetimes::Rows::of(db).map(|rows| (rows.0, lifetimes::by_key()));
+    let others = spaces(db).await?.into_iter().map(|space| (space, (..).into()));
+    for (space, range) in lifetimes.into_iter().chain(others) {
+        let mut rows = now.changes(&space, range, Some(&then));
+        loop {
+            let page = match rows.next_page().await {
+                // An empty shard has replaced a lost one.
+                Err(holm_client::Error::TooOld { .. }) => return Ok(true),
+                // No key ever had a lifetime.
+                Err(holm_client::Error::NoSuchKeyspace { .. }) => break,
+                page => page?,
+            };
+            if page.is_empty() {
+                break;
+            }
             let sizes =
                 page.iter().map(|row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len));
             bytes += sizes.sum::<usize>();

@@ -83,6 +83,10 @@ struct Unfinished {
     behind: Option<String>,
 }
 
+fn is_too_old<T>(answer: &holm_client::Result<T>) -> bool {
+    matches!(answer, Err(holm_client::Error::TooOld { .. }))
+}
+
 /// Returns the name of the note of an unfinished set.
 fn note_of(set: &Set) -> String {
     format!("{UNFINISHED}/{}.json", set.id)
@@ -100,13 +104,13 @@ impl Backups {
         let full = sets.iter().rfind(|set| set.kind == Kind::Full).map_or(0, Set::bytes);
         let wants_full = options.is_full || is_worth_full(full, changed_bytes(&sets));
         let since = self.since(db, &sets).await?.filter(|_| !wants_full);
-        let is_too_old = |saved: &Result<(Set, bool)>| {
+        let has_forgotten = |saved: &Result<(Set, bool)>| {
             matches!(saved, Err(Error::Database(holm_client::Error::TooOld { .. })))
         };
         let saved = self.save_since(db, since, options).await;
         let (set, has_gone_on) = match saved {
             // The database has forgotten what was deleted since then.
-            saved if since.is_some() && is_too_old(&saved) => {
+            saved if since.is_some() && has_forgotten(&saved) => {
                 self.save_since(db, None, options).await?
             }
             saved => saved?,
@@ -116,7 +120,7 @@ impl Backups {
         }
         // That one is as old as its beginning.
         match self.save_since(db, Some(set.through), options).await {
-            saved if is_too_old(&saved) => Ok(set),
+            saved if has_forgotten(&saved) => Ok(set),
             saved => Ok(saved?.0),
         }
     }
@@ -165,10 +169,13 @@ impl Backups {
         let mut is_copy = hold.as_ref().is_some_and(is_behind) || db.now().await? < last;
         let kept = hold.filter(|hold| hold.is_kept && hold.from <= last);
         if let (Some(_), Some(space)) = (&kept, spaces(db).await?.first()) {
-            // What is kept can only be too old if this copy never had it.
+            // What is kept can only be too old if this copy never had it. Or an empty shard has
+            // replaced a lost one: unlike a copy, that has no rows of the time, either.
             let nothing = KeyRange::point(&Bytes::new());
-            let watch = db.watch(space, nothing, WatchFrom::After(last)).await;
-            is_copy |= matches!(watch, Err(holm_client::Error::TooOld { .. }));
+            if is_too_old(&db.watch(space, nothing.clone(), WatchFrom::After(last)).await) {
+                let rows = async { db.at(last).await?.scan(space, nothing).collect().await };
+                is_copy |= !is_too_old(&rows.await);
+            }
         }
         if is_copy {
             return invalid(format!(

@@ -1,17 +1,29 @@
 //! Clusters of real processes that lose most of their nodes for good.
 
-use std::time::Duration;
-
+use holm_client::Admin;
 use serde_json::Value;
+use server::RecoveryPlan;
 
 use crate::bed::Bed;
 use crate::cluster::{can_lose, five, node, three, until, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 
-/// Time for a node to erase its copy of a shard that has left it, which no call shows. It asks
-/// about that every ten seconds.
-const ERASED: Duration = Duration::from_secs(14);
+/// Waits until the nodes have erased their copies of the shards that have left them.
+fn until_erased(url: &str) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    wait_for(|| {
+        let text = runtime.block_on(async { Admin::new(url)?.plan_recovery().await });
+        let plan = RecoveryPlan::parse(&text.map_err(|error| error.to_string())?)?;
+        for shard in plan.decide() {
+            let has = plan.survivors.iter().filter(|it| it.copies.contains_key(&shard.number));
+            if has.count() != shard.nodes.len() {
+                return Err(plan.explain().into());
+            }
+        }
+        Ok(())
+    });
+}
 
 fn kill(node: &mut Served) {
     node.signal("-KILL");
@@ -94,6 +106,8 @@ fn shards_are_forgotten_when_all_their_nodes_are_removed() {
 /// Two shards lose all their copies, and a third one most of them if `needs_plan`.
 fn lose_all_copies(needs_plan: bool) {
     let bed = Bed::new();
+    // It will be in the last shard, and is the first one at which a backup looks.
+    bed.ok(&["--db", "n1", "keyspaces", "create", "early", "--hash", "4"]);
     let mut nodes = five(&bed);
     nodes.push(node(&bed, "n6", &["--join", &nodes[0].address]));
     until(&bed, &nodes[0], |status| status["members"][5]["is_there"] == true);
@@ -117,7 +131,10 @@ fn lose_all_copies(needs_plan: bool) {
             put_on(&bed, &nodes[0], shard["shard"].as_u64().unwrap(), on);
         }
     }
-    std::thread::sleep(ERASED);
+    until_erased(&url);
+    for place in ["saved", "followed"] {
+        ok(&["backup", place]);
+    }
     let last = shards(&bed, &nodes[0]).pop().unwrap().0.to_string();
     let refused = ["--db", &url, "cluster", "move", &last, "--from", "9", "--to", "1"];
     assert!(bed.holm(&refused, b"").err.contains("there is no node 9"));
@@ -169,15 +186,24 @@ fn replace_lost(bed: &Bed, node: &Served) {
     let before = before.trim().trim_start_matches("ok ");
     assert!(ok(&["cluster", "recover", "plan"]).contains("make a plan with --replace-lost"));
     let plan = ok(&["cluster", "recover", "plan", "--replace-lost"]);
-    assert!(plan.contains("shard 1000000001, from ordered/g to ordered/p"), "{plan}");
+    assert!(plan.contains("of early: "), "{plan}");
+    assert!(plan.contains("of ordered: --start 'g' --end 'p'\n"), "{plan}");
     for _ in 0..2 {
-        assert!(ok(&["cluster", "recover", "apply"]).contains("1000000001, 1000000002"));
+        assert!(ok(&["cluster", "recover", "apply"]).contains("empty in place of lost keys"));
     }
     ordered(&["put", "i", "2"]);
     assert_eq!(ordered(&["scan"]), "a\t1\nb\t1\ni\t2\nq\t1\nr\t1\n");
     ok(&["--keyspace", "hashed", "scan"]);
     until(bed, node, can_lose(1));
+    // Both were stuck, or took the cluster for a copy.
     ok(&["backup", "saved"]);
+    let mut following = bed.start(&["--db", &url, "backup", "followed", "--follow"]);
+    wait_for(|| match bed.ok(&["backup", "list", "followed", "-o", "json"]) {
+        listed if listed.matches("\"full\"").count() == 2 => Ok(()),
+        listed => Err(listed.into()),
+    });
+    following.kill().unwrap();
+    following.wait().unwrap();
 
     let read_past =
         |key| bed.holm(&["--db", &url, "--keyspace", "ordered", "get", key, "--at", before], b"");

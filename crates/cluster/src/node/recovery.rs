@@ -151,13 +151,12 @@ impl Node {
         }
     }
 
-    /// Returns the names of the keyspaces in which groups begin, for people.
+    /// Returns the names of all keyspaces, for people.
     fn names(&self) -> BTreeMap<u32, String> {
-        let wanted: Vec<u32> = self.replicas.values().flat_map(Replica::keyspaces).collect();
         let Some(first) = self.replicas.get(&FIRST_GROUP) else { return BTreeMap::new() };
         // Without them the plan shows numbers.
         let names = first.keyspace_names().unwrap_or_default().into_iter();
-        names.filter_map(|(name, of)| wanted.contains(&of).then_some((of, name))).collect()
+        names.map(|(name, of)| (of, name)).collect()
     }
 
     /// Returns the keyspaces of which the node has keys. Reads one row of each.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use base::buckets::bucket_in;
-use base::{KeyRange, Timestamp, key, text};
+use base::{KeyRange, KeyspaceId, Timestamp, key, text};
+use bytes::Bytes;
 use raft::ReplicaId;
 
 use super::{Fate, Group, Plan, Replacement};
@@ -100,6 +101,7 @@ impl Plan {
             }
             Fate::Lost => {
                 said.push("  no node that answers has them: they are LOST".into());
+                said.extend(self.show_lost(&group.keys));
             }
             Fate::Outdated { by } if !self.is_dead_end(group) => {
                 said.push(format!("  it is merged into shard {by}, which has its keys"));
@@ -173,6 +175,39 @@ impl Plan {
             names(&given_up)
         ));
         said
+    }
+
+    /// Says for each keyspace what a range has of it, with the whole keys at which that begins and
+    /// ends: an operator needs them for the way back from a backup.
+    fn show_lost(&self, lost: &KeyRange) -> Vec<String> {
+        let names: BTreeMap<_, _> = self.survivors.iter().flat_map(|it| &it.names).collect();
+        let show = |(id, name): (&u32, &String)| {
+            let all = KeyspaceId(*id).range(&KeyRange::all());
+            let within = |at: &&Bytes| all.contains(at);
+            let bound = |flag: &str, at: &Bytes| {
+                let key = key::decode(at).map(|(_, key)| key).filter(|key| !key.is_empty())?;
+                Some(format!(" {flag} '{}'", text::escape(key).replace('\'', r"'\''")))
+            };
+            let start = Some(&lost.start).filter(within).and_then(|at| bound("--start", at));
+            let end = lost.end.as_ref().filter(within).map(|at| bound("--end", at));
+            let is_hashed = KeyspaceId(*id).buckets().is_some();
+            let begins_later =
+                lost.end.as_ref().is_some_and(|end| *end <= KeyspaceId(*id).start_of(0));
+            Some(match () {
+                () if !all.overlaps(lost) || begins_later => return None,
+                () if name == key::LIFETIMES => {
+                    "    lifetimes of keys in ALL shards: these keys may never end".to_string()
+                }
+                () if is_hashed => format!("    of {name}: the buckets in this range"),
+                () if start.is_none() && end.is_none() => format!("    of {name}: all keys"),
+                () => {
+                    let (start, end) =
+                        (start.unwrap_or_default(), end.flatten().unwrap_or_default());
+                    format!("    of {name}:{start}{end}")
+                }
+            })
+        };
+        names.into_iter().filter_map(show).collect()
     }
 
     fn is_there(&self, node: ReplicaId) -> bool {

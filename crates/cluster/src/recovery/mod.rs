@@ -56,7 +56,7 @@ pub struct Survey {
     pub copies: BTreeMap<u64, Copy>,
     /// The groups that it has left, and its last replica in each.
     pub gone: BTreeMap<u64, ReplicaId>,
-    /// Names of keyspaces in which its groups begin.
+    /// Names of the keyspaces.
     pub names: BTreeMap<u32, String>,
     /// The keyspaces of which it has keys.
     pub keyspaces: Vec<u32>,

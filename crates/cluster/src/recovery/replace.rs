@@ -13,15 +13,15 @@
 //!   looks as if that had been absorbed.
 //!
 //! # The past
-//! The groups cannot be read before their first moment. So a transaction that has read a lost key
-//! does not commit, and watches and backups that follow learn that they have to begin anew.
+//! The groups cannot be read before their first moment. So a serializable transaction that has read
+//! a lost key does not commit, and watches and backups learn that they have to begin anew.
 
 use base::{KeyRange, Timestamp, key};
 use raft::ReplicaId;
 
 use super::{Fate, Plan, Survey};
 
-/// The number of the first group that replaces lost keys. Splits take their numbers from the first
+/// The lowest number of a group that replaces lost keys. Splits take their numbers from the first
 /// group, which a plan cannot ask, and stay below this one.
 pub const FIRST_REPLACEMENT: u64 = 1_000_000_001;
 
@@ -70,12 +70,14 @@ impl Plan {
         let survivors = || self.survivors.iter();
         let node = survivors().min_by_key(|it| (is_in_the_way(it), it.copies.len(), it.node))?.node;
         let numbers = survivors().flat_map(|it| it.copies.keys().chain(it.gone.keys()));
-        let first = numbers.map(|number| number + 1).fold(FIRST_REPLACEMENT, u64::max);
+        // The time of the plan, because the groups of an earlier one may be lost without a trace.
+        let first = numbers.map(|number| number + 1).chain([self.made_ms / 1000]);
+        let first = first.fold(FIRST_REPLACEMENT, u64::max);
         let epoch = survivors().flat_map(|it| it.copies.values()).map(|copy| copy.epoch).max()?;
         Some(Replacement {
             node,
             groups: (first..).zip(lost).collect(),
-            epoch: epoch + EPOCHS_AHEAD,
+            epoch: (epoch + EPOCHS_AHEAD).max(self.made_ms),
             time: survivors().map(|survey| survey.time).max()?.next(),
             outdated,
         })

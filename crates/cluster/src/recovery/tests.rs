@@ -189,21 +189,44 @@ fn lost_keys_are_replaced_only_on_request() {
     let (plan, said) = replacing(plain.clone());
     assert_eq!(
         said,
-        "Node 1 begins EMPTY shards in place of the lost keys: | shard 1000000001, from events/d \
-         to events/m | shard 1000000002, from events/t to the end"
+        "Node 1 begins EMPTY shards in place of the lost keys: | shard 1766300000, from events/d \
+         to events/m | shard 1766300001, from events/t to the end"
     );
     assert_eq!((plan.given_up(), plan.lost_keys()), (vec![ReplicaId(4)], vec![]));
     assert_ne!(plan.id(), plain.id());
     assert_eq!(Plan::parse(&plan.to_text()), Ok(plan.clone()));
     assert!(plan.to_text().starts_with("holm recovery plan 2\n"));
-    assert!(plan.waits_for(&plan.survivors).unwrap().contains("1000000001 has no leader"));
+    assert!(plan.waits_for(&plan.survivors).unwrap().contains("1766300000 has no leader"));
 
     // No node is lost any more, and a shard has moved while the nodes were asked.
     let (mut plan, _) = replacing(self::plan(&[], &nodes));
     let found = survey(&format!("{}, 9 = 2 at 1.1 keys=x..", nodes[1]));
     assert!(plan.has_work() && plan.accept(&found).unwrap_err().contains("seemed lost"));
-    plan.survivors[1].gone.insert(FIRST_REPLACEMENT + 6, ReplicaId(2));
-    assert_eq!(plan.replacement().unwrap().groups[0].0, FIRST_REPLACEMENT + 7);
+    plan.survivors[1].gone.insert(1_800_000_006, ReplicaId(2));
+    assert_eq!(plan.replacement().unwrap().groups[0].0, 1_800_000_007);
+}
+
+#[test]
+fn each_keyspace_is_named_of_which_keys_are_lost() {
+    let long = "it's".repeat(30);
+    let mut plan = plan(&[4], &[&format!("1: 2 = 1 at 7.41 keys=..{long}, 5 = 1 at 2.2 keys=z..")]);
+    let survey = &mut plan.survivors[0];
+    survey
+        .names
+        .extend([(2, "/lifetimes"), (3, "b"), (4, "c"), (5, "d")].map(|(id, it)| (id, it.into())));
+    let mut lost_until = |keyspace, key: &[u8]| {
+        let next = plan.survivors[0].copies.get_mut(&5).unwrap();
+        next.keys.start = base::KeyspaceId(keyspace).encode(key).into();
+        next.keys_left = next.keys.clone();
+        let said = plan.explain();
+        said.lines().filter_map(|line| line.strip_prefix("    ")).collect::<Vec<_>>().join("|")
+    };
+    let first = format!("of events: --start '{}'", r"it'\''s".repeat(30));
+    let whole =
+        format!("{first}|lifetimes of keys in ALL shards: these keys may never end|of b: all keys");
+    assert_eq!(lost_until(4, b""), whole);
+    assert_eq!(lost_until(4, b"p"), format!("{whole}|of c: --end 'p'"));
+    assert_eq!(lost_until(1, b"z"), format!("{first} --end 'z'"));
 }
 
 #[test]

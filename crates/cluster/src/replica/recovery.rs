@@ -191,11 +191,4 @@ impl Replica {
         rows.sort();
         Ok(rows)
     }
-
-    /// Returns the keyspaces in which the group begins and ends.
-    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = u32> {
-        let keys = &self.state.keys;
-        let bounds = [Some(&keys.start), keys.end.as_ref()].into_iter().flatten();
-        bounds.filter_map(|at| key::decode(at)).map(|(keyspace, _)| keyspace.0)
-    }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
-use cluster::recovery::{Acceptance, FIRST_REPLACEMENT, Forced, Plan};
+use cluster::recovery::{Acceptance, Forced, Plan};
 use cluster::{
     Commit, FIRST_GROUP, Input, Isolation, Node, Output, Refusal, Replica, ReplicaOptions, Request,
     Response, TxnId, VERSION, replica_on,
@@ -439,7 +439,8 @@ fn a_promise_ends_although_the_group_with_its_record_is_lost() {
     nodes.put(FIRST_GROUP, "a", "3");
 }
 
-const EMPTY: u64 = FIRST_REPLACEMENT;
+/// The group that replaces a lost one.
+const EMPTY: u64 = WALL_MS / 1000;
 
 #[test]
 fn an_empty_group_takes_the_place_of_a_lost_one_and_is_like_any_other() {
