@@ -179,7 +179,10 @@ impl Node {
             }
             replica.is_committed(*upto, out);
             if replica.applied().index == applied {
-                return Err(replica.failure().unwrap_or("entries are missing").to_string());
+                let failure = replica.failure().map(str::to_string);
+                // It had them when the merge was decided, so a restart does not help.
+                self.is_damaged |= failure.is_none();
+                return Err(failure.unwrap_or_else(|| "entries are missing".into()));
             }
         }
         let Some(mut right) = self.replicas.remove(group) else { return Ok(()) };

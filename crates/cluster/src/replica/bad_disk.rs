@@ -45,6 +45,13 @@ const PATIENCE: u64 = 8;
 const RETURN_PATIENCE: u64 = 30;
 
 impl Replica {
+    /// Returns true if a message shows that this replica has lost durable entries. A heartbeat
+    /// tells only of acknowledged ones, and its leader never sends those again.
+    pub(super) fn has_forgotten(&self, message: &raft::Message) -> bool {
+        let raft::Body::Heartbeat { commit, .. } = message.body else { return false };
+        message.to == self.id && message.term >= self.raft.term() && commit > self.raft.last().index
+    }
+
     /// Hands the leadership on, if this disk is full.
     pub(super) fn leave_if_full(&mut self) {
         let heir = self.heir();

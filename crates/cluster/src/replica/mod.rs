@@ -402,6 +402,14 @@ impl Replica {
         let mut is_bare = false;
         match raft::codec::decode_message(bytes) {
             Ok(message) if self.is_about_removal(&message, out) => {}
+            Ok(message) if self.has_forgotten(&message) => {
+                self.is_damaged = true;
+                self.fail(format!(
+                    "its log of shard {} lacks entries that it has acknowledged: the directory is \
+                     an older copy, or the disk has lost what it had written",
+                    self.group
+                ));
+            }
             Ok(message) if self.lacks_room_for(&message, bytes.len()) => {
                 out.push(Output::Trouble("the disk takes nothing: entries are dropped".into()));
             }
