@@ -22,6 +22,22 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="HolmServerDown", alertstate="firing", instance="c", job="holm", severity="warning"}', value: 1}
 
+  - name: a shard stops, and the backups of one cluster have stopped a day ago
+    interval: 1m
+    input_series:
+      - {series: 'holm_backup_newest_seconds{job="holm", instance="a"}', values: "1x1650"}
+      - {series: 'holm_backup_newest_seconds{job="holm", instance="b"}', values: "0x1650"}
+      - {series: 'holm_backup_newest_seconds{job="holm-other", instance="c"}', values: "1+60x1650"}
+      - {series: 'holm_backup_newest_seconds{job="holm-none", instance="d"}', values: "0x1650"}
+      - {series: 'holm_shards_stopped{job="holm", instance="a"}', values: "0x1650"}
+      - {series: 'holm_shards_stopped{job="holm-other", instance="c"}', values: "2x1650"}
+    promql_expr_test:
+      - eval_time: 27h
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HolmBackupOld", alertstate="firing", job="holm", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="HolmShardsStopped", alertstate="firing", job="holm-other", severity="critical"}', value: 1}
+
   - name: a server restarts three times, another one twice
     interval: 1m
     input_series:

@@ -14,6 +14,29 @@ groups:
             Start them: `systemctl status holm` and the last lines of its log say why they ended. If their
             machines are lost for good, the manual's page "When most nodes are lost" has the next step.
 
+      # Two of five nodes can be most of a shard's three. An election takes a second, or some with
+      # thousands of shards.
+      - alert: HolmShardsStopped
+        expr: max by (job) (holm_shards_stopped{job=~"holm.*"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} of its shards do not answer"
+          description: >-
+            `holm cluster` names the nodes to start. If their machines are lost for good, the manual's page
+            "When most nodes are lost" has the next step.
+
+      # A daily backup, and two hours for it. A database that was never backed up has no such alert.
+      - alert: HolmBackupOld
+        expr: time() - max by (job) (holm_backup_newest_seconds{job=~"holm.*"} > 0) > 26 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the newest backup is {{ $value | humanizeDuration }} old"
+          description: >-
+            Look for `backup_failed` and `backup_waits` in the log of the node that leads, or at the job
+            that runs `holm backup`.
+
       # A restart replays 128 MiB of log at most, and an upgrade takes a node away for a minute or two.
       - alert: HolmServerDown
         expr: up{job=~"holm.*"} == 0

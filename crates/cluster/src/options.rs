@@ -134,7 +134,7 @@ impl ReplicaOptions {
         new_id[8..].copy_from_slice(&random.next_u64().to_le_bytes());
         EngineOptions {
             create: true,
-            owner: format!("replica {}", self.id),
+            owner: format!("node {}, pid {}", self.id, std::process::id()),
             new_id,
             hash_seed: SeededRandom::new(self.seed ^ self.id.0).next_u64(),
             wal: self.wal.clone(),

@@ -31,6 +31,9 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// waits as long.
 const LOST_AFTER: Duration = Duration::from_secs(4);
 
+/// A read that takes so long has waited for a leader that went silent, and so have the renewals.
+const SLOW_AFTER: Duration = Duration::from_millis(750);
+
 /// What a successful read has shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Renewals {
@@ -42,6 +45,7 @@ pub(crate) enum Renewals {
 
 /// Reads the newest revision, and a lease; `None` if the first cannot be read.
 pub(crate) async fn probe(store: Store, feed: Feed) -> Option<Renewals> {
+    store.follow_recovery().await.ok()?;
     let now = store.db.snapshot().await.ok()?;
     let head = store.head(&now).await.ok()?;
     feed.notice(head);
@@ -101,7 +105,7 @@ impl Contact {
                 }
             };
             // Also true after the process was frozen.
-            let is_late = Instant::now() >= deadline;
+            let is_late = Instant::now() >= deadline || until.elapsed() >= SLOW_AFTER;
             if is_late || [before, renewals].contains(&Renewals::NotHere) {
                 since = Instant::now();
             }

@@ -180,6 +180,22 @@ mod tests {
         assert_eq!(end_with(9..60).await, 70);
     }
 
+    /// Leases ended while their renewals waited for a frozen leader.
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_has_its_whole_time_again_after_a_read_has_waited() {
+        let (start, leases) = (Instant::now(), Leases::default());
+        leases.set(1, Some(Lease::new(10)));
+        let read = move || async move {
+            if start.elapsed().as_secs() == 8 {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            }
+            Some(Renewals::Here)
+        };
+        let mut period = Contact::start(read).period();
+        period.wait_for(|period| !leases.due(*period).is_empty()).await.unwrap();
+        assert_eq!(start.elapsed().as_secs(), 20);
+    }
+
     /// An imported lease could end a moment after the first write, although it had just been
     /// renewed at etcd.
     #[tokio::test(start_paused = true)]

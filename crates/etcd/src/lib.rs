@@ -57,6 +57,7 @@ mod metrics;
 mod pages;
 mod past;
 mod read;
+mod recovery;
 mod refusal;
 mod row;
 mod services;
@@ -77,6 +78,7 @@ use holm_client::{Admin, Database};
 use tls::NodeCerts;
 use tokio::net::TcpListener;
 
+pub use crate::recovery::LastRecovery;
 use crate::services::Api;
 
 /// The messages and services of the protocol.
@@ -125,6 +127,8 @@ pub struct Server {
     pub node: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Tells whether the database is in several shards now.
     pub has_shards: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Tells of recoveries of its cluster.
+    pub recovery: LastRecovery,
     /// Opens its own copy of some keyspaces, given by name and number.
     pub last_state: Arc<OpenLastState>,
 }

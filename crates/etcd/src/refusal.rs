@@ -59,7 +59,10 @@ pub(crate) fn failed(error: &Error) -> Status {
     match error {
         Error::TooOld { .. } => COMPACTED.into(),
         Error::TooLarge { .. } => REQUEST_TOO_LARGE.into(),
-        Error::Denied(_) => Status::permission_denied(format!("etcdserver: {error}")),
+        Error::Denied(_) => Status::permission_denied(format!(
+            "etcdserver: Holm refuses the user of this API: {error}; restart the server with \
+             HOLM_USER and HOLM_PASSWORD_FILE"
+        )),
         error => Status::unavailable(format!("etcdserver: {error}")),
     }
 }

@@ -53,9 +53,15 @@ pub(crate) struct Head {
     /// The revision at which the rows were found without their past; zero if they never were.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) restored: i64,
-    /// How often an import has replaced the rows of an earlier one, whatever their revisions.
+    /// How often an import or a recovery has replaced the history, whatever its revisions.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) replaced: i64,
+    /// The last two recoveries of the cluster after which the revision has jumped. Two, because
+    /// the nodes hear of a new one one after the other.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) recovery: i64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) recovery_before: i64,
 }
 
 impl Head {
@@ -84,6 +90,8 @@ impl Default for Head {
             imported: 0,
             restored: 0,
             replaced: 0,
+            recovery: 0,
+            recovery_before: 0,
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::feed::Feed;
 use crate::leases::Leases;
 use crate::login::Caller;
 use crate::proto::etcdserverpb::{self as pb, ResponseHeader};
+use crate::recovery::Recoveries;
 use crate::refusal::{self, failed};
 use crate::row::Head;
 use crate::span::Span;
@@ -75,7 +76,9 @@ pub(crate) struct Parts {
 impl Api {
     /// Opens the keyspaces, and begins to follow them.
     pub(crate) async fn open(db: Database, member: Member, server: Option<Server>) -> Result<Api> {
-        let store = Store::open(db).await?;
+        let mut store = Store::open(db).await?;
+        store.recoveries = server.as_ref().map(|server| Recoveries::new(server.recovery.clone()));
+        store.follow_recovery().await?;
         store.join(&member).await?;
         let writer = match &server {
             Some(server) => Writer::start_in_line(store.clone(), server.has_shards.clone()),

@@ -10,6 +10,7 @@ use typed::value;
 use crate::Member;
 use crate::accounts::Accounts;
 use crate::pages::Pages;
+use crate::recovery::Recoveries;
 use crate::row::{Head, Lease, Node, Record, Revisions};
 use crate::span::{is_too_long, row_key};
 
@@ -40,6 +41,8 @@ pub(crate) struct Store {
     /// The accounts that were read last, and which those were.
     known: Arc<Mutex<KnownAccounts>>,
     pub(crate) pages: Arc<Pages>,
+    /// `None` if the database is not that of this server.
+    pub(crate) recoveries: Option<Arc<Recoveries>>,
 }
 
 impl Store {
@@ -88,6 +91,7 @@ impl Store {
             accounts: db.keyspace("etcd-accounts").await?,
             known: Arc::default(),
             pages: Arc::default(),
+            recoveries: None,
             db,
         })
     }

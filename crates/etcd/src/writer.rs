@@ -230,6 +230,8 @@ async fn decide(
         if wanted.len() > 0 {
             known.read(store, std::mem::take(&mut wanted)).await?;
         }
+        // After the read, which may have waited for it. The check of the head fails then.
+        store.follow_recovery().await?;
         match draft(store, known, waiting, &mut wanted) {
             Ok((_, read, writes)) if read.len() + writes.len() > OPERATIONS_MAX => return Ok(None),
             Ok((replies, mut read, writes)) => {
@@ -296,14 +298,29 @@ async fn answer_all<A: crate::access::Access>(
 
 /// Carries out requests in one transaction: the first one, and as many others as fit.
 async fn carry_out(store: &Store, waiting: &[Job]) -> Result<Replies> {
+    store.follow_recovery().await?;
     let (store, runtime) = (store.clone(), Handle::current());
     let asks: Vec<Asked> = waiting.iter().map(|job| job.asked.clone()).collect();
+    // It is dropped when the runtime ends, whose timers must not be used after that.
+    let (_is_wanted, is_over) = oneshot::channel::<()>();
     // In a thread, because the compiler cannot prove that this future may change threads.
-    let work = move || match (runtime.block_on(run_locked(&store, &asks, usize::MAX)), &asks[..]) {
-        (Err(Error::Invalid(_)), [Asked { ask: Ask::Revoke(_) | Ask::Expire { .. }, .. }]) => {
-            runtime.block_on(run_locked(&store, &asks, ENDED_IN_SHARDS))
-        }
-        (done, _) => done,
+    let work = move || {
+        let run = async {
+            match (run_locked(&store, &asks, usize::MAX).await, &asks[..]) {
+                (
+                    Err(Error::Invalid(_)),
+                    [Asked { ask: Ask::Revoke(_) | Ask::Expire { .. }, .. }],
+                ) => run_locked(&store, &asks, ENDED_IN_SHARDS).await,
+                (done, _) => done,
+            }
+        };
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = is_over => Ok(Replies::new()),
+                done = run => done,
+            }
+        })
     };
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|failed| Err(Error::Invalid(format!("a request has failed: {failed}"))))

@@ -91,10 +91,8 @@ pub(crate) struct Driver {
     troubles: Troubles,
     /// Nodes that were given up: what they send is ignored.
     given_up: Vec<NodeId>,
-    /// Why this node was given up itself.
+    /// Why this node itself was removed, or given up.
     is_over: Option<String>,
-    /// Another node says that this one was removed.
-    was_removed: bool,
     /// The newest commit in its copies, a moment ago.
     newest: Timestamp,
 }
@@ -123,7 +121,6 @@ impl Driver {
             _seeking: Seeking::start(&shared, &options.seeds)?,
             given_up: shared.recovery().map(|recovery| recovery.lost).unwrap_or_default(),
             is_over: None,
-            was_removed: false,
             newest: Timestamp::ZERO,
             shared,
             options,

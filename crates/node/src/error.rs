@@ -71,6 +71,17 @@ impl Error {
         )
     }
 
+    /// Returns the error of the disk, if it is one.
+    ///
+    /// # Errors
+    /// This one, if it is not.
+    pub fn into_storage(self) -> Result<storage::Error> {
+        match self {
+            Error::Storage(error) | Error::Replica(cluster::Error::Storage(error)) => Ok(error),
+            other => Err(other),
+        }
+    }
+
     /// Returns true if the directory is open, here or in another process.
     pub fn is_locked(&self) -> bool {
         matches!(

@@ -14,7 +14,6 @@ use raft::{LEARNERS_MAX, ReplicaId, VOTERS_MAX};
 use crate::link::Link;
 use crate::mailbox::Event;
 use crate::shared::Shared;
-use crate::status::WAS_REMOVED;
 use crate::wire::{Frame, Hello, Parts, VERSION, has_frame};
 
 /// Maximum number of connections. A cluster has half as many nodes, with one each; some old ones
@@ -202,12 +201,13 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
                  new node"
             ),
             false => format!(
-                "node {from} {WAS_REMOVED}: stop it, and remove its directory; with --join it \
+                "node {from} was removed from the cluster: remove its directory; with --join it \
                  comes back as a new node"
             ),
         };
-        // Several that a recovery has left out would be a majority of the members that they know.
-        return Some(if recovery.is_some() { Frame::GivenUp(what) } else { Frame::Refused(what) });
+        // It has to stop: it would hand calls on by an outdated map, and several such nodes would
+        // be a majority of the members that they know.
+        return Some(Frame::GivenUp(what));
     }
     if let Some(from) = hello.from
         && recovery.is_some_and(|recovery| recovery.lost.contains(&from))

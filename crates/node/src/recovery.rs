@@ -58,6 +58,11 @@ impl Node {
         }
     }
 
+    /// Returns the last plan that it has accepted, or that a node had when it joined; 0 if none.
+    pub fn last_recovery(&self) -> u64 {
+        self.shared.recovery().map_or(0, |recovery| recovery.plan)
+    }
+
     /// Returns the time of its wall clock, in milliseconds since the Unix epoch.
     pub fn wall_ms(&self) -> u64 {
         self.shared.clock.wall_ms()

@@ -267,9 +267,14 @@ impl Node {
         self.engine.verify()
     }
 
-    /// Says which nodes ask for more copies than others, if any do.
-    pub fn disagreement(&self) -> Option<String> {
-        self.shared.placement().disagreement()
+    /// Tells the other nodes the names and values of the settings that all should have alike.
+    pub fn tell_settings(&self, settings: &[(&str, String)]) {
+        self.shared.placement().set_settings(settings);
+    }
+
+    /// Says in which settings the nodes differ, one sentence for each.
+    pub fn disagreements(&self) -> Vec<String> {
+        self.shared.placement().disagreements()
     }
 
     /// Returns the size of a range of the engine's keys on this node, in bytes. May read.

@@ -6,9 +6,6 @@ use placement::{NodeId, Weakest};
 /// Time without an answer after which a node counts as down, in milliseconds.
 const SILENT_MS_MAX: u64 = 1000;
 
-/// A part of the refusal of a node that was removed. Programs of other versions look for it.
-pub(crate) const WAS_REMOVED: &str = "was removed from the cluster";
-
 /// The cluster as a node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
@@ -35,14 +32,6 @@ pub struct Status {
     pub disk_problem: Option<String>,
     /// The newest commit in its copies.
     pub newest: Timestamp,
-}
-
-impl Status {
-    /// Returns what another node has answered, if this one was removed from the cluster.
-    pub fn removal(&self) -> Option<&str> {
-        let mut failures = self.members.iter().filter_map(|member| member.failure.as_deref());
-        failures.find(|failure| failure.contains(WAS_REMOVED))
-    }
 }
 
 /// A node of the cluster. Only the leader knows its progress.

@@ -13,7 +13,7 @@
 //!   Welcome   node, addresses, version
 //!   Joined    node, database, voters, addresses; after a recovery: plan, nodes given up
 //!   Later     text, address to ask instead, or nothing
-//!   Refused   text; then 1 if the node was given up
+//!   Refused   text; then 1 if the node was removed or given up
 //!   Message   group, then the message of its replicas, to the end
 //!   Part      group, 1 if it is the last part of a long message, else 0, the part, to the end
 //! ```
@@ -90,7 +90,7 @@ pub(crate) enum Frame {
         ask: Option<String>,
     },
     Refused(String),
-    /// The cluster was recovered without this node, so the node must stop.
+    /// The cluster has removed this node, or was recovered without it: the node must stop.
     GivenUp(String),
     Message {
         group: u64,

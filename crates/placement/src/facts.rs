@@ -7,11 +7,12 @@
 //!
 //! ```text
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
-//!   | is damaged | stops | copies
+//!   | is damaged | stops | copies | settings
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
 //!   copies a byte: how many of each shard the node asks for
+//!   settings  a text with a line for each: its name, a space, its value
 //! ```
 
 use std::collections::BTreeMap;
@@ -40,6 +41,8 @@ pub(crate) struct Facts {
     pub(crate) is_stopping: bool,
     /// How many copies of each shard it asks for; 0 if it has not told.
     pub(crate) copies: u8,
+    /// The other settings that all nodes should have alike, as they are encoded.
+    pub(crate) settings: String,
 }
 
 impl Reason {
@@ -78,6 +81,7 @@ impl Facts {
         if let Some(usage) = &self.usage {
             usage.encode(&mut out);
             out.extend([self.is_damaged.into(), self.is_stopping.into(), self.copies]);
+            put_bytes(&mut out, self.settings.as_bytes());
         }
         Bytes::from(out)
     }
@@ -112,7 +116,9 @@ impl Facts {
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
         let [is_damaged, is_stopping] = [0, 1].map(|at| reader.rest().get(at) == Some(&1));
         let copies = reader.rest().get(2).copied().unwrap_or_default();
-        Ok(Facts { zone, room, drained, plans, usage, is_damaged, is_stopping, copies })
+        let settings = reader.take(3).and_then(|_| reader.bytes()).unwrap_or_default();
+        let settings = String::from_utf8_lossy(settings).into_owned();
+        Ok(Facts { zone, room, drained, plans, usage, is_damaged, is_stopping, copies, settings })
     }
 }
 
@@ -133,13 +139,18 @@ mod tests {
         let shards = BTreeMap::from([(900, shard)]);
         let usage = Some(Usage { capacity_bytes: 1 << 42, cores: 8, processors: 300_000, shards });
         let measured = Facts { usage, ..older.clone() };
-        let facts = Facts { copies: 5, ..measured.clone() };
+        let counted = Facts { copies: 5, ..measured.clone() };
+        let facts = Facts { settings: "retention 1h\n".into(), ..counted.clone() };
         let bytes = facts.encode();
         assert_eq!(Facts::decode(&bytes), Some(facts.clone()));
         let mut cut: Vec<_> =
             (0..bytes.len()).filter_map(|len| Facts::decode(&bytes[..len])).collect();
         cut.dedup();
-        assert_eq!(cut, [older, measured], "only where the message of an older program ends");
+        assert_eq!(
+            cut,
+            [older, measured, counted],
+            "only where the message of an older program ends"
+        );
         let damaged = Facts { is_damaged: true, ..facts.clone() };
         assert_eq!(Facts::decode(&damaged.encode()), Some(damaged));
         let stopping = Facts { is_stopping: true, ..facts.clone() };

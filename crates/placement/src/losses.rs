@@ -25,6 +25,8 @@ pub struct Weakest {
     /// The nodes that should have it, and lack data or do not answer. Empty without a majority if
     /// it is not known which nodes those are.
     pub missing: Vec<NodeId>,
+    /// Number of shards that have stopped, with this one.
+    pub stopped: usize,
 }
 
 /// The shards for which no leader has spoken, and since when. That is so for a moment after each
@@ -42,8 +44,9 @@ impl Unled {
 
     /// Returns a shard that has been without a leader for so long.
     pub(crate) fn lasting(&self, ticks: u64, now: Ticks) -> Option<Weakest> {
-        let (&shard, _) = self.0.iter().rfind(|(_, since)| since.after(ticks) <= now)?;
-        Some(Weakest { shard, can_lose: 0, has_majority: false, missing: Vec::new() })
+        let mut lasting = self.0.iter().filter(|(_, since)| since.after(ticks) <= now);
+        let (stopped, (&shard, _)) = (lasting.clone().count(), lasting.next_back()?);
+        Some(Weakest { shard, can_lose: 0, has_majority: false, missing: Vec::new(), stopped })
     }
 }
 
@@ -59,15 +62,18 @@ pub(crate) fn has_gap(all: &[ShardView]) -> bool {
 /// tells whether a node of the cluster answers: a leader that is gone has not told of its own end.
 pub(crate) fn weakest(all: &[ShardView], is_there: impl Fn(NodeId) -> bool) -> Option<Weakest> {
     let known = all.iter().filter(|view| !view.voters.is_empty());
+    let mut stopped = 0;
     let all = known.map(|ShardView { group, voters, .. }| {
         let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
         let ready = voters.iter().filter(is_ready).count();
         let missing = voters.iter().filter(|voter| !is_ready(voter)).map(|(node, _)| *node);
         let majority = voters.len() / 2 + 1;
         let (can_lose, has_majority) = (ready.saturating_sub(majority), ready >= majority);
-        Weakest { can_lose, has_majority, shard: *group, missing: missing.collect() }
+        stopped += usize::from(!has_majority);
+        Weakest { can_lose, has_majority, shard: *group, missing: missing.collect(), stopped }
     });
-    all.min_by_key(|shard| (shard.has_majority, shard.can_lose, shard.shard))
+    let weakest = all.min_by_key(|shard| (shard.has_majority, shard.can_lose, shard.shard))?;
+    Some(Weakest { stopped, ..weakest })
 }
 
 /// Says which shard would be left without a majority if a node were gone, or of which that is not

@@ -145,20 +145,29 @@ impl Placement {
         if have_told { self.layout.copies } else { self.layout.copies.max(now) }
     }
 
-    /// Says which nodes ask for more copies than others, if any do.
-    pub fn disagreement(&self) -> Option<String> {
-        let told = |node: &NodeId| Some((*node, self.facts_of(*node)?.copies.into()));
-        let told = self.layout.nodes.keys().filter_map(told).filter(|(_, copies)| *copies > 0);
-        let (most, fewer): (Vec<(NodeId, usize)>, Vec<_>) =
-            told.partition(|(_, copies)| *copies >= self.layout.copies);
-        let (other, few) = fewer.first()?;
-        let most: Vec<_> = most.into_iter().map(|(node, _)| node).collect();
-        Some(format!(
-            "--replicas is {} at {}, which counts, and {few} at node {other}: start all nodes \
-             with the same",
-            self.layout.copies,
-            names(&most)
-        ))
+    /// Sets the names and values of the settings that all nodes should have alike.
+    pub fn set_settings(&mut self, settings: &[(&str, String)]) {
+        let lines = settings.iter().map(|(name, value)| [name, " ", value, "\n"].concat());
+        self.facts.settings = lines.collect();
+    }
+
+    /// Says in which settings the nodes differ, one sentence for each.
+    pub fn disagreements(&self) -> Vec<String> {
+        let mut all: BTreeMap<&str, BTreeMap<String, Vec<NodeId>>> = BTreeMap::new();
+        for node in self.layout.nodes.keys() {
+            let Some(Facts { copies, settings, .. }) = self.facts_of(*node) else { continue };
+            let others = settings.lines().filter_map(|line| line.split_once(' '));
+            let copies = (*copies > 0).then(|| ("replicas", copies.to_string()));
+            for (name, value) in others.map(|(name, value)| (name, value.into())).chain(copies) {
+                all.entry(name).or_default().entry(value).or_default().push(*node);
+            }
+        }
+        let said = all.into_iter().filter(|(_, values)| values.len() > 1).map(|(name, values)| {
+            let values = values.iter().map(|(value, nodes)| format!("{value} at {}", names(nodes)));
+            let values = values.collect::<Vec<_>>().join("; ");
+            format!("--{name} is {values}: start all nodes with the same")
+        });
+        said.collect()
     }
 
     /// Returns true if others are to lead the shards of a node.
@@ -560,17 +569,21 @@ mod tests {
                 nodes[0].hear(NodeId(from as u64 + 1), &bytes, Ticks(1));
             }
             nodes[0].look_at_nodes(&Config::new(&[1, 2, 3], &[]), &Addresses::default(), Ticks(1));
-            ([3, 5].map(|now| nodes[0].copies_for(now)), nodes[0].disagreement())
+            ([3, 5].map(|now| nodes[0].copies_for(now)), nodes[0].disagreements().join("|"))
         };
-        assert_eq!(first(&mut nodes), ([3, 5], None), "the others have not told");
+        assert_eq!(first(&mut nodes), ([3, 5], String::new()), "the others have not told");
         nodes.iter_mut().for_each(|node| node.set_usage(Usage::default(), Ticks(1)));
         let (copies, said) = first(&mut nodes);
-        assert!(said.unwrap().contains("5 at node 3, which counts, and 3 at node 1"));
+        assert!(said.starts_with("--replicas is 3 at nodes 1 and 2; 5 at node 3:"), "{said}");
         assert_eq!(copies, [5, 5]);
         nodes[2] = Placement::new(NodeId(3), "", 3, 1);
         assert_eq!(first(&mut nodes).0, [5, 5], "it has just started again");
         nodes[2].set_usage(Usage::default(), Ticks(1));
-        assert_eq!(first(&mut nodes), ([3, 3], None));
+        assert_eq!(first(&mut nodes), ([3, 3], String::new()));
+        nodes[0].set_settings(&[("backup", "not set".into()), ("retention", "1h".into())]);
+        nodes[1].set_settings(&[("backup", "set".into()), ("retention", "1h".into())]);
+        let said = "--backup is not set at node 1; set at node 2: start all nodes with the same";
+        assert_eq!(first(&mut nodes).1, said);
     }
 
     #[test]

@@ -241,8 +241,10 @@ impl Placer {
         let absent: Vec<_> = nodes.iter().copied().filter(|node| !is_up(node)).collect();
         let known = weakest(&self.all, |node| nodes.contains(&node) && !absent.contains(&node));
         let unled = self.unled.lasting(placement.ticks(UNLED_MS), now);
+        let stopped = known.iter().chain(&unled).map(|shard| shard.stopped).sum();
         // The known one first, because it names the nodes to start.
-        known.into_iter().chain(unled).min_by_key(|shard| shard.has_majority)
+        let weakest = known.into_iter().chain(unled).min_by_key(|shard| shard.has_majority)?;
+        Some(Weakest { stopped, ..weakest })
     }
 
     /// Finds the replicas whose shards have moved on while this node was away.

@@ -73,12 +73,9 @@ impl ClusterCalls {
     fn members_here(&self) -> v1::MembersResponse {
         match &self.part {
             Part::Node(node) => {
-                let status = node.status();
-                let mut described = describe(&status);
-                if status.removal().is_none() {
-                    described.advice.extend(node.not_empty());
-                    described.advice.extend(node.disagreement());
-                }
+                let mut described = describe(&node.status());
+                described.advice.extend(node.not_empty());
+                described.advice.extend(node.disagreements());
                 described
             }
             Part::Alone => alone(&self.host.address),

@@ -428,6 +428,24 @@ pub fn collect(
 }
 
 impl Config {
+    /// Returns the names and values of the settings that hold for a whole cluster, and are taken
+    /// from whichever node leads.
+    pub(crate) fn of_cluster(&self) -> [(&'static str, String); 4] {
+        let size = match self.shard_size {
+            ShardSize::Auto => "auto".into(),
+            ShardSize::Above(bytes) => format!("{bytes} bytes"),
+            ShardSize::ByHand => "empty".into(),
+        };
+        // Its place may have a password in it.
+        let backup = if self.backup.is_empty() { "not set" } else { "set" };
+        [
+            ("retention", base::quantity::show(self.retention)),
+            ("shard-size", size),
+            ("shard-calls", self.shard_calls.map_or("empty".into(), |calls| calls.to_string())),
+            ("backup", backup.into()),
+        ]
+    }
+
     /// Parses the values of all settings.
     ///
     /// # Errors

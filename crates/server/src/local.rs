@@ -69,6 +69,14 @@ impl LocalCalls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
     }
 
+    /// Returns the last plan of a recovery that this node has accepted; 0 if none.
+    pub fn last_recovery(&self) -> u64 {
+        let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = target.as_ref().and_then(|target| Some(target.copies.as_ref()?.node.clone()));
+        drop(target);
+        node.and_then(|node| node.upgrade()).map_or(0, |node| node.last_recovery())
+    }
+
     /// Returns true if the database is in several shards.
     pub fn has_shards(&self) -> bool {
         let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -129,6 +137,12 @@ macro_rules! streams {
 impl LocalServer for LocalCalls {
     fn is_open(&self) -> bool {
         self.enter().is_some_and(|arrived| !matches!(&**arrived.route.now(), Served::Away(_)))
+    }
+
+    fn leads(&self, address: &str) -> bool {
+        let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let route = target.as_ref().and_then(|target| target.route.upgrade());
+        route.is_none_or(|route| route.now().is_led_at(address))
     }
 
     fn ask(&self, call: Call) -> Later<(Answer, Option<LedShard>)> {

@@ -73,6 +73,11 @@ pub(crate) struct Metrics {
     /// Commits in several shards that took one round, and more.
     commit_rounds: [AtomicU64; 2],
     pub(crate) has_disk_problem: AtomicBool,
+    /// Shards without a majority, as far as this node knows.
+    pub(crate) stopped_shards: AtomicU64,
+    /// The moment of the newest backup, in milliseconds since the Unix epoch; 0 if this server does
+    /// not lead, or knows of none.
+    pub(crate) backup_ms: AtomicU64,
 }
 
 /// Counters of the answers of an operation.
@@ -107,7 +112,17 @@ impl Metrics {
         });
         let begun = Instant::now();
         let (past, history, commit_rounds, has_disk_problem) = Default::default();
-        let metrics = Metrics { begun, operations, past, history, commit_rounds, has_disk_problem };
+        let (stopped_shards, backup_ms) = Default::default();
+        let metrics = Metrics {
+            begun,
+            operations,
+            past,
+            history,
+            commit_rounds,
+            has_disk_problem,
+            stopped_shards,
+            backup_ms,
+        };
         metrics.tick(begun);
         metrics
     }

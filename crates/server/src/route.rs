@@ -20,6 +20,7 @@ use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use protocol::error::status;
+use protocol::local::until_deposed;
 use protocol::small::{Alone, Answered, SmallCalls};
 use protocol::v1;
 use protocol::v1::admin_server::AdminServer;
@@ -125,6 +126,15 @@ impl Served {
     /// first.
     fn of(&self, path: &str) -> &Served {
         if path.starts_with(DATABASE) { self } else { self.first() }
+    }
+
+    /// Returns true if the other node at an address leads the database, or one of its shards.
+    pub(crate) fn is_led_at(&self, address: &str) -> bool {
+        match self {
+            Served::Here(_) | Served::Away(None) => false,
+            Served::Away(Some(leader)) => leader.address == address,
+            Served::Split(split) => split.gateway.is_led_at(address),
+        }
     }
 
     /// Returns the services of this node.
@@ -287,6 +297,23 @@ impl Leader {
     fn cluster(&self) -> ClusterClient<Marked> {
         ClusterClient::with_interceptor(self.connections().channel.clone(), self.mark.clone())
             .max_decoding_message_size(usize::MAX)
+    }
+
+    /// Waits for the answer to a forwarded call, until the node `leads` no more.
+    pub(crate) async fn while_leading<A>(
+        &self,
+        leads: impl Fn(&str) -> bool,
+        answer: impl Future<Output = A>,
+    ) -> Result<A, Status> {
+        let address = &self.address;
+        tokio::select! {
+            biased;
+            answer = answer => Ok(answer),
+            // As if the connection had broken: the call may have happened.
+            () = until_deposed(|| leads(address)) => {
+                Err(Status::unavailable(format!("{address} does not answer, and leads no more")))
+            }
+        }
     }
 
     /// Forwards a small call.
@@ -517,6 +544,12 @@ impl Route {
                 answer
             }
             Ok(Served::Here(here)) => serve(here, request).await,
+            // Other calls, such as a checkpoint, go on at a node that leads no more.
+            Ok(Served::Away(Some(leader))) if !was_handed_on && path.starts_with(DATABASE) => {
+                let leads = |address: &str| self.now().is_led_at(address);
+                let answered = leader.while_leading(leads, leader.answer(request)).await;
+                answered.unwrap_or_else(Status::into_http)
+            }
             Ok(Served::Away(Some(leader))) if !was_handed_on => leader.answer(request).await,
             Ok(Served::Away(_)) => {
                 no_leader("another node leads the cluster now: ask again".into()).into_http()
@@ -538,4 +571,26 @@ pub(crate) fn elsewhere() -> Status {
 pub(crate) fn no_leader(what: String) -> Status {
     let unknown = v1::NotLeader { shard: 0, leader: String::new() };
     status(Code::Unavailable, what, Kind::NotLeader(unknown))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// Calls waited for the pings to a frozen leader, long after another node had been elected.
+    #[tokio::test(start_paused = true)]
+    async fn a_forwarded_call_waits_as_long_as_its_node_leads() {
+        let leader = Leader::new("127.0.0.1:1", None, &Arc::default()).unwrap();
+        let wait = async |unled_ms: std::ops::Range<u128>| {
+            let start = Instant::now();
+            let leads = |_: &str| !unled_ms.contains(&start.elapsed().as_millis());
+            let answer = leader.while_leading(leads, sleep(Duration::from_secs(9))).await;
+            (answer.map_err(|status| status.code()), start.elapsed().as_millis())
+        };
+        assert_eq!(wait(0..0).await, (Ok(()), 9000));
+        assert_eq!(wait(1000..1250).await, (Ok(()), 9000), "it was elected again");
+        assert_eq!(wait(1000..9000).await, (Err(Code::Unavailable), 1500));
+    }
 }

@@ -105,6 +105,7 @@ impl Telemetry {
     /// Checks the disk of a node that does not lead.
     fn look_at_disk(&self, directory: &Path, problem: Option<String>) {
         let space = system::disk_space(directory).map_or(Finding::Well, space);
+        self.metrics.backup_ms.store(0, Ordering::Relaxed);
         let well = || Finding::Well;
         let (at, certificates) = (Instant::now(), self.certificates());
         let disk = Finding::problem(problem);
@@ -117,6 +118,10 @@ impl Telemetry {
         // A sync without new commits costs nothing, and fails for ever once the log has failed.
         let failure = db.sync().err().filter(|_| !db.has_moved());
         let log = Finding::problem(failure.map(|error| error.to_string()));
+        // Each backup moves a hold to its moment.
+        let backups = db.holds().into_iter().filter(|hold| hold.name.starts_with("backup."));
+        let newest = backups.map(|hold| hold.from.wall_ms()).max().unwrap_or(0);
+        self.metrics.backup_ms.store(newest, Ordering::Relaxed);
         let stats = db.stats();
         let disk = Finding::problem(problem.or(stats.damage).or(stats.background_error));
         let space = system::disk_space(db.path()).map_or(Finding::Well, space);

@@ -199,7 +199,6 @@ pub(crate) fn headline(cluster: &ClusterStatus) -> String {
     let nodes = count(cluster.members.len() as u64, "node");
     match (cluster.node, cluster.leader, cluster.can_lose) {
         (0, ..) => "no cluster".to_string(),
-        (node, ..) if cluster.members.is_empty() => format!("node {node} knows no others"),
         (_, 0, _) => format!("{nodes}, and none leads: commits wait"),
         (_, leader, 0) => format!("{nodes}, node {leader} leads; none can be lost now"),
         (_, leader, can_lose) => {

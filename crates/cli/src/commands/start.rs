@@ -174,6 +174,10 @@ impl From<ProcessError> for Failure {
     fn from(error: ProcessError) -> Failure {
         match error {
             ProcessError::Database(error) => error.into(),
+            ProcessError::Node(error) => match error.into_storage() {
+                Ok(error) => holm::Error::from(error).into(),
+                Err(other) => Failure::new(other.to_string()),
+            },
             other => Failure::new(other.to_string()),
         }
     }

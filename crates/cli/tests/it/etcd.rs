@@ -110,3 +110,27 @@ fn with_several_shards_no_node_keeps_the_others_from_writing() {
     });
     assert!(all().all(|count| count > PUTS / 15), "{counts:?}");
 }
+
+/// Revisions that only the lost nodes had were given a second time.
+#[test]
+fn after_a_recovery_no_revision_is_given_again() {
+    let bed = Bed::new();
+    let [first, second, mut third] = three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
+    let url = third.log_to("etcd")["address"].as_str().unwrap().to_string();
+    let address = url.strip_prefix("http://").unwrap();
+    let put = || {
+        wait_for(|| {
+            let done = post(address, "kv/put", &json!({"key": "YQ==", "value": "MQ=="}));
+            let revision = done["header"]["revision"].as_str().map(|it| it.parse::<i64>().unwrap());
+            revision.ok_or(done)
+        })
+    };
+    let before = put();
+    drop((first, second));
+    bed.ok(&["--db", &third.url(), "cluster", "recover", "plan"]);
+    bed.ok(&["--db", &third.url(), "cluster", "recover", "apply"]);
+    let after = put();
+    assert!(after > before + 1_000_000_000 && put() > after, "{before}, then {after}");
+    let old = post(address, "kv/range", &json!({"key": "YQ==", "revision": before}));
+    assert!(old["message"].as_str().unwrap().contains("compacted"), "{old}");
+}

@@ -30,6 +30,7 @@ fn neither_a_voter_nor_a_learner_is_ready_without_a_majority() {
     drop(nodes);
     for node in &left {
         until_ready(node, false);
+        assert!(!node.page("/metrics").1.contains("\nholm_shards_stopped 0\n"));
         let said = bed.holm(&["--db", &node.url(), "status"], b"");
         let text = String::from_utf8_lossy(&said.out);
         assert!(said.code == 1 && text.contains("none leads"), "{said:?}");
@@ -59,9 +60,38 @@ fn a_follower_checks_its_own_files_and_has_its_own_status() {
     assert!(text.contains("n3/tables") && !text.contains("holm repair"), "{text}");
 }
 
+/// It never caught up, and counted as a copy.
+#[test]
+fn a_node_from_an_old_copy_of_its_directory_gets_its_data_anew() {
+    let bed = Bed::new();
+    let mut nodes = three(&bed);
+    let (url, address) = (nodes[0].url(), nodes[2].address.clone());
+    let twice = bed
+        .holm(&["--db", "n3", "start", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"], b"");
+    assert!(twice.code == 3 && twice.err.contains("node 3, pid "), "{twice:?}");
+    // Only a leader that has had the acknowledgements can tell, and leaders may change.
+    let numbers = wait_for(|| {
+        for command in ["rm -rf old; cp -a n3 old", "rm -rf n3; mv old n3"] {
+            bed.ok(&["--db", &url, "put", "a", "1"]);
+            lead(&bed, &nodes[0], "1");
+            until(&bed, &nodes[0], |it| can_lose(1)(it) && it["members"][2]["behind"] == 0);
+            nodes[2].signal("-TERM");
+            nodes[2].wait();
+            assert!(bed.sh(command).status.success());
+            nodes[2] = node(&bed, "n3", &["--listen", &address]);
+        }
+        let status =
+            until(&bed, &nodes[0], |it| can_lose(1)(it) && it["members"][2]["behind"] == 0);
+        let numbers = status["members"].as_array().unwrap().iter().map(|it| it["node"].as_u64());
+        let numbers: Vec<_> = numbers.flatten().collect();
+        if numbers.contains(&3) { Err(status) } else { Ok(numbers) }
+    });
+    assert_eq!(numbers[..2], [1, 2]);
+}
+
 /// It took all others for lost, and advised a recovery.
 #[test]
-fn a_node_that_was_removed_while_it_ran_says_so() {
+fn a_node_that_was_removed_while_it_ran_stops() {
     let bed = Bed::new();
     let mut nodes = five(&bed);
     let url = nodes[0].url();
@@ -69,11 +99,9 @@ fn a_node_that_was_removed_while_it_ran_says_so() {
     bed.ok(&["--db", &url, "cluster", "drain", "5"]);
     until(&bed, &nodes[0], |status| status["members"][4]["is_drained"] == true);
     bed.ok(&["--db", &url, "cluster", "remove", "3"]);
-    let said = nodes[2].log_to("removed");
+    let said = nodes[2].log_to("replica_failed");
     assert!(said["what"].as_str().unwrap().contains("node 3 was removed"), "{said}");
-    let status = until(&bed, &nodes[2], |status| status["members"] == Value::Array(vec![]));
-    assert!(status["advice"][0].as_str().unwrap().contains("Ask another node"), "{status}");
-    until_ready(&nodes[2], false);
+    assert_eq!(nodes[2].wait(), 1);
 }
 
 /// Each leader moved its shards to its own number, for ever, and the first shard kept five voters.
@@ -89,11 +117,7 @@ fn the_highest_number_of_copies_counts_until_no_node_asks_for_it() {
         nodes[4] = node(&bed, "n5", &["--listen", &address, "--replicas", copies]);
         let is_whole = |status: &Value| can_lose(count as u64 / 2)(status);
         let status = until(&bed, &nodes[0], |status| voters(status) == count && is_whole(status));
-        assert_eq!(
-            status.to_string().contains("--replicas is 5 at node 5"),
-            count == 5,
-            "{status}"
-        );
+        assert_eq!(status.to_string().contains("and 4; 5 at node 5"), count == 5, "{status}");
         wait_for(|| match shards(&bed, &nodes[0]) {
             all if all.len() == 2 && all.iter().all(|(.., on)| on.len() == count) => Ok(()),
             all => Err(format!("{all:?}").into()),

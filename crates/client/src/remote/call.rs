@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::LEADER;
+use protocol::local::until_deposed;
 use protocol::small::LedShards;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
@@ -13,7 +14,7 @@ use tracing::Instrument;
 use types::{Error, Result};
 
 use super::Remote;
-use super::failure::{Meaning, Next, Progress, meaning};
+use super::failure::{Meaning, Next, Progress, Whom, meaning};
 use super::greeting::silence;
 use super::nodes::Node;
 use crate::observe::Call;
@@ -91,7 +92,24 @@ impl Remote {
         limit: Duration,
         asked: impl Future<Output = std::result::Result<Response<A>, Status>>,
     ) -> std::result::Result<A, Meaning> {
-        match timeout(limit, asked).await {
+        // A server in this process knows sooner than any timeout that another node leads.
+        let deposed = async {
+            match self.options.local.as_ref().filter(|_| !self.nodes.is_first(node)) {
+                Some(local) => Box::pin(until_deposed(|| local.leads(&node.address))).await,
+                None => std::future::pending().await,
+            }
+        };
+        let answered = tokio::select! {
+            biased;
+            answered = timeout(limit, asked) => answered,
+            () = deposed => {
+                self.nodes.turn_to(Whom::Next, node);
+                let what = "it does not answer, and leads no more".to_string();
+                let address = node.address.clone();
+                return Err(Meaning::Silent(Error::Unreachable { address, what }));
+            }
+        };
+        match answered {
             Ok(Ok(answer)) => {
                 if let Some(leader) = answer.metadata().get(LEADER).and_then(|it| it.to_str().ok())
                 {

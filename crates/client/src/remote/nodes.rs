@@ -263,6 +263,11 @@ impl Nodes {
         Ok(Nodes { state: RwLock::new(state), options })
     }
 
+    /// Returns true for the first server of the URL: the one that may be in this process.
+    pub(crate) fn is_first(&self, node: &Node) -> bool {
+        self.state.read().unwrap_or_else(PoisonError::into_inner).all[0].address == node.address
+    }
+
     /// Returns the number of servers.
     pub(crate) fn len(&self) -> usize {
         self.state.read().unwrap_or_else(PoisonError::into_inner).all.len()

@@ -108,7 +108,7 @@ impl Driver {
         let weakest = self.weakest.get_or_insert_with(find).clone();
         let differences = self.node.differences();
         let differences = differences.map(|(shard, at)| (shard, at.map(|at| NodeId(at.0))));
-        let status = Status {
+        self.shared.set_status(Status {
             node,
             leader,
             term,
@@ -120,11 +120,6 @@ impl Driver {
             commit_rounds: self.node.commit_rounds(),
             disk_problem: self.disk_problem(),
             newest: self.newest,
-        };
-        if let Some(what) = status.removal().filter(|_| !self.was_removed) {
-            tracing::error!(event = "removed", what, "this node serves nothing any more");
-        }
-        self.was_removed = status.removal().is_some();
-        self.shared.set_status(status);
+        });
     }
 }

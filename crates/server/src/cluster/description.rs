@@ -16,11 +16,6 @@ pub(super) fn alone(address: &str) -> v1::MembersResponse {
 
 /// Describes a cluster from the view of one of its nodes.
 pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
-    if let Some(removal) = status.removal() {
-        // It would take all others for lost.
-        let advice = vec![format!("{removal}. Ask another node about the cluster")];
-        return v1::MembersResponse { node: status.node.0, advice, ..Default::default() };
-    }
     let leads = status.leader == Some(status.node);
     let is_there = |member: &MemberStatus| member.answers() || !leads && member.failure.is_none();
     let voters = status.members.iter().filter(|member| member.is_voter);
@@ -69,6 +64,9 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
                 ),
             ),
         }
+    }
+    if let Some(stopped) = weakest.map(|weakest| weakest.stopped).filter(|stopped| *stopped > 1) {
+        advice.insert(1, format!("{stopped} shards do not answer in all"));
     }
     advice.extend(status.differences.iter().map(|(shard, node)| match node {
         Some(node) if *shard == node::DAMAGED => format!(
@@ -205,7 +203,8 @@ mod tests {
     fn no_advice_is_about_a_node_that_has_left_or_waits_for_one_that_is_drained() {
         let said = |missing: &[u64], has_majority| {
             let missing = missing.iter().copied().map(NodeId).collect();
-            let weakest = Some(Weakest { shard: 7, can_lose: 0, has_majority, missing });
+            let weakest =
+                Some(Weakest { shard: 7, can_lose: 0, has_majority, missing, stopped: 0 });
             describe(&NodeStatus { weakest, ..status(&[0; 3], &[true; 3]) }).advice.concat()
         };
         assert!(said(&[5], true).starts_with("shard 7 lacks a copy"));

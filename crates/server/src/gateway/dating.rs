@@ -71,8 +71,8 @@ impl Gateway {
         match &nearest.at {
             At::Here(led) => led.reach(now, &self.node).await,
             At::There(leader) => {
-                let closed = leader.close(CloseRequest { shard, epoch, ts: now.raw() }).await;
-                closed.map(drop).map_err(|_| not_now())
+                let closed = leader.close(CloseRequest { shard, epoch, ts: now.raw() });
+                self.await_leader(leader, closed).await.map(drop).map_err(|_| not_now())
             }
             At::Nowhere => Err(not_now()),
         }

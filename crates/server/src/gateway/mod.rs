@@ -305,6 +305,21 @@ impl Gateway {
         self.map.other_leaders().to_vec()
     }
 
+    /// Returns true if the other node at an address leads a shard.
+    pub(crate) fn is_led_at(&self, address: &str) -> bool {
+        self.map.other_leaders().iter().any(|leader| leader.address() == address)
+    }
+
+    /// Waits for the answer of another node, until that leads no shard any more.
+    async fn await_leader<A>(
+        &self,
+        leader: &Leader,
+        answer: impl Future<Output = Answered<A>>,
+    ) -> Answered<A> {
+        let leads = |at: &str| self.host.gateway().is_none_or(|now| now.is_led_at(at));
+        leader.while_leading(leads, answer).await?
+    }
+
     /// Has a shard answer a call, here or at the node that leads it.
     async fn ask<M: Asked>(
         &self,
@@ -328,7 +343,7 @@ impl Gateway {
         match &shard.at {
             At::Here(led) => self.answer(led, head, message).await,
             At::There(leader) if !head.was_forwarded() => {
-                let answered = M::there(leader, head, message).await;
+                let answered = self.await_leader(leader, M::there(leader, head, message)).await;
                 let mut answer = answered.map_err(|it| leader.explain_for(shard.place, &it))?;
                 shard.tell_leader(&mut answer);
                 Ok(answer)

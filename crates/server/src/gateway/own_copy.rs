@@ -97,7 +97,8 @@ impl Gateway {
         }
         let At::There(leader) = &shard.at else { return None };
         let asked = CloseRequest { shard: place.shard, epoch: place.epoch, ts: ts.raw() };
-        let CloseResponse { entry, ts: closed } = leader.close(asked).await.ok()?;
+        let CloseResponse { entry, ts: closed } =
+            self.await_leader(leader, leader.close(asked)).await.ok()?;
         let closed = Some((entry, Timestamp::from_raw(closed)));
         if let Some(rows) = self.ask_copy(place, ranges.clone(), ts, closed).await {
             return Some(rows);

@@ -90,6 +90,15 @@ fn process(page: &mut Page, shown: &Shown<'_>) {
     page.gauge("holm_disk_free_bytes", "Free space of the disk.").is(shown.status.disk_free_bytes);
     page.gauge("holm_disk_problem", "1 if a file is damaged, or writes in the background fail.")
         .is(u8::from(shown.metrics.has_disk_problem.load(Ordering::Relaxed)));
+    page.gauge("holm_shards_stopped", "Shards without a majority, as far as this node knows.")
+        .is(shown.metrics.stopped_shards.load(Ordering::Relaxed));
+    let what =
+        "The moment of the newest backup since 1970; 0 if there is none, or another node leads.";
+    page.gauge("holm_backup_newest_seconds", what).is(shown
+        .metrics
+        .backup_ms
+        .load(Ordering::Relaxed)
+        / 1000);
     if let Some(left) = shown.certificates_left {
         let what = "Time until the first certificate ends.";
         page.gauge("holm_process_certificates_left_seconds", what).is(left.as_secs());

@@ -197,6 +197,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         };
         let node = Arc::new(run_blocking(start).await??);
         tracing::info!(event = "node_started", node = node.id().0, address = node.address());
+        node.tell_settings(&self.config.of_cluster());
         self.look_after_users(&node).await?;
         let taking = node.clone();
         let take: TakeNode = Arc::new(move |link| taking.take(link));
@@ -393,7 +394,11 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             move || {
                 let host = host.upgrade()?;
                 let (route, node) = (route.upgrade()?, node.upgrade()?);
-                observer.metrics.set_commit_rounds(node.status().commit_rounds);
+                let status = node.status();
+                observer.metrics.set_commit_rounds(status.commit_rounds);
+                let stopped = status.weakest.map_or(0, |weakest| weakest.stopped as u64);
+                let stopped = stopped.max(status.leader.is_none().into());
+                observer.metrics.stopped_shards.store(stopped, Ordering::Relaxed);
                 Some(match route.service() {
                     Some(service) => (service.db.stats(), service.report()),
                     None => follower::report(&host, &route, &node),

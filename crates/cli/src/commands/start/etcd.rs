@@ -114,7 +114,7 @@ async fn attempt(
     let member = Member {
         id,
         name: format!("holm-{id}"),
-        peer: url.replacen("holm://", "http://", 1),
+        peer: etcd::url(url.trim_start_matches("holm://"), certs.is_some()),
         client: etcd::url(client, certs.is_some()),
     };
     info!(event = "etcd", address = member.client, "clients of etcd can connect");
@@ -130,7 +130,9 @@ async fn attempt(
     });
     let limits = etcd::Limits { connections: server::more_connections_max() };
     let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
+    let recovered = calls.clone();
     let server = etcd::Server {
+        recovery: Arc::new(move || recovered.last_recovery()),
         admin,
         node: Arc::new(move || own.node()),
         has_shards: Arc::new(move || shards.has_shards()),
