@@ -83,10 +83,6 @@ struct Unfinished {
     behind: Option<String>,
 }
 
-fn is_too_old<T>(answer: &holm_client::Result<T>) -> bool {
-    matches!(answer, Err(holm_client::Error::TooOld { .. }))
-}
-
 /// Returns the name of the note of an unfinished set.
 fn note_of(set: &Set) -> String {
     format!("{UNFINISHED}/{}.json", set.id)
@@ -104,13 +100,13 @@ impl Backups {
         let full = sets.iter().rfind(|set| set.kind == Kind::Full).map_or(0, Set::bytes);
         let wants_full = options.is_full || is_worth_full(full, changed_bytes(&sets));
         let since = self.since(db, &sets).await?.filter(|_| !wants_full);
-        let has_forgotten = |saved: &Result<(Set, bool)>| {
+        let is_too_old = |saved: &Result<(Set, bool)>| {
             matches!(saved, Err(Error::Database(holm_client::Error::TooOld { .. })))
         };
         let saved = self.save_since(db, since, options).await;
         let (set, has_gone_on) = match saved {
             // The database has forgotten what was deleted since then.
-            saved if since.is_some() && has_forgotten(&saved) => {
+            saved if since.is_some() && is_too_old(&saved) => {
                 self.save_since(db, None, options).await?
             }
             saved => saved?,
@@ -120,7 +116,7 @@ impl Backups {
         }
         // That one is as old as its beginning.
         match self.save_since(db, Some(set.through), options).await {
-            saved if has_forgotten(&saved) => Ok(set),
+            saved if is_too_old(&saved) => Ok(set),
             saved => Ok(saved?.0),
         }
     }
@@ -172,9 +168,14 @@ impl Backups {
             // What is kept can only be too old if this copy never had it. Or an empty shard has
             // replaced a lost one: unlike a copy, that has no rows of the time, either.
             let nothing = KeyRange::point(&Bytes::new());
-            if is_too_old(&db.watch(space, nothing.clone(), WatchFrom::After(last)).await) {
+            let watch = db.watch(space, nothing.clone(), WatchFrom::After(last)).await;
+            if matches!(watch, Err(holm_client::Error::TooOld { .. })) {
                 let rows = async { db.at(last).await?.scan(space, nothing).collect().await };
-                is_copy |= !is_too_old(&rows.await);
+                match rows.await {
+                    Ok(_) => is_copy = true,
+                    Err(holm_client::Error::TooOld { .. }) => {}
+                    Err(error) => return Err(error.into()),
+                }
             }
         }
         if is_copy {

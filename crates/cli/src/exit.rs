@@ -11,6 +11,7 @@
 //! | 5 | a newer version of the program wrote the database |
 //! | 6 | the disk is full |
 //! | 7 | no server can be reached |
+//! | 8 | the node is no member of its cluster any more |
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -35,6 +36,7 @@ pub(crate) enum Code {
     NewerFormat = 5,
     DiskFull = 6,
     NotConnected = 7,
+    Left = 8,
 }
 
 /// Why a command failed.

@@ -75,7 +75,7 @@ const NO_MEMBER: u64 = u64::MAX;
 pub(crate) const FIRST_TERM: Term = Term(1);
 
 /// The position at which a group begins that was split off.
-const FIRST_POSITION: Position = Position { term: FIRST_TERM, index: LogIndex(1) };
+pub(crate) const FIRST_POSITION: Position = Position { term: FIRST_TERM, index: LogIndex(1) };
 
 /// What a node keeps of a group.
 pub(crate) enum Kept {

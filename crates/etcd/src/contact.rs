@@ -31,8 +31,8 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// waits as long.
 const LOST_AFTER: Duration = Duration::from_secs(4);
 
-/// A read that takes so long has waited for a leader that went silent, and so have the renewals.
-const SLOW_AFTER: Duration = Duration::from_millis(750);
+/// A read that takes so long has waited, as for a leader that went silent, and so have renewals.
+const SLOW_AFTER: Duration = Duration::from_millis(500);
 
 /// What a successful read has shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,6 +49,7 @@ pub(crate) async fn probe(store: Store, feed: Feed) -> Option<Renewals> {
     let now = store.db.snapshot().await.ok()?;
     let head = store.head(&now).await.ok()?;
     feed.notice(head);
+    store.doubt_recovery(head);
     let has_leases = matches!(timeout(LOST_AFTER / 2, store.lease(&now, 0)).await, Ok(Ok(_)));
     Some(if has_leases && !head.is_as_imported() { Renewals::Here } else { Renewals::NotHere })
 }
@@ -59,6 +60,8 @@ pub(crate) struct Period {
     pub(crate) since: Instant,
     /// The start of the last successful read.
     pub(crate) until: Instant,
+    /// The time of all slow reads so far, also in earlier periods.
+    pub(crate) stalled: Duration,
 }
 
 /// The contact of this node. Clones share it.
@@ -76,7 +79,7 @@ impl Contact {
         F: Future<Output = Option<Renewals>> + Send + 'static,
     {
         let now = Instant::now();
-        let period = watch::Sender::new(Period { since: now, until: now });
+        let period = watch::Sender::new(Period { since: now, until: now, stalled: Duration::ZERO });
         let contact = Contact { period, is_lost: watch::Sender::new(false) };
         tokio::spawn(contact.clone().follow(read));
         contact
@@ -84,6 +87,7 @@ impl Contact {
 
     async fn follow<F: Future<Output = Option<Renewals>>>(self, mut read: impl FnMut() -> F) {
         let (mut since, mut before) = (Instant::now(), Renewals::Here);
+        let mut stalled = Duration::ZERO;
         loop {
             let deadline = Instant::now() + LOST_AFTER;
             let mut success = std::pin::pin!(async {
@@ -105,12 +109,13 @@ impl Contact {
                 }
             };
             // Also true after the process was frozen.
-            let is_late = Instant::now() >= deadline || until.elapsed() >= SLOW_AFTER;
+            let is_late = Instant::now() >= deadline;
+            stalled += Some(until.elapsed()).filter(|took| *took >= SLOW_AFTER).unwrap_or_default();
             if is_late || [before, renewals].contains(&Renewals::NotHere) {
                 since = Instant::now();
             }
             before = renewals;
-            self.period.send_replace(Period { since, until });
+            self.period.send_replace(Period { since, until, stalled });
         }
     }
 

@@ -6,7 +6,8 @@
 //! not agree, a lease never ends early, and after a restart each one has its whole time again.
 //!
 //! The same holds after a time without a leader, in which no lease could be renewed: a lease is
-//! over only if its whole time lies in one period of [contact](crate::contact).
+//! over only if its whole time lies in one period of [contact](crate::contact). Nor does the
+//! time count in which a read has waited for a leader.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -42,6 +43,8 @@ fn time_of(lease: Lease) -> Duration {
 #[derive(Clone, Default)]
 pub(crate) struct Leases {
     known: Arc<Mutex<HashMap<i64, Known>>>,
+    /// [`Period::stalled`], as far as the leases were extended by it.
+    stalled: Arc<Mutex<Duration>>,
 }
 
 impl Leases {
@@ -114,8 +117,12 @@ impl Leases {
     /// Returns the leases whose whole time has passed in this period.
     fn due(&self, period: Period) -> Vec<(i64, Lease)> {
         let mut due = Vec::new();
+        let mut counted = self.stalled.lock().unwrap_or_else(PoisonError::into_inner);
+        let stalled = period.stalled - std::mem::replace(&mut *counted, period.stalled);
+        let now = Instant::now();
         for (id, known) in self.lock().iter_mut() {
-            known.until = known.until.max(period.since + time_of(known.lease));
+            let time = time_of(known.lease);
+            known.until = (known.until + stalled).min(now + time).max(period.since + time);
             if known.until <= period.until {
                 due.push((*id, known.lease));
             }
@@ -182,7 +189,7 @@ mod tests {
 
     /// Leases ended while their renewals waited for a frozen leader.
     #[tokio::test(start_paused = true)]
-    async fn a_lease_has_its_whole_time_again_after_a_read_has_waited() {
+    async fn the_time_does_not_count_in_which_a_read_has_waited() {
         let (start, leases) = (Instant::now(), Leases::default());
         leases.set(1, Some(Lease::new(10)));
         let read = move || async move {
@@ -193,7 +200,7 @@ mod tests {
         };
         let mut period = Contact::start(read).period();
         period.wait_for(|period| !leases.due(*period).is_empty()).await.unwrap();
-        assert_eq!(start.elapsed().as_secs(), 20);
+        assert_eq!(start.elapsed().as_secs(), 12);
     }
 
     /// An imported lease could end a moment after the first write, although it had just been

@@ -41,39 +41,50 @@ impl Store {
     /// Has the revision jump if the cluster was recovered, unless another server has done that.
     /// Reads nothing otherwise.
     pub(crate) async fn follow_recovery(&self) -> Result<()> {
+        self.note_recovery(true).await
+    }
+
+    /// The same, but only records the recovery unless the keyspaces `are_older`. Their rows do not
+    /// tell: an empty shard may have replaced them.
+    pub(crate) async fn note_recovery(&self, are_older: bool) -> Result<()> {
         let Some(Recoveries { last, seen }) = self.recoveries.as_deref() else { return Ok(()) };
         let plan = last();
         if plan != 0 && plan != seen.load(Ordering::Relaxed) {
-            while !Box::pin(self.jump(plan as i64)).await? {}
+            while !Box::pin(self.write_recovery(plan as i64, are_older)).await? {}
             seen.store(plan, Ordering::Relaxed);
         }
         Ok(())
     }
 
+    /// Takes a head that was just read. An operator may have put an old one back.
+    pub(crate) fn doubt_recovery(&self, head: Head) {
+        let Some(Recoveries { seen, .. }) = self.recoveries.as_deref() else { return };
+        if !head.follows(seen.load(Ordering::Relaxed) as i64) {
+            seen.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Returns false if the head has changed meanwhile.
-    async fn jump(&self, plan: i64) -> Result<bool> {
+    async fn write_recovery(&self, plan: i64, jumps: bool) -> Result<bool> {
         let (now, key) = (self.db.snapshot().await?, typed::encode(&HEAD));
         let bytes = now.get(&self.revisions, &key).await?;
         let before: Head = bytes.as_deref().map_or(Ok(Head::default()), read)?;
-        if [before.recovery, before.recovery_before].contains(&plan) {
+        if before.follows(plan) {
             return Ok(true);
         }
         let mut head = Head { recovery: plan, recovery_before: before.recovery, ..before };
         let mut batch = Batch::new().check(&self.revisions, &key, bytes.as_deref());
-        // The shard with the head may have been replaced by an empty one.
-        let is_used = before.revision > Head::default().revision
-            || now.scan(&self.rows, ..).limit(1).try_next().await?.is_some();
-        if is_used {
+        if jumps {
             // The microseconds since 1970 are above any revision, also after earlier jumps.
             let last =
                 (before.revision + LEFT_OUT_MIN).max(now.timestamp().wall_ms() as i64 * 1000);
-            let replaced = before.replaced + 1;
-            head = Head { revision: last, compacted: last, restored: last, replaced, ..head };
+            // Nor is the count of histories known, if the head was lost.
+            head = Head { revision: last, compacted: last, restored: last, replaced: last, ..head };
             let row = write(&Revisions { last, deleted: Vec::new() })?;
             batch = batch.put(&self.revisions, typed::encode(&(last as u64)), row);
         }
         let done = self.db.execute(batch.put(&self.revisions, &key, write(&head)?)).await?;
-        if done.is_committed() && is_used {
+        if done.is_committed() && jumps {
             let what = "the cluster was recovered: earlier revisions count as compacted";
             warn!(
                 event = "etcd_revision_jumps",
@@ -83,6 +94,12 @@ impl Store {
             );
         }
         Ok(done.is_committed())
+    }
+}
+
+impl Head {
+    fn follows(self, plan: i64) -> bool {
+        [self.recovery, self.recovery_before].contains(&plan)
     }
 }
 
@@ -104,6 +121,7 @@ mod tests {
         let last = plan.clone();
         let mut store = Store::open(db).await.unwrap();
         store.recoveries = Some(Recoveries::new(Arc::new(move || last.load(Ordering::Relaxed))));
+        store.note_recovery(false).await.unwrap();
         let writer = Writer::start(store.clone());
         let put_after = async |recovery| {
             plan.store(recovery, Ordering::Relaxed);
@@ -114,12 +132,16 @@ mod tests {
             assert_eq!(store.record(&now, b"a").await.unwrap().unwrap().modified, head.revision);
             head
         };
-        assert_eq!(put_after(5).await.revision, 2, "there was nothing to lose");
+        assert_eq!(put_after(5).await.revision, 2, "the keyspaces are newer");
         let head = put_after(u64::MAX).await;
         assert!(head.revision > LEFT_OUT_MIN && head.revision < 1 << 53, "{head:?}");
-        assert_eq!((head.first_event(), head.replaced), (head.revision, 1));
+        assert!(head.first_event() == head.revision && head.replaced > 0, "{head:?}");
         // Not all nodes accept a plan at the same moment.
         assert_eq!(put_after(5).await.revision, head.revision + 1);
         assert_eq!(put_after(u64::MAX).await.revision, head.revision + 2);
+        // The head is lost with its shard, or an old one is imported.
+        store.db.delete(&store.revisions, typed::encode(&HEAD)).await.unwrap();
+        store.doubt_recovery(Head::default());
+        assert!(put_after(u64::MAX).await.revision > LEFT_OUT_MIN);
     }
 }

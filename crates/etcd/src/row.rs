@@ -53,7 +53,7 @@ pub(crate) struct Head {
     /// The revision at which the rows were found without their past; zero if they never were.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) restored: i64,
-    /// How often an import or a recovery has replaced the history, whatever its revisions.
+    /// Rises when an import or a recovery replaces the history, whatever its revisions.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) replaced: i64,
     /// The last two recoveries of the cluster after which the revision has jumped. Two, because

@@ -76,9 +76,10 @@ pub(crate) struct Parts {
 impl Api {
     /// Opens the keyspaces, and begins to follow them.
     pub(crate) async fn open(db: Database, member: Member, server: Option<Server>) -> Result<Api> {
+        let is_older = db.find_keyspace("etcd").await?.is_some();
         let mut store = Store::open(db).await?;
         store.recoveries = server.as_ref().map(|server| Recoveries::new(server.recovery.clone()));
-        store.follow_recovery().await?;
+        store.note_recovery(is_older).await?;
         store.join(&member).await?;
         let writer = match &server {
             Some(server) => Writer::start_in_line(store.clone(), server.has_shards.clone()),

@@ -41,6 +41,9 @@ pub enum Error {
     /// The cluster refuses this node, or a change that was requested.
     #[error("{0}")]
     Refused(String),
+    /// The cluster has removed this node, or was recovered without it.
+    #[error("{0}")]
+    Left(String),
     /// The leadership changes, or has changed. The same request may succeed in a moment.
     #[error("{0}: ask again")]
     Unsettled(String),
@@ -69,6 +72,11 @@ impl Error {
                         | cluster::Error::Storage(storage::Error::Damaged { .. })
                 )
         )
+    }
+
+    /// Returns true if the node is no member of its cluster any more.
+    pub fn has_left(&self) -> bool {
+        matches!(self, Error::Left(_))
     }
 
     /// Returns the error of the disk, if it is one.

@@ -207,7 +207,8 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
         };
         // It has to stop: it would hand calls on by an outdated map, and several such nodes would
         // be a majority of the members that they know.
-        return Some(Frame::GivenUp(what));
+        let is_final = is_given_up || !status.is_changing;
+        return Some(if is_final { Frame::GivenUp(what) } else { Frame::Refused(what) });
     }
     if let Some(from) = hello.from
         && recovery.is_some_and(|recovery| recovery.lost.contains(&from))

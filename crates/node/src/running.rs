@@ -111,7 +111,7 @@ pub enum Cause {
     Failure,
     /// Its data is damaged. It can join anew.
     Damage,
-    /// The cluster was recovered without it. An operator has to decide about its data.
+    /// The cluster has removed it, or was recovered without it. An operator decides about its data.
     GivenUp,
 }
 

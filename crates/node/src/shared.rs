@@ -91,6 +91,7 @@ impl Shared {
                 version: 0,
                 highest: NodeId(0),
                 members: Vec::new(),
+                is_changing: false,
                 weakest: None,
                 differences: Vec::new(),
                 commit_rounds: [0; 2],

@@ -21,6 +21,8 @@ pub struct Status {
     pub highest: NodeId,
     /// All nodes, by number.
     pub members: Vec<MemberStatus>,
+    /// True until the last change of the members is applied here: it may still be undone.
+    pub is_changing: bool,
     /// The shard that can lose the fewest nodes; `None` if there is one shard.
     pub weakest: Option<Weakest>,
     /// Shards whose copies differ, and the node with the wrong one, if it is known. Only the leader

@@ -174,6 +174,9 @@ impl From<ProcessError> for Failure {
     fn from(error: ProcessError) -> Failure {
         match error {
             ProcessError::Database(error) => error.into(),
+            ProcessError::Node(error) if error.has_left() => {
+                Failure::with_code(crate::exit::Code::Left, error.to_string())
+            }
             ProcessError::Node(error) => match error.into_storage() {
                 Ok(error) => holm::Error::from(error).into(),
                 Err(other) => Failure::new(other.to_string()),

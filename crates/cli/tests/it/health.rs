@@ -101,7 +101,7 @@ fn a_node_that_was_removed_while_it_ran_stops() {
     bed.ok(&["--db", &url, "cluster", "remove", "3"]);
     let said = nodes[2].log_to("replica_failed");
     assert!(said["what"].as_str().unwrap().contains("node 3 was removed"), "{said}");
-    assert_eq!(nodes[2].wait(), 1);
+    assert_eq!(nodes[2].wait(), 8);
 }
 
 /// Each leader moved its shards to its own number, for ever, and the first shard kept five voters.

@@ -83,7 +83,7 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     for old in [start(1), start(2)] {
         let said = old.wait_with_output().unwrap();
         let log = String::from_utf8(said.stderr).unwrap();
-        assert!(said.status.code() == Some(1) && log.contains("was given up"), "{log}");
+        assert!(said.status.code() == Some(8) && log.contains("was given up"), "{log}");
     }
     let _new = ["n4", "n5"].map(|name| node(&bed, name, &["--join", &nodes[0].address]));
     let whole = until(&bed, &nodes[0], can_lose(1));

@@ -34,6 +34,7 @@ use raft::{Body, Message, Other, ReplicaId, Role, Ticks};
 
 use super::Replica;
 use crate::node::Output;
+use crate::state::FIRST_POSITION;
 
 /// A write is slow once it has been overtaken for this part of an election timeout.
 const SLOW_PART: u64 = 4;
@@ -49,7 +50,10 @@ impl Replica {
     /// tells only of acknowledged ones, and its leader never sends those again.
     pub(super) fn has_forgotten(&self, message: &raft::Message) -> bool {
         let raft::Body::Heartbeat { commit, .. } = message.body else { return false };
-        message.to == self.id && message.term >= self.raft.term() && commit > self.raft.last().index
+        // The beginning of a group is acknowledged before the split that made it is known to be
+        // committed here. After a crash it is applied again.
+        let last = self.raft.last().index.max(FIRST_POSITION.index);
+        message.to == self.id && message.term >= self.raft.term() && commit > last
     }
 
     /// Hands the leadership on, if this disk is full.

@@ -115,6 +115,7 @@ impl Driver {
             version,
             highest,
             members,
+            is_changing: self.replica().config() != config,
             weakest,
             differences: differences.collect(),
             commit_rounds: self.node.commit_rounds(),

@@ -174,6 +174,7 @@ mod tests {
             version: 2,
             highest: NodeId(9),
             members: silent.iter().zip(votes).enumerate().map(member).collect(),
+            is_changing: false,
             weakest: None,
             differences: Vec::new(),
         }

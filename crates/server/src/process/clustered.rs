@@ -147,7 +147,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                     continue;
                 }
                 // Its data may have commits that the cluster has lost.
-                Cause::GivenUp => return Err(node::Error::Refused(what).into()),
+                Cause::GivenUp => return Err(node::Error::Left(what).into()),
                 Cause::Damage => {}
             }
             let mut seeds = self.config.join.clone();
