@@ -110,10 +110,11 @@ impl From<&Version> for Shape {
     }
 }
 
-/// The plans in progress.
+/// The plans in progress, and the tables that no plan may take because they are damaged.
 #[derive(Debug, Clone, Default)]
 pub struct InProgress {
     plans: Vec<Span>,
+    damaged: BTreeSet<u64>,
 }
 
 /// The levels, keys and tables that a plan in progress reserves.
@@ -158,9 +159,20 @@ impl InProgress {
         self.plans.len()
     }
 
-    /// Returns true if a table is an input of a plan in progress.
+    /// Keeps plans from taking a table.
+    pub(crate) fn add_damage(&mut self, number: u64) {
+        self.damaged.insert(number);
+    }
+
+    /// Lets them take all such tables again.
+    pub(crate) fn forget_damage(&mut self) {
+        self.damaged.clear();
+    }
+
+    /// Returns true if a table is an input of a plan in progress, or damaged.
     pub fn has(&self, number: u64) -> bool {
-        self.plans.iter().any(|span| span.tables.contains(&number))
+        self.damaged.contains(&number)
+            || self.plans.iter().any(|span| span.tables.contains(&number))
     }
 
     /// Returns true if a plan conflicts with none in progress.

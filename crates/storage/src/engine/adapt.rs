@@ -23,6 +23,7 @@ impl Engine {
     /// Divides the memory of the caches between hot rows and blocks, by the hits and misses since
     /// the last call. May be called as often as wanted.
     pub fn follow_reads(&self) {
+        self.tables.account_pinned();
         if self.memory.has_row_cache {
             let mut balance = lock(&self.balance);
             let blocks = self.tables.blocks.stats();

@@ -15,9 +15,9 @@
 //! there.
 //!
 //! # What the caller promises
-//! When the tables are added, no memtable contains a key of theirs, and no commit comes between the
-//! caller's check and the addition: newer versions of a key must not lie below older ones. Versions
-//! and tombstones of their keys in existing tables are always below the added tables.
+//! When the tables are added, all earlier commits are in tables, too: newer versions of a key must
+//! not lie below older ones, and a checkpoint takes nothing but tables. Versions and tombstones of
+//! their keys in existing tables are always below the added tables.
 
 use std::sync::Arc;
 

@@ -87,8 +87,9 @@ fn write_checkpoint(
     let (tables, wal) = (target.join(TABLES_FOLDER), target.join(WAL_FOLDER));
     for file in state.files() {
         let to = tables.join(file.name());
+        // First, because a copy that fails leaves a part.
+        made.push(to.clone());
         link_or_copy(&**disk, &source.join(file.name()), &to)?;
-        made.push(to);
     }
     disk.sync_dir(&tables).map_err(Error::io(&tables, "sync"))?;
     made.push(wal.join(wal::segment_name(1)));

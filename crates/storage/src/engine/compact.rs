@@ -12,25 +12,34 @@
 //! that every reader sees.
 
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 
-use base::KeyspaceId;
+use base::{KeyspaceId, Timestamp};
 
 use super::Engine;
-use crate::Result;
-use crate::compaction::{self, Choice, Failed, InProgress, Plan, Progress, READERS_PERCENT, Shape};
+use crate::compaction::{
+    self, Choice, END_OF_TIME_MS, Failed, InProgress, Plan, Progress, READERS_PERCENT, Shape,
+};
 use crate::directory::{FileId, FileKind};
 use crate::manifest::{Edit, TableMeta};
 use crate::sync::{Ordering, lock, wait};
 use crate::version::{LEVELS, LiveTable, Opened, Style, TreeId};
+use crate::{Error, Result};
 
 /// How many times its own bytes the compaction of a table usually reads.
 const BENEATH: u64 = 2;
+
+/// How long compactions leave a damaged table out, in milliseconds. The most urgent one would fail
+/// again and again otherwise, and no other would run.
+const DAMAGE_PAUSE_MS: u64 = 10 * 60 * 1000;
 
 /// The running compactions.
 #[derive(Default)]
 pub(super) struct Compactions {
     in_progress: InProgress,
+    /// When damage was last met, in milliseconds of the wall clock.
+    damage_ms: u64,
 }
 
 impl Compactions {
@@ -51,6 +60,11 @@ pub enum Compacted {
     Stopped,
 }
 
+/// Returns an edit that also gives up the past before a watermark, after a restart as well.
+fn giving_up(watermark: Timestamp, edit: Edit) -> Edit {
+    Edit { gc_watermark: Some(watermark), last_ts: Some(watermark), ..edit }
+}
+
 /// Guard: no compaction runs while this lives.
 pub(super) struct HeldCompactions<'e>(&'e Engine);
 
@@ -66,7 +80,8 @@ impl Engine {
     /// compaction.
     ///
     /// # Errors
-    /// `Damaged` if a table is corrupt, `DiskFull`, the system's errors: nothing has changed.
+    /// `Damaged` if a table is corrupt, which later calls leave out for a while; `DiskFull`, the
+    /// system's errors: nothing has changed.
     pub fn compact_next(
         &self,
         now_ms: u64,
@@ -87,6 +102,10 @@ impl Engine {
             }
             let version = self.version();
             let shape = Shape::from(&*version);
+            // So a compaction by hand, at the end of time, always meets the damage.
+            if now_ms.abs_diff(compactions.damage_ms) >= DAMAGE_PAUSE_MS {
+                compactions.in_progress.forget_damage();
+            }
             let in_progress = &compactions.in_progress;
             let choice = compaction::pick(&shape, options, in_progress, watermark, now_ms);
             if let Some(plan) = choice.plan() {
@@ -102,12 +121,28 @@ impl Engine {
         };
         let done = match &choice {
             Choice::Move(plan) => self.name_compacted(plan, plan.edit(true)),
-            Choice::Drop(plan) => self.name_compacted(plan, plan.edit(false)),
+            Choice::Drop(plan) => self.name_compacted(plan, giving_up(watermark, plan.edit(false))),
             _ => self.with_reserve(|| self.merge(plan, &version, watermark, &mut pace)),
         };
         drop(version);
+        if let Err(Error::Damaged { path, .. }) = &done
+            && now_ms != END_OF_TIME_MS
+        {
+            self.leave_out(plan, path, now_ms);
+        }
         self.end_compaction(plan);
         done
+    }
+
+    /// Has compactions leave out the table that is damaged; all of the plan's if it is a value file.
+    fn leave_out(&self, plan: &Plan, damaged: &Path, now_ms: u64) {
+        let inputs = || plan.inputs.iter().map(|table| table.number);
+        let found = inputs().find(|number| self.tables.path(FileId::table(*number)) == damaged);
+        let mut compactions = lock(&self.compacting);
+        compactions.damage_ms = now_ms;
+        for number in inputs().filter(|number| found.is_none_or(|found| found == *number)) {
+            compactions.in_progress.add_damage(number);
+        }
     }
 
     /// Registers a compaction that begins, with one table as its input; returns false if the table
@@ -199,7 +234,7 @@ impl Engine {
         &self,
         plan: &Plan,
         version: &crate::version::Version,
-        watermark: base::Timestamp,
+        watermark: Timestamp,
         pace: impl FnMut(Progress) -> ControlFlow<()>,
     ) -> Result<Compacted> {
         let options = self.tables.run_options(watermark);
@@ -216,8 +251,7 @@ impl Engine {
         counters.compaction_written_bytes.fetch_add(done.progress.written_bytes, Ordering::Relaxed);
         counters.moved_value_bytes.fetch_add(done.moved_value_bytes, Ordering::Relaxed);
         counters.compactions.fetch_add(1, Ordering::Relaxed);
-        let gc_watermark = Some(watermark);
-        self.name_compacted(plan, Edit { gc_watermark, last_ts: gc_watermark, ..done.edit })
+        self.name_compacted(plan, giving_up(watermark, done.edit))
     }
 
     /// Makes the edit of a compaction durable, then visible to readers.

@@ -85,7 +85,8 @@ impl Engine {
             watermark,
             self.tables.new_number(),
         )?;
-        self.name_flushed(oldest, written, watermark)?;
+        // Another thread may have taken more versions out of the memtable meanwhile.
+        self.name_flushed(oldest, written, self.pins.watermark())?;
         self.debt_hint.store(self.debt_bytes(), Ordering::Relaxed);
         Ok(true)
     }
@@ -107,7 +108,8 @@ impl Engine {
         let (written, opened) = written;
         let mut manifest = lock(&self.manifest);
         let edit = Edit {
-            checkpoint_ts: Some(oldest.seal_ts),
+            // A bulk load may have been added since the seal.
+            checkpoint_ts: Some(oldest.seal_ts.max(manifest.state().checkpoint_ts)),
             log_start: Some(oldest.log_end.0),
             // A crash may have lost the newest records; the index must not decrease.
             log_index: Some(self.wal.last_index().max(manifest.state().log_index)),

@@ -551,19 +551,20 @@ fn visit_forward(
 }
 
 fn visit_reverse(
-    mut rows: VisibleRows<impl Cursor>,
+    rows: VisibleRows<impl Cursor>,
     values: &ValueFiles,
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
     let KeyRange { start, end } = stop.range.clone();
+    let mut rows = rows.down_to(start);
     let mut is_valid = match &end {
         Some(end) => rows.seek_before(end)?,
         None => rows.seek_last()?,
     };
     stop.begin(rows.deleted(), rows.row().map(|row| row.key));
     while is_valid && let Some(row) = rows.row() {
-        if row.key < &start[..] || stop.is_after(row.key, take_row(row, values, take)?) {
+        if stop.is_after(row.key, take_row(row, values, take)?) {
             break;
         }
         is_valid = rows.prev()?;

@@ -87,10 +87,11 @@ impl Engine {
     ) -> Result<()> {
         let _flushing = lock(&self.flushing);
         let _held = self.hold_compactions();
-        let old = self.view.load().version.clone();
         let replaces_all = ranges == [KeyRange::all()];
-        let mut removed = self.cut_out(&old, ranges, &mut snapshot.written)?;
+        let mut removed = self.cut_out(&self.version(), ranges, &mut snapshot.written)?;
         let mut manifest = lock(&self.manifest);
+        // It has the same tables, but a tree may have been added meanwhile.
+        let old = self.version();
         let state = manifest.state();
         if replaces_all {
             removed = state.tables.keys().copied().collect();

@@ -21,6 +21,10 @@ use crate::{Error, Result};
 /// they are cached and evicted like blocks.
 const METADATA_SHARE: u64 = 4;
 
+/// The same for those of all levels, of the memory for caches. A table keeps them when it is moved
+/// to the last level, and those of a bulk load or a tiered keyspace are opened at the first.
+const PINNED_SHARE: usize = 2;
+
 /// Approximate share of indexes and filters in the length of a table, as a divisor.
 const METADATA_OF_TABLE: u64 = 64;
 
@@ -42,8 +46,9 @@ pub(super) struct TableStore {
     pub(super) stats: Arc<TableStats>,
     /// Approximate length of all live tables.
     live_bytes: AtomicU64,
-    /// Cache memory taken by pinned filters and indexes, and by hot rows.
-    metadata_bytes: AtomicU64,
+    /// Cache memory taken by top indexes, by pinned filters and indexes, and by hot rows.
+    top_bytes: AtomicU64,
+    pinned_bytes: AtomicU64,
     row_bytes: AtomicU64,
     /// Additional cache memory, lent by memtables while there are no writes.
     lent_bytes: AtomicU64,
@@ -63,16 +68,18 @@ impl TableStore {
         memory: MemoryOptions,
         expires_records: bool,
     ) -> TableStore {
+        let blocks = BlockCache::new(memory.cache_bytes).pinning(memory.cache_bytes / PINNED_SHARE);
         TableStore {
             disk: directory.disk().clone(),
             folder: directory.tables_path(),
             next: AtomicU64::new(state.next_file_number),
             options,
             memory,
-            blocks: Arc::new(BlockCache::new(memory.cache_bytes)),
+            blocks: Arc::new(blocks),
             stats: Arc::default(),
             live_bytes: AtomicU64::new(state.tables.values().map(|table| table.bytes).sum()),
-            metadata_bytes: AtomicU64::new(0),
+            top_bytes: AtomicU64::new(0),
+            pinned_bytes: AtomicU64::new(0),
             row_bytes: AtomicU64::new(0),
             lent_bytes: AtomicU64::new(0),
             returned_bytes: AtomicU64::new(0),
@@ -187,17 +194,26 @@ impl TableStore {
     /// Updates the sizes for a new set of live tables, and gives the block cache what their
     /// metadata leaves.
     pub(super) fn account(&self, version: &Version) {
-        let (mut bytes, mut metadata) = (0, 0);
+        let (mut bytes, mut top_bytes) = (0, 0);
         for table in version.tables() {
             bytes += table.meta.bytes;
-            metadata += table.table().metadata_bytes();
+            top_bytes += table.table().top_bytes();
         }
         self.live_bytes.store(bytes, Ordering::Relaxed);
         let warm = version.trees().iter().flat_map(|tree| &tree.levels[1..LEVELS - 1]);
         let has_cold_level = warm.map(|level| level.runs.len()).sum::<usize>() > 0;
         self.has_cold_level.store(has_cold_level, Ordering::Relaxed);
-        self.metadata_bytes.store(metadata as u64, Ordering::Relaxed);
+        self.top_bytes.store(top_bytes as u64, Ordering::Relaxed);
         self.size_blocks();
+        self.account_pinned();
+    }
+
+    /// Updates the memory taken by filters and indexes, which reads pin.
+    pub(super) fn account_pinned(&self) {
+        let bytes = self.blocks.pinned_bytes().load(Ordering::Relaxed) as u64;
+        if self.pinned_bytes.swap(bytes, Ordering::Relaxed) != bytes {
+            self.size_blocks();
+        }
     }
 
     /// Updates the memory taken by the cache of hot rows; the block cache gets the rest.
@@ -229,7 +245,8 @@ impl TableStore {
 
     /// Returns the cache memory that is not taken by pinned filters and indexes.
     pub(super) fn cache_bytes(&self) -> usize {
-        let metadata = self.metadata_bytes.load(Ordering::Relaxed) as usize;
+        let metadata = [&self.top_bytes, &self.pinned_bytes].map(|it| it.load(Ordering::Relaxed));
+        let metadata = metadata.iter().sum::<u64>() as usize;
         self.memory.cache_bytes.saturating_sub(metadata)
     }
 

@@ -12,6 +12,7 @@
 //! seek.
 
 use base::Timestamp;
+use bytes::Bytes;
 
 use super::Cursor;
 use crate::table::Entry;
@@ -60,6 +61,8 @@ pub struct VisibleRows<C> {
     value_ts: Timestamp,
     /// Number of deleted keys that were skipped.
     deleted: usize,
+    /// The key before which no row is looked for in reverse.
+    start: Bytes,
 }
 
 impl<C: Cursor> VisibleRows<C> {
@@ -74,7 +77,13 @@ impl<C: Cursor> VisibleRows<C> {
             handle: None,
             value_ts: Timestamp::ZERO,
             deleted: 0,
+            start: Bytes::new(),
         }
+    }
+
+    /// Has movements in reverse end at a key, however many deleted ones lie before it.
+    pub(crate) fn down_to(self, start: Bytes) -> VisibleRows<C> {
+        VisibleRows { start, ..self }
     }
 
     /// Returns the number of deleted keys that were skipped so far.
@@ -261,7 +270,9 @@ impl<C: Cursor> VisibleRows<C> {
     /// Goes to the last visible row at or before the cursor, which reaches each key at its oldest
     /// version.
     fn find_reverse(&mut self) -> Result<bool> {
-        while let Some(entry) = self.cursor.entry() {
+        while let Some(entry) = self.cursor.entry()
+            && entry.key >= &self.start[..]
+        {
             let is_visible = entry.ts <= self.ts;
             self.set_key();
             if is_visible && self.find_newest()? {

@@ -85,7 +85,10 @@ impl RunCursor {
         self.expected_rows.get_or_insert(usize::MAX);
         let mut is_valid = self.seek(start, ts)?;
         while is_valid && let Some(cursor) = &mut self.cursor {
-            if cursor.visit(ts, end, &mut take)?.is_break() {
+            let is_stopped = cursor.visit(ts, end, &mut take)?.is_break();
+            // A table of a later bulk load has no rows that could show the end.
+            let next = self.run.tables().get(self.at + 1).zip(end);
+            if is_stopped || next.is_some_and(|(next, end)| next.meta.first_key() >= end) {
                 break;
             }
             is_valid = self.enter_forward(self.at + 1)?;

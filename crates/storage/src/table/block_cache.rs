@@ -4,6 +4,7 @@
 //! numbers are never reused, so no block here is ever stale.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
@@ -25,6 +26,9 @@ const NEAR_BYTES: u64 = 64 << 10;
 /// A cache for the blocks of all tables, shared by all readers.
 pub struct BlockCache {
     cache: Cache<Cached>,
+    /// Bytes of the filters and indexes that tables keep beside the cache, and their limit.
+    pinned_bytes: AtomicUsize,
+    pinned_bytes_max: usize,
 }
 
 #[derive(Clone)]
@@ -66,7 +70,22 @@ impl BlockCache {
     /// Returns an empty cache. The capacity is in bytes, including overhead; zero disables the
     /// cache.
     pub fn new(capacity_bytes: usize) -> BlockCache {
-        BlockCache { cache: Cache::new(capacity_bytes) }
+        let (cache, pinned_bytes) = (Cache::new(capacity_bytes), AtomicUsize::new(0));
+        BlockCache { cache, pinned_bytes, pinned_bytes_max: usize::MAX }
+    }
+
+    /// Limits the bytes of filters and indexes that its tables pin. Further ones are cached.
+    pub(crate) fn pinning(self, pinned_bytes_max: usize) -> BlockCache {
+        BlockCache { pinned_bytes_max, ..self }
+    }
+
+    /// Returns the count of those bytes, which the tables keep.
+    pub(crate) fn pinned_bytes(&self) -> &AtomicUsize {
+        &self.pinned_bytes
+    }
+
+    pub(super) fn may_pin(&self) -> bool {
+        self.pinned_bytes.load(Ordering::Relaxed) < self.pinned_bytes_max
     }
 
     /// Changes the capacity, and evicts blocks beyond it at once. Returns their bytes.

@@ -77,7 +77,7 @@ pub struct TableContext {
     /// The cache for blocks; `None` for a tool that reads a table once.
     pub cache: Option<Arc<BlockCache>>,
     /// Whether filters and indexes stay in the table's memory once they were read, instead of the
-    /// cache. Without a cache they always do.
+    /// cache, as far as that allows it. Without a cache they always do.
     pub is_metadata_pinned: bool,
     /// The counters for reads.
     pub stats: Arc<TableStats>,
@@ -250,12 +250,14 @@ impl Table {
     /// Returns the memory of the table itself: its top index, and pinned filters and indexes.
     /// Blocks in the cache do not count.
     pub fn metadata_bytes(&self) -> usize {
+        self.top_bytes() + self.inner.pinned_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the part of that memory that it has before any read.
+    pub(crate) fn top_bytes(&self) -> usize {
         let inner = &*self.inner;
         let partitions = inner.partitions.len() * std::mem::size_of::<Partition>();
-        std::mem::size_of::<Inner>()
-            + inner.top.memory_bytes()
-            + partitions
-            + inner.pinned_bytes.load(Ordering::Relaxed)
+        std::mem::size_of::<Inner>() + inner.top.memory_bytes() + partitions
     }
 
     /// Returns the entries in a range of keys, in order: each key's newest entry first.
@@ -296,6 +298,14 @@ impl Table {
     }
 }
 
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if let Some(cache) = &self.context.cache {
+            cache.pinned_bytes().fetch_sub(*self.pinned_bytes.get_mut(), Ordering::Relaxed);
+        }
+    }
+}
+
 impl Inner {
     pub(crate) fn path(&self) -> &Path {
         self.file.path()
@@ -306,7 +316,8 @@ impl Inner {
         if let Some(metadata) = partition.pinned.get() {
             return Ok(Arc::clone(metadata));
         }
-        let cache = self.context.cache.as_deref().filter(|_| !self.context.is_metadata_pinned);
+        let is_cached = |cache: &&BlockCache| !(self.context.is_metadata_pinned && cache.may_pin());
+        let cache = self.context.cache.as_deref().filter(is_cached);
         let at = partition.handle.filter.offset;
         if let Some(metadata) = cache.and_then(|cache| cache.metadata(self.context.number, at)) {
             return Ok(metadata);
@@ -327,6 +338,9 @@ impl Inner {
         // Two threads may have read them at once: keep one of the two equal results.
         let pinned = partition.pinned.get_or_init(|| {
             self.pinned_bytes.fetch_add(metadata.memory_bytes(), Ordering::Relaxed);
+            if let Some((cache, _)) = self.cache() {
+                cache.pinned_bytes().fetch_add(metadata.memory_bytes(), Ordering::Relaxed);
+            }
             metadata
         });
         Arc::clone(pinned)

@@ -18,9 +18,9 @@ use storage::{
     Compacted, Engine, EngineOptions, Error, MemoryOptions, Place, Recovery, Result, Value, Visit,
 };
 
-const PATH: &str = "db";
+pub(crate) const PATH: &str = "db";
 
-fn options() -> EngineOptions {
+pub(crate) fn options() -> EngineOptions {
     EngineOptions {
         create: true,
         owner: "test".into(),
@@ -42,7 +42,7 @@ pub(crate) fn engine(disk: &SimDisk) -> Arc<Engine> {
     Arc::new(open(disk).unwrap().0)
 }
 
-fn ts(raw: u64) -> Timestamp {
+pub(crate) fn ts(raw: u64) -> Timestamp {
     Timestamp::from_raw(raw)
 }
 
@@ -84,7 +84,7 @@ fn sync(engine: &Engine, position: Lsn) -> Result<()> {
     engine.sync_to_then(position, &|| ())
 }
 
-fn get(engine: &Arc<Engine>, raw: u64, key: &str) -> Option<Vec<u8>> {
+pub(crate) fn get(engine: &Arc<Engine>, raw: u64, key: &str) -> Option<Vec<u8>> {
     let found = engine.pin_at(ts(raw)).unwrap().get(key.as_bytes()).unwrap();
     found.map(|(_, value)| value.to_vec())
 }
@@ -93,7 +93,7 @@ fn segments(disk: &SimDisk) -> Vec<String> {
     disk.list(&Path::new(PATH).join("wal")).unwrap()
 }
 
-fn tables(disk: &SimDisk) -> Vec<PathBuf> {
+pub(crate) fn tables(disk: &SimDisk) -> Vec<PathBuf> {
     let names = disk.list(&Path::new(PATH).join("tables")).unwrap();
     names.into_iter().map(|name| Path::new(PATH).join("tables").join(name)).collect()
 }

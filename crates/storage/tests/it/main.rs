@@ -8,3 +8,4 @@
 mod engine;
 mod garbage;
 mod measure;
+mod upkeep;
