@@ -1,8 +1,8 @@
 //! Bulk loads of sorted rows.
 
-use base::Timestamp;
 use base::key::PREFIX_BYTES;
 use base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use base::{KeyRange, Timestamp};
 use storage::BulkWriter;
 use transaction::{Error, Result};
 
@@ -35,11 +35,13 @@ pub struct BulkLoad {
     writer: BulkWriter,
     /// The engine key of the last row.
     last: Vec<u8>,
+    /// The error of the disk after which rows that were added may be missing.
+    failure: Option<String>,
 }
 
 impl BulkLoad {
     pub(crate) fn new(db: Db, keyspace: Keyspace, writer: BulkWriter) -> BulkLoad {
-        BulkLoad { db, keyspace, writer, last: Vec::new() }
+        BulkLoad { db, keyspace, writer, last: Vec::new(), failure: None }
     }
 
     /// Adds a row. Keys must be in ascending order, without duplicates.
@@ -49,6 +51,7 @@ impl BulkLoad {
     /// row was not added. After a disk error the load can only be dropped.
     pub fn add(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let (key, value) = (key.as_ref(), value.as_ref());
+        self.check_whole()?;
         check("key", key.len(), KEY_BYTES_MAX)?;
         check("value", value.len(), VALUE_BYTES_MAX)?;
         if self.keyspace.buckets().is_some() {
@@ -66,10 +69,24 @@ impl BulkLoad {
                 shown(&self.last[PREFIX_BYTES..])
             )));
         }
+        let shard = &self.db.inner().shard;
+        let all = || self.keyspace.id.range(&KeyRange::all());
+        if self.writer.rows() == 0 && shard.engine().has_in_memory(&all()) {
+            // Without the manifest, a repair takes tables with later numbers for newer: so the
+            // deletions that have made room for these rows come first.
+            shard.flush()?;
+        }
         self.last.clear();
         self.last.extend_from_slice(&self.keyspace.id.prefix());
         self.last.extend_from_slice(key);
-        Ok(self.writer.add(&self.last, value)?)
+        let added = self.writer.add(&self.last, value);
+        Ok(added.inspect_err(|error| self.failure = Some(error.to_string()))?)
+    }
+
+    fn check_whole(&self) -> Result<()> {
+        self.failure.as_ref().map_or(Ok(()), |failure| {
+            Err(Error::Invalid(format!("the bulk load has failed, begin a new one: {failure}")))
+        })
     }
 
     /// Returns how many rows were added.
@@ -81,12 +98,13 @@ impl BulkLoad {
     /// rows. Other commits wait during the last step, for about as long as a flush takes.
     ///
     /// # Errors
-    /// `NotEmpty` if the keyspace now has a row between the first key and the last; disk errors.
-    /// Nothing was loaded then.
+    /// `NotEmpty` if the keyspace now has a row between the first key and the last; disk errors;
+    /// `Invalid` after one of those in [`BulkLoad::add`]. Nothing was loaded then.
     ///
     /// # Durability
     /// All rows survive the loss of power once this returns.
     pub fn finish(self) -> Result<Option<Timestamp>> {
+        self.check_whole()?;
         if self.writer.rows() == 0 {
             return Ok(None);
         }

@@ -14,9 +14,11 @@
 
 use std::sync::{Arc, PoisonError};
 
-use base::KeyspaceId;
 use base::limits::BUCKETS_MAX;
+use base::range::prefix_end;
+use base::{KeyspaceId, key};
 use storage::version::Style;
+use transaction::Direction;
 use types::{Error, KeyspaceOptions, Result};
 
 use crate::holds::HOLD_PREFIX;
@@ -36,17 +38,48 @@ impl Db {
         let id = self.new_id(options.buckets())?;
         let wanted = if options.is_tiered() { Style::Tiered } else { Style::default() };
         let catalogue = catalogue();
-        self.transact(|txn| {
+        let committed = self.transact(|txn| {
             // A failed attempt to create this keyspace may have left a tree of another style.
             let style = self.inner().shard.engine().tree_style(id).unwrap_or_default();
-            if style != wanted {
+            // A tree would be on this node alone, and hide the rows that a later leader gives to a
+            // keyspace of this number.
+            if style != wanted && self.inner().owns_engine {
                 self.inner().shard.engine().add_tree(id, wanted)?;
             }
             txn.put(&catalogue, name, id.entry())
-        })?;
+        });
+        committed.inspect_err(|_| self.inner().names_mut().doubt(id))?;
         let name: Arc<str> = name.into();
         self.inner().names_mut().insert(id, name.clone());
         Ok(Keyspace { id, name })
+    }
+
+    /// Names the keyspaces that have rows and no name, as after a repair, and returns them. The
+    /// next new keyspace could get their rows otherwise.
+    ///
+    /// # Errors
+    /// Those of reads and of commits.
+    #[doc(hidden)]
+    pub fn name_lost_keyspaces(&self) -> Result<Vec<Keyspace>> {
+        let _creating = self.inner().creating.lock().unwrap_or_else(PoisonError::into_inner);
+        let (snapshot, mut left, mut named) = (self.snapshot(), key::all_data(), Vec::new());
+        while let Some(row) =
+            snapshot.core.scan(left.clone(), Direction::Forward).expecting(1).next()
+            && let Some((id, _)) = key::decode(row?.key())
+        {
+            if id != KeyspaceId::CATALOGUE && self.inner().names().name_of(id).is_none() {
+                let mut name = format!("lost-{}", id.number());
+                while self.inner().names().find(&name).is_some() {
+                    name.push('-');
+                }
+                self.put(&catalogue(), &name, id.entry())?;
+                self.inner().names_mut().insert(id, name.as_str().into());
+                named.push(Keyspace { id, name: name.into() });
+            }
+            let Some(end) = prefix_end(&id.prefix()) else { break };
+            left.start = end.into();
+        }
+        Ok(named)
     }
 
     /// Returns an identifier for a new keyspace.

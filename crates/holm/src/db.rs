@@ -79,9 +79,10 @@ pub(crate) struct Inner {
     pending: AtomicBool,
     /// True while there are acknowledged commits that are not on disk.
     unsynced: AtomicBool,
-    /// The error of the last flush or compaction, if it failed.
-    background_error: RwLock<Option<String>>,
-    /// Damage found by the background's check of tables.
+    /// The errors of the last flush and of the last compaction, if they failed.
+    flush_error: RwLock<Option<String>>,
+    compaction_error: RwLock<Option<String>>,
+    /// Damage found by the background's check of tables, or by a compaction.
     damage: RwLock<Option<String>>,
     /// True once compactions must stop.
     pub(crate) is_stopping: AtomicBool,
@@ -111,7 +112,7 @@ pub struct Stats {
     pub held_back: Duration,
     /// The error of the last flush or compaction in the background, if it failed.
     pub background_error: Option<String>,
-    /// Damage found when tables were checked in the background: restore a backup, or see what
+    /// Damage found when tables were checked or compacted: restore a backup, or see what
     /// `holm repair` can save.
     pub damage: Option<String>,
 }
@@ -492,7 +493,7 @@ impl Db {
     /// # Errors
     /// Disk errors; nothing is lost then.
     pub fn flush(&self) -> Result<()> {
-        self.inner.note(self.inner.shard.flush())?;
+        self.inner.note_flush(self.inner.shard.flush())?;
         self.inner.wake_compaction(0);
         Ok(())
     }
@@ -554,7 +555,9 @@ impl Db {
     /// ```
     pub fn stats(&self) -> Stats {
         let shard = &self.inner.shard;
-        let error = self.inner.background_error.read().unwrap_or_else(PoisonError::into_inner);
+        let read = |noted: &RwLock<_>| {
+            Option::clone(&noted.read().unwrap_or_else(PoisonError::into_inner))
+        };
         let kept = self.holds().into_iter().filter(|hold| hold.is_kept);
         let oldest_hold = kept.min_by_key(|hold| hold.from);
         let (retained, _) = self.inner.clock.find(shard.visible(), self.inner.options.retention);
@@ -567,8 +570,8 @@ impl Db {
             transactions: shard.stats(),
             engine: shard.engine().stats(),
             visible: shard.visible(),
-            background_error: error.clone(),
-            damage: self.inner.damage.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            background_error: read(&self.inner.flush_error).or(read(&self.inner.compaction_error)),
+            damage: read(&self.inner.damage),
         }
     }
 
@@ -665,7 +668,8 @@ impl Inner {
             clock: DatabaseClock::new(environment.clock.clone()),
             pending: AtomicBool::new(false),
             unsynced: AtomicBool::new(false),
-            background_error: RwLock::default(),
+            flush_error: RwLock::default(),
+            compaction_error: RwLock::default(),
             damage: RwLock::default(),
             is_stopping: AtomicBool::new(false),
             is_part: false,
@@ -732,7 +736,13 @@ impl Open {
             // If this fails, the log still has all the data.
             let _ = self.inner.shard.flush();
         }
-        Ok(self.inner.shard.engine().close()?)
+        let closed = engine.close();
+        // Pending commits may outlive the database, and so learn what has become of them.
+        self.inner.shard.publish();
+        if closed.is_err() {
+            self.inner.shard.end();
+        }
+        Ok(closed?)
     }
 }
 

@@ -45,12 +45,19 @@ impl Keyspace {
 pub(crate) struct Names {
     by_id: BTreeMap<KeyspaceId, Arc<str>>,
     by_name: BTreeMap<Arc<str>, KeyspaceId>,
+    /// The highest number of a keyspace whose commit has failed, and may still take place.
+    in_doubt: u32,
 }
 
 impl Names {
     pub(crate) fn insert(&mut self, id: KeyspaceId, name: Arc<str>) {
         self.by_name.insert(name.clone(), id);
         self.by_id.insert(id, name);
+    }
+
+    /// Keeps a number from being given again.
+    pub(crate) fn doubt(&mut self, id: KeyspaceId) {
+        self.in_doubt = self.in_doubt.max(id.number());
     }
 
     pub(crate) fn name_of(&self, id: KeyspaceId) -> Option<&Arc<str>> {
@@ -69,7 +76,7 @@ impl Names {
 
     /// Returns the number after the highest one in use; `None` if there is none left.
     pub(crate) fn next_number(&self) -> Option<u32> {
-        let last = self.by_id.keys().map(|id| id.number()).max().unwrap_or_default();
+        let last = self.by_id.keys().map(|id| id.number()).fold(self.in_doubt, u32::max);
         // The highest bit is for hashed keyspaces.
         last.checked_add(1).filter(|next| KeyspaceId(*next).buckets().is_none())
     }

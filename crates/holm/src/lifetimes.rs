@@ -71,6 +71,8 @@ const AGAIN_AFTER_ERROR: Duration = Duration::from_secs(1);
 pub(crate) struct Lifetimes {
     /// In milliseconds of [`crate::clock::DatabaseClock::hold_ms`]; `u64::MAX` without a lifetime.
     next_ms: AtomicU64,
+    /// What `next_ms` was before the deletions that are under way; `u64::MAX` if none are.
+    ending_ms: AtomicU64,
     /// The largest value of [`Inner::ahead_ms`] so far.
     ahead_ms: AtomicU64,
     /// Held while keys are deleted.
@@ -82,12 +84,18 @@ pub(crate) struct Lifetimes {
 impl Default for Lifetimes {
     fn default() -> Lifetimes {
         let signal = Arc::default();
-        let (next_ms, ahead_ms) = (AtomicU64::new(u64::MAX), AtomicU64::new(0));
-        Lifetimes { next_ms, ahead_ms, ending: Mutex::new(()), signal }
+        let [next_ms, ending_ms, ahead_ms] = [u64::MAX, u64::MAX, 0].map(AtomicU64::new);
+        Lifetimes { next_ms, ending_ms, ahead_ms, ending: Mutex::new(()), signal }
     }
 }
 
 impl Lifetimes {
+    /// Returns from when on readers may find a key whose time is over.
+    #[inline]
+    fn due_ms(&self) -> u64 {
+        self.next_ms.load(Ordering::Acquire).min(self.ending_ms.load(Ordering::Acquire))
+    }
+
     /// Records that a key is due at a time.
     pub(crate) fn note(&self, until_ms: u64) {
         if self.next_ms.fetch_min(until_ms, Ordering::AcqRel) > until_ms {
@@ -236,14 +244,14 @@ impl Inner {
     /// cluster that is left to the background, because a commit needs other nodes.
     #[inline]
     pub(crate) fn end_lifetimes(&self) {
-        if self.lifetimes.next_ms.load(Ordering::Relaxed) != u64::MAX && self.owns_engine {
+        if self.lifetimes.due_ms() != u64::MAX && self.owns_engine {
             self.end_due();
         }
     }
 
     #[cold]
     fn end_due(&self) {
-        if self.clock.hold_ms() >= self.lifetimes.next_ms.load(Ordering::Relaxed) {
+        if self.clock.hold_ms() >= self.lifetimes.due_ms() {
             self.end_some();
         }
     }
@@ -254,6 +262,7 @@ impl Inner {
         let is_mine = !self.options.is_read_only && !self.is_part;
         let rows = self.lifetimes_if_any().filter(|_| is_mine)?;
         let _ending = self.lifetimes.ending.lock().unwrap_or_else(PoisonError::into_inner);
+        self.lifetimes.ending_ms.store(self.lifetimes.due_ms(), Ordering::Release);
         // A lifetime that is noted from here on is not lost. An earlier one is visible below, or
         // its commit is in flight.
         self.lifetimes.next_ms.store(u64::MAX, Ordering::Release);
@@ -270,6 +279,7 @@ impl Inner {
             Err(_) => again(AGAIN_AFTER_ERROR),
         };
         self.lifetimes.next_ms.fetch_min(next_ms, Ordering::AcqRel);
+        self.lifetimes.ending_ms.store(u64::MAX, Ordering::Release);
         (next_ms < u64::MAX).then(|| Duration::from_millis(next_ms.saturating_sub(now_ms)))
     }
 

@@ -337,7 +337,12 @@ impl Iterator for Scan<'_> {
             Ok(row) => !Self::has_met(row, self.back.as_ref(), self.direction),
             Err(_) => true,
         });
-        self.left = if matches!(row, Some(Ok(_))) { self.left - 1 } else { 0 };
+        self.left = match (&row, self.left) {
+            // No limit, which `next_back` has to know.
+            (Some(Ok(_)), usize::MAX) => usize::MAX,
+            (Some(Ok(_)), left) => left - 1,
+            _ => 0,
+        };
         row
     }
 }

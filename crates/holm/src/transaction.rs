@@ -409,11 +409,12 @@ impl Transaction {
         value: impl AsRef<[u8]>,
     ) -> Result<()> {
         self.check_early()?;
-        if self.due_ms.is_some() {
-            self.forget_lifetime(keyspace, key.as_ref())?;
-        }
         let key = key.as_ref();
-        self.core.put_copy(&keyspace.id.prefix_of(key), key, value.as_ref())
+        self.core.put_copy(&keyspace.id.prefix_of(key), key, value.as_ref())?;
+        if self.due_ms.is_some() {
+            self.forget_lifetime(keyspace, key)?;
+        }
+        Ok(())
     }
 
     /// Deletes a key, whether or not it exists.

@@ -95,6 +95,11 @@ pub trait CommitLog: Send + Sync {
         Records::default()
     }
 
+    /// Returns true if the commits are applied, and flushed, by a replica.
+    fn is_replicated(&self) -> bool {
+        false
+    }
+
     /// Returns true if another node may continue with the log if this one cannot.
     fn may_move(&self) -> bool {
         false

@@ -393,8 +393,13 @@ impl Shard {
     /// Disk errors; nothing is lost then, and the log keeps what is in no table.
     pub fn flush(&self) -> Result<()> {
         // Sealed in the critical section, so that everything committed before is in it.
-        self.sequencer.seal(|last| self.log.seal(last));
+        let last = self.sequencer.seal(|last| self.log.seal(last));
         self.sync()?;
+        // Another thread may still insert its commit, and the memtable is not written before. The
+        // flush of a replicated log waits by itself.
+        if !self.log.is_replicated() {
+            self.wait_visible(last)?;
+        }
         self.flush_sealed()
     }
 
@@ -424,13 +429,9 @@ impl Shard {
         // Most data is flushed before commits have to wait.
         self.flush()?;
         let paused = self.sequencer.pause();
-        // The load is not in the log: earlier commits must be durable, or a crash could lose only
-        // those.
-        self.sync()?;
-        self.wait_visible(self.sequencer.last())?;
-        if self.engine.has_in_memory(&range) {
-            self.flush()?;
-        }
+        // The load is not in the log. Earlier commits must be in tables, too, or a crash or a
+        // checkpoint could lose only those.
+        self.flush()?;
         let found = self.snapshot().scan(range.clone(), Direction::Forward).expecting(1).next();
         if let Some(row) = found.transpose()? {
             let (id, key) = key::decode(row.key()).unwrap_or((KeyspaceId::CATALOGUE, row.key()));

@@ -44,6 +44,12 @@ pub const WAITING_BYTES_MAX: usize = 8 << 20;
 /// queued. Each part reads more of the history again, so this is larger than the queue.
 const HISTORY_SHARE: usize = 2;
 
+/// Memory that a change takes meanwhile beside its key and value, in bytes.
+const CHANGE_BYTES: usize = 80;
+
+/// The largest commit that a watch returns, in bytes of memory. Only a bulk load is larger.
+const COMMIT_BYTES_MAX: usize = if cfg!(test) { 20 << 20 } else { 2 << 30 };
+
 /// The queue that passes commits from the sequencer to a watch.
 pub(crate) struct WatchQueue {
     range: KeyRange,
@@ -339,7 +345,7 @@ impl Watch {
                 drop(waiting);
                 let through = self.shard.sequencer().handed_over();
                 if let Some(pin) = pin {
-                    self.read_history(&pin, through)?;
+                    self.read_history(&pin, through).inspect_err(|_| self.go_back(&pin))?;
                 }
             } else if waiting.failed {
                 let cause = "nothing more will be committed".to_string();
@@ -366,10 +372,12 @@ impl Watch {
     /// Reads the commits after the position and up to `through` from the stored versions. If they
     /// are too large, reads the oldest part and leaves the rest for later.
     fn read_history(&mut self, pin: &Arc<ReadPin>, mut through: Timestamp) -> Result<()> {
-        let mut sets: BTreeMap<Timestamp, BTreeMap<Bytes, Option<Bytes>>> = BTreeMap::new();
+        let mut found: BTreeMap<(Timestamp, Bytes), Option<Bytes>> = BTreeMap::new();
         let mut bytes = 0;
         let everything = through;
         if through > self.position {
+            // A commit that does not fit even alone.
+            let mut too_large = None;
             // A version may be found twice, in the log's replay and in a table: both are the same.
             pin.history(&self.queue.range, self.position, through, |key, ts, value| {
                 if ts > through || !self.queue.contains(key) {
@@ -378,38 +386,55 @@ impl Watch {
                 let key = key::user_key(&Bytes::copy_from_slice(key));
                 let value = value.as_put().map(Bytes::copy_from_slice);
                 let size = size_of(&key, value.as_ref());
-                if sets.entry(ts).or_default().insert(key, value).is_none() {
+                if found.insert((ts, key), value).is_none() {
                     bytes += size;
                 }
                 while bytes > HISTORY_SHARE * self.queue.bytes_max
-                    && sets.len() > 1
-                    && let Some((latest, changes)) = sets.pop_last()
+                    && let Some((&(oldest, _), _)) = found.first_key_value()
+                    && let Some((&(latest, _), _)) = found.last_key_value()
+                    && (oldest < latest || bytes > COMMIT_BYTES_MAX)
                 {
+                    too_large = (oldest == latest).then_some(bytes);
                     through = latest.prev();
-                    let sizes = changes.iter().map(|(key, value)| size_of(key, value.as_ref()));
+                    let left_out = found.split_off(&(latest, Bytes::new()));
+                    let sizes =
+                        left_out.iter().map(|((_, key), value)| size_of(key, value.as_ref()));
                     bytes -= sizes.sum::<usize>();
                 }
             })?;
+            if let Some(bytes) = too_large.filter(|_| found.is_empty()) {
+                let what = "bulk load in the range of a watch".into();
+                let advice = "scan a snapshot instead, and watch from its timestamp".into();
+                return Err(Error::TooLarge { what, bytes, limit: COMMIT_BYTES_MAX, advice });
+            }
             self.position = through;
         }
         if through < everything {
-            // Commits queued since then are later than the part left out, and are read with it.
-            let mut waiting = lock(&self.queue.waiting);
-            waiting.commits.clear();
-            (waiting.bytes, waiting.overflowed) = (0, true);
-            // The pin may have been moved up meanwhile, because nothing seemed to be left to read.
-            waiting.pin = Some(pin.clone());
+            self.go_back(pin);
         }
-        self.backlog.extend(sets.into_iter().map(|(ts, changes)| {
-            let changes = changes.into_iter().map(|(key, value)| Change { key, value });
-            ChangeSet { ts, changes: changes.collect() }
-        }));
+        for ((ts, key), value) in found {
+            match self.backlog.back_mut().filter(|set| set.ts == ts) {
+                Some(set) => set.changes.push(Change { key, value }),
+                None => {
+                    self.backlog.push_back(ChangeSet { ts, changes: vec![Change { key, value }] })
+                }
+            }
+        }
         Ok(())
+    }
+
+    /// Has the history read again from the position on. Commits that were queued meanwhile are
+    /// later, and are read with it.
+    fn go_back(&self, pin: &Arc<ReadPin>) {
+        let mut waiting = lock(&self.queue.waiting);
+        waiting.overflow();
+        // The pin may have been moved up meanwhile, because nothing seemed to be left to read.
+        waiting.pin = Some(pin.clone());
     }
 }
 
 fn size_of(key: &Bytes, value: Option<&Bytes>) -> usize {
-    key.len() + value.map_or(0, Bytes::len)
+    key.len() + value.map_or(0, Bytes::len) + CHANGE_BYTES
 }
 
 impl Drop for Watch {

@@ -34,7 +34,14 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let owner = format!("pid {}, holm repair", std::process::id());
     let repair = if args.yes { repair::apply } else { repair::plan };
-    let plan = repair(&disk, &directory, &owner)?;
+    let mut plan = repair(&disk, &directory, &owner)?;
+    if args.yes && plan.is_needed() {
+        let db = context.target.open_directory()?;
+        for keyspace in db.name_lost_keyspaces()? {
+            plan.losses.push(format!("the name of a keyspace, which is now {}", keyspace.name()));
+        }
+        db.close()?;
+    }
     show(&mut context.output, &plan, args.yes, &directory)?;
     context.output.flush()?;
     match plan.is_needed() && !args.yes {

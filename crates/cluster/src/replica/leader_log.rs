@@ -530,6 +530,10 @@ impl CommitLog for LeaderLog {
         self.has_lease()
     }
 
+    fn is_replicated(&self) -> bool {
+        true
+    }
+
     fn may_move(&self) -> bool {
         self.has_heir.load(Ordering::Relaxed)
     }

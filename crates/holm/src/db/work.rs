@@ -2,8 +2,8 @@
 //! decides when.
 
 use std::ops::ControlFlow;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
+use std::sync::{PoisonError, RwLock};
 
 use base::Timestamp;
 use storage::Compacted;
@@ -57,7 +57,7 @@ impl Inner {
         if engine.wants_flush() && self.shard.log().failure().is_none() {
             // The error is shown by `stats`. The next run tries again, and the log continues
             // meanwhile.
-            let _ = self.note(self.shard.flush_sealed());
+            let _ = self.note_flush(self.shard.flush_sealed());
             self.wake_compaction(0);
         }
         self.reader_work();
@@ -67,7 +67,7 @@ impl Inner {
             // A table that cannot be read is reported when it is compacted.
             let keeps_space = engine.keeps_deleted_space(self.shard.visible()).unwrap_or(false);
             if keeps_space {
-                let _ = self.note(self.shard.flush());
+                let _ = self.note_flush(self.shard.flush());
                 self.wake_compaction(0);
             }
         }
@@ -76,7 +76,7 @@ impl Inner {
         }
         // A failure costs only space, and the next run tries again.
         if may_flush && engine.shorten_log().unwrap_or(false) {
-            let _ = self.note(self.shard.flush());
+            let _ = self.note_flush(self.shard.flush());
         }
         if engine.rest() {
             self.wake_compaction(0);
@@ -124,7 +124,7 @@ impl Inner {
             self.stop_or_go()
         };
         let compacted = engine.compact_next(self.stamp_ms(), pace);
-        matches!(self.note(compacted.map_err(Error::from)), Ok(Compacted::Something))
+        matches!(self.note_compaction(compacted.map_err(Error::from)), Ok(Compacted::Something))
     }
 
     /// Wakes the compaction thread with this number, if there is one.
@@ -168,7 +168,7 @@ impl Inner {
 
     /// Compacts until nothing is left to do at the given wall time.
     pub(super) fn compact_all(&self, now_ms: u64) -> Result<()> {
-        while self.note(self.compact_next(now_ms))? == Compacted::Something {}
+        while self.note_compaction(self.compact_next(now_ms))? == Compacted::Something {}
         Ok(())
     }
 
@@ -179,10 +179,23 @@ impl Inner {
         Ok(self.shard.engine().compact_next(now_ms, |_| self.stop_or_go())?)
     }
 
-    /// Records the error of background work, for `stats`; success clears it.
-    pub(super) fn note<T>(&self, done: Result<T>) -> Result<T> {
-        let mut error = self.background_error.write().unwrap_or_else(PoisonError::into_inner);
-        *error = done.as_ref().err().map(ToString::to_string);
+    /// Records the error of a flush, for `stats`; success clears it.
+    pub(super) fn note_flush(&self, done: Result<()>) -> Result<()> {
+        note(&self.flush_error, done.as_ref().err());
         done
     }
+
+    /// The same for a compaction. Damage stays, because the next ones leave that table out.
+    fn note_compaction(&self, done: Result<Compacted>) -> Result<Compacted> {
+        let error = done.as_ref().err();
+        note(&self.compaction_error, error);
+        if let Some(storage::Error::Damaged { .. }) = error.and_then(Error::as_storage) {
+            note(&self.damage, error);
+        }
+        done
+    }
+}
+
+fn note(noted: &RwLock<Option<String>>, error: Option<&Error>) {
+    *noted.write().unwrap_or_else(PoisonError::into_inner) = error.map(ToString::to_string);
 }

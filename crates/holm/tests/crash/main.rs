@@ -29,6 +29,7 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
 
+mod afterwards;
 mod bulk;
 mod clock;
 mod day;

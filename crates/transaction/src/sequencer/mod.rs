@@ -681,10 +681,11 @@ impl Sequencer {
         }
     }
 
-    /// Calls `seal` between two commits, with the timestamp of the last one.
-    pub(crate) fn seal(&self, seal: impl FnOnce(Timestamp)) {
+    /// Calls `seal` between two commits, with the timestamp of the last one, and returns that.
+    pub(crate) fn seal(&self, seal: impl FnOnce(Timestamp)) -> Timestamp {
         let order = lock(&self.order);
         seal(order.last);
+        order.last
     }
 }
 

@@ -1,0 +1,195 @@
+//! What a program does next, after a call has failed or beside another thread: each test is a bug
+//! that was found where two features meet.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use env::{Disk, ManualClock, SimDisk};
+use holm::{Db, Durability, KeyspaceOptions, Options, WatchFrom};
+
+use crate::world::{open, tiny};
+
+fn new(options: &Options) -> (SimDisk, ManualClock, Db) {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));
+    let db = open(&disk, &clock, options).unwrap();
+    (disk, clock, db)
+}
+
+fn key(n: u32) -> String {
+    format!("row {n:05}")
+}
+
+/// Has the other thread of a test end, even if this one panics.
+struct Ends<'a>(&'a AtomicBool);
+
+impl Drop for Ends<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+#[test]
+fn a_checkpoint_has_all_earlier_commits_while_another_is_under_way() {
+    let (_, _, db) = new(&Options::new());
+    let (rows, is_over) = (db.keyspace("rows").unwrap(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _ends = Ends(&is_over);
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Acquire) {
+                let mut txn = db.transaction().durability(Durability::None).begin();
+                (0..3000).for_each(|n| txn.put(&rows, key(n), "").unwrap());
+                txn.commit().unwrap();
+            }
+        });
+        for round in 0..30 {
+            let newest = db.put(&rows, "round", round.to_string()).unwrap();
+            // Some work, so that the other commit has got anywhere.
+            db.snapshot().scan(&rows, ..).take(100 * round).for_each(drop);
+            let copy = db.checkpoint(format!("copy-{round}")).unwrap();
+            assert!(copy.timestamp >= newest, "round {round}: {} of {newest}", copy.timestamp);
+        }
+    });
+}
+
+#[test]
+fn a_keyspace_that_was_unconfirmed_does_not_share_its_rows_with_the_next() {
+    let options = tiny().memtable_bytes(256 << 10).log_bytes(1 << 20);
+    let (disk, clock, db) = new(&options);
+    db.keyspace("first").unwrap();
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(0);
+    db.keyspace("a").unwrap_err();
+    disk.set_capacity_bytes(u64::MAX);
+    db.maintain();
+    db.put(&db.keyspace("b").unwrap(), "key", "of b").unwrap();
+    drop(db);
+    let db = open(&disk, &clock, &options).unwrap();
+    assert_eq!(db.get(&db.find_keyspace("a").unwrap(), "key").unwrap(), None);
+}
+
+#[test]
+fn a_watch_that_could_not_read_the_past_leaves_nothing_out() {
+    let (disk, _, db) = new(&tiny());
+    let rows = db.keyspace("rows").unwrap();
+    let (mut watch, mut load) = (db.watch(&rows, .., WatchFrom::Now).unwrap(), db.bulk_load(&rows));
+    load.add("a", "1").unwrap();
+    let missed = load.finish().unwrap().unwrap();
+    disk.count_reads(true);
+    disk.fail_at(disk.operations(), ErrorKind::Other);
+    watch.try_next().unwrap_err();
+    let later = db.put(&rows, "b", "1").unwrap();
+    assert_eq!(
+        [(); 2].map(|()| watch.try_next().unwrap().map(|set| set.ts)),
+        [missed, later].map(Some)
+    );
+}
+
+#[test]
+fn a_bulk_load_cannot_be_finished_after_a_disk_error() {
+    let mut refused = 0;
+    for operation in 0..20 {
+        let (disk, _, db) = new(&tiny());
+        let rows = db.keyspace("rows").unwrap();
+        disk.fail_at(disk.operations() + operation, ErrorKind::Other);
+        let mut load = db.bulk_load(&rows);
+        let added = (0..700).filter(|n| load.add(key(*n), [*n as u8; 90]).is_ok()).count();
+        let is_finished = load.finish().is_ok();
+        disk.heal();
+        let found = db.snapshot().scan(&rows, ..).count();
+        assert_eq!(found, if is_finished { added } else { 0 }, "operation {operation}");
+        refused += usize::from(added < 700);
+    }
+    assert!(refused > 3, "{refused}");
+}
+
+#[test]
+fn repair_without_a_manifest_keeps_rows_that_were_deleted_and_loaded_again() {
+    let (disk, clock, db) = new(&tiny());
+    let rows = db.keyspace("rows").unwrap();
+    db.put(&rows, "a", "old").unwrap();
+    db.delete(&rows, "a").unwrap();
+    let mut load = db.bulk_load(&rows);
+    load.add("a", "new").unwrap();
+    load.finish().unwrap();
+    drop(db);
+    disk.remove(Path::new("db/MANIFEST")).unwrap();
+    let repaired: Arc<dyn Disk> = Arc::new(disk.clone());
+    storage::repair::apply(&repaired, Path::new("db"), "test").unwrap();
+    let db = open(&disk, &clock, &tiny()).unwrap();
+    assert_eq!(db.get(&rows, "a").unwrap().as_deref(), Some(&b"new"[..]));
+}
+
+#[test]
+fn keyspaces_whose_names_are_lost_keep_their_rows_to_themselves() {
+    let (disk, clock, db) = new(&Options::new());
+    let hashed = db.keyspace_with("hashed", KeyspaceOptions::new().hashed(4)).unwrap();
+    let all = [hashed, db.keyspace("ordered").unwrap()];
+    db.flush().unwrap();
+    all.iter().for_each(|keyspace| _ = db.put(keyspace, "key", keyspace.name()).unwrap());
+    drop(db);
+    for table in disk.list(Path::new("db/tables")).unwrap() {
+        disk.flip_bit(Path::new("db/tables").join(table), 9, 0).unwrap();
+    }
+    let repaired: Arc<dyn Disk> = Arc::new(disk.clone());
+    storage::repair::apply(&repaired, Path::new("db"), "test").unwrap();
+    let db = open(&disk, &clock, &Options::new()).unwrap();
+    assert_eq!(db.name_lost_keyspaces().unwrap().len(), 2);
+    for (name, value) in [("lost-1", Some("hashed")), ("lost-2", Some("ordered")), ("new", None)] {
+        let found = db.get(&db.keyspace(name).unwrap(), "key").unwrap();
+        assert_eq!(found.as_deref(), value.map(str::as_bytes), "{name}");
+    }
+}
+
+#[test]
+fn a_flush_that_fails_is_shown_until_one_succeeds() {
+    let (disk, _, db) = new(&tiny());
+    db.put(&db.keyspace("rows").unwrap(), "a", "1").unwrap();
+    disk.fail_from(disk.operations(), ErrorKind::Other);
+    db.flush().unwrap_err();
+    db.maintain();
+    assert!(db.stats().background_error.is_some());
+    disk.heal();
+    db.maintain();
+    assert_eq!(db.stats().background_error, None);
+}
+
+#[test]
+fn a_pending_commit_ends_when_the_database_is_dropped() {
+    let (_, _, db) = new(&tiny());
+    let mut txn = db.begin();
+    txn.put(&db.keyspace("rows").unwrap(), "a", "1").unwrap();
+    drop(db);
+    let pending = pin!(txn.commit_pending().unwrap());
+    let polled = pending.poll(&mut Context::from_waker(Waker::noop()));
+    assert!(matches!(polled, Poll::Ready(Ok(_))), "{polled:?}");
+}
+
+#[test]
+fn a_transaction_that_takes_the_first_and_the_last_row_has_read_no_others() {
+    let (_, _, db) = new(&tiny());
+    let rows = db.keyspace("rows").unwrap();
+    db.transact(|txn| (0..1000).try_for_each(|n| txn.put(&rows, key(n), ""))).unwrap();
+    let mut txn = db.begin();
+    let mut scan = txn.scan(&rows, ..);
+    let ends = [scan.next(), scan.next_back()].map(|row| row.unwrap().unwrap().key().to_vec());
+    assert_eq!(ends, [key(0), key(999)].map(String::into_bytes));
+    drop(scan);
+    db.put(&rows, key(500), "changed").unwrap();
+    txn.put(&rows, "a", "").unwrap();
+    txn.commit().unwrap();
+}
+
+#[test]
+fn a_put_that_is_refused_leaves_the_lifetime() {
+    let (_, _, db) = new(&tiny());
+    let (rows, mut txn) = (db.keyspace("rows").unwrap(), db.begin());
+    txn.put(&rows, "a", "1").unwrap();
+    txn.set_lifetime(&rows, "a", std::time::Duration::from_secs(9)).unwrap();
+    txn.put(&rows, "a", vec![0; base::limits::VALUE_BYTES_MAX + 1]).unwrap_err();
+    txn.commit().unwrap();
+    assert!(db.lifetime(&rows, "a").unwrap().is_some());
+}
