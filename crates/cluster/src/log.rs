@@ -10,7 +10,12 @@
 //! refused.
 //!
 //! A hard state names its replica. If the node lost one and got another, the log of that one begins
-//! there ([`crate::ids`]).
+//! there ([`crate::ids`]). It may also repeat the entries that are not applied, which then take the
+//! place of the earlier records: one record, so that a crash leaves all of them or none.
+//!
+//! ```text
+//!   hard state   vote | replica [ | index of the first entry | term, length, entry | … ]   varints
+//! ```
 
 use std::collections::VecDeque;
 
@@ -59,22 +64,37 @@ impl GroupLog {
                 self.hard_state = Some(HardState { term, vote });
                 self.hard_state_at = at;
                 self.commit = self.commit.max(index);
-            }
-            RecordKind::Truncate => {
-                while self.entries.back().is_some_and(|(last, _)| last.index >= index) {
-                    self.entries.pop_back();
+                if !reader.is_empty() {
+                    self.take_repeated(reader, at)?;
                 }
             }
+            RecordKind::Truncate => self.truncate(index),
             // The log goes on behind the snapshot, or behind a newer one that is in tables already
             // and whose record was lost. The protocol compares it with the state.
             RecordKind::Snapshot => self.entries.clear(),
-            RecordKind::Entry => {
-                let payload = raft::codec::decode_payload(&Bytes::copy_from_slice(record.payload))
-                    .map_err(|error| format!("the entry at position {at} of the log: {error}"))?;
-                self.push(Entry { term, index, payload }, at)?;
-            }
+            RecordKind::Entry => self.push(term, index, record.payload, at)?,
         }
         Ok(())
+    }
+
+    fn take_repeated(&mut self, mut reader: Reader<'_>, at: Lsn) -> Result<(), String> {
+        let cut = |_| format!("the repeated entries at position {at} are cut short");
+        let mut index = LogIndex(reader.varint().map_err(cut)?);
+        self.truncate(index);
+        // As behind a snapshot whose record was lost.
+        if self.entries.back().is_some_and(|(last, _)| last.index.next() != index) {
+            self.entries.clear();
+        }
+        while !reader.is_empty() {
+            let term = Term(reader.varint().map_err(cut)?);
+            self.push(term, index, reader.bytes().map_err(cut)?, at)?;
+            index = index.next();
+        }
+        Ok(())
+    }
+
+    fn truncate(&mut self, from: LogIndex) {
+        while self.entries.pop_back_if(|(last, _)| last.index >= from).is_some() {}
     }
 
     /// Drops the entries of an erased replica, when the next one on this node has no state yet. The
@@ -87,7 +107,10 @@ impl GroupLog {
         }
     }
 
-    fn push(&mut self, entry: Entry, at: Lsn) -> Result<(), String> {
+    fn push(&mut self, term: Term, index: LogIndex, bytes: &[u8], at: Lsn) -> Result<(), String> {
+        let payload = raft::codec::decode_payload(&Bytes::copy_from_slice(bytes))
+            .map_err(|error| format!("the entry at position {at} of the log: {error}"))?;
+        let entry = Entry { term, index, payload };
         if let Some((last, _)) = self.entries.back()
             && entry.index != last.index.next()
         {
@@ -105,6 +128,15 @@ pub(crate) fn encode_vote(hard_state: &HardState, replica: ReplicaId) -> Vec<u8>
     base::codec::put_varint(&mut out, hard_state.vote.map_or(0, |vote| vote.0));
     base::codec::put_varint(&mut out, replica.0);
     out
+}
+
+/// Adds entries that follow each other to the payload of a hard state.
+pub(crate) fn encode_repeated(entries: &[&Entry], out: &mut Vec<u8>) {
+    entries.iter().take(1).for_each(|first| base::codec::put_varint(out, first.index.0));
+    for entry in entries {
+        base::codec::put_varint(out, entry.term.0);
+        base::codec::put_bytes(out, &encode_entry(&entry.payload));
+    }
 }
 
 /// Returns the payload of an entry's record.

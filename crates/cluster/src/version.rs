@@ -11,6 +11,7 @@
 //! | 7 | a transaction in several groups commits in one round; states of format 6 |
 //! | 8 | idle groups fall quiet, and can have more than 32 learners |
 //! | 9 | long commands are in several entries; states of format 7; long calls are sent in parts |
+//! | 10 | a hard state in a node's log can repeat the unapplied entries of its group |
 //!
 //! Replicas that apply a command differently diverge for good. So a leader uses the additions of a
 //! version only after the group has that version, and a group gets the next one only after each
@@ -25,7 +26,7 @@
 //! A node stops before it applies anything newer than its program.
 
 /// The newest cluster version that this program understands.
-pub const VERSION: u64 = 9;
+pub const VERSION: u64 = 10;
 
 /// The first version in which every leader ends the lifetimes of keys.
 pub(crate) const LIFETIMES: u64 = 3;
@@ -58,3 +59,7 @@ pub const FEW_LEARNERS: usize = 32;
 /// The first version in which a long command is in several entries of the log, and nodes send long
 /// messages in parts.
 pub const PIECES: u64 = 9;
+
+/// The first version in which a node repeats unapplied entries in its log. Only the node itself
+/// reads them, but it may go back to its earlier program until the cluster has this version.
+pub(crate) const REPEATS: u64 = 10;

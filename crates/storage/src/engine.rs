@@ -169,6 +169,8 @@ pub struct Engine {
     next_look: AtomicU64,
     /// Whether to seal the active memtable before the next commit.
     is_full: AtomicBool,
+    /// The number of replicated groups that have records in the log.
+    groups: AtomicU64,
     /// Log positions at which the records of the active memtable, and replay, begin.
     active_start: AtomicU64,
     log_start: AtomicU64,

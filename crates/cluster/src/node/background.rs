@@ -1,7 +1,8 @@
 //! Background work: sealing, flushing, compacting, and releasing the log.
 //!
 //! ```text
-//!   seal    the states are put into the memtable, which then takes nothing more
+//!   seal    entries that have long been waiting to be applied are written to the log again
+//!           the states are put into the memtable, which then takes nothing more
 //!   flush   the hard states are written to the log again ── synced
 //!           tables, manifest: the log is needed from behind the last applied entries on
 //!           segments before that are used again; the protocol forgets what no replica will ask for
@@ -19,7 +20,9 @@ use storage::wal::Lsn;
 use storage::{Compacted, Engine, LogWrite};
 
 use super::{Node, Output};
+use crate::options::FIRST_GROUP;
 use crate::replica::Replica;
+use crate::version::REPEATS;
 
 /// A sealed memtable.
 pub(super) struct Seal {
@@ -37,6 +40,8 @@ pub struct Flush {
     votes: LogWrite,
     /// These lie behind this position. Later memtables need others.
     needed: Lsn,
+    /// True if the disk had no room for them.
+    lacks_room: bool,
 }
 
 impl Flush {
@@ -46,6 +51,9 @@ impl Flush {
     /// # Errors
     /// Those of the disk; nothing is lost then.
     pub fn run(&self) -> storage::Result<()> {
+        if self.lacks_room {
+            return Err(storage::Error::DiskFull { path: self.engine.directory().wal_path() });
+        }
         if !cfg!(mutant = "drops_old_votes") {
             self.votes.run()?;
         }
@@ -116,7 +124,14 @@ impl Node {
     /// Begins the flush that is due, for another thread to do; none if none is due, or one is under
     /// way.
     pub fn begin_flush(&mut self) -> Option<Flush> {
-        if self.is_flushing || self.failure.is_some() || !self.wants_flush() {
+        if self.failure.is_some() || !self.wants_flush() {
+            return None;
+        }
+        if self.is_flushing {
+            // Writers are slowed down by the number of sealed memtables.
+            if self.is_full() {
+                self.seal();
+            }
             return None;
         }
         let flush = self.prepare_flush();
@@ -135,6 +150,7 @@ impl Node {
             // One of the threads that wait for a flush gets the error.
             self.answer_flushed(Some(error));
         }
+        self.touch_cleared();
         self.finish(out);
     }
 
@@ -163,8 +179,17 @@ impl Node {
     /// Returns true if the memtable is to be sealed.
     fn is_full(&self) -> bool {
         // Only then is it worth asking all replicas.
-        let may_be = self.engine.wants_seal(self.engine.log_next());
-        may_be && self.engine.wants_seal(self.needed())
+        let end = self.engine.log_next();
+        let has_stuck = || self.replicas.values().any(|it| it.stuck_entries(end).is_some());
+        self.engine.wants_seal(end)
+            && (self.engine.wants_seal(self.needed()) || self.may_repeat() && has_stuck())
+    }
+
+    /// Returns true if entries can be appended to the log once more.
+    fn may_repeat(&self) -> bool {
+        // The state of the first group is the first that an older program reads, and refuses.
+        let is_known = self.replica(FIRST_GROUP).is_some_and(|it| it.version() >= REPEATS);
+        is_known && !self.engine.is_short_of_space()
     }
 
     /// Returns the position from which on the log has unapplied entries.
@@ -181,7 +206,11 @@ impl Node {
     /// Puts the states into the memtable and seals it, so that the next flush writes it.
     pub fn seal(&mut self) {
         let mut applied = Vec::new();
+        let (end, may_repeat) = (self.engine.log_next(), self.may_repeat());
         for (group, replica) in self.replicas.iter_mut() {
+            if may_repeat {
+                replica.repeat_stuck_entries(end);
+            }
             self.newest = self.newest.max(replica.newest_version());
             if let Some(index) = replica.put_state() {
                 applied.push((*group, index));
@@ -214,15 +243,23 @@ impl Node {
             return None;
         }
         let needed = self.seals.front().map_or(self.engine.log_next(), |seal| seal.needed);
-        if !cfg!(mutant = "drops_old_votes") {
-            for replica in self.replicas.values_mut() {
-                if let Err(error) = replica.keep_hard_state(needed) {
+        let is_old = |replica: &&mut Replica| {
+            replica.has_hard_state_before(needed) && !cfg!(mutant = "drops_old_votes")
+        };
+        let mut old: Vec<_> = self.replicas.values_mut().filter(is_old).collect();
+        let mut lacks_room = !old.is_empty() && !self.engine.has_log_room_for_votes(old.len());
+        if !lacks_room {
+            match old.iter_mut().try_for_each(|replica| replica.append_hard_state()) {
+                Ok(()) => {}
+                Err(error) if error.is_disk_full() => lacks_room = true,
+                Err(error) => {
                     self.failure.get_or_insert(error.to_string());
                     return None;
                 }
             }
         }
-        Some(Flush { engine: self.engine.clone(), votes: self.engine.log_write(), needed })
+        let (engine, votes) = (self.engine.clone(), self.engine.log_write());
+        Some(Flush { engine, votes, needed, lacks_room })
     }
 
     fn flush_one(&mut self, out: &mut Vec<Output>) -> storage::Result<()> {
@@ -291,7 +328,7 @@ mod tests {
     use raft::ReplicaId;
 
     use super::*;
-    use crate::{Commit, FIRST_GROUP, Input, Isolation, ReplicaOptions, Request, Response, TxnId};
+    use crate::{Commit, Input, Isolation, ReplicaOptions, Request, Response, TxnId};
 
     fn open(disk: &SimDisk) -> Node {
         let options = ReplicaOptions::small(ReplicaId(1), &[1], 7);

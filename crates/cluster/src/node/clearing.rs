@@ -13,6 +13,7 @@
 //!
 //! A driver without such threads does everything at once.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use base::KeyRange;
@@ -84,7 +85,7 @@ impl Node {
             return None;
         }
         let write = self.next_divide().or_else(|| {
-            while let Some(group) = self.agenda.receivers.pop_first() {
+            while let Some(group) = self.next_receiver() {
                 let replica = self.replicas.get_mut(&group);
                 if let Some(write) = replica.and_then(Replica::next_write) {
                     return Some(TableWrite(Work::Chunks(Box::new(write))));
@@ -94,6 +95,14 @@ impl Node {
         });
         self.is_writing = write.is_some();
         write
+    }
+
+    /// Takes the groups that have chunks in turn: one of them may always have more.
+    fn next_receiver(&mut self) -> Option<u64> {
+        let receivers = &mut self.agenda.receivers;
+        let later = receivers.range((Bound::Excluded(self.written_last), Bound::Unbounded)).next();
+        self.written_last = *later.or(receivers.first())?;
+        receivers.take(&self.written_last)
     }
 
     /// Records that tables were written.
@@ -171,9 +180,19 @@ impl Node {
         }
     }
 
-    /// Returns true if other threads work on a group's keys.
+    /// Returns true if other threads work on a group's keys, or on a flush for which the replicas'
+    /// thread would have to wait.
     pub(super) fn is_clearing(&self, group: u64) -> bool {
-        self.clearing.get(&group).is_some_and(|clearing| clearing.stage != Stage::Done)
+        let is_busy = |clearing: &Clearing| clearing.stage != Stage::Done || self.is_flushing;
+        self.clearing.get(&group).is_some_and(is_busy)
+    }
+
+    /// Has the groups go on that have waited for the end of such a flush.
+    pub(super) fn touch_cleared(&mut self) {
+        let cleared = self.clearing.iter().filter(|(_, it)| it.stage == Stage::Done);
+        for group in cleared.map(|(group, _)| *group).collect::<Vec<_>>() {
+            self.touch(group);
+        }
     }
 
     /// Returns true if a group waits for a flush: [`Node::begin_flush`] has it at once.

@@ -156,6 +156,8 @@ pub struct Node {
     /// The driver writes tables on another thread, and whether it does now.
     writes_beside: bool,
     is_writing: bool,
+    /// The group whose snapshot was written to last.
+    written_last: u64,
     /// The groups whose keys are about to be replaced.
     clearing: BTreeMap<u64, Clearing>,
     /// Number of memtables that were flushed, and of groups that were split or absorbed.
@@ -326,6 +328,7 @@ impl Node {
         self.answer_early(out);
         self.serve_partner_first(out);
         self.write_log(out);
+        self.engine.set_groups(self.replicas.len());
         self.collect();
         self.note_timeouts();
         self.note_senders();

@@ -103,6 +103,7 @@ impl Node {
             is_reading: false,
             writes_beside: false,
             is_writing: false,
+            written_last: 0,
             clearing: BTreeMap::new(),
             flushes: 0,
             reshapes: 0,

@@ -71,6 +71,7 @@ impl Plan {
         let node = survivors().min_by_key(|it| (is_in_the_way(it), it.copies.len(), it.node))?.node;
         let numbers = survivors().flat_map(|it| it.copies.keys().chain(it.gone.keys()));
         // The time of the plan, because the groups of an earlier one may be lost without a trace.
+        // Servers also tell by it which holds are older.
         let first = numbers.map(|number| number + 1).chain([self.made_ms / 1000]);
         let first = first.fold(FIRST_REPLACEMENT, u64::max);
         let epoch = survivors().flat_map(|it| it.copies.values()).map(|copy| copy.epoch).max()?;

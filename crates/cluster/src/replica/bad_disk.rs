@@ -6,9 +6,10 @@
 //! leadership comes back, the others have none either, and it stays for a while.
 //!
 //! A follower drops entries that its log has no room for, as if they had been lost on their way. It
-//! gets them again when there is space, and votes meanwhile.
+//! gets them again when there is space, and votes meanwhile. Nor does it take snapshots.
 //!
-//! Both also hold if the memory is full because flushes fail, for whatever reason.
+//! Both also hold if the memory is full because flushes fail, for whatever reason. Entries are also
+//! dropped if flushes are only too slow.
 //!
 //! # Unreadable
 //! If a snapshot or a request of the replica cannot be read, another voter has the same rows. That
@@ -99,11 +100,16 @@ impl Replica {
         left_at.is_some_and(|at| self.now < at.after(patience))
     }
 
-    /// Returns true if a message has entries that the log or the memory has no room for.
+    /// Returns true if a message has entries or rows that the disk or the memory has no room for.
     pub(super) fn lacks_room_for(&self, message: &Message, bytes: usize) -> bool {
-        let has_entries =
-            matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty());
-        has_entries && (!self.engine.has_log_room(bytes) || self.engine.no_room().is_some())
+        match &message.body {
+            Body::Append { entries, .. } if !entries.is_empty() => {
+                let lacks_memory = self.engine.no_room().is_some() || self.engine.is_overfull();
+                lacks_memory || !self.engine.has_log_room(bytes)
+            }
+            Body::Snapshot { .. } => self.engine.is_short_of_space(),
+            _ => false,
+        }
     }
 
     /// Returns the other voter with the longest log.

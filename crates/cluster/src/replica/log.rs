@@ -14,12 +14,15 @@ use storage::wal::{Lsn, RecordKind};
 use storage::{Engine, Value};
 
 use super::Replica;
-use crate::log::{encode_entry, encode_vote};
+use crate::log::{encode_entry, encode_repeated, encode_vote};
 use crate::node::Output;
 use crate::state::state_key;
 
 /// The part of the memory that entries for slow replicas may take in all groups, as a divisor.
 const KEPT_SHARE: usize = 8;
+
+/// Entries are stuck once the log behind them is this many times the usual length and their own.
+const STUCK_LOGS: u64 = 2;
 
 /// An appended write that may not be durable yet.
 pub(super) struct Write {
@@ -92,20 +95,45 @@ impl Replica {
 
     /// Appends the current hard state, with the applied index.
     pub(crate) fn append_hard_state(&mut self) -> storage::Result<()> {
-        let (group, vote) = (self.group, encode_vote(&self.hard_state, self.id));
+        self.append_vote(&encode_vote(&self.hard_state, self.id))
+    }
+
+    fn append_vote(&mut self, vote: &[u8]) -> storage::Result<()> {
         // Not the commit index: the entries up to there may be a part of this very write.
         let (term, index) = (self.hard_state.term.0, self.state.applied.index.0);
-        let engine = &self.engine;
-        let begin = engine.append_record(RecordKind::HardState, group, term, index, &vote)?;
-        self.hard_state_at = begin;
+        let (engine, group) = (&self.engine, self.group);
+        self.hard_state_at =
+            engine.append_record(RecordKind::HardState, group, term, index, vote)?;
         Ok(())
     }
 
-    /// Appends the hard state again if its record lies before `needed`, where the log will begin. A
-    /// replica without one may not have its first state in tables yet.
-    pub(crate) fn keep_hard_state(&mut self, needed: Lsn) -> storage::Result<()> {
-        let has_one = self.hard_state != HardState::default();
-        if has_one && self.hard_state_at < needed { self.append_hard_state() } else { Ok(()) }
+    /// Returns true if the hard state has to be appended again before the log can begin at `needed`.
+    /// A replica without one may not have its first state in tables yet.
+    pub(crate) fn has_hard_state_before(&self, needed: Lsn) -> bool {
+        self.hard_state != HardState::default() && self.hard_state_at < needed
+    }
+
+    /// Returns the unapplied entries if they keep much more of the log than their own length, as in
+    /// a group without a majority. `end` is the end of the log.
+    pub(crate) fn stuck_entries(&self, end: Lsn) -> Option<Vec<&raft::Entry>> {
+        let behind = end.0.saturating_sub(self.first_unapplied()?.0);
+        let more = behind.checked_sub(STUCK_LOGS * self.options.log_bytes_max)?;
+        // Otherwise the protocol has entries that the log has not.
+        let is_written = self.raft_out.is_empty() && !self.state.is_blank();
+        let entries = self.positions.iter().map(|(index, _)| self.raft.entry(*index));
+        let entries: Vec<_> = entries.collect::<Option<_>>().filter(|_| is_written)?;
+        let bytes: usize = entries.iter().map(|entry| entry.bytes()).sum();
+        (more >= STUCK_LOGS * bytes as u64).then_some(entries)
+    }
+
+    /// Appends such entries again, so that the log before can be released. If that fails, it stays.
+    pub(crate) fn repeat_stuck_entries(&mut self, end: Lsn) {
+        let Some(entries) = self.stuck_entries(end) else { return };
+        let mut vote = encode_vote(&self.hard_state, self.id);
+        encode_repeated(&entries, &mut vote);
+        if self.append_vote(&vote).is_ok() {
+            self.positions.iter_mut().for_each(|(_, begin)| *begin = self.hard_state_at);
+        }
     }
 
     /// Adds everything appended since the last call to a write of the node; false if there is

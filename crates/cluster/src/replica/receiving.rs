@@ -27,8 +27,8 @@ use crate::command::as_value;
 use crate::node::Output;
 use crate::state::{ReplicaState, state_key};
 
-/// Maximum number of chunks that wait while others are written: enough for the time in which a
-/// table is synced. The leader sends two more.
+/// Maximum number of chunks that wait while others are written, of any group: enough for the time
+/// in which a table is synced. The leader sends two more.
 const WAITING_MAX: usize = 8;
 
 /// Election timeouts without any message after which the part of a snapshot is deleted that has
@@ -198,9 +198,7 @@ impl Replica {
     /// if it can be sent.
     pub(super) fn keeps_reply(&mut self, message: &Message) -> bool {
         let is_reply = matches!(message.body, Body::SnapshotReply { .. });
-        let is_behind = |it: &&mut Box<Incoming>| {
-            is_reply && it.written.is_none() && it.waiting.len() >= WAITING_MAX
-        };
+        let is_behind = |it: &&mut Box<Incoming>| is_reply && it.waiting.len() >= WAITING_MAX;
         let incoming = self.incoming.as_mut().filter(is_behind);
         incoming.map(|incoming| incoming.reply = Some(message.clone())).is_some()
     }

@@ -16,6 +16,7 @@ use transaction::Shard;
 
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
+    pub(crate) disks: Vec<SimDisk>,
     pub(crate) now: u64,
     pub(crate) found: Vec<Difference>,
     pub(crate) replies: BTreeMap<u64, Response>,
@@ -34,15 +35,18 @@ impl Nodes {
     /// Returns nodes that have a leader. `set` changes their options.
     pub(crate) fn open(count: u64, set: impl Fn(NodeOptions) -> NodeOptions) -> Nodes {
         let members: Vec<u64> = (1..=count).collect();
+        let disks: Vec<SimDisk> = members.iter().map(|_| SimDisk::new()).collect();
         let open = |id: &u64| {
+            let disk = Arc::new(disks[*id as usize - 1].clone());
             let options = set(ReplicaOptions::small(ReplicaId(*id), &members, *id).into());
-            Node::open(Arc::new(SimDisk::new()), Path::new("node"), options, Ticks(0)).unwrap()
+            Node::open(disk, Path::new("node"), options, Ticks(0)).unwrap()
         };
         let (nodes, replies) = (members.iter().map(open).collect(), BTreeMap::new());
         let (writes, urgent) = (vec![0; members.len()], vec![0; members.len()]);
         let (loses, found, deaf) = (Box::new(|_, _| false), Vec::new(), Vec::new());
+        let (now, stalled) = (0, None);
         let mut nodes =
-            Nodes { nodes, now: 0, found, replies, writes, urgent, loses, deaf, stalled: None };
+            Nodes { nodes, disks, now, found, replies, writes, urgent, loses, deaf, stalled };
         nodes.run(10_000);
         nodes
     }

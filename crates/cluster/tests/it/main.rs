@@ -13,6 +13,7 @@ mod recovery;
 mod ends;
 mod memory;
 mod merges;
+mod neighbours;
 mod pairs;
 mod pieces;
 mod removed;

@@ -168,6 +168,32 @@ fn a_leader_that_has_started_again_sends_a_snapshot_from_its_beginning() {
     }
 }
 
+/// While the tables of another group were written, a whole snapshot arrived in memory.
+#[test]
+fn chunks_that_are_not_written_keep_further_ones_from_coming() {
+    let mut group = Group::new(1);
+    let leader = group.elect();
+    (0..100).for_each(|_| group.commit(leader));
+    let [receiver, last] = LATE;
+    group.nodes[receiver].write_tables_beside();
+    group.late_are_away = false;
+    group.pass(100);
+    group.settle(&[last]);
+    let mut chunks = 0;
+    while group.read(leader) {
+        group.settle(&[last]);
+        chunks += 1;
+    }
+    assert!((8..=12).contains(&chunks), "{chunks}");
+    let mut write = group.nodes[receiver].begin_write().unwrap();
+    write.run();
+    let mut out = Vec::new();
+    group.nodes[receiver].end_write(Ticks(group.now), write, &mut out);
+    group.take(receiver, out);
+    group.settle(&[last]);
+    assert!(group.read(leader));
+}
+
 /// The leader ended for good, when the group needed its vote most.
 #[test]
 fn a_leader_that_cannot_read_a_snapshot_has_another_one_send_it() {

@@ -282,6 +282,7 @@ pub(super) fn open(
         hash_seed,
         next_look: AtomicU64::new(wal.next().0),
         is_full: AtomicBool::new(false),
+        groups: AtomicU64::new(0),
         active_start: AtomicU64::new(active_start.0),
         log_start: AtomicU64::new(log_start.0),
         recovered_ts: last_ts,

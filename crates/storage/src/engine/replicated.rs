@@ -28,10 +28,12 @@ use std::sync::Arc;
 use base::Timestamp;
 use env::Disk;
 
+use super::memory::MEMTABLES;
 use super::recovery::{self, Recovery};
 use super::{Engine, EngineOptions};
 use crate::Result;
 use crate::Value;
+use crate::memtable::Memtable;
 use crate::sync::{Ordering, lock};
 use crate::wal::{self, Lsn, Record, RecordKind};
 
@@ -132,6 +134,14 @@ impl Engine {
     /// although it took place, if it could not release log segments.
     pub fn sealed_memtables(&self) -> usize {
         self.view.load().sealed.len()
+    }
+
+    /// Returns true if flushes are so far behind that memtables take a whole one more than their
+    /// share of the memory.
+    pub fn is_overfull(&self) -> bool {
+        let view = self.view.load();
+        let bytes = || view.memtables().map(Memtable::memory_bytes).sum::<usize>();
+        view.sealed.len() >= MEMTABLES && bytes() > (MEMTABLES + 1) * self.memory.memtable_bytes
     }
 
     /// Returns true if the active memtable should be sealed; `needed` is the log position of the

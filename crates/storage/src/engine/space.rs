@@ -16,6 +16,7 @@ use base::Timestamp;
 use super::Engine;
 use crate::Value;
 use crate::batch::decode_batch;
+use crate::sync::Ordering;
 use crate::wal::Lsn;
 use crate::{Error, Result};
 
@@ -23,8 +24,10 @@ use crate::{Error, Result};
 /// for the record of its outcome.
 const ADDED_BYTES_MAX: usize = 256;
 
-/// Bytes kept free in the log for the votes of groups while the disk is full.
+/// Bytes kept free in the log for the votes of groups while the disk is full, and for one vote of
+/// each group beyond that.
 const SMALL_RECORDS_BYTES: u64 = 4 << 10;
+const VOTE_BYTES: u64 = 80;
 
 impl Engine {
     /// Runs `f`, and if the disk is full once more with the space of the reserve.
@@ -73,9 +76,25 @@ impl Engine {
     }
 
     /// Returns true if a node's log has room for records with `payload_bytes` bytes of payload in
-    /// total, and a few small ones after them. Always true unless the disk is full.
+    /// total, for the votes that a flush repeats, and for new ones. Always true unless the disk is
+    /// full.
     pub fn has_log_room(&self, payload_bytes: usize) -> bool {
-        let bytes = SMALL_RECORDS_BYTES + 2 * payload_bytes as u64;
+        let votes = self.groups.load(Ordering::Relaxed) * VOTE_BYTES;
+        self.has_room_beside_votes(votes + 2 * payload_bytes as u64)
+    }
+
+    /// The same for the votes that a flush repeats.
+    pub fn has_log_room_for_votes(&self, count: usize) -> bool {
+        self.has_room_beside_votes(count as u64 * VOTE_BYTES)
+    }
+
+    /// Sets the number of groups that have their votes in the log.
+    pub fn set_groups(&self, count: usize) {
+        self.groups.store(count as u64, Ordering::Relaxed);
+    }
+
+    fn has_room_beside_votes(&self, bytes: u64) -> bool {
+        let bytes = bytes + SMALL_RECORDS_BYTES + self.groups.load(Ordering::Relaxed) * VOTE_BYTES;
         !self.is_short_of_space() || self.with_reserve(|| self.wal.make_room(bytes)).is_ok()
     }
 

@@ -1,0 +1,116 @@
+//! The groups of a node share its log, its memory and its disk: what one does must not end others.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster::{Commit, FIRST_GROUP, Input, Node, ReplicaOptions, Request, Response, TxnId};
+use env::{CrashMode, SeededRandom};
+use raft::Ticks;
+
+use crate::calm::Nodes;
+use crate::crashes::blind;
+use crate::several::key;
+
+const SECOND_GROUP: u64 = FIRST_GROUP + 1;
+
+/// Returns a commit of a value that does not compress.
+fn put(nodes: &mut Nodes, name: &str, nonce: u64, bytes: usize) -> Request {
+    let (start, key, mut random) = (nodes.begin(), key(name), SeededRandom::new(nonce));
+    let value: Bytes = (0..bytes).map(|_| random.below(256) as u8).collect();
+    Request::Commit(Commit {
+        txn: TxnId { start, home: 7, nonce },
+        anchor: Some(key.clone()),
+        writes: vec![(key, Some(value))],
+        ..blind(0, 0, b"")
+    })
+}
+
+fn commit(nodes: &mut Nodes, group: u64, name: &str, nonce: u64) {
+    let put = put(nodes, name, nonce, 2000);
+    let answer = nodes.call(group, put);
+    assert!(matches!(answer, Some(Response::Committed { .. })), "{nonce}: {answer:?}");
+}
+
+fn without_flushes() -> Nodes {
+    Nodes::open(3, |mut options| {
+        options.replicas.has_inline_background = false;
+        options
+    })
+}
+
+#[test]
+fn a_group_without_a_majority_does_not_keep_the_log_of_the_others() {
+    let mut nodes = Nodes::open(3, |options| options);
+    nodes.split([key("m")]);
+    commit(&mut nodes, FIRST_GROUP, "a", 9);
+    let at = nodes.leader_of(SECOND_GROUP);
+    nodes.deaf = (0..3).filter(|other| *other != at).map(|other| (other, SECOND_GROUP)).collect();
+    for nonce in 1..4 {
+        let stuck = put(&mut nodes, &format!("z{nonce}"), nonce, 100);
+        assert_eq!(nodes.call(SECOND_GROUP, stuck), None);
+    }
+    let last = |node: &Node| node.replica(SECOND_GROUP).unwrap().raft().last();
+    let options = ReplicaOptions::small(nodes.nodes[at].id(), &[1, 2, 3], 1);
+    for nonce in 10..400 {
+        commit(&mut nodes, FIRST_GROUP, "a", nonce);
+        let node = &mut nodes.nodes[at];
+        while node.wants_flush() {
+            node.background(Ticks(nodes.now), &mut Vec::new());
+        }
+        let bytes = node.engine().log_bytes();
+        assert!(bytes < 4 * options.log_bytes_max, "{nonce}: {bytes} bytes of log");
+        if nonce % 10 == 0 {
+            node.engine().log_write().run().unwrap();
+            let disk = Arc::new(nodes.disks[at].crash(CrashMode::LoseUnsynced));
+            let again = Node::open(disk, Path::new("node"), options.clone(), Ticks(0)).unwrap();
+            assert_eq!(last(&again), last(node), "{nonce}");
+        }
+    }
+}
+
+#[test]
+fn a_node_with_many_groups_survives_a_full_disk() {
+    let mut nodes = without_flushes();
+    nodes.split((0..150).rev().map(|group| key(&format!("m{group:03}"))));
+    let at = (nodes.leader() + 1) % 3;
+    nodes.nodes[at].flush(&mut Vec::new()).unwrap();
+    nodes.disks[at].set_capacity_bytes(nodes.disks[at].allocated_bytes());
+    let applied = |node: &Node| node.replica(FIRST_GROUP).unwrap().applied().index;
+    let is_full = (1..2000).any(|nonce| {
+        commit(&mut nodes, FIRST_GROUP, &format!("a{nonce}"), nonce);
+        applied(&nodes.nodes[at]).0 + 10 < applied(&nodes.nodes[nodes.leader()]).0
+    });
+    assert!(is_full);
+    for _ in 0..3 {
+        let flushed = nodes.nodes[at].flush(&mut Vec::new());
+        assert!(flushed.err().is_none_or(|error| error.is_disk_full()));
+        assert_eq!(nodes.nodes[at].failure(), None);
+    }
+    nodes.disks[at].set_capacity_bytes(u64::MAX);
+    nodes.nodes[at].flush(&mut Vec::new()).unwrap();
+}
+
+#[test]
+fn a_follower_whose_flush_hangs_does_not_fill_its_memory() {
+    let mut nodes = without_flushes();
+    let at = (nodes.leader() + 1) % 3;
+    let memory = nodes.nodes[at].engine().memory();
+    let mut hanging = None;
+    for nonce in 1..10 * memory.memtable_bytes as u64 / 2000 {
+        commit(&mut nodes, FIRST_GROUP, &format!("a{nonce}"), nonce);
+        hanging = nodes.nodes[at].begin_flush().or(hanging);
+    }
+    let bytes = nodes.nodes[at].engine().stats().memtable_bytes;
+    assert!(bytes < 6 * memory.memtable_bytes, "{bytes} of {memory:?}");
+    // It catches up once the disk answers.
+    let mut out = Vec::new();
+    nodes.nodes[at].end_flush(Ticks(nodes.now), hanging.unwrap().run(), &mut out);
+    for _ in 0..20 {
+        nodes.nodes[at].flush(&mut out).unwrap();
+        nodes.give([(at, Input::Timer)].into());
+        nodes.run(500);
+    }
+    let applied = |node: &Node| node.replica(FIRST_GROUP).unwrap().applied();
+    assert_eq!(applied(&nodes.nodes[at]), applied(&nodes.nodes[nodes.leader()]));
+}
