@@ -210,13 +210,21 @@ impl Backups {
         unpack(&place, name, &file, part.unpacked, self.key.as_deref())
     }
 
+    /// Fails if the newest set cannot be restored, because an earlier one is missing.
+    pub(crate) fn check_chain(&self, sets: &[Set]) -> Result<()> {
+        let damaged = |what| Err(Error::Damaged { place: self.place.full(SETS), what });
+        crate::set::gap(sets).map_or(Ok(()), damaged)
+    }
+
     /// Reads everything back and compares it with what was noted when it was written.
     ///
     /// # Errors
     /// `Damaged` for the first file that is not as it was; errors of the place.
     pub async fn verify(&self, mut progress: impl FnMut(&Checked)) -> Result<Checked> {
         let mut checked = Checked::default();
-        for set in self.sets().await? {
+        let sets = self.sets().await?;
+        self.check_chain(&sets)?;
+        for set in sets {
             checked.sets += 1;
             let mut reads = stream::iter(set.parts.clone())
                 .map(|part| async move { (self.records(&part).await, part) })

@@ -24,7 +24,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use holm_client::{Bytes, Database, Keyspace, Watch, WatchFrom};
 
 use crate::backups::{Backups, PARTS, SETS};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, invalid};
 use crate::lifetimes;
 use crate::part::Contents;
 use crate::save::{SaveOptions, changed_bytes, is_worth_full, new_set, spaces};
@@ -46,6 +46,12 @@ const CAUGHT_UP_MAX: usize = 32 << 20;
 
 /// The time whose changes are read at once after an interruption.
 const STEP: Duration = Duration::from_secs(10);
+
+/// Steps through a time without changes grow up to this part of what is left, as a divisor.
+const STEP_SHARE: u64 = 64;
+
+/// Backups one after the other before each change is read, while much changes during each.
+const SAVES_MAX: u32 = 3;
 
 /// Pause after an error that may pass.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -82,7 +88,8 @@ impl Backups {
     /// was written, and errors after which it goes on, such as a server that is away.
     ///
     /// # Errors
-    /// As [`Backups::save`], if it makes no sense to go on; any error of the last step.
+    /// As [`Backups::save`], if it makes no sense to go on. After `stop`, any that keeps the
+    /// backup from reaching to its end, and `Invalid` if the first one was not finished.
     pub async fn follow(
         &self,
         db: &Database,
@@ -132,20 +139,21 @@ impl Backups {
                     }
                 }
             };
-            match run.await {
+            let error = match run.await {
                 Ok(()) => return Ok(()),
                 // The server has no watch left.
                 Err(error @ Error::Database(holm_client::Error::Invalid(_)))
                     if can_watch && !is_stopping =>
                 {
                     can_watch = false;
-                    told(Err(&error));
+                    error
                 }
                 Err(error) if is_stopping || !may_pass(&error) => return Err(error),
-                Err(error) => told(Err(&error)),
-            }
+                Err(error) => error,
+            };
+            told(Err(&error));
             tokio::select! {
-                () = stop.as_mut() => return Ok(()),
+                () = stop.as_mut() => return Err(error),
                 () = tokio::time::sleep(AGAIN_AFTER) => {}
             }
         }
@@ -161,6 +169,7 @@ impl Backups {
         is_stopping: &mut bool,
         told: &mut impl FnMut(std::result::Result<&Set, &Error>),
     ) -> Result<Option<Follower<'f>>> {
+        let mut saves = 0;
         loop {
             let sets = self.sets().await?;
             let since = if options.is_full { None } else { self.since(db, &sets).await? };
@@ -172,12 +181,19 @@ impl Backups {
                     let saved = tokio::select! {
                         () = stop.as_mut() => {
                             *is_stopping = true;
-                            return Ok(None);
+                            return invalid(
+                                "the backup was stopped before its end: run it again to go on",
+                            );
                         }
                         saved = self.save(db, options) => saved?,
                     };
                     told(Ok(&saved));
                     options.is_full = false;
+                    saves += 1;
+                    // It is of its beginning, and much may have changed while it was made.
+                    if is_small && saves < SAVES_MAX && saved.through < time::ago(STEP) {
+                        continue;
+                    }
                     saved.through
                 }
             };
@@ -199,6 +215,7 @@ impl Backups {
             tokio::select! {
                 () = stop.as_mut() => {
                     *is_stopping = true;
+                    told(Ok(&self.save(db, options).await?));
                     return Ok(None);
                 }
                 () = tokio::time::sleep(QUIET) => {}
@@ -241,12 +258,14 @@ impl Follower<'_> {
         // One that is not there yet has no changes up to `until`.
         let keyspaces = spaces(self.db).await?;
         let mut before = self.log.bytes();
+        let mut quiet_since = self.at;
         while self.at < until {
             // After an interruption there may be more than fits into memory.
-            let step = STEP.as_millis() as u64;
-            let oldest = until.wall_ms().saturating_sub(AWAY_MAX.as_millis() as u64);
-            let next = Timestamp::from_parts(self.at.wall_ms().max(oldest) + step, 0).min(until);
+            let (next, bytes) = (step_end(quiet_since, self.at, until), self.log.bytes());
             self.gather(&keyspaces, next).await?;
+            if self.log.bytes() > bytes {
+                quiet_since = next;
+            }
             self.at = next;
             if self.log.bytes() >= LOG_BYTES {
                 self.write(&keyspaces, told).await?;
@@ -335,6 +354,14 @@ impl Follower<'_> {
     }
 }
 
+/// Returns up to where changes are read next. None were found from `quiet_since` to `at`: the clock
+/// may have been set forward by years.
+fn step_end(quiet_since: Timestamp, at: Timestamp, until: Timestamp) -> Timestamp {
+    let quiet_ms = at.wall_ms() - quiet_since.wall_ms();
+    let step_ms = quiet_ms.min((until.wall_ms() - at.wall_ms()) / STEP_SHARE);
+    Timestamp::from_parts(at.wall_ms() + step_ms.max(STEP.as_millis() as u64), 0).min(until)
+}
+
 /// Returns true if so much has changed since a timestamp that the server would read it again and
 /// again to bring it into order.
 async fn has_much_changed(db: &Database, since: Timestamp) -> Result<bool> {
@@ -386,5 +413,20 @@ fn may_pass(error: &Error) -> bool {
             !matches!(error, holm_client::Error::Denied(_) | holm_client::Error::Invalid(_))
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// All but the last hour was read at once, into a file that could be too long to restore.
+    #[test]
+    fn steps_are_short_while_there_are_changes_and_few_while_there_are_none() {
+        let second = |second: u64| Timestamp::from_parts(1000 * second, 0);
+        let (begin, years) = (second(5), second(300_000_000));
+        assert_eq!(step_end(begin, begin, years), second(15));
+        let next = |at: &Timestamp| (*at < years).then(|| step_end(begin, *at, years));
+        assert!(std::iter::successors(Some(begin), next).count() < 1000);
     }
 }

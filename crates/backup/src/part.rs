@@ -37,7 +37,7 @@ const HEAD_BYTES: usize = 12;
 const LEVEL: i32 = 3;
 
 /// What a file can hold at most once it is unpacked: many times the largest row.
-const CONTENTS_BYTES_MAX: u64 = 4 << 30;
+pub(crate) const CONTENTS_BYTES_MAX: u64 = 4 << 30;
 
 /// One record.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -87,7 +87,7 @@ pub struct Restored {
 }
 
 /// That a keyspace is being restored.
-#[derive(PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Note {
     backups: String,
     to: String,
@@ -95,6 +95,17 @@ struct Note {
     prefix: Vec<u8>,
     /// Whether the newest moment was wanted, and not a certain one.
     is_newest: bool,
+    /// The timestamp of the full backup with which it begins; none from earlier programs. A later
+    /// one would not delete all that this one has written.
+    #[serde(default)]
+    base: Option<u64>,
+}
+
+impl Note {
+    /// Returns true if the rows of this restore do not get in the way of another.
+    fn goes_on_as(&self, other: &Note) -> bool {
+        Note { base: self.base.or(other.base), ..self.clone() } == *other
+    }
 }
 
 /// Where the rows of a keyspace go.
@@ -113,11 +124,17 @@ impl Backups {
     /// `Invalid` if that moment is not there, or a keyspace has rows; `Damaged`; errors of both.
     pub async fn restore(&self, db: &Database, options: &RestoreOptions<'_>) -> Result<Restored> {
         let sets = self.sets().await?;
-        let mut to = options.to;
-        if to.is_none() && !options.is_new {
-            to = self.begun(db, options).await?;
+        let begun = if options.is_new { None } else { self.begun(db, options).await? };
+        let to = options.to.or(begun.map(|(to, _)| to));
+        if to.is_none() {
+            self.check_chain(&sets)?;
         }
-        let way = lead(&sets, to)?;
+        let as_before = begun.and_then(|(_, base)| base).map(|base| based_on(sets.clone(), base));
+        let way = match as_before.as_deref().map(|sets| lead(sets, to)) {
+            Some(Ok(way)) => way,
+            _ => lead(&sets, to)?,
+        };
+        let base = way.first().map_or(Timestamp::ZERO, |set| set.through);
         let end = way.last().map_or(Timestamp::ZERO, |set| set.through);
         let timestamp = to.map_or(end, |to| to.min(end));
         let targets = self.targets(db, options, &way, timestamp).await?;
@@ -132,7 +149,8 @@ impl Backups {
         let mut filler = Filler { db, durability, rows: 0, progress, running };
         let mut lifetimes = Lifetimes::default();
         let mut at = None;
-        while !self.apply_all(timestamp, &mut at, &targets, &mut lifetimes, &mut filler).await? {}
+        let span = (base, timestamp);
+        while !self.apply_all(span, &mut at, &targets, &mut lifetimes, &mut filler).await? {}
         filler.set_lifetimes(&targets, lifetimes).await?;
         db.sync().await?;
         if !options.is_new {
@@ -150,13 +168,13 @@ impl Backups {
     /// newest log is every few seconds: then another one leads there.
     async fn apply_all(
         &self,
-        to: Timestamp,
+        (base, to): (Timestamp, Timestamp),
         at: &mut Option<Timestamp>,
         targets: &BTreeMap<String, Target>,
         lifetimes: &mut Lifetimes,
         filler: &mut Filler<'_>,
     ) -> Result<bool> {
-        let sets = self.sets().await?;
+        let sets = based_on(self.sets().await?, at.map_or(base, |at| at.max(base)));
         for set in lead(&sets, Some(to))? {
             let reach = set.through.min(to);
             if at.is_some_and(|at| reach <= at) {
@@ -182,15 +200,17 @@ impl Backups {
             keyspace: only.map_or(target, |only| &only.keyspace).to_string(),
             prefix: only.map_or(Vec::new(), |only| only.prefix.clone()),
             is_newest: options.to.is_none(),
+            base: None,
         }
     }
 
-    /// Returns the moment to which a restore that was interrupted was going.
+    /// Returns the moment to which a restore that was interrupted was going, and that of its full
+    /// backup.
     async fn begun(
         &self,
         db: &Database,
         options: &RestoreOptions<'_>,
-    ) -> Result<Option<Timestamp>> {
+    ) -> Result<Option<(Timestamp, Option<Timestamp>)>> {
         let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(None) };
         let snapshot = db.snapshot().await?;
         for row in snapshot.scan(&notes, ..).collect().await? {
@@ -198,8 +218,9 @@ impl Backups {
             let Ok(found) = serde_json::from_slice::<Note>(row.value()) else { continue };
             let Some(to) = found.to.parse().ok().map(Timestamp::from_raw) else { continue };
             let is_wanted = options.only.as_ref().is_none_or(|only| only.into == name);
-            if is_wanted && found == self.note(&name, options, to) {
-                return Ok(Some(to));
+            let is_then = options.to.is_none_or(|wanted| wanted == to);
+            if is_wanted && is_then && self.note(&name, options, to).goes_on_as(&found) {
+                return Ok(Some((to, found.base.map(Timestamp::from_raw))));
             }
         }
         Ok(None)
@@ -234,12 +255,13 @@ impl Backups {
             None => Some((name, buckets, name, &[][..])),
         });
         let wanted: Vec<_> = wanted.collect();
+        let base = way.first().map(|set| set.through.raw());
+        let note = |into| Note { base, ..self.note(into, options, to) };
         // All are checked before anything is noted: a note lets the next restore write over rows.
         for (name, _, into, _) in &wanted {
-            let note = self.note(into, options, to);
             let begun = if options.is_new { None } else { noted(db, into).await? };
             if let Some(found) = db.find_keyspace(into).await?
-                && begun.as_ref() != Some(&note)
+                && !begun.as_ref().is_some_and(|begun| begun.goes_on_as(&note(into)))
                 && db.snapshot().await?.scan(&found, ..).limit(1).try_next().await?.is_some()
             {
                 return invalid(match begun {
@@ -248,8 +270,8 @@ impl Backups {
                          --into NAME), or into a new directory"
                     ),
                     Some(_) => format!(
-                        "the keyspace {into:?} is left of a restore to another moment: delete its \
-                         rows, or restore the same moment"
+                        "the keyspace {into:?} is left of a restore to another moment, or from a \
+                         backup that is gone: delete its rows, or restore the same moment"
                     ),
                 });
             }
@@ -259,8 +281,8 @@ impl Backups {
             let kind = buckets.map_or(KeyspaceOptions::new(), |n| KeyspaceOptions::new().hashed(n));
             let keyspace = db.keyspace_with(into, kind).await?;
             if !options.is_new {
-                let note = self.note(into, options, to);
-                let text = serde_json::to_vec(&note).map_err(|e| Error::Invalid(e.to_string()))?;
+                let text =
+                    serde_json::to_vec(&note(into)).map_err(|e| Error::Invalid(e.to_string()))?;
                 db.put(&db.keyspace(NOTES).await?, into, text).await?;
             }
             let range = if prefix.is_empty() { (..).into() } else { KeyRange::prefix(prefix) };
@@ -317,6 +339,12 @@ impl Backups {
         filler.write(batch, at_once).await?;
         filler.wait(0).await
     }
+}
+
+/// Leaves out the full backups after a timestamp.
+fn based_on(mut sets: Vec<Set>, base: Timestamp) -> Vec<Set> {
+    sets.retain(|set| set.kind != Kind::Full || set.through <= base);
+    sets
 }
 
 async fn noted(db: &Database, target: &str) -> Result<Option<Note>> {

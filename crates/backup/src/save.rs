@@ -24,8 +24,8 @@ use crate::backups::{Backups, PARTS, SETS, UNFINISHED, sha256};
 use crate::error::{Error, Result, invalid};
 use crate::hex::{from_digits, to_digits};
 use crate::lifetimes;
-use crate::part::Contents;
-use crate::set::{FORMAT, Kind, Part, Set, Space};
+use crate::part::{CONTENTS_BYTES_MAX, Contents};
+use crate::set::{FORMAT, Kind, Part, Set, Space, gap};
 
 /// Bytes of rows after which a file is written.
 const PART_BYTES: usize = 16 << 20;
@@ -103,14 +103,15 @@ impl Backups {
         let is_too_old = |saved: &Result<(Set, bool)>| {
             matches!(saved, Err(Error::Database(holm_client::Error::TooOld { .. })))
         };
-        let saved = self.save_since(db, since, options).await;
-        let (set, has_gone_on) = match saved {
-            // The database has forgotten what was deleted since then.
-            saved if since.is_some() && is_too_old(&saved) => {
-                self.save_since(db, None, options).await?
+        let mut saved = self.save_since(db, since, options).await;
+        // The database has forgotten what was deleted since then, or the moment of a full backup
+        // that was interrupted, or both.
+        for _ in 0..2 {
+            if is_too_old(&saved) {
+                saved = self.save_since(db, None, options).await;
             }
-            saved => saved?,
-        };
+        }
+        let (set, has_gone_on) = saved?;
         if !has_gone_on {
             return Ok(set);
         }
@@ -167,9 +168,8 @@ impl Backups {
         if let (Some(_), Some(space)) = (&kept, spaces(db).await?.first()) {
             // What is kept can only be too old if this copy never had it. Or an empty shard has
             // replaced a lost one: unlike a copy, that has no rows of the time, either.
-            let nothing = KeyRange::point(&Bytes::new());
-            let watch = db.watch(space, nothing.clone(), WatchFrom::After(last)).await;
-            if matches!(watch, Err(holm_client::Error::TooOld { .. })) {
+            if is_watch_too_old(db, last).await? {
+                let nothing = KeyRange::point(&Bytes::new());
                 let rows = async { db.at(last).await?.scan(space, nothing).collect().await };
                 match rows.await {
                     Ok(_) => is_copy = true,
@@ -185,7 +185,7 @@ impl Backups {
             ));
         }
         // If the hold has not moved, a program was stopped at the last moment, or the copy is new.
-        Ok(kept.filter(|hold| hold.from == last).map(|_| last))
+        Ok(kept.filter(|hold| hold.from == last && gap(sets).is_none()).map(|_| last))
     }
 
     /// Makes a backup, or goes on with one that was interrupted: then also returns true.
@@ -218,7 +218,7 @@ impl Backups {
         // What is backed up must not be lost by the database afterwards.
         db.sync().await?;
         let keyspaces = spaces(db).await?;
-        let mut from = None;
+        let mut from: Option<Begun> = None;
         let set = match begun {
             Some((name, mut unfinished)) => {
                 // It is noted anew, under another name, in case its first program still runs.
@@ -237,35 +237,10 @@ impl Backups {
             }
         };
         let mut writer = Writer::new(self, set, keep, options);
-        let all = lifetimes::Rows::of(db).into_iter().map(|rows| (String::new(), rows.0));
-        let all = all.chain(keyspaces.iter().map(|space| (space.name().into(), space.clone())));
-        let names: HashMap<u32, &str> =
-            keyspaces.iter().map(|space| (space.number(), space.name())).collect();
-        for (name, keyspace) in all {
-            let behind = match &from {
-                Some((place, _)) if *place != name => continue,
-                _ => from.take().and_then(|(_, behind)| behind),
-            };
-            let is_lifetimes = name.is_empty();
-            let range = if is_lifetimes { lifetimes::by_key() } else { (..).into() };
-            let mut rows = now.changes(&keyspace, range, earlier.as_ref()).behind(behind);
-            loop {
-                let page = match rows.next_page().await {
-                    Err(holm_client::Error::NoSuchKeyspace { .. }) if is_lifetimes => break,
-                    page => page?,
-                };
-                if page.is_empty() {
-                    break;
-                }
-                for row in &page {
-                    match is_lifetimes {
-                        true => lifetimes::add(&mut writer.contents, &names, row),
-                        false => add(&mut writer.contents, &name, row),
-                    }
-                }
-                let last = page.last().map(|row| row.key.clone());
-                writer.step(&name, last).await?;
-            }
+        if let Err(error) = writer.read(&keyspaces, earlier.as_ref(), &now, from).await {
+            // If this fails, too, the next one begins further back.
+            let _ = writer.break_off(&error).await;
+            return Err(error);
         }
         Ok((writer.finish().await?, has_gone_on))
     }
@@ -298,12 +273,23 @@ impl Backups {
         }
         found.sort_by_key(|(_, unfinished)| unfinished.set.through);
         while let Some((name, unfinished)) = found.pop() {
-            if let Ok(now) = db.at(unfinished.set.through).await {
+            let through = unfinished.set.through;
+            // A copy of the database can read that moment, but did not have it.
+            if let Ok(now) = db.at(through).await
+                && !is_watch_too_old(db, through).await?
+            {
                 return Ok(Some((name, unfinished, now)));
             }
         }
         Ok(None)
     }
+}
+
+/// Returns true if the database cannot tell the changes after a timestamp.
+async fn is_watch_too_old(db: &Database, after: Timestamp) -> Result<bool> {
+    let Some(space) = spaces(db).await?.into_iter().next() else { return Ok(false) };
+    let watch = db.watch(&space, KeyRange::point(&Bytes::new()), WatchFrom::After(after)).await;
+    Ok(matches!(watch, Err(holm_client::Error::TooOld { .. })))
 }
 
 /// Returns the size of what has changed since the last full backup.
@@ -380,6 +366,9 @@ impl Keep<'_> {
 /// A keyspace, and the last key of it that was read.
 type Reached = (String, Option<Bytes>);
 
+/// The same of a backup that was interrupted.
+type Begun = (String, Option<Vec<u8>>);
+
 /// A file, and how far the rows in it reach.
 type Written = (Result<Part>, Reached);
 
@@ -425,6 +414,64 @@ impl<'s> Writer<'s> {
             parts,
             rows,
             bytes: 0,
+        }
+    }
+
+    /// Reads the rows of keyspaces, or their changes since an earlier moment, and writes them.
+    async fn read(
+        &mut self,
+        keyspaces: &[Keyspace],
+        earlier: Option<&Snapshot>,
+        now: &Snapshot,
+        mut from: Option<Begun>,
+    ) -> Result<()> {
+        let all = lifetimes::Rows::of(self.keep.db).into_iter().map(|rows| (String::new(), rows.0));
+        let all = all.chain(keyspaces.iter().map(|space| (space.name().into(), space.clone())));
+        let names: HashMap<u32, &str> =
+            keyspaces.iter().map(|space| (space.number(), space.name())).collect();
+        for (name, keyspace) in all {
+            let behind = match &from {
+                Some((place, _)) if *place != name => continue,
+                _ => from.take().and_then(|(_, behind)| behind),
+            };
+            let is_lifetimes = name.is_empty();
+            let range = if is_lifetimes { lifetimes::by_key() } else { (..).into() };
+            let mut rows = now.changes(&keyspace, range, earlier).behind(behind);
+            loop {
+                let page = match rows.next_page().await {
+                    Err(holm_client::Error::NoSuchKeyspace { .. }) if is_lifetimes => break,
+                    page => page?,
+                };
+                if page.is_empty() {
+                    break;
+                }
+                for row in &page {
+                    match is_lifetimes {
+                        true => lifetimes::add(&mut self.contents, &names, row),
+                        false => add(&mut self.contents, &name, row),
+                    }
+                }
+                let last = page.last().map(|row| row.key.clone());
+                self.step(&name, last).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes all files after an error, or each attempt would leave more of them. Or removes the
+    /// note, if the database does not have that moment any more.
+    async fn break_off(&mut self, error: &Error) -> Result<()> {
+        let mut is_whole = !matches!(error, Error::Place { .. });
+        while is_whole && !self.writing.is_empty() {
+            let next = self.writing.next().await;
+            is_whole = self.add_written(next).is_ok();
+        }
+        match error {
+            // The files are left to `prune`: the program that has begun them may still run.
+            Error::Database(holm_client::Error::TooOld { .. }) => {
+                self.backups.place.delete(&note_of(&self.set)).await
+            }
+            _ => self.note().await,
         }
     }
 
@@ -518,6 +565,12 @@ impl Backups {
         let (place, key) = (self.place.clone(), self.key.clone());
         async move {
             let (rows, unpacked) = (contents.rows, contents.bytes.len() as u64);
+            if unpacked > CONTENTS_BYTES_MAX {
+                return invalid(format!(
+                    "{unpacked} bytes have changed at once, more than a file of a backup holds: \
+                     run the backup again"
+                ));
+            }
             let packing: JoinHandle<Result<_>> = tokio::task::spawn_blocking(move || {
                 let file = contents.pack(&name, key.as_deref())?;
                 Ok((sha256(&file), file, name))

@@ -165,6 +165,20 @@ pub(crate) fn lead(sets: &[Set], to: Option<Timestamp>) -> Result<Vec<&Set>> {
     }
 }
 
+/// Says where a set is missing, if the newest one cannot be restored because of that.
+pub(crate) fn gap(sets: &[Set]) -> Option<String> {
+    let newest = sets.iter().map(|set| set.through).max()?;
+    let Ok(way) = lead(sets, None) else {
+        return Some("the full backup is missing: `holm backup` makes a new one".into());
+    };
+    let end = way.last().map(|set| set.through).filter(|end| *end < newest)?;
+    Some(format!(
+        "the changes after {} are missing, so later ones are of no use: `holm restore --to @{end}` \
+         restores what is before, and `holm backup` makes a full backup",
+        time::show(end)
+    ))
+}
+
 fn told(ts: Timestamp) -> String {
     format!("{} (@{ts})", time::show(ts))
 }

@@ -251,7 +251,8 @@ impl Target<'_> {
 
     async fn write(&self, changes: Vec<Change>) -> Result<()> {
         let store = &self.store;
-        let mut batch = Batch::new().label("import").durability(Durability::Buffered);
+        // Durably: a server could lose it in a crash, and take the next ones afterwards.
+        let mut batch = Batch::new().label("import").durability(Durability::Sync);
         for (key, row) in changes {
             match check_key(&key, row.as_ref().map_or(0, |row| row.lease)) {
                 // It was never imported.
@@ -303,7 +304,7 @@ impl Target<'_> {
         let new = new.map(|(id, ttl)| (*id, Some(Lease::new(*ttl))));
         let changes: Vec<(i64, Option<Lease>)> = gone.chain(new).collect();
         for part in changes.chunks(ROWS_TOGETHER) {
-            let mut batch = Batch::new().label("import").durability(Durability::Buffered);
+            let mut batch = Batch::new().label("import").durability(Durability::Sync);
             for (id, lease) in part {
                 batch = match lease {
                     Some(lease) => batch.put(&store.leases, typed::encode(id), write(lease)?),

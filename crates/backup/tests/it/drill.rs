@@ -261,6 +261,63 @@ async fn what_is_damaged_or_missing_is_named() {
     assert!(refused.to_string().contains("something else here"), "{refused}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_set_that_is_missing_is_noticed_and_the_next_backup_is_full() {
+    let mut world = World::new(7).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    let mut sets = Vec::new();
+    for _ in 0..3 {
+        world.work(20).await;
+        sets.push(backups.save(&world.db, &SaveOptions::default()).await.unwrap());
+    }
+    std::fs::remove_file(world.target(&format!("b/sets/{}.json", sets[1].id))).unwrap();
+    let errors = [backups.verify(|_| {}).await.err(), restored(&backups, None).await.err()];
+    for error in errors.map(|error| error.expect("it is noticed").to_string()) {
+        assert!(error.contains(&format!("--to @{}", sets[0].through)), "{error}");
+    }
+    restored(&backups, Some(sets[0].through)).await.unwrap();
+    assert_eq!(backups.save(&world.db, &SaveOptions::default()).await.unwrap().kind, Kind::Full);
+    assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_goes_on_from_its_full_backup_after_a_later_one_has_appeared() {
+    let mut world = World::new(9).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    let mut sets = Vec::new();
+    for is_full in [true, false, true] {
+        if sets.len() < 2 {
+            world.work(200).await;
+        }
+        let options = SaveOptions { is_full, ..SaveOptions::default() };
+        sets.push(backups.save(&world.db, &options).await.unwrap());
+    }
+    // The second full one is of the same moment as the changes, and not finished yet.
+    let description = world.target(&format!("b/sets/{}.json", sets[2].id));
+    let through = |set: &holm_backup::Set| format!("\"{}\"", set.through);
+    let text = std::fs::read_to_string(&description).unwrap();
+    let moved = text.replace(&through(&sets[2]), &through(&sets[1]));
+    assert_ne!(text, moved);
+    std::fs::remove_file(&description).unwrap();
+    let changes = world.target(&format!("b/parts/{}-000000", sets[1].id));
+    std::fs::rename(&changes, world.target("aside")).unwrap();
+    let db = Database::open(&world.target("restored")).await.unwrap();
+    backups.restore(&db, &RestoreOptions::default()).await.unwrap_err();
+    std::fs::rename(world.target("aside"), &changes).unwrap();
+    std::fs::write(&description, moved).unwrap();
+    backups.restore(&db, &RestoreOptions::default()).await.unwrap();
+    assert!(rows(&db, None).await == rows(&world.db, None).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_is_stopped_before_its_end_says_so() {
+    let world = World::new(10).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    let (options, every) = (SaveOptions::default(), Duration::from_secs(1));
+    let stopped = backups.follow(&world.db, every, &options, async {}, |_| {}).await;
+    assert!(stopped.unwrap_err().to_string().contains("before its end"));
+}
+
 /// Copies a directory whose database is closed.
 fn copy(from: &std::path::Path, to: &std::path::Path) {
     std::fs::create_dir(to).unwrap();

@@ -333,7 +333,8 @@ impl Import<'_> {
         match &mut self.sink {
             Sink::Batches(batch, _) => {
                 // Without notes, the last commit may be empty, and would not sync earlier ones.
-                let durability = match self.notes.are_kept() {
+                // And a server could lose a batch in a crash, and take the next ones afterwards.
+                let durability = match self.notes.are_kept() && batch.is_local() {
                     true => Durability::Buffered,
                     false => Durability::Sync,
                 };

@@ -33,6 +33,10 @@ impl<'a> Batch<'a> {
         self.records.push((key, value));
     }
 
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self.db, Store::Directory(_))
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.records.len() >= RECORDS_MAX || self.bytes >= BYTES_MAX
     }
