@@ -173,7 +173,8 @@ impl<'t> Scan<'t> {
     /// Returns the next row, or `None` at the end.
     ///
     /// # Errors
-    /// `TooLarge` for a bound above the limit of keys; `Finished`; disk and network errors.
+    /// `TooLarge` for a bound above the limit of keys; `Finished`; disk and network errors. The
+    /// scan has no more rows then: begin another one behind the last key.
     pub async fn try_next(&mut self) -> Result<Option<Row>> {
         std::future::poll_fn(|cx| self.poll_row(cx)).await
     }

@@ -66,6 +66,7 @@ impl Watch {
     /// longer than the retention; `Unreachable`, after which the call can be repeated; `Stopped`
     /// once the watch was stopped.
     pub async fn next_change(&mut self) -> Result<ChangeSet> {
+        self.check_running()?;
         if let Some(ahead) = self.ahead.take() {
             return Ok(ahead);
         }
@@ -104,8 +105,9 @@ impl Watch {
     /// # Errors
     /// As [`Watch::next_change`].
     pub async fn next_change_until(&mut self, until: Timestamp) -> Result<Option<ChangeSet>> {
+        self.check_running()?;
         while self.ahead.is_none() && self.position() < until {
-            let next = match &mut self.core {
+            self.ahead = match &mut self.core {
                 #[cfg(feature = "embedded")]
                 Core::Embedded(watch) => match watch.try_next()? {
                     None if watch.skip_quiet() < until => {
@@ -120,12 +122,13 @@ impl Watch {
                     watch.step().await?
                 }
             };
-            if *self.stopped.borrow() {
-                return Err(Error::Stopped);
-            }
-            self.ahead = next;
+            self.check_running()?;
         }
         Ok(self.ahead.take_if(|ahead| ahead.ts <= until))
+    }
+
+    fn check_running(&self) -> Result<()> {
+        if *self.stopped.borrow() { Err(Error::Stopped) } else { Ok(()) }
     }
 
     /// Returns the changes as a [`Stream`], which ends when the watch is stopped and after an

@@ -1,23 +1,31 @@
 //! The read timestamp of a transaction or snapshot on a remote database.
 //!
 //! # Invariants
-//! * All reads use one timestamp, which the first answer chooses. Concurrent reads wait for it.
+//! * All reads use one timestamp, which the first answer chooses. Concurrent reads wait for it a
+//!   while, and are repeated if they have got another one.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use base::Timestamp;
 use bytes::Bytes;
-use tokio::sync::OnceCell;
-use types::{Error, Result, TxnId};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use types::{Result, TxnId};
 
 use super::alive::Kept;
 use super::{Boxed, Remote};
 use crate::keyspace::Keyspace;
 
+/// How long reads wait for the first one. It may be that of a scan that is not polled any more.
+const CHOICE_TIME: Duration = Duration::from_millis(100);
+
 /// A read timestamp, chosen by the first read.
 pub(crate) struct Moment {
     remote: Arc<Remote>,
-    ts: OnceCell<Timestamp>,
+    ts: OnceLock<Timestamp>,
+    /// Held by the first read.
+    choosing: Mutex<()>,
     /// Registers the timestamp with the server, so that the data stays readable however long it
     /// takes.
     pub(super) kept: OnceLock<Kept>,
@@ -28,13 +36,14 @@ pub(crate) struct Moment {
 impl Moment {
     /// Returns a moment whose timestamp the first read will choose.
     pub(crate) fn unchosen(remote: Arc<Remote>) -> Moment {
-        Moment { remote, ts: OnceCell::new(), kept: OnceLock::new(), is_nearby: false }
+        let (ts, choosing, kept) = Default::default();
+        Moment { remote, ts, choosing, kept, is_nearby: false }
     }
 
     /// Returns a moment with a given timestamp.
     pub(crate) fn at(remote: Arc<Remote>, ts: Timestamp) -> Moment {
         let kept = OnceLock::from(Kept::new(&remote, ts));
-        Moment { remote, ts: OnceCell::new_with(Some(ts)), kept, is_nearby: false }
+        Moment { ts: ts.into(), kept, ..Moment::unchosen(remote) }
     }
 
     /// Has reads be answered by the server in use, and not by the leader of the shard.
@@ -51,8 +60,8 @@ impl Moment {
         Box::pin(async move {
             let remote = &self.remote;
             match self.is_nearby {
-                true => self.read(|ts| remote.get_from(None, keyspace, key, ts)).await,
-                false => self.read(|ts| remote.get(keyspace, key, ts)).await,
+                true => self.read(|ts| remote.get_from(None, keyspace, key.clone(), ts)).await,
+                false => self.read(|ts| remote.get(keyspace, key.clone(), ts)).await,
             }
         })
     }
@@ -68,30 +77,28 @@ impl Moment {
 
     /// Runs a read at the timestamp. `read` takes the timestamp, or 0 for the newest, and returns
     /// the one that was read at.
-    pub(crate) async fn read<T, F>(&self, read: impl FnOnce(Timestamp) -> F) -> Result<T>
+    pub(crate) async fn read<T, F>(&self, mut read: impl FnMut(Timestamp) -> F) -> Result<T>
     where
         F: Future<Output = Result<(T, Timestamp)>>,
     {
-        if let Some(ts) = self.ts.get() {
-            return Ok(read(*ts).await?.0);
-        }
-        let (mut read, mut first) = (Some(read), None);
-        let chosen = self.ts.get_or_try_init(async || {
-            let read = read.take().expect("a moment is chosen once");
-            let (value, ts) = read(Timestamp::ZERO).await?;
-            first = Some(value);
-            Ok::<_, Error>(ts)
-        });
-        let ts = *chosen.await?;
-        match (first, read) {
-            (Some(value), _) => {
+        let choosing = match self.get() {
+            Some(_) => None,
+            None => timeout(CHOICE_TIME, self.choosing.lock()).await.ok(),
+        };
+        let ts = match self.get() {
+            Some(ts) => ts,
+            None => {
+                let (value, own) = read(Timestamp::ZERO).await?;
+                let ts = *self.ts.get_or_init(|| own);
                 self.kept.get_or_init(|| Kept::new(&self.remote, ts));
-                Ok(value)
+                if ts == own {
+                    return Ok(value);
+                }
+                ts
             }
-            // A concurrent read has chosen the timestamp.
-            (None, Some(read)) => Ok(read(ts).await?.0),
-            (None, None) => Err(Error::Finished),
-        }
+        };
+        drop(choosing);
+        Ok(read(ts).await?.0)
     }
 
     /// Registers the id with the server, which then keeps the locks and the data at the timestamp.
@@ -104,7 +111,7 @@ impl Moment {
 
     /// Moves to the timestamp at which a transaction has got its locks.
     pub(super) fn move_to(&mut self, id: TxnId, read_ts: Timestamp) {
-        self.ts = OnceCell::new_with(Some(read_ts));
+        self.ts = read_ts.into();
         self.keep_as(id, read_ts);
     }
 

@@ -73,6 +73,13 @@ impl Pages {
         }
     }
 
+    /// Returns pages for the rows that these have not read yet.
+    pub(super) fn unread(&self) -> Pages {
+        let (remote, keyspace) = (self.remote.clone(), self.keyspace.clone());
+        let pages = Pages::new(remote, keyspace, self.rest.clone(), self.is_reverse, self.left);
+        Pages { skips_lost: self.skips_lost, ..pages }
+    }
+
     /// Returns pages with what has changed since a timestamp, behind a key.
     pub(crate) fn of_changes(
         remote: Arc<Remote>,

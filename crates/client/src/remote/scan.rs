@@ -29,7 +29,11 @@ impl<'t> Source<'t> {
     }
 
     async fn fetch(self, pages: Pages) -> Result<(Pages, Page)> {
-        let read = self.moment().read(|ts| pages.next_at(ts));
+        // Only the first page can be read twice.
+        let again = pages.unread();
+        let mut pages = Some(pages);
+        let read =
+            self.moment().read(|ts| pages.take().unwrap_or_else(|| again.unread()).next_at(ts));
         let Source::Transaction(txn) = self else { return read.await };
         let (checked, fetched) = tokio::join!(txn.check_early(), read);
         checked.and(fetched)

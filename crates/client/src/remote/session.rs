@@ -47,6 +47,9 @@ struct Token {
 /// Pause before the next login, if one has failed while the last token can still be used.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
+/// How long a call waits for the login of another one.
+const OTHER_LOGIN_TIME: Duration = Duration::from_secs(2);
+
 /// Nothing secret is ever shown.
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -103,7 +106,8 @@ impl Session {
     /// # Errors
     /// `Denied`; network errors.
     pub(crate) async fn log_in(&self, channel: Channel) -> Result<HeaderValue, Status> {
-        let _one = self.logging_in.lock().await;
+        // The other one may be in a scan or a watch that is not polled any more.
+        let _one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()).await;
         if let Some(header) = self.header() {
             return Ok(header);
         }

@@ -31,6 +31,9 @@ use crate::transaction::Settings;
 /// an earlier attempt has ended it.
 const OVERTAKEN_MAX: usize = 5;
 
+/// More than how often one lock call is sent.
+const SENT_MAX: u32 = 1 << 12;
+
 /// How often a commit in several shards is sent under a new name, after it was given up for an
 /// older transaction. Each time there is one fewer of those.
 pub(super) const GIVEN_UP_MAX: u32 = 64;
@@ -52,6 +55,8 @@ pub(crate) struct Transaction {
     locked: Vec<Bytes>,
     /// Number of lock calls sent.
     lock_calls: u32,
+    /// True if the last one has failed or was given up, so that it is unknown what is locked.
+    is_lock_unanswered: bool,
     is_finished: bool,
     /// True if keys were given lifetimes.
     has_lifetimes: bool,
@@ -78,6 +83,7 @@ impl Transaction {
             gathered: Mutex::default(),
             locked: Vec::new(),
             lock_calls: 0,
+            is_lock_unanswered: false,
             is_finished: false,
             has_lifetimes: false,
             check_at: Mutex::default(),
@@ -174,7 +180,7 @@ impl Transaction {
                 return Ok(own.clone());
             }
             let (remote, user_key) = (self.moment.remote(), key.slice(PREFIX_BYTES..));
-            let read = self.moment.read(|ts| remote.get(keyspace, user_key, ts));
+            let read = self.moment.read(|ts| remote.get(keyspace, user_key.clone(), ts));
             let (checked, found) = tokio::join!(self.check_early(), read);
             checked?;
             let found = found?;
@@ -208,13 +214,9 @@ impl Transaction {
         }
         let has_lifetimes = self.has_lifetimes;
         let writes = &mut self.gathered_mut().writes;
-        if has_lifetimes {
-            // The earlier lifetime was that of the earlier value.
-            let row = lifetime_row(keyspace, key);
-            if writes.get(&row).is_some_and(Option::is_some) {
-                writes.write(row, None)?;
-            }
-        }
+        // The earlier lifetime was that of the earlier value.
+        let lifetime = has_lifetimes.then(|| lifetime_row(keyspace, key));
+        let lifetime = lifetime.filter(|row| writes.get(row).is_some_and(Option::is_some));
         let (key, value) = match value {
             None => (Bytes::from([&prefix[..], key].concat()), None),
             Some(value) => {
@@ -224,7 +226,8 @@ impl Transaction {
         };
         check_key(&key)?;
         check_value(value.as_ref().map_or(0, Bytes::len))?;
-        writes.write(key, value)
+        writes.write(key, value)?;
+        lifetime.map_or(Ok(()), |row| writes.write(row, None))
     }
 
     pub(crate) async fn set_lifetime(
@@ -235,9 +238,11 @@ impl Transaction {
     ) -> Result<bool> {
         let Some(value) = self.get(keyspace, key).await? else { return Ok(false) };
         // Written with the lifetime, so that both have one timestamp.
-        self.write(keyspace, key, Some(&value))?;
-        let row = lifetime_row(keyspace, key);
-        self.gathered_mut().writes.write(row, Some(lifetimes::to_text(lifetime).into()))?;
+        self.all_or_none(|txn| {
+            txn.write(keyspace, key, Some(&value))?;
+            let row = lifetime_row(keyspace, key);
+            txn.gathered_mut().writes.write(row, Some(lifetimes::to_text(lifetime).into()))
+        })?;
         self.has_lifetimes = true;
         Ok(true)
     }
@@ -258,21 +263,21 @@ impl Transaction {
                 keys.push(row.into_parts().0);
             }
             drop(rows);
-            self.delete_all(keyspace, &keys)?;
+            self.all_or_none(|txn| keys.iter().try_for_each(|key| txn.write(keyspace, key, None)))?;
             Ok(keys.len() as u64)
         })
     }
 
-    /// Deletes all the given keys, or none if one fails.
-    fn delete_all(&mut self, keyspace: &Keyspace, keys: &[Bytes]) -> Result<()> {
+    /// Takes back what `write` has written if it fails.
+    fn all_or_none(&mut self, write: impl FnOnce(&mut Transaction) -> Result<()>) -> Result<()> {
         let before = self.savepoint();
-        let deleted = keys.iter().try_for_each(|key| self.write(keyspace, key, None));
+        let written = write(self);
         let writes = &mut self.gathered_mut().writes;
-        if deleted.is_err() {
+        if written.is_err() {
             writes.rollback_to(before)?;
         }
         writes.release(before);
-        deleted
+        written
     }
 
     pub(crate) fn savepoint(&mut self) -> Savepoint {
@@ -295,9 +300,6 @@ impl Transaction {
             self.check_writable()?;
             let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
             check_key(&key)?;
-            if !self.locked.contains(&key) {
-                self.locked.push(key.clone());
-            }
             let locked = self.lock(&key).await.inspect_err(|_| {
                 // The server has rolled the transaction back, or it is unknown which keys are
                 // locked.
@@ -305,6 +307,9 @@ impl Transaction {
                 *self.gathered() = Gathered::default();
             });
             let value = locked?;
+            if !self.locked.contains(&key) {
+                self.locked.push(key.clone());
+            }
             let gathered = self.gathered_mut();
             if let Some(own) = gathered.writes.get(&key) {
                 return Ok(own.clone());
@@ -328,11 +333,17 @@ impl Transaction {
         // From here on, the transaction must be reported to the server.
         self.moment.keep_as(id, read_ts.unwrap_or(id.start));
         let mut request = self.lock_request(id, read_ts, key)?;
-        let all = self.locked.iter().map(|key| self.keys_to_wire(key));
-        let all = all.collect::<Result<Vec<v1::Keys>>>()?;
+        let all = self.locked.iter().chain((!self.locked.contains(key)).then_some(key));
+        let all = all.map(|key| self.keys_to_wire(key)).collect::<Result<Vec<v1::Keys>>>()?;
+        // If this call is given up, the server ends the locks, and remembers its numbers.
+        if std::mem::replace(&mut self.is_lock_unanswered, true) {
+            (request.keys, request.anew) = (all.clone(), true);
+        }
+        self.lock_calls = self.lock_calls.saturating_add(SENT_MAX);
+        let own = || [self.own_keys(), vec![key.slice(PREFIX_BYTES..)]].concat();
         let mut repeats = 0..if request.may_reuse_id { OVERTAKEN_MAX } else { 0 };
         let answer = loop {
-            match remote.lock_keys(&mut request, all.clone(), &|| self.own_keys()).await {
+            match remote.lock_keys(&mut request, all.clone(), &own).await {
                 Err(Error::Finished) if repeats.next().is_some() => {
                     (request.keys, request.anew) = (all.clone(), true);
                 }
@@ -341,6 +352,7 @@ impl Transaction {
         };
         self.lock_calls = request.number;
         let v1::LockKeysResponse { read_ts, values } = answer?;
+        self.is_lock_unanswered = false;
         let read_ts = remote.heard(read_ts);
         self.moment.move_to(id, read_ts);
         Ok(value_of(&self.keys_to_wire(key)?, &request.keys, values))
@@ -368,6 +380,10 @@ impl Transaction {
             only_held: false,
             may_reuse_id,
         })
+    }
+
+    fn may_have_locks(&self) -> bool {
+        !self.locked.is_empty() || self.is_lock_unanswered
     }
 
     /// Returns all locked, read and written keys, and the bounds of the scanned ranges.
@@ -411,7 +427,7 @@ impl Transaction {
             }
             // The server knows the locks under this id.
             let mut kept = self.moment.kept.take();
-            let held = kept.as_ref().filter(|_| !self.locked.is_empty()).map(|kept| kept.id);
+            let held = kept.as_ref().filter(|_| self.may_have_locks()).map(|kept| kept.id);
             let mut id = match self.settings.id.or(held) {
                 Some(id) => id,
                 None => remote.new_name().await?,
@@ -467,7 +483,7 @@ impl Transaction {
                 let _ = remote.roll_back(id).await;
             }
             let v1::CommitResponse { commit_ts, pause_ms } = answer.map_err(lifetimes::explain)?;
-            if let Some(kept) = kept.filter(|kept| kept.id == id) {
+            if let Some(kept) = kept.filter(|kept| kept.id == id && !self.is_lock_unanswered) {
                 kept.end_with_commit();
             }
             let commit_ts = remote.heard(commit_ts);
@@ -493,7 +509,7 @@ impl Transaction {
     pub(crate) fn rollback(mut self) -> Boxed<'static, ()> {
         Box::pin(async move {
             let kept = self.moment.kept.take();
-            if let Some(kept) = kept.filter(|_| !self.locked.is_empty()) {
+            if let Some(kept) = kept.filter(|_| self.may_have_locks()) {
                 let id = kept.id;
                 kept.forget();
                 // If the call fails, the locks expire with their lease.
@@ -516,7 +532,7 @@ impl Transaction {
             // The outcome of a name that the program has chosen is asked for by this alone.
             anchored: self.settings.id.is_none(),
             is_first: false,
-            has_locks: !self.locked.is_empty(),
+            has_locks: self.may_have_locks(),
         }
     }
 

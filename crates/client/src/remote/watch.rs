@@ -1,6 +1,6 @@
 //! Following the changes of a remote database.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
@@ -8,8 +8,10 @@ use protocol::v1;
 use types::{Change, ChangeSet, Result, WatchFrom};
 
 use super::stream::Open;
-use super::{Remote, as_asked};
+use super::{Boxed, Remote, as_asked};
 use crate::keyspace::Keyspace;
+
+type Coming = Boxed<'static, (Option<Open<v1::WatchResponse>>, Result<v1::WatchResponse>)>;
 
 /// A feed of the changes to a range.
 pub(crate) struct Watch {
@@ -19,6 +21,10 @@ pub(crate) struct Watch {
     /// All changes up to this timestamp have been received.
     position: Timestamp,
     open: Option<Open<v1::WatchResponse>>,
+    /// The response that is awaited, which has the stream meanwhile. It outlasts a caller that
+    /// gives up: one with a short time limit would never get as far as a new stream. In a mutex
+    /// only so that a watch is `Sync`.
+    coming: Option<Mutex<Coming>>,
     /// True once the server has sent the start of the feed.
     has_begun: bool,
     /// How often the server tells the position; 0 if it chooses.
@@ -43,6 +49,7 @@ impl Watch {
             range,
             position,
             open: None,
+            coming: None,
             has_begun: false,
             progress_ms: 0,
         };
@@ -69,7 +76,7 @@ impl Watch {
         if self.progress_ms != every_ms {
             self.progress_ms = every_ms;
             // Begins again at the position.
-            self.open = None;
+            (self.open, self.coming) = (None, None);
         }
     }
 
@@ -78,8 +85,8 @@ impl Watch {
         self.next_response().await
     }
 
-    /// Receives the next response; `None` if it only advances the position.
-    async fn next_response(&mut self) -> Result<Option<ChangeSet>> {
+    /// Returns the future of the next response.
+    fn ask(&mut self) -> Coming {
         let KeyRange { start, end } = self.range.clone();
         let request = v1::WatchRequest {
             route: None,
@@ -88,7 +95,20 @@ impl Watch {
             after: self.position.raw(),
             progress_ms: self.progress_ms,
         };
-        let response = self.remote.next_change(&mut self.open, &request, !self.has_begun).await?;
+        let (remote, mut open, is_new) = (self.remote.clone(), self.open.take(), !self.has_begun);
+        Box::pin(async move {
+            let response = remote.next_change(&mut open, &request, is_new).await;
+            (open, response)
+        })
+    }
+
+    /// Receives the next response; `None` if it only advances the position.
+    async fn next_response(&mut self) -> Result<Option<ChangeSet>> {
+        let coming = self.coming.take().unwrap_or_else(|| Mutex::new(self.ask()));
+        let coming = self.coming.insert(coming).get_mut().unwrap_or_else(PoisonError::into_inner);
+        let (open, response) = coming.await;
+        (self.open, self.coming) = (open, None);
+        let response = response?;
         self.has_begun = true;
         let v1::WatchResponse { ts, changes } = response;
         let ts = Timestamp::from_raw(ts);

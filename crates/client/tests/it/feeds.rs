@@ -5,6 +5,7 @@ use std::time::Duration;
 use holm_client::{Database, Error, WatchFrom};
 use tokio_stream::StreamExt;
 
+use crate::given_up::at_once;
 use crate::world::{Target, World, everywhere};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -34,6 +35,43 @@ async fn a_watch_has_a_time_limit_and_can_be_stopped() {
         assert_eq!(set.changes[0].value.as_deref(), Some(&b"2"[..]));
         stopper.stop();
         assert!(changes.next().await.is_none() && changes.next().await.is_none());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_is_stopped_takes_no_change_with_it() {
+    everywhere(|db: Database| async move {
+        let rows = db.keyspace("rows").await.unwrap();
+        let mut watch = db.watch(&rows, .., WatchFrom::Now).await.unwrap();
+        let ts = db.put(&rows, "a", "1").await.unwrap();
+        watch.stopper().stop();
+        for _ in 0..3 {
+            assert!(matches!(watch.next_change_until(ts).await, Err(Error::Stopped)));
+        }
+        assert!(watch.position() < ts);
+    })
+    .await;
+}
+
+/// Each call began to open the stream anew.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_is_never_waited_for_gets_its_stream() {
+    everywhere(|db: Database| async move {
+        let rows = db.keyspace("rows").await.unwrap();
+        let mut watch = db.watch(&rows, .., WatchFrom::Now).await.unwrap();
+        let ts = db.put(&rows, "a", "1").await.unwrap();
+        // This call needs a stream of another kind.
+        let mut calls = 0;
+        let set = loop {
+            match at_once(watch.next_change_until(ts)).await {
+                Some(set) => break set.unwrap().unwrap(),
+                None => _ = db.get(&rows, "a").await.unwrap(),
+            }
+            calls += 1;
+            assert!(calls < 3000, "the change never comes");
+        };
+        assert_eq!(set.ts, ts);
     })
     .await;
 }

@@ -8,6 +8,7 @@ mod ages;
 mod exactly_once;
 mod failures;
 mod feeds;
+mod given_up;
 mod group;
 mod histories;
 mod lifetimes;

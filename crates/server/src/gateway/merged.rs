@@ -14,12 +14,15 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use protocol::error::to_status;
 use protocol::v1;
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
 use super::asked::Messages;
 use super::{Gateway, Head, in_turns};
-use crate::service::{Answered, moved};
+use crate::admission::Permit;
+use crate::service::{Answered, EAGER, moved};
 
 /// Rows in an answer, at most: as many as a shard sends at once.
 const ROWS_MAX: usize = 512;
@@ -57,6 +60,7 @@ struct Merged {
     left: u64,
     /// True once the client knows the read timestamp.
     has_begun: bool,
+    _place: Permit,
 }
 
 impl Gateway {
@@ -67,7 +71,11 @@ impl Gateway {
         asked: v1::ScanRequest,
         shards: Range<usize>,
     ) -> Answered<Messages<v1::ScanResponse>> {
-        let open = self.shards()[shards].iter().map(|shard| self.ask(shard, head, asked.clone()));
+        // One place for all parts, or a few scans of many shards would leave none.
+        let place = self.host.semaphores.requests.enter(1).map_err(|error| to_status(&error))?;
+        let mut head = head.clone();
+        head.metadata.insert(EAGER, MetadataValue::from(shards.len()));
+        let open = self.shards()[shards].iter().map(|shard| self.ask(shard, &head, asked.clone()));
         let opened: Vec<_> = in_turns(open).try_collect().await?;
         let answers = opened.into_iter().map(Response::into_inner);
         let parts: Vec<_> =
@@ -80,6 +88,7 @@ impl Gateway {
             is_reverse: asked.reverse,
             left: if asked.limit == 0 { u64::MAX } else { asked.limit },
             has_begun: false,
+            _place: place,
         };
         Ok(stream::try_unfold(merged, |mut merged| async move {
             Ok(merged.next().await?.map(|answer| (answer, merged)))

@@ -84,7 +84,12 @@ impl Database for Service {
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Rows>, Status> {
         let needs = beginning(request.get_ref().read_ts);
+        let is_merged = request.metadata().contains_key(EAGER);
         let (request, mut call) = self.enter(Operation::Scan, needs, request)?;
+        if is_merged {
+            // The node that merges the rows counts the call.
+            call.is_counted_elsewhere();
+        }
         call.check_route(request.route.as_ref())?;
         match self.read_rows(&request) {
             Ok(_) if call.needs == Needs::New && self.db.confirm_newest().await.is_err() => {

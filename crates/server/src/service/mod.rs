@@ -172,7 +172,8 @@ impl Service {
         // A committed write, or a read at a timestamp, stays true on any leader. But after the
         // leadership has ended, the rows may be erased here.
         let reads_newest = call.needs == Needs::New
-            || matches!(call.operation, Operation::LockKeys | Operation::TransactionStatus);
+            || matches!(call.operation, Operation::LockKeys | Operation::TransactionStatus)
+            || matches!(call.operation, Operation::ListKeyspaces | Operation::ListHolds);
         let is_lasting =
             answer.is_ok() && (call.has_committed || !reads_newest && !self.db.has_moved());
         if !is_lasting && self.db.confirm_newest().await.is_err() {

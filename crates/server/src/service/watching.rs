@@ -34,7 +34,7 @@ use crate::idle::{IdleTimeouts, Lent};
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// Marks a watch of a node that merges the feeds of several shards, with their number: others wait
-/// for its positions. Earlier programs say 1.
+/// for its positions. Earlier programs say 1. Also marks the parts of a scan that is merged.
 pub(crate) const EAGER: &str = "holm-eager";
 
 /// Number of feeds for merged watches that take as much memory as one watch, at most. Each feed

@@ -1,0 +1,77 @@
+//! A transaction goes on after one of its calls was given up, or has failed.
+
+use std::time::Duration;
+
+use holm_client::Database;
+
+use crate::world::everywhere;
+
+/// Polls a future once, and drops it.
+pub(crate) async fn at_once<T>(call: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        answer = call => Some(answer),
+        () = async {} => None,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_that_is_not_waited_for_keeps_no_read_waiting() {
+    everywhere(|db: Database| async move {
+        let rows = db.keyspace("rows").await.unwrap();
+        db.put(&rows, "a", "1").await.unwrap();
+        let txn = db.begin();
+        let mut scan = txn.scan(&rows, ..);
+        let early = at_once(scan.try_next()).await;
+        db.put(&rows, "a", "2").await.unwrap();
+        let value = txn.get(&rows, "a").await.unwrap().unwrap();
+        db.put(&rows, "a", "3").await.unwrap();
+        let row = match early {
+            Some(row) => row,
+            None => scan.try_next().await,
+        };
+        assert_eq!(row.unwrap().unwrap().value(), value);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_that_is_not_waited_for_is_as_if_never_asked_for() {
+    everywhere(|db: Database| async move {
+        let rows = db.keyspace("rows").await.unwrap();
+        for locks_again in [false, true] {
+            let (mut holder, mut txn) = (db.begin(), db.begin());
+            holder.get_for_update(&rows, "held").await.unwrap();
+            let calls = async {
+                for _ in 0..20 {
+                    db.get(&rows, "other").await.unwrap();
+                }
+            };
+            tokio::select! {
+                got = txn.get_for_update(&rows, "held") => panic!("{got:?}"),
+                () = calls => {}
+            }
+            if locks_again {
+                txn.get_for_update(&rows, "other").await.unwrap();
+            }
+            holder.put(&rows, "held", "1").unwrap();
+            holder.commit().await.unwrap();
+            txn.put(&rows, "other", "1").unwrap();
+            txn.commit().await.unwrap();
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_put_that_is_refused_leaves_the_lifetime() {
+    everywhere(|db: Database| async move {
+        let (rows, mut txn) = (db.keyspace("rows").await.unwrap(), db.begin());
+        txn.put(&rows, "a", "1").unwrap();
+        txn.set_lifetime(&rows, "a", Duration::from_secs(3600)).await.unwrap();
+        txn.put(&rows, "a", vec![0; base::limits::VALUE_BYTES_MAX + 1]).unwrap_err();
+        txn.commit().await.unwrap();
+        assert!(db.lifetime(&rows, "a").await.unwrap().is_some());
+    })
+    .await;
+}
