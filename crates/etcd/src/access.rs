@@ -192,6 +192,11 @@ impl Known {
         self.rows.contains_key(&(place, key.to_vec()))
     }
 
+    /// Returns the row with the newest revision.
+    pub(crate) fn head(&self) -> Option<&[u8]> {
+        self.rows.get(&head_row())?.as_deref()
+    }
+
     fn set(&mut self, row: Row, value: Option<Bytes>) {
         if !self.ranges.is_empty() && row == head_row() && self.rows.get(&row) != Some(&value) {
             self.ranges.clear();

@@ -168,7 +168,8 @@ impl Accounts {
                 self.users.remove(name).ok_or(refusal::USER_NOT_FOUND)?;
             }
             Change::SetPassword { name, password } => {
-                self.user(name)?.password = Some(password.clone());
+                // A user without one stays so.
+                self.user(name)?.password.iter_mut().for_each(|old| old.clone_from(password));
             }
             Change::GrantRole { user, role } => {
                 let is_known = role == ROOT || self.roles.contains_key(role);

@@ -7,6 +7,7 @@ use holm_client::Snapshot;
 use tonic::{Request, Response, Status};
 
 use crate::accounts::{Accounts, Change, Permission, Right};
+use crate::locks::new_id;
 use crate::login::{Caller, Client, hash_password, log_in};
 use crate::proto::authpb;
 use crate::proto::etcdserverpb::{self as pb, ResponseHeader};
@@ -74,7 +75,7 @@ impl Api {
         if !head.guarded {
             return Ok(());
         }
-        let accounts = match self.store.known_accounts(head.accounts) {
+        let accounts = match self.store.known_accounts(head) {
             Some(known) => known,
             None => {
                 let now = self.store.db.snapshot().await.map_err(|error| failed(&error))?;
@@ -206,8 +207,17 @@ impl pb::auth_server::Auth for Api {
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Answer<pb::AuthUserChangePasswordResponse> {
-        let pb::AuthUserChangePasswordRequest { name, password, .. } = request.get_ref().clone();
+        let pb::AuthUserChangePasswordRequest { name, mut password, hashed_password } =
+            request.get_ref().clone();
         self.look(&Caller::of(&request)).await?.whole()?;
+        if password.is_empty() && !hashed_password.is_empty() {
+            let what = "hashes of bcrypt are not read here: give the password itself";
+            return Err(Status::unimplemented(what));
+        }
+        if password.is_empty() {
+            // As in etcd, no password matches from now on.
+            password = format!("{:x}{:x}", new_id(), new_id());
+        }
         let password = hash_password(password).await?;
         let header = self.change(&request, Change::SetPassword { name, password }).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))

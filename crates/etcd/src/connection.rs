@@ -8,6 +8,7 @@ use http::{HeaderMap, Request, Response, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rustix::net::sockopt;
 use tls::NodeCerts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -83,6 +84,9 @@ pub(crate) async fn accept(
 
 async fn welcome(stream: TcpStream, api: Api, certs: Option<Arc<NodeCerts>>) {
     let _ = stream.set_nodelay(true);
+    // HTTP/1 has no pings, and nothing is sent for a quiet watch whose client has vanished.
+    let _ = sockopt::set_socket_keepalive(&stream, true);
+    let _ = sockopt::set_tcp_keepidle(&stream, IDLE);
     let Some(certs) = certs else {
         let Ok(Ok(is_http2)) = timeout(PATIENCE, speaks_http2(&stream)).await else { return };
         return match is_http2 {

@@ -175,6 +175,12 @@ fn unary<M: Message + Default + 'static, A: Message + 'static>(
     })
 }
 
+/// Takes the room for a request of so many bytes, if it is a large one.
+pub(crate) fn room_for(api: &Api, len: usize) -> Result<Option<OwnedSemaphorePermit>, Status> {
+    let enter = || api.request_kb.clone().try_acquire_many_owned((len >> 10) as u32);
+    (len > LARGE_BYTES).then(enter).transpose().map_err(|_| refusal::TOO_MANY_REQUESTS.into())
+}
+
 /// Receives the message of a call that has one. A large one is refused if there is no room for it.
 async fn receive<M: Message + Default>(
     api: &Api,
@@ -195,11 +201,10 @@ async fn receive<M: Message + Default>(
                     "turn compression off: requests with it are not read here",
                 ));
             }
-            if len > LARGE_BYTES && room.is_none() {
+            if room.is_none() {
                 // If it waited, what has come of it would fill the window of its connection, and
                 // those that have room would never get their rest.
-                let entered = api.request_kb.clone().try_acquire_many_owned((len >> 10) as u32);
-                room = Some(entered.map_err(|_| Status::from(refusal::TOO_MANY_REQUESTS))?);
+                room = room_for(api, len)?;
             }
             if bytes.len() >= FRAME_BYTES + len {
                 bytes.advance(FRAME_BYTES);

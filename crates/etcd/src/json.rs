@@ -148,6 +148,7 @@ async fn translate(
     let (head, body) = request.into_parts();
     let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
     let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
+    let _room = crate::http2::room_for(api, body.len())?;
     let mut frames = BytesMut::new();
     for message in messages(&method.input(), &body)? {
         let message = message.encode_to_vec();

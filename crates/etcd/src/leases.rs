@@ -36,7 +36,8 @@ struct Known {
 }
 
 fn time_of(lease: Lease) -> Duration {
-    Duration::from_secs(lease.ttl.max(0) as u64)
+    // The server that has begun to end it may be gone.
+    Duration::from_secs(if lease.is_ending { 0 } else { lease.ttl.max(0) as u64 })
 }
 
 /// What this server knows of the leases.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
 
@@ -30,6 +31,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// How often the key of a caller that has given up is tried to be deleted: for an hour or more.
+const LEAVING_ATTEMPTS: u32 = 720;
 
 /// The length of a lease for callers that bring none, in seconds.
 const OWN_LEASE: i64 = 60;
@@ -82,7 +86,7 @@ impl Api {
         name: &[u8],
         lease: i64,
         value: &[u8],
-    ) -> Result<Part, Status> {
+    ) -> Result<Queued, Status> {
         let (is_own, lease) = (lease == 0, if lease == 0 { new_id() } else { lease });
         if is_own {
             self.writer.ask(caller.clone(), Ask::Grant { id: lease, ttl: OWN_LEASE }).await?;
@@ -90,11 +94,16 @@ impl Api {
         let key = [name, format!("/{lease:x}").as_bytes()].concat();
         let (value, own) = (value.to_vec(), key.clone());
         let put = PutRequest { key: own, value, lease, ..PutRequest::default() };
-        let Reply::Put(done) = self.writer.ask(caller, Ask::Put(put)).await? else {
-            return Err(refusal::STOPPED.into());
-        };
-        let claim = done.header.map_or(0, |header| header.revision);
-        Ok(Part { key, lease, claim })
+        let (api, name) = (self.clone(), name.to_vec());
+        // In a task, so that the key also goes if the caller gives up during the put.
+        let queued = tokio::spawn(async move {
+            let Reply::Put(done) = api.writer.ask(caller, Ask::Put(put)).await? else {
+                return Err(refusal::STOPPED.into());
+            };
+            let claim = done.header.map_or(0, |header| header.revision);
+            Ok(Queued { api, part: Part { name, key, lease, claim }, has_turn: false })
+        });
+        queued.await.map_err(|_| refusal::STOPPED)?
     }
 
     async fn first_of(
@@ -172,8 +181,8 @@ impl Api {
 
     /// Waits until a key is the oldest one; returns the revision then, and when it was created. If
     /// the caller gives up before, so does the key.
-    async fn wait_for_turn(&self, name: &[u8], part: &Part) -> Result<(i64, i64), Status> {
-        let mut queued = Queued { api: self.clone(), part: Some(part.clone()) };
+    async fn wait_for_turn(&self, queued: &mut Queued) -> Result<(i64, i64), Status> {
+        let (part, name) = (&queued.part, &queued.part.name);
         let mut news = self.feed.news();
         loop {
             let mut seen = *news.borrow_and_update();
@@ -181,7 +190,7 @@ impl Api {
                 self.holder(&Caller::Server, name).await?.filter(|holder| holder.key == part.key)
             {
                 let revision = self.head().await?.revision;
-                queued.part = None;
+                queued.has_turn = true;
                 return Ok((revision, holder.create_revision));
             }
             let own = RangeRequest { key: part.key.clone(), ..RangeRequest::default() };
@@ -205,33 +214,13 @@ impl Api {
         }
     }
 
-    async fn give_up(&self, caller: Caller, key: Vec<u8>) -> Result<i64, Status> {
-        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        match self.writer.ask(caller, Ask::Delete(delete)).await? {
-            Reply::Delete(done) => Ok(done.header.map_or(0, |header| header.revision)),
-            _ => Ok(0),
+    /// Deletes a key whose caller does not wait any more, unless an earlier call with the same
+    /// lease may have got the turn with it.
+    async fn leave_queue(&self, Part { name, key, claim, .. }: Part) -> Result<(), Status> {
+        let holder = self.holder(&Caller::Server, &name).await?;
+        if holder.is_some_and(|holder| holder.key == key && holder.create_revision < claim) {
+            return Ok(());
         }
-    }
-}
-
-/// The key with which a caller takes part.
-#[derive(Clone)]
-struct Part {
-    key: Vec<u8>,
-    lease: i64,
-    /// The revision of the caller's put. Another call with the same lease has the same key.
-    claim: i64,
-}
-
-/// A key that waits for its turn, and is deleted if its caller does not wait any more.
-struct Queued {
-    api: Api,
-    part: Option<Part>,
-}
-
-impl Drop for Queued {
-    fn drop(&mut self) {
-        let Some(Part { key, claim, .. }) = self.part.take() else { return };
         let is_unchanged = Compare {
             key: key.clone(),
             target: CompareTarget::Mod.into(),
@@ -244,8 +233,50 @@ impl Drop for Queued {
             success: vec![operation(request_op::Request::RequestDeleteRange(delete))],
             failure: Vec::new(),
         };
-        let writer = self.api.writer.clone();
-        tokio::spawn(async move { writer.ask(Caller::Server, Ask::Txn(txn)).await });
+        self.writer.ask(Caller::Server, Ask::Txn(txn)).await.map(drop)
+    }
+
+    async fn give_up(&self, caller: Caller, key: Vec<u8>) -> Result<i64, Status> {
+        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        match self.writer.ask(caller, Ask::Delete(delete)).await? {
+            Reply::Delete(done) => Ok(done.header.map_or(0, |header| header.revision)),
+            _ => Ok(0),
+        }
+    }
+}
+
+/// The key with which a caller takes part.
+#[derive(Clone)]
+struct Part {
+    /// The lock or the election.
+    name: Vec<u8>,
+    key: Vec<u8>,
+    lease: i64,
+    /// The revision of the caller's put. Another call with the same lease has the same key.
+    claim: i64,
+}
+
+/// A key that waits for its turn, and is deleted if its caller does not wait any more.
+struct Queued {
+    api: Api,
+    part: Part,
+    has_turn: bool,
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        let (Ok(runtime), false) = (Handle::try_current(), self.has_turn) else { return };
+        let (api, part) = (self.api.clone(), self.part.clone());
+        runtime.spawn(async move {
+            // The caller may have failed for an outage that is not over.
+            for _ in 0..LEAVING_ATTEMPTS {
+                match api.leave_queue(part.clone()).await {
+                    Err(status) if status.code() == Code::Unavailable => {}
+                    _ => return,
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        });
     }
 }
 
@@ -261,10 +292,10 @@ impl lock_server::Lock for Api {
     async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
         let caller = Caller::of(&request);
         let LockRequest { name, lease } = request.into_inner();
-        let part = self.take_part(caller, &name, lease, b"").await?;
-        let (revision, _) = self.wait_for_turn(&name, &part).await?;
+        let mut queued = self.take_part(caller, &name, lease, b"").await?;
+        let (revision, _) = self.wait_for_turn(&mut queued).await?;
         let header = Some(self.header(revision));
-        Ok(Response::new(LockResponse { header, key: part.key }))
+        Ok(Response::new(LockResponse { header, key: queued.part.key.clone() }))
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
@@ -280,10 +311,11 @@ impl election_server::Election for Api {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Answer<CampaignResponse> {
         let caller = Caller::of(&request);
         let CampaignRequest { name, lease, value } = request.into_inner();
-        let part = self.take_part(caller, &name, lease, &value).await?;
-        let (revision, rev) = self.wait_for_turn(&name, &part).await?;
+        let mut queued = self.take_part(caller, &name, lease, &value).await?;
+        let (revision, rev) = self.wait_for_turn(&mut queued).await?;
         let header = Some(self.header(revision));
-        let leader = Some(LeaderKey { name, key: part.key, rev, lease: part.lease });
+        let leader =
+            Some(LeaderKey { name, key: queued.part.key.clone(), rev, lease: queued.part.lease });
         Ok(Response::new(CampaignResponse { header, leader }))
     }
 

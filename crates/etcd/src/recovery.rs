@@ -15,11 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use holm_client::{Batch, Result};
 use tracing::warn;
 
+use crate::accounts::ROOT;
 use crate::row::{Head, Revisions};
-use crate::store::{HEAD, Store, read, write};
+use crate::store::{HEAD, Store, read, user_row, write};
 
-/// The least number of revisions that are left out.
-const LEFT_OUT_MIN: i64 = 1_000_000_000;
+/// The number of revisions that are left out if the clock is behind them.
+const LEFT_OUT: i64 = 1_000_000_000;
 
 /// Returns the last plan of a recovery that the node has accepted; 0 if none.
 pub type LastRecovery = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -56,6 +57,20 @@ impl Store {
         Ok(())
     }
 
+    /// Returns true if a server may have given revisions. None has if the data was only imported.
+    pub(crate) async fn was_served(&self) -> Result<bool> {
+        let now = self.db.snapshot().await?;
+        Ok(!self.head(&now).await?.is_as_imported() || !self.nodes(&now).await?.is_empty())
+    }
+
+    /// As [`Store::follow_recovery`], before requests are evaluated with this row of the head.
+    pub(crate) async fn follow_recovery_from(&self, head: Option<&[u8]>) -> Result<()> {
+        if self.recoveries.as_ref().is_some_and(|it| it.seen.load(Ordering::Relaxed) != 0) {
+            self.doubt_recovery(head.map_or(Ok(Head::default()), read)?);
+        }
+        self.follow_recovery().await
+    }
+
     /// Takes a head that was just read. An operator may have put an old one back.
     pub(crate) fn doubt_recovery(&self, head: Head) {
         let Some(Recoveries { seen, .. }) = self.recoveries.as_deref() else { return };
@@ -76,8 +91,12 @@ impl Store {
         let mut batch = Batch::new().check(&self.revisions, &key, bytes.as_deref());
         if jumps {
             // The microseconds since 1970 are above any revision, also after earlier jumps.
-            let last =
-                (before.revision + LEFT_OUT_MIN).max(now.timestamp().wall_ms() as i64 * 1000);
+            let micros = now.timestamp().wall_ms() as i64 * 1000;
+            let last = if micros > before.revision { micros } else { before.revision + LEFT_OUT };
+            if bytes.is_none() && now.get(&self.accounts, user_row(ROOT)).await?.is_some() {
+                // Whether a login was needed is lost with the head, and root can switch it off.
+                head = Head { guarded: true, accounts: last, ..head };
+            }
             // Nor is the count of histories known, if the head was lost.
             head = Head { revision: last, compacted: last, restored: last, replaced: last, ..head };
             let row = write(&Revisions { last, deleted: Vec::new() })?;
@@ -134,14 +153,17 @@ mod tests {
         };
         assert_eq!(put_after(5).await.revision, 2, "the keyspaces are newer");
         let head = put_after(u64::MAX).await;
-        assert!(head.revision > LEFT_OUT_MIN && head.revision < 1 << 53, "{head:?}");
+        assert!(head.revision > LEFT_OUT && head.revision < 1 << 53, "{head:?}");
         assert!(head.first_event() == head.revision && head.replaced > 0, "{head:?}");
         // Not all nodes accept a plan at the same moment.
         assert_eq!(put_after(5).await.revision, head.revision + 1);
         assert_eq!(put_after(u64::MAX).await.revision, head.revision + 2);
         // The head is lost with its shard, or an old one is imported.
         store.db.delete(&store.revisions, typed::encode(&HEAD)).await.unwrap();
-        store.doubt_recovery(Head::default());
-        assert!(put_after(u64::MAX).await.revision > LEFT_OUT_MIN);
+        let head = put_after(u64::MAX).await;
+        assert!(head.revision > LEFT_OUT && !head.guarded, "{head:?}");
+        store.db.put(&store.accounts, user_row(ROOT), "").await.unwrap();
+        store.db.delete(&store.revisions, typed::encode(&HEAD)).await.unwrap();
+        assert!(put_after(u64::MAX).await.guarded, "users may have been needed");
     }
 }

@@ -79,7 +79,7 @@ impl Api {
         let is_older = db.find_keyspace("etcd").await?.is_some();
         let mut store = Store::open(db).await?;
         store.recoveries = server.as_ref().map(|server| Recoveries::new(server.recovery.clone()));
-        store.note_recovery(is_older).await?;
+        store.note_recovery(is_older && store.was_served().await?).await?;
         store.join(&member).await?;
         let writer = match &server {
             Some(server) => Writer::start_in_line(store.clone(), server.has_shards.clone()),

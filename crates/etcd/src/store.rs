@@ -25,8 +25,9 @@ pub(crate) const HEAD: u64 = 0;
 pub(crate) const ORIGIN: u64 = u64::MAX;
 pub(crate) const LINE: u64 = u64::MAX - 1;
 
-/// Accounts, with the number of changes that have led to them.
-type KnownAccounts = Option<(i64, Arc<Accounts>)>;
+/// Accounts, with the history and the number of changes that have led to them. A recovery may have
+/// lost some, whose numbers are then given again.
+type KnownAccounts = Option<((i64, i64), Arc<Accounts>)>;
 
 /// The database with its keyspaces.
 #[derive(Clone)]
@@ -148,14 +149,16 @@ impl Store {
         Ok(found.map(|(ts, _)| ts))
     }
 
-    /// Returns the accounts after so many changes, if they are known.
-    pub(crate) fn known_accounts(&self, changes: i64) -> Option<Arc<Accounts>> {
+    /// Returns the accounts of a head, if they are known.
+    pub(crate) fn known_accounts(&self, head: Head) -> Option<Arc<Accounts>> {
+        let changes = (head.replaced, head.accounts);
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.as_ref().filter(|(known, _)| *known == changes).map(|(_, accounts)| accounts.clone())
     }
 
     /// Remembers accounts that are committed.
-    pub(crate) fn know_accounts(&self, changes: i64, accounts: &Arc<Accounts>) {
+    pub(crate) fn know_accounts(&self, head: Head, accounts: &Arc<Accounts>) {
+        let changes = (head.replaced, head.accounts);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.as_ref().is_none_or(|(known, _)| *known < changes) {
             *known = Some((changes, accounts.clone()));
@@ -163,14 +166,14 @@ impl Store {
     }
 
     pub(crate) async fn accounts(&self, at: &Snapshot) -> Result<Arc<Accounts>> {
-        let changes = self.head(at).await?.accounts;
-        if let Some(known) = self.known_accounts(changes) {
+        let head = self.head(at).await?;
+        if let Some(known) = self.known_accounts(head) {
             return Ok(known);
         }
         let rows = at.scan(&self.accounts, accounts_range()).collect().await?;
         let accounts = accounts_in(rows.into_iter().map(holm_client::Row::into_parts).collect())?;
         let accounts = Arc::new(accounts);
-        self.know_accounts(changes, &accounts);
+        self.know_accounts(head, &accounts);
         Ok(accounts)
     }
 

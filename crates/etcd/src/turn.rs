@@ -50,6 +50,9 @@ const DELETED_MAX: usize = 500;
 /// each key is written twice, up to twice as long.
 const ENDED_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 12 << 20 };
 
+/// What each key counts more, for the keyspaces and the lease in front of it.
+const ENDED_KEY_BYTES: usize = 8;
+
 /// A request, and its source.
 #[derive(Debug, Clone)]
 pub(crate) struct Asked {
@@ -391,7 +394,7 @@ impl<'t, A: Access> Turn<'t, A> {
     async fn end_lease(&mut self, id: i64) -> Done<()> {
         let mut bytes = 0;
         for (count, key) in self.attached(id).await?.into_iter().enumerate() {
-            bytes += key.len();
+            bytes += key.len() + ENDED_KEY_BYTES;
             if bytes > ENDED_BYTES_MAX || count == self.ended_max {
                 self.is_partial = true;
                 let ending = self.lease(id).await?.map(|lease| Lease { is_ending: true, ..lease });

@@ -15,11 +15,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{Error, WatchFrom};
 use prost::Message;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::{Status, Streaming};
 
@@ -58,8 +59,27 @@ const NO_WATCH: i64 = -1;
 
 type Sender = mpsc::Sender<Result<WatchResponse, Status>>;
 
+/// Watches of one stream that catch up at once. Each has a watch of the database, with its memory,
+/// also while the client does not read.
+const CATCHING_UP_MAX: usize = 16;
+
 /// The client does not listen any more.
 struct Gone;
+
+/// The answers of a stream, which several tasks send.
+#[derive(Clone)]
+struct Out {
+    sender: Sender,
+    /// Held from the first fragment of a revision to the last: clients lose what comes in between.
+    turn: Arc<Mutex<()>>,
+    catching_up: Arc<Semaphore>,
+}
+
+impl Out {
+    fn new(sender: Sender) -> Out {
+        Out { sender, turn: Arc::default(), catching_up: Arc::new(Semaphore::new(CATCHING_UP_MAX)) }
+    }
+}
 
 /// One watch.
 struct Watcher {
@@ -86,7 +106,7 @@ impl Watcher {
     }
 
     /// Sends what a transaction has changed; returns whether there was anything.
-    async fn tell(&mut self, api: &Api, out: &Sender, commit: &Commit) -> Result<bool, Gone> {
+    async fn tell(&mut self, api: &Api, out: &Out, commit: &Commit) -> Result<bool, Gone> {
         let mut events = Vec::new();
         for event in commit.events.iter().filter(|event| self.wants(event)) {
             let prev_kv = match self.wants_previous {
@@ -101,6 +121,7 @@ impl Watcher {
         }
         self.next = self.next.max(commit.last + 1);
         let any = !events.is_empty();
+        let _turn = if any { Some(out.turn.lock().await) } else { None };
         while !events.is_empty() {
             let rest = events.split_off(fitting(&events, self.wants_fragments));
             let last = events.last().map_or(0, revision_of);
@@ -110,7 +131,7 @@ impl Watcher {
             let (watch_id, fragment) = (self.id, rest.first().is_some_and(is_same));
             let response =
                 WatchResponse { header, watch_id, fragment, events, ..WatchResponse::default() };
-            send(out, response).await?;
+            out.sender.send(Ok(response)).await.map_err(|_| Gone)?;
             events = rest;
         }
         Ok(any)
@@ -141,18 +162,19 @@ fn fitting(events: &[mvccpb::Event], wants_fragments: bool) -> usize {
     events.len()
 }
 
-async fn send(out: &Sender, response: WatchResponse) -> Result<(), Gone> {
-    out.send(Ok(response)).await.map_err(|_| Gone)
+async fn send(out: &Out, response: WatchResponse) -> Result<(), Gone> {
+    let _turn = out.turn.lock().await;
+    out.sender.send(Ok(response)).await.map_err(|_| Gone)
 }
 
 /// The watches of one stream.
 pub(crate) struct Watchers {
     api: Api,
     caller: Caller,
-    out: Sender,
+    out: Out,
     watchers: BTreeMap<i64, Watcher>,
     /// Watches that catch up, and whether each was cancelled.
-    behind: BTreeMap<i64, bool>,
+    behind: BTreeMap<i64, Arc<AtomicBool>>,
     caught_up: (mpsc::Sender<Caught>, mpsc::Receiver<Caught>),
     /// The revision up to which all of `watchers` were served.
     seen: i64,
@@ -174,7 +196,7 @@ impl Watchers {
         Watchers {
             api,
             caller,
-            out,
+            out: Out::new(out),
             watchers,
             behind,
             caught_up: mpsc::channel(16),
@@ -193,7 +215,7 @@ impl Watchers {
         let mut progress = interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_asking = true;
-        let out = self.out.clone();
+        let out = self.out.sender.clone();
         loop {
             let done = tokio::select! {
                 () = out.closed() => return,
@@ -225,8 +247,8 @@ impl Watchers {
                 if self.watchers.remove(&id).is_some() {
                     return self.cancelled(id, self.seen, 0).await;
                 }
-                if let Some(is_cancelled) = self.behind.get_mut(&id) {
-                    *is_cancelled = true;
+                if let Some(is_cancelled) = self.behind.get(&id) {
+                    is_cancelled.store(true, Ordering::Relaxed);
                 }
                 Ok(())
             }
@@ -270,7 +292,7 @@ impl Watchers {
         let head = match self.api.head().await {
             Ok(head) => head,
             Err(status) => {
-                let _ = self.out.send(Err(status)).await;
+                let _ = self.out.sender.send(Err(status)).await;
                 return Err(Gone);
             }
         };
@@ -344,11 +366,12 @@ impl Watchers {
         }
         if watcher.next <= self.seen {
             let Some(commits) = self.api.feed.after(watcher.next - 1) else {
-                self.behind.insert(watcher.id, false);
+                let is_cancelled = Arc::new(AtomicBool::new(false));
+                self.behind.insert(watcher.id, is_cancelled.clone());
                 let (api, out, done) =
                     (self.api.clone(), self.out.clone(), self.caught_up.0.clone());
                 tokio::spawn(async move {
-                    if let Some(caught) = catch_up(&api, &out, watcher).await {
+                    if let Some(caught) = catch_up(&api, &out, watcher, &is_cancelled).await {
                         let _ = done.send(caught).await;
                     }
                 });
@@ -367,7 +390,7 @@ impl Watchers {
             Ok(watcher) => watcher.id,
             Err(id) => *id,
         };
-        let is_cancelled = self.behind.remove(&id).unwrap_or(true);
+        let is_cancelled = self.behind.remove(&id).is_none_or(|it| it.load(Ordering::Relaxed));
         match caught {
             _ if is_cancelled => self.cancelled(id, self.seen, 0).await,
             Ok(watcher) => self.add(watcher).await,
@@ -416,16 +439,22 @@ impl Watchers {
 }
 
 /// Sends a watch what it has missed, from the database's past. `None` if the client is gone.
-async fn catch_up(api: &Api, out: &Sender, mut watcher: Watcher) -> Option<Caught> {
+async fn catch_up(
+    api: &Api,
+    out: &Out,
+    mut watcher: Watcher,
+    is_cancelled: &AtomicBool,
+) -> Option<Caught> {
+    let _place = out.catching_up.acquire().await.ok()?;
+    let is_wanted = || !is_cancelled.load(Ordering::Relaxed) && !out.sender.is_closed();
     let mut refusals = 0;
-    loop {
-        match replay(api, out, &mut watcher).await {
+    while is_wanted() {
+        match replay(api, out, &mut watcher, &is_wanted).await {
             Ok(Ok(true)) => return Some(Ok(watcher)),
             Ok(Ok(false)) => return Some(Err(watcher.id)),
             Ok(Err(Gone)) => return None,
             // It goes on behind what was sent.
             Err(Error::TooOld { .. }) => return Some(Err(watcher.id)),
-            Err(_) if out.is_closed() => return None,
             // The server has a limited number of watches, and after a restart all catch up at once.
             Err(Error::Invalid(_)) if refusals < REFUSALS_MAX => {
                 refusals += 1;
@@ -433,19 +462,21 @@ async fn catch_up(api: &Api, out: &Sender, mut watcher: Watcher) -> Option<Caugh
             }
             // Trying again would keep the client waiting for ever.
             Err(error) if is_over(&error) => {
-                let _ = out.send(Err(failed(&error))).await;
+                let _ = out.sender.send(Err(failed(&error))).await;
                 return None;
             }
             Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
         }
     }
+    Some(Ok(watcher))
 }
 
-/// Sends everything up to now; returns false if some of it is not kept.
+/// Sends everything up to now, as long as it is wanted; returns false if some of it is not kept.
 async fn replay(
     api: &Api,
-    out: &Sender,
+    out: &Out,
     watcher: &mut Watcher,
+    is_wanted: &(dyn Fn() -> bool + Sync),
 ) -> holm_client::Result<Result<bool, Gone>> {
     let store = &api.store;
     let now = store.db.snapshot().await?;
@@ -464,7 +495,9 @@ async fn replay(
         // It would keep the past of the whole database for a client that has stopped reading.
         drop(now);
         let mut watch = store.db.watch(&store.rows, range, WatchFrom::After(from)).await?;
-        while let Some(changes) = watch.next_change_until(until).await? {
+        while is_wanted()
+            && let Some(changes) = watch.next_change_until(until).await?
+        {
             if let Some(commit) = store.commit(changes).await?
                 && let Err(Gone) = watcher.tell(api, out, &commit).await
             {
@@ -477,84 +510,4 @@ async fn replay(
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::future::join_all;
-    use holm_client::Database;
-
-    use super::*;
-    use crate::Member;
-    use crate::proto::etcdserverpb::PutRequest;
-    use crate::turn::Ask;
-
-    #[test]
-    fn only_fragments_have_a_part_of_a_revision() {
-        /// Each event is a revision, and a length in quarters of an answer.
-        fn check(events: &[(i64, usize)], whole: usize, fragment: usize) {
-            let event = |(mod_revision, quarters): &(i64, usize)| {
-                let value = vec![0; quarters * (ANSWER_BYTES / 4 - 100)];
-                let row =
-                    mvccpb::KeyValue { mod_revision: *mod_revision, value, ..Default::default() };
-                mvccpb::Event { kv: Some(row), ..Default::default() }
-            };
-            let all: Vec<_> = events.iter().map(event).collect();
-            assert_eq!(
-                (fitting(&all, false), fitting(&all, true)),
-                (whole, fragment),
-                "{events:?}"
-            );
-        }
-        check(&[(1, 1)], 1, 1);
-        check(&[(1, 9)], 1, 1);
-        check(&[(1, 2), (2, 2)], 2, 2);
-        check(&[(1, 2), (2, 2), (3, 1)], 2, 2);
-        check(&[(1, 2), (2, 1), (2, 2)], 1, 1);
-        check(&[(1, 2), (1, 2), (1, 1)], 3, 2);
-        check(&[(1, 3), (1, 3), (2, 1)], 2, 1);
-        check(&[(1, 9), (2, 1)], 1, 1);
-    }
-
-    /// Clients refuse answers above 4 MB, and requests that wait together share a transaction.
-    #[tokio::test]
-    async fn a_transaction_with_many_revisions_has_several_answers() {
-        const KEYS: u8 = 12;
-        let directory = tempfile::tempdir().unwrap();
-        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
-        let url = "http://a:2379".to_string();
-        let member = Member { id: 1, name: "a".into(), peer: url.clone(), client: url };
-        let api = Api::open(db, member, None).await.unwrap();
-        let puts = (0..KEYS).map(|key| {
-            let (key, value) = (vec![key], vec![0; 1 << 20]);
-            let put = PutRequest { key, value, ..PutRequest::default() };
-            api.writer.ask(Caller::Server, Ask::Put(put))
-        });
-        join_all(puts).await.into_iter().for_each(|reply| drop(reply.unwrap()));
-        let now = api.store.db.snapshot().await.unwrap();
-        let (first, revisions, _) = api.store.transaction_of(&now, 10).await.unwrap().unwrap();
-        assert!(revisions.last > first + 5, "the requests shared no transaction");
-        let span = Span::new(b"\0", b"\0");
-        let watcher = Watcher {
-            id: 1,
-            next: 2,
-            replaced: 0,
-            wants_puts: true,
-            wants_deletes: true,
-            wants_previous: false,
-            wants_progress: false,
-            wants_fragments: false,
-            _interest: api.feed.interests.add(&span, &Arc::default()),
-            span,
-        };
-        let (out, mut answers) = mpsc::channel(64);
-        assert!(catch_up(&api, &out, watcher).await.is_some());
-        drop(out);
-        let mut keys = Vec::new();
-        while let Some(Ok(answer)) = answers.recv().await {
-            assert!(answer.encoded_len() < 4 << 20 && !answer.fragment);
-            let rows = answer.events.into_iter().filter_map(|event| event.kv);
-            let rows: Vec<_> = rows.map(|row| (row.key[0], row.mod_revision)).collect();
-            assert_eq!(answer.header.map(|header| header.revision), rows.last().map(|it| it.1));
-            keys.extend(rows.into_iter().map(|(key, _)| key));
-        }
-        assert_eq!(keys, (0..KEYS).collect::<Vec<_>>());
-    }
-}
+mod tests;

@@ -12,8 +12,9 @@ use std::time::Duration;
 use base::limits::{KEY_BYTES_MAX, TRANSACTION_SHARDS_MAX};
 use futures_util::FutureExt;
 use holm_client::{Error, Result};
+use prost::Message;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
 
 use crate::access::{Known, Locked, Place, Row, Wanted, head_row};
@@ -28,6 +29,9 @@ const TOGETHER_MAX: usize = 512;
 
 /// Requests that may wait.
 const QUEUE: usize = 4096;
+
+/// The same in kilobytes. Those whose clients have given up count nowhere else.
+const QUEUE_KB: usize = 256 << 10;
 
 /// Rows that one call may check and write.
 const OPERATIONS_MAX: usize = 60_000;
@@ -66,6 +70,7 @@ type Replies = Vec<Option<Outcome>>;
 struct Job {
     asked: Asked,
     reply: oneshot::Sender<Outcome>,
+    _room: Option<OwnedSemaphorePermit>,
 }
 
 impl Job {
@@ -83,6 +88,8 @@ impl Job {
 pub(crate) struct Writer {
     jobs: mpsc::Sender<Job>,
     renewals: mpsc::Sender<Job>,
+    /// Kilobytes of requests that may wait.
+    room: Arc<Semaphore>,
 }
 
 impl Writer {
@@ -100,18 +107,26 @@ impl Writer {
             jobs
         };
         let jobs = start(Queue::All, has_shards);
-        Writer { jobs, renewals: start(Queue::Renewals, Arc::new(|| false)) }
+        let room = Arc::new(Semaphore::new(QUEUE_KB));
+        Writer { jobs, renewals: start(Queue::Renewals, Arc::new(|| false)), room }
     }
 
     /// Returns one that carries out nothing.
     #[cfg(test)]
     pub(crate) fn stopped() -> Writer {
-        Writer { jobs: mpsc::channel(1).0, renewals: mpsc::channel(1).0 }
+        let room = Arc::new(Semaphore::new(QUEUE_KB));
+        Writer { jobs: mpsc::channel(1).0, renewals: mpsc::channel(1).0, room }
     }
 
     /// Waits until a request is carried out, and durable.
     pub(crate) async fn ask(&self, caller: Caller, ask: Ask) -> std::result::Result<Reply, Status> {
-        ask_in(&self.jobs, Asked { caller, ask }).await
+        let bytes = match &ask {
+            Ask::Put(request) => request.encoded_len(),
+            Ask::Txn(request) => request.encoded_len(),
+            _ => 0,
+        };
+        let room = self.room.clone().acquire_many_owned((bytes >> 10) as u32).await;
+        ask_in(&self.jobs, Asked { caller, ask }, room.ok()).await
     }
 
     /// Renews a lease, also while earlier requests wait.
@@ -119,19 +134,23 @@ impl Writer {
         let asked = Asked { caller, ask: Ask::Renew(id) };
         let aside = async {
             tokio::time::sleep(RENEWAL_TIME).await;
-            ask_in(&self.renewals, asked.clone()).await
+            ask_in(&self.renewals, asked.clone(), None).await
         };
         tokio::select! {
-            outcome = ask_in(&self.jobs, asked.clone()) => outcome,
+            outcome = ask_in(&self.jobs, asked.clone(), None) => outcome,
             outcome = aside => outcome,
         }
     }
 }
 
-async fn ask_in(queue: &mpsc::Sender<Job>, asked: Asked) -> Outcome {
+async fn ask_in(
+    queue: &mpsc::Sender<Job>,
+    asked: Asked,
+    room: Option<OwnedSemaphorePermit>,
+) -> Outcome {
     let (reply, answer) = oneshot::channel();
     let is_over = || Status::from(refusal::STOPPED);
-    queue.send(Job { asked, reply }).await.map_err(|_| is_over())?;
+    queue.send(Job { asked, reply, _room: room }).await.map_err(|_| is_over())?;
     answer.await.map_err(|_| is_over())?
 }
 
@@ -231,7 +250,7 @@ async fn decide(
             known.read(store, std::mem::take(&mut wanted)).await?;
         }
         // After the read, which may have waited for it. The check of the head fails then.
-        store.follow_recovery().await?;
+        store.follow_recovery_from(known.head()).await?;
         match draft(store, known, waiting, &mut wanted) {
             Ok((_, read, writes)) if read.len() + writes.len() > OPERATIONS_MAX => return Ok(None),
             Ok((replies, mut read, writes)) => {

@@ -93,7 +93,7 @@ impl pb::lease_server::Lease for Api {
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let look = async {
             let now = self.store.db.snapshot().await?;
-            let lease = self.store.lease(&now, id).await?;
+            let lease = self.store.lease(&now, id).await?.filter(|lease| !lease.is_ending);
             let keys = match lease.is_some() && keys {
                 true => self.store.keys_of(&now, id).await?,
                 false => Vec::new(),

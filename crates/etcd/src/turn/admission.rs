@@ -41,7 +41,7 @@ impl<A: Access> Turn<'_, A> {
 
     /// Returns the accounts as this transaction sees them.
     async fn accounts(&mut self) -> Done<Arc<Accounts>> {
-        if let Some(known) = self.store.known_accounts(self.head.accounts) {
+        if let Some(known) = self.store.known_accounts(self.head) {
             return Ok(known);
         }
         let before = self.rows.unknown();
@@ -50,7 +50,7 @@ impl<A: Access> Turn<'_, A> {
         let accounts = Arc::new(accounts_in(rows)?);
         if self.head.accounts == self.began.accounts {
             // They are committed.
-            self.store.know_accounts(self.head.accounts, &accounts);
+            self.store.know_accounts(self.head, &accounts);
         }
         Ok(accounts)
     }

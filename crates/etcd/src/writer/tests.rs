@@ -224,7 +224,7 @@ fn op(request: request_op::Request) -> RequestOp {
 }
 
 fn job(ask: Ask) -> Job {
-    Job { asked: Asked { caller: Caller::Server, ask }, reply: oneshot::channel().0 }
+    Job { asked: Asked { caller: Caller::Server, ask }, reply: oneshot::channel().0, _room: None }
 }
 
 /// Carries out requests with nothing known, as after a restart; returns how often it read.

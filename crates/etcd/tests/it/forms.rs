@@ -53,3 +53,17 @@ async fn a_key_that_a_transaction_deletes_and_puts_has_one_event() {
     let told: Vec<_> = events.iter().map(|it| json!([it["type"], it["kv"]["key"]])).collect();
     assert_eq!(json!(told), json!([["DELETE", "a"], [null, "b"], [null, "c"]]));
 }
+
+/// Both made the empty password the right one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_password_that_is_a_hash_or_empty_lets_no_empty_one_in() {
+    let server = Server::start().await;
+    let call = async |path, request| server.call(path, None, request).await;
+    call("auth/user/add", json!({ "name": "root", "password": "r" })).await;
+    call("auth/user/grant", json!({ "user": "root", "role": "root" })).await;
+    let hashed = json!({ "name": "root", "hashedPassword": "JDJh" });
+    assert_eq!(call("auth/user/changepw", hashed).await["code"], 12);
+    assert!(call("auth/user/changepw", json!({ "name": "root" })).await["code"].is_null());
+    assert!(call("auth/enable", json!({})).await["code"].is_null());
+    assert_eq!(call("auth/authenticate", json!({ "name": "root" })).await["code"], 3);
+}

@@ -50,6 +50,27 @@ async fn a_lock_goes_to_who_waits_next_and_not_to_who_gave_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_holder_that_asks_again_and_gives_up_keeps_the_lock() {
+    let server = server_with_leases().await;
+    let request = json!({ "name": "l", "lease": "1" });
+    server.call("lock/lock", None, request.clone()).await;
+    let key = || server.call("kv/range", None, json!({ "key": "l/1" }));
+    let created = key().await["kvs"][0]["create_revision"].clone();
+    for calls in (0..4).cycle().take(60) {
+        let gives_up = async {
+            for _ in 0..calls {
+                key().await;
+            }
+        };
+        tokio::select! {
+            _ = server.call("lock/lock", None, request.clone()) => {}
+            () = gives_up => {}
+        }
+        assert_eq!(key().await["kvs"][0]["create_revision"], created);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_resigns_hands_over_and_an_old_term_ends_no_new_one() {
     let server = server_with_leases().await;
     let campaign = |lease: &'static str| {

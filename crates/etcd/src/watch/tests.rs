@@ -1,0 +1,111 @@
+//! Tests of answers that are divided.
+
+use futures_util::future::join_all;
+use holm_client::Database;
+
+use super::*;
+use crate::Member;
+use crate::locks::operation;
+use crate::proto::etcdserverpb::{PutRequest, TxnRequest, request_op};
+use crate::turn::Ask;
+
+async fn api() -> (tempfile::TempDir, Api) {
+    let directory = tempfile::tempdir().unwrap();
+    let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+    let url = "http://a:2379".to_string();
+    let member = Member { id: 1, name: "a".into(), peer: url.clone(), client: url };
+    (directory, Api::open(db, member, None).await.unwrap())
+}
+
+/// Returns a watch of all keys from the beginning.
+fn watcher(api: &Api, id: i64) -> Watcher {
+    let span = Span::new(b"\0", b"\0");
+    Watcher {
+        id,
+        next: 2,
+        replaced: 0,
+        wants_puts: true,
+        wants_deletes: true,
+        wants_previous: false,
+        wants_progress: false,
+        wants_fragments: false,
+        _interest: api.feed.interests.add(&span, &Arc::default()),
+        span,
+    }
+}
+
+#[test]
+fn only_fragments_have_a_part_of_a_revision() {
+    /// Each event is a revision, and a length in quarters of an answer.
+    fn check(events: &[(i64, usize)], whole: usize, fragment: usize) {
+        let event = |(mod_revision, quarters): &(i64, usize)| {
+            let value = vec![0; quarters * (ANSWER_BYTES / 4 - 100)];
+            let row = mvccpb::KeyValue { mod_revision: *mod_revision, value, ..Default::default() };
+            mvccpb::Event { kv: Some(row), ..Default::default() }
+        };
+        let all: Vec<_> = events.iter().map(event).collect();
+        assert_eq!((fitting(&all, false), fitting(&all, true)), (whole, fragment), "{events:?}");
+    }
+    check(&[(1, 1)], 1, 1);
+    check(&[(1, 9)], 1, 1);
+    check(&[(1, 2), (2, 2)], 2, 2);
+    check(&[(1, 2), (2, 2), (3, 1)], 2, 2);
+    check(&[(1, 2), (2, 1), (2, 2)], 1, 1);
+    check(&[(1, 2), (1, 2), (1, 1)], 3, 2);
+    check(&[(1, 3), (1, 3), (2, 1)], 2, 1);
+    check(&[(1, 9), (2, 1)], 1, 1);
+}
+
+/// Clients refuse answers above 4 MB, and requests that wait together share a transaction.
+#[tokio::test]
+async fn a_transaction_with_many_revisions_has_several_answers() {
+    const KEYS: u8 = 12;
+    let (_directory, api) = api().await;
+    let puts = (0..KEYS).map(|key| {
+        let (key, value) = (vec![key], vec![0; 1 << 20]);
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        api.writer.ask(Caller::Server, Ask::Put(put))
+    });
+    join_all(puts).await.into_iter().for_each(|reply| drop(reply.unwrap()));
+    let now = api.store.db.snapshot().await.unwrap();
+    let (first, revisions, _) = api.store.transaction_of(&now, 10).await.unwrap().unwrap();
+    assert!(revisions.last > first + 5, "the requests shared no transaction");
+    let (out, mut answers) = mpsc::channel(64);
+    assert!(catch_up(&api, &Out::new(out), watcher(&api, 1), &false.into()).await.is_some());
+    let mut keys = Vec::new();
+    while let Some(Ok(answer)) = answers.recv().await {
+        assert!(answer.encoded_len() < 4 << 20 && !answer.fragment);
+        let rows = answer.events.into_iter().filter_map(|event| event.kv);
+        let rows: Vec<_> = rows.map(|row| (row.key[0], row.mod_revision)).collect();
+        assert_eq!(answer.header.map(|header| header.revision), rows.last().map(|it| it.1));
+        keys.extend(rows.into_iter().map(|(key, _)| key));
+    }
+    assert_eq!(keys, (0..KEYS).collect::<Vec<_>>());
+}
+
+/// The client of Go drops the answers of other watches while it puts fragments together.
+#[tokio::test]
+async fn nothing_comes_between_the_fragments_of_a_revision() {
+    let (_directory, api) = api().await;
+    let put = |key| {
+        let put = PutRequest { key: vec![key], value: vec![0; 1 << 20], ..PutRequest::default() };
+        operation(request_op::Request::RequestPut(put))
+    };
+    let txn = TxnRequest { success: (0..6).map(put).collect(), ..TxnRequest::default() };
+    api.writer.ask(Caller::Server, Ask::Txn(txn)).await.unwrap();
+    let (out, mut answers) = mpsc::channel(1);
+    let (out, is_cancelled) = (Out::new(out), AtomicBool::new(false));
+    let watchers = [1, 2].map(|id| Watcher { wants_fragments: true, ..watcher(&api, id) });
+    let told = join_all(watchers.map(|watcher| catch_up(&api, &out, watcher, &is_cancelled)));
+    let read = async {
+        let mut ids = Vec::new();
+        while ids.len() < 12 {
+            // Time for both to get as far as they can.
+            api.writer.ask(Caller::Server, Ask::Renew(7)).await.unwrap();
+            ids.push(answers.recv().await.unwrap().unwrap().watch_id);
+        }
+        ids.dedup();
+        ids
+    };
+    assert_eq!(tokio::join!(told, read).1.len(), 2);
+}
