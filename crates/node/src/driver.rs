@@ -325,7 +325,9 @@ impl Driver {
                 self.outgoing.hurry();
             }
             Event::GivenUp(what) => self.is_over = Some(what),
-            Event::Join { place, version, answer } => self.join(place, version, answer, now),
+            Event::Join { place, version, has_files, answer } => {
+                self.join(place, version, has_files, answer, now)
+            }
         }
     }
 

@@ -11,6 +11,7 @@ use cluster::TIME;
 use placement::{ANNOUNCED, NodeId};
 use raft::{LEARNERS_MAX, ReplicaId, VOTERS_MAX};
 
+use crate::join::OTHER_DATABASE;
 use crate::link::Link;
 use crate::mailbox::Event;
 use crate::shared::Shared;
@@ -104,8 +105,12 @@ pub(crate) fn answer(link: &mut Link, frame: &Frame) -> std::io::Result<()> {
 fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::Result<()> {
     let Some(hello) = read_hello(link)? else { return Ok(()) };
     let Some(from) = hello.from else {
+        if hello.database.is_some_and(|database| database != shared.database) {
+            return answer(link, &Frame::Later { what: OTHER_DATABASE.into(), ask: None });
+        }
         let (answers, answered) = channel();
         let join = Event::Join {
+            has_files: hello.database.is_some(),
             place: hello.place,
             version: hello.version,
             answer: Box::new(move |frame| {
@@ -124,7 +129,7 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         return answer(link, &frame);
     };
     if let Some(refusal) = refusal(&hello, shared) {
-        if let Frame::Refused(what) | Frame::GivenUp(what) = &refusal {
+        if let Frame::Refused(what) | Frame::GivenUp { what, .. } = &refusal {
             refused.log(from, what);
         }
         return answer(link, &refusal);
@@ -208,7 +213,11 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
         // It has to stop: it would hand calls on by an outdated map, and several such nodes would
         // be a majority of the members that they know.
         let is_final = is_given_up || !status.is_changing;
-        return Some(if is_final { Frame::GivenUp(what) } else { Frame::Refused(what) });
+        return Some(if is_final {
+            Frame::GivenUp { what, by: node }
+        } else {
+            Frame::Refused(what)
+        });
     }
     if let Some(from) = hello.from
         && recovery.is_some_and(|recovery| recovery.lost.contains(&from))

@@ -152,6 +152,9 @@ pub fn found(
 /// What a node says that has not joined a cluster itself yet.
 pub const NOT_JOINED: &str = "it has not joined a cluster itself yet";
 
+/// What a node says to one that had the data of another cluster.
+pub(crate) const OTHER_DATABASE: &str = "it has another database than this node had";
+
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the
 /// address of a member of a cluster that has answered, if one has.
@@ -167,6 +170,8 @@ pub fn join(
     seeds: &[String],
     goes_on: impl Fn(Option<&str>) -> bool,
 ) -> Result<Option<Identity>> {
+    // A damaged node erases what it has, and must get that from its own cluster.
+    let earlier = Identity::read(&**disk, directory)?.map(|identity| identity.database);
     let mut told = Instant::now();
     // The first warning is late enough for nodes that start at the same time as this one.
     let (mut ask, mut member): (Option<String>, Option<String>) = (None, None);
@@ -175,14 +180,17 @@ pub fn join(
         let asked = ask.take();
         let redirect = asked.iter().map(|address| (address, false));
         for (address, is_seed) in redirect.chain(seeds.iter().map(|seed| (seed, true))) {
-            match ask_to_join(address, certs, clock, listening) {
+            match ask_to_join(address, earlier, certs, clock, listening) {
+                Ok(Frame::Joined { database, .. }) if earlier.is_some_and(|it| it != database) => {
+                    failures.push(format!("{address}: {OTHER_DATABASE}"));
+                }
                 Ok(Frame::Joined { node, database, addresses, recovery, .. }) => {
                     let is_made = false;
                     let identity = Identity { database, node, is_made, addresses, recovery };
                     identity.write(&**disk, directory)?;
                     return Ok(Some(identity));
                 }
-                Ok(Frame::Refused(what) | Frame::GivenUp(what)) => {
+                Ok(Frame::Refused(what) | Frame::GivenUp { what, .. }) => {
                     return Err(Error::Refused(what));
                 }
                 Ok(Frame::Later { what, ask: elsewhere }) => {
@@ -222,6 +230,7 @@ pub fn join(
 /// Asks one node; fails without a reason if it is this node itself.
 fn ask_to_join(
     address: &str,
+    database: Option<[u8; 16]>,
     certs: Option<&NodeCerts>,
     clock: &dyn Clock,
     listening: &Listening,
@@ -238,7 +247,7 @@ fn ask_to_join(
         }
         Some(Frame::Hello(Hello {
             version: VERSION,
-            database: None,
+            database,
             from: None,
             to: None,
             place: Place { address: listening.address(own), since_ms: clock.wall_ms() },
@@ -254,7 +263,7 @@ fn ask_to_join(
 }
 
 /// Answers a node that has connected to a server which is not part of a cluster yet. Returns true
-/// if that node wants to join.
+/// if that node wants to join, and is of no cluster yet.
 pub fn answer_later(link: &mut Link, what: &str) -> bool {
     let Ok(Some(hello)) = read_hello(link) else { return false };
     let frame = match hello.from {
@@ -263,7 +272,7 @@ pub fn answer_later(link: &mut Link, what: &str) -> bool {
     };
     // If the connection is lost, the node asks again.
     let _ = answer(link, &frame);
-    hello.from.is_none()
+    hello.from.is_none() && hello.database.is_none()
 }
 
 /// Returns the options for the replica of a node.

@@ -33,7 +33,7 @@ pub(crate) enum Event {
     /// Other nodes should lead these groups.
     HandOver { groups: Vec<u64> },
     /// A new node wants to join.
-    Join { place: Place, version: u64, answer: Answer<Frame> },
+    Join { place: Place, version: u64, has_files: bool, answer: Answer<Frame> },
     /// A step of the recovery of shards that have lost most of their nodes.
     Recover { step: Step, answer: Answer<Result<Survey, String>> },
     /// The cluster was recovered without this node.

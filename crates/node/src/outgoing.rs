@@ -241,8 +241,8 @@ impl Peer {
                 shared.save();
                 version
             }
-            Frame::GivenUp(what) => {
-                shared.mailbox.put(Event::GivenUp(what.clone()));
+            Frame::GivenUp { what, .. } => {
+                shared.give_up(what.clone(), self.node);
                 return Err(what);
             }
             Frame::Refused(what) | Frame::Later { what, .. } => return Err(what),

@@ -150,8 +150,7 @@ impl Node {
     /// Starts the node of a directory.
     ///
     /// # Errors
-    /// `Forgotten` if its data is gone, or that of another database; those of the disk and of the
-    /// system.
+    /// `Forgotten` if its data is gone; `BadIdentity`; those of the disk and of the system.
     pub fn start(options: Options) -> Result<Node> {
         let Options { disk, clock, directory, .. } = &options;
         let Some(mut identity) = Identity::read(&**disk, directory)? else {
@@ -175,7 +174,11 @@ impl Node {
             |what: &str| Error::Forgotten { path: directory.clone(), what: what.to_string() };
         match Directory::read_id(&**disk, directory) {
             Ok(id) if id.0 == identity.database => {}
-            Ok(_) => return Err(forgotten("that of another database")),
+            // No damage: that data may be nowhere else.
+            Ok(_) => {
+                let what = "its file NODE is of another database than the other files";
+                return Err(Error::BadIdentity { path: directory.clone(), what });
+            }
             Err(storage::Error::NotADatabase { .. }) => return Err(forgotten("gone")),
             Err(error) => return Err(error.into()),
         }
@@ -186,7 +189,11 @@ impl Node {
         let ways = known.into_iter().chain(options.seeds.iter().map(String::as_str));
         if let Some(address) = options.listening.address_towards(ways) {
             identity.addresses.claim(identity.node, Place { address, since_ms: clock.wall_ms() });
-            identity.write(&**disk, directory)?;
+            match identity.write(&**disk, directory) {
+                // The others hear of the address all the same, and the node has to vote and delete.
+                Err(Error::Storage(error)) if error.is_disk_full() => {}
+                written => written?,
+            }
         }
         let place = identity.addresses.of(identity.node).cloned();
         let place = place.unwrap_or(Place { address: String::new(), since_ms: 0 });

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use crate::mailbox::Event;
 use crate::outgoing::introduce;
 use crate::shared::Shared;
 use crate::wire::Frame;
@@ -45,7 +44,7 @@ fn ask(shared: &Shared, seed: &str) {
         Ok(Some((_, Frame::Welcome { addresses, .. }))) if shared.learn(&addresses) => {
             shared.save();
         }
-        Ok(Some((_, Frame::GivenUp(what)))) => shared.mailbox.put(Event::GivenUp(what)),
+        Ok(Some((_, Frame::GivenUp { what, by }))) => shared.give_up(what, by),
         _ => {}
     }
 }

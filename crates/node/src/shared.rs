@@ -22,7 +22,7 @@ use tls::NodeCerts;
 use crate::error::Result;
 use crate::identity::{Identity, Recovery};
 use crate::locks::LockedShards;
-use crate::mailbox::Mailbox;
+use crate::mailbox::{Event, Mailbox};
 use crate::outgoing::Peers;
 use crate::status::Status;
 use crate::time::Questions;
@@ -206,6 +206,14 @@ impl Shared {
     /// Returns the last recovery of the cluster that this node knows.
     pub(crate) fn recovery(&self) -> Option<Recovery> {
         self.identity().recovery.clone()
+    }
+
+    /// Stops this node because another one says so, unless the cluster was recovered without that
+    /// one: what it knows does not count any more.
+    pub(crate) fn give_up(&self, what: String, by: NodeId) {
+        if self.recovery().is_none_or(|recovery| !recovery.lost.contains(&by)) {
+            self.mailbox.put(Event::GivenUp(what));
+        }
     }
 
     /// Remembers a recovery, durably.

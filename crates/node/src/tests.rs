@@ -304,6 +304,33 @@ fn a_node_that_was_given_up_learns_that_from_a_seed() {
     assert!(news.any(|it| matches!(it, Leadership::Failed { cause: Cause::GivenUp, .. })));
 }
 
+/// A server that had lost its disk took a damaged node in, which then erased its data.
+#[test]
+fn a_damaged_node_joins_no_other_database() {
+    let (own, other, damaged) = (Bed::new(), Bed::new(), Bed::new());
+    let (_first, stranger) = (own.found(), other.found());
+    let before = damaged.join(&own);
+    until(&stranger, |status| status.leader.is_some());
+    let (disk, rounds): (Arc<dyn Disk>, _) = (damaged.disk.clone(), std::cell::Cell::new(0));
+    let (listening, seeds) = (damaged.listening(), [other.address.clone()]);
+    let goes_on = |_: Option<&str>| rounds.replace(rounds.get() + 1) < 3;
+    let joined = join(&disk, &SystemClock, Path::new("db"), None, &listening, &seeds, goes_on);
+    assert_eq!(joined.unwrap(), None);
+    assert_eq!(Identity::read(&*disk, Path::new("db")).unwrap(), Some(before));
+    assert_eq!(stranger.status().members.len(), 1);
+}
+
+#[test]
+fn a_node_starts_on_a_full_disk() {
+    let bed = Bed::new();
+    let node = bed.found();
+    until(&node, |status| status.leader.is_some());
+    drop(node);
+    let again = Bed { disk: bed.disk, ..Bed::new() };
+    again.disk.disk.set_capacity_bytes(again.disk.disk.allocated_bytes());
+    until(&again.start(), |status| status.leader.is_some());
+}
+
 /// It stayed unknown until its next start.
 #[test]
 fn a_node_whose_address_counts_as_that_of_another_announces_it_again() {

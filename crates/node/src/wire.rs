@@ -55,7 +55,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct Hello {
     /// The newest version of messages that it understands.
     pub(crate) version: u64,
-    /// The database of its cluster, if it has one.
+    /// The database of its cluster, if it has one. One that joins again has damaged files of it.
     pub(crate) database: Option<[u8; 16]>,
     /// Its number; none if it wants to join.
     pub(crate) from: Option<NodeId>,
@@ -90,8 +90,12 @@ pub(crate) enum Frame {
         ask: Option<String>,
     },
     Refused(String),
-    /// The cluster has removed this node, or was recovered without it: the node must stop.
-    GivenUp(String),
+    /// The cluster has removed this node, or was recovered without it: the node must stop. `by` is
+    /// the node that says so; 0 from an earlier program.
+    GivenUp {
+        what: String,
+        by: NodeId,
+    },
     Message {
         group: u64,
         bytes: Bytes,
@@ -150,10 +154,11 @@ impl Frame {
                 out.push(5);
                 put_bytes(out, what.as_bytes());
             }
-            Frame::GivenUp(what) => {
+            Frame::GivenUp { what, by } => {
                 out.push(5);
                 put_bytes(out, what.as_bytes());
                 out.push(1);
+                put_varint(out, by.0);
             }
             Frame::Message { group, bytes } => {
                 out.push(6);
@@ -214,7 +219,9 @@ impl Frame {
                 Frame::Later { what, ask: (!ask.is_empty()).then_some(ask) }
             }
             5 => match (text(reader.bytes()?), reader.u8()) {
-                (what, Ok(1)) => Frame::GivenUp(what),
+                (what, Ok(1)) => {
+                    Frame::GivenUp { what, by: NodeId(reader.varint().unwrap_or_default()) }
+                }
                 (what, _) => Frame::Refused(what),
             },
             6 => {
@@ -320,7 +327,7 @@ mod tests {
             Frame::Later { what: "not yet".into(), ask: Some("db2:1".into()) },
             Frame::Later { what: "not yet".into(), ask: None },
             Frame::Refused("no".into()),
-            Frame::GivenUp("no".into()),
+            Frame::GivenUp { what: "no".into(), by: NodeId(3) },
             Frame::Message { group: 2, bytes: Bytes::from_static(b"vote") },
             Frame::Part { group: 300, is_last: true, bytes: Bytes::from_static(b"end") },
             Frame::Unknown(77),

@@ -69,7 +69,7 @@ pub(crate) fn heirs(replica: &Replica, ready: Ready) -> impl Iterator<Item = Nod
 pub(crate) type Offers = BTreeMap<NodeId, Vec<(u64, u64)>>;
 
 /// Returns which of these replicas, which lead, other nodes could take over. Not those that the
-/// other node would give back because it is busy, unless this one is unfit.
+/// other node would give back because it is busy or full, unless this one is unfit.
 pub(crate) fn offers<'r>(
     own: NodeId,
     replicas: impl Iterator<Item = (u64, &'r Replica)>,
@@ -90,7 +90,8 @@ pub(crate) fn offers<'r>(
         }
         let work = layout.shards.get(&group).map_or(0, |shard| shard.processors());
         for to in heirs(replica, ready) {
-            if !is_unfit(to) && (must_give || !layout.would_overload(group, to)) {
+            let is_worse = || layout.is_fuller(to, own) || layout.would_overload(group, to);
+            if !is_unfit(to) && (must_give || !is_worse()) {
                 offers.entry(to).or_default().push((work, group));
             }
         }

@@ -428,9 +428,13 @@ impl Placement {
             |node: NodeId| self.layout.nodes.get(&node).is_some_and(Candidate::is_usable);
         // Also those that have lost their vote since the plan was made.
         let awaited = plan.nodes.iter().copied().filter(|node| !voters.contains(node));
-        let are_usable = awaited.chain(plan.new_nodes()).all(is_usable);
-        let is_possible =
-            plan.is_alive(voters) && (are_usable || cfg!(mutant = "keeps_void_plans"));
+        let are_usable = awaited.clone().chain(plan.new_nodes()).all(is_usable);
+        let is_up = |node: &&NodeId| self.layout.nodes.get(node).is_some_and(|it| it.is_up);
+        // Otherwise the change of the voters would never be committed, nor anything after it.
+        let has_majority = 2 * plan.nodes.iter().filter(is_up).count() > plan.nodes.len();
+        let has_room = !awaited.clone().any(|node| self.layout.has_better_target(&plan, node));
+        let is_possible = plan.is_alive(voters)
+            && (are_usable && has_majority && has_room || cfg!(mutant = "keeps_void_plans"));
         Some(plan).filter(|_| is_possible)
     }
 

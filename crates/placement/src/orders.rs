@@ -68,6 +68,15 @@ impl Placement {
         needs(self.layout(), node, is_there, is_gone)
     }
 
+    /// Returns true if each shard is known to have a copy on a node that answers, and that
+    /// `counts`.
+    pub fn has_each_shard(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let layout = self.layout();
+        let is_there =
+            |node: &NodeId| layout.nodes.get(node).is_some_and(|it| it.is_up) && counts(*node);
+        !layout.has_gap && layout.shards.values().all(|shard| shard.voters.iter().any(is_there))
+    }
+
     /// Returns true if all shards are known, and all their voters have the data.
     pub fn is_whole(&self) -> bool {
         let mut shards = self.layout().shards.values();

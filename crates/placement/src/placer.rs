@@ -226,7 +226,10 @@ impl Placer {
         for &group in groups {
             let Some(replica) = node.replica(group) else { continue };
             let heirs = heirs(replica, self.ready(now)).filter(|to| !placement.is_unfit(*to));
-            let Some(to) = heirs.min_by_key(|to| led.get(to).copied()) else { continue };
+            let is_full = |to: &NodeId| placement.layout().is_fuller(*to, NodeId(node.id().0));
+            let Some(to) = heirs.min_by_key(|to| (is_full(to), led.get(to).copied())) else {
+                continue;
+            };
             *led.entry(to).or_default() += 1;
             self.balanced_at = now.after(placement.ticks(HANDED_OVER_MS));
             out.push(Action::Ask { group, request: Request::Transfer(ReplicaId(to.0)) });

@@ -190,9 +190,17 @@ impl Layout {
         if learners.is_empty() && voters.len() == self.copies && voters.iter().all(stays) {
             return self.next_for_zones(group, voters);
         }
-        let is_up = |node: &&NodeId| self.nodes.get(node).is_some_and(|it| it.is_up);
-        let has_data = voters.iter().chain(learners.iter().filter(is_up)).copied();
-        let mut nodes = self.spread(group, Vec::new(), has_data.filter(stays).collect());
+        let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.is_up);
+        let may_vote = |node: &&NodeId| {
+            self.nodes.get(node).is_some_and(|it| it.is_usable() && it.room != Room::Little)
+        };
+        let has_data = voters.iter().chain(learners.iter().filter(may_vote)).copied();
+        let (up, silent): (Vec<_>, Vec<_>) = has_data.filter(stays).partition(is_up);
+        let mut nodes = self.spread(group, Vec::new(), up);
+        if !silent.is_empty() {
+            // Last, or fewer copies could be mostly on nodes that are lost.
+            nodes = self.spread(group, nodes, silent);
+        }
         let mut is_stuck = None;
         if nodes.len() < self.copies {
             let has_busy = self.fill(group, voters, &mut nodes);
@@ -246,7 +254,8 @@ impl Layout {
         if zones.len() >= self.copies || others.next().is_none() {
             return Next::Stay;
         }
-        let (targets, has_busy) = self.targets(voters, voters);
+        let (mut targets, has_busy) = self.targets(voters, voters);
+        targets.retain(|node| self.has_most_room(*node));
         match self.other_zone(group, voters, targets, None) {
             Some((from, to)) => Next::Go(replaced(voters, from, to, Reason::Zone)),
             None if has_busy => Next::Wait,
@@ -330,6 +339,24 @@ impl Layout {
             nodes.push(from.remove(at));
         }
         nodes
+    }
+
+    /// Returns true if no node that can take copies has more room.
+    fn has_most_room(&self, node: NodeId) -> bool {
+        self.nodes.values().all(|other| !other.is_usable() || self.room(node) <= other.room)
+    }
+
+    /// Returns true if the disk of a node is nearly full, and that of another one is not.
+    pub(crate) fn is_fuller(&self, node: NodeId, other: NodeId) -> bool {
+        self.room(node) == Room::Little && self.room(other) != Room::Little
+    }
+
+    /// Returns true if a plan waits for a node whose disk is nearly full, and which may take
+    /// nothing, while another one has more room.
+    pub(crate) fn has_better_target(&self, plan: &Plan, awaited: NodeId) -> bool {
+        let is_free = |node: &NodeId| !plan.was.contains(node) && !plan.nodes.contains(node);
+        let mut free = self.nodes.iter().filter(|(node, it)| it.is_usable() && is_free(node));
+        plan.why != Reason::Order && free.any(|(node, _)| self.is_fuller(awaited, *node))
     }
 
     fn room(&self, node: NodeId) -> Room {

@@ -10,8 +10,15 @@ use crate::mailbox::Answer;
 use crate::wire::Frame;
 
 impl Driver {
-    /// Adds a node that wants to join as a learner.
-    pub(super) fn join(&mut self, place: Place, version: u64, answer: Answer<Frame>, now: Ticks) {
+    /// Adds a node that wants to join as a learner. If it `has_files`, it erases them then.
+    pub(super) fn join(
+        &mut self,
+        place: Place,
+        version: u64,
+        has_files: bool,
+        answer: Answer<Frame>,
+        now: Ticks,
+    ) {
         let needed = self.replica().version();
         if version < needed {
             return answer(Frame::Refused(format!(
@@ -27,6 +34,13 @@ impl Driver {
                 place.map(|place| place.address)
             });
             return answer(later("no node leads the cluster at the moment", ask));
+        }
+        let addresses = self.shared.addresses();
+        let is_other = |node| addresses.of(node).is_none_or(|it| it.address != place.address);
+        if has_files && !self.shared.placement().has_each_shard(is_other) {
+            let what = "no node that answers has a copy of some shard, so the damaged files may be \
+                        all that is left of it: start the other nodes, or move this directory away";
+            return answer(later(what, None));
         }
         let config = self.replica().raft().current_config().1.clone();
         // Each node has a copy of the first shard, and most of them do not vote.

@@ -128,9 +128,11 @@ impl Layout {
                 // Fewer partners are not worth a move from a node that would then need shards.
                 let is_needed_there = why != Reason::Room && from.pressure < mean * NOISE;
                 let sets = movable.get(&from.node).into_iter().flatten();
-                let keeps_zones = |voters: &[NodeId]| self.keeps_zones(voters, from.node, to.node);
+                let is_full = why == Reason::Room;
+                let keeps_zones =
+                    |voters: &[NodeId]| is_full || self.keeps_zones(voters, from.node, to.node);
                 let any = || sets.clone().any(|(voters, _)| keeps_zones(voters));
-                if !*may_go.entry((from.node, self.zone(to.node))).or_insert_with(any) {
+                if !is_full && !*may_go.entry((from.node, self.zone(to.node))).or_insert_with(any) {
                     continue;
                 }
                 for (voters, shards) in sets {

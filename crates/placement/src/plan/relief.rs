@@ -64,7 +64,9 @@ impl Layout {
         let mut given = Vec::new();
         while given.len() < GIVEN_AT_ONCE && *used.get(&own)? >= BUSY {
             let ways = led.iter().enumerate().flat_map(|(at, (group, shard))| {
-                let ready = shard.voters.iter().filter(|node| !shard.missing.contains(node));
+                let is_ready =
+                    |to: &&NodeId| !shard.missing.contains(to) && !self.is_fuller(**to, own);
+                let ready = shard.voters.iter().filter(is_ready);
                 let used = &used;
                 ready.filter_map(move |to| {
                     Some((self.busier_after(used, own, *to, shard)?, hash(**group, to.0), at, *to))

@@ -198,6 +198,14 @@ fn a_shard_stays_until_there_is_a_reason() {
     check("1 2 3* 4", &[1, 2, 3], &[], "Stay");
     check("1 2 3! 4* 5%", &[1, 2, 3], &[], "Drained 1 2 5");
     check("1a 2a 3b 4c*", &[1, 2, 3], &[], "Stay");
+    check("1 2 3 4*", &[1, 2, 3], &[4], "First 1 2 3");
+    // Nor does a full one, while another has room.
+    check("1 2 3! 4# 5", &[1, 2, 3], &[4], "Drained 1 2 5");
+    check("1 2 3! 4#", &[1, 2, 3], &[4], "Drained 1 2 4");
+    check("1a 2a 3b 4c#", &[1, 2, 3], &[], "Stay");
+    // Fewer copies are kept where they can be reached.
+    check("1? 2? 3 4 5", &[1, 2, 3, 4, 5], &[], "First 3 4 5");
+    check("1 2 3 4? 5?", &[1, 2, 3, 4, 5], &[], "First 1 2 3");
     // A silent node is waited for: an operator says whether it is lost.
     check("1 2 3? 4", &[1, 2, 3], &[], "Stay");
     // Zones count once each node has one.
@@ -254,6 +262,7 @@ fn load_moves_what_an_operator_has_not_placed_and_no_copy_to_a_zone_that_has_one
     check("1% 2% 3% 4%", &[&[1, 2, 3], &[1, 2, 3]], &[(3, &[1, 2, 4])]);
     check("1# 2 3 4", &[&[1, 2, 3]], &[(3, &[2, 3, 4])]);
     check("1# 2 3 4%", &[&[1, 2, 3]], &[]);
+    check("1c# 2a 3b 4b", &[&[1, 2, 3]], &[(3, &[2, 3, 4])]);
     check("1# 2 3 4", &[&[1, 2, 3], &[2, 3, 4]], &[]);
     check("1a 2b 3c 4a", &[&[1, 2, 3], &[1, 2, 3]], &[(3, &[2, 3, 4])]);
 }

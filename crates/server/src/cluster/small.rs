@@ -14,7 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
-use node::{FIRST_SHARD, Node, ShardUsage};
+use base::Timestamp;
+use node::{FIRST_REPLACEMENT, FIRST_SHARD, Node, ShardUsage};
 
 use super::growth::{LOOK_EVERY, Limits};
 use super::merges;
@@ -41,6 +42,9 @@ pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits
         };
         let asked = db.clone();
         let Ok(Ok(mergeable)) = blocking(move || asked.mergeable_shards()).await else { continue };
+        if is_past_needed(&order, db.holds().iter().filter(|it| it.is_kept).map(|it| it.from)) {
+            continue;
+        }
         let nodes = node.status().members.len();
         let mut usage = node.shard_usage();
         // The first shard is on all nodes, and takes in only a shard that is, too.
@@ -72,6 +76,14 @@ pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits
 fn in_order(route: &Route) -> Vec<u64> {
     let Served::Split(split) = &**route.now() else { return Vec::new() };
     split.gateway.shards().iter().map(|shard| shard.place.shard).collect()
+}
+
+/// Returns true if a hold is older than a shard that has replaced lost keys, whose number is the
+/// second of that. It has no past, nor have those split off it, and a merge would take that of the
+/// neighbour.
+fn is_past_needed(shards: &[u64], mut holds: impl Iterator<Item = Timestamp>) -> bool {
+    let newest = shards.iter().max().filter(|shard| **shard >= FIRST_REPLACEMENT);
+    newest.is_some_and(|second| holds.any(|from| from.wall_ms() / 1000 <= *second))
 }
 
 /// Returns the neighbours that may be merged, and are far below the limits of bytes and calls.
@@ -110,6 +122,14 @@ impl Small {
 mod tests {
     use super::*;
     use crate::config::ShardSize;
+
+    #[test]
+    fn merges_wait_for_holds_from_before_a_replacement() {
+        let hold = |second: u64| [Timestamp::from_parts(second * 1000, 0)].into_iter();
+        assert!(is_past_needed(&[2, 1_800_000_000, 5], hold(1_799_999_999)));
+        assert!(!is_past_needed(&[2, 1_800_000_000, 5], hold(1_800_000_001)));
+        assert!(!is_past_needed(&[2, 5], hold(1)));
+    }
 
     #[test]
     fn neighbours_are_small_with_little_data_and_few_calls() {
