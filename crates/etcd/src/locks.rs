@@ -1,6 +1,7 @@
 //! Locks and elections: keys with leases, of which the oldest one wins.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -95,9 +96,11 @@ impl Api {
         let (value, own) = (value.to_vec(), key.clone());
         let put = PutRequest { key: own, value, lease, ..PutRequest::default() };
         let (api, name) = (self.clone(), name.to_vec());
+        let waits = Arc::new(());
+        let client = Some(Arc::downgrade(&waits));
         // In a task, so that the key also goes if the caller gives up during the put.
         let queued = tokio::spawn(async move {
-            let Reply::Put(done) = api.writer.ask(caller, Ask::Put(put)).await? else {
+            let Reply::Put(done) = api.writer.ask_for(client, caller, Ask::Put(put)).await? else {
                 return Err(refusal::STOPPED.into());
             };
             let claim = done.header.map_or(0, |header| header.revision);
@@ -214,12 +217,12 @@ impl Api {
         }
     }
 
-    /// Deletes a key whose caller does not wait any more, unless an earlier call with the same
-    /// lease may have got the turn with it.
-    async fn leave_queue(&self, Part { name, key, claim, .. }: Part) -> Result<(), Status> {
-        let holder = self.holder(&Caller::Server, &name).await?;
-        if holder.is_some_and(|holder| holder.key == key && holder.create_revision < claim) {
-            return Ok(());
+    /// Deletes a key whose caller does not wait any more, unless another call with the same lease
+    /// may have got the turn with it. Returns false if the holder has changed meanwhile.
+    async fn leave_queue(&self, Part { name, key, claim, .. }: Part) -> Result<bool, Status> {
+        let Some(holder) = self.holder(&Caller::Server, &name).await? else { return Ok(true) };
+        if holder.key == key && holder.create_revision < claim {
+            return Ok(true);
         }
         let is_unchanged = Compare {
             key: key.clone(),
@@ -227,13 +230,17 @@ impl Api {
             target_union: Some(TargetUnion::ModRevision(claim)),
             ..Compare::default()
         };
-        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        let txn = TxnRequest {
-            compare: vec![is_unchanged],
-            success: vec![operation(request_op::Request::RequestDeleteRange(delete))],
+        let only_if = |compare, request| TxnRequest {
+            compare: vec![compare],
+            success: vec![operation(request)],
             failure: Vec::new(),
         };
-        self.writer.ask(Caller::Server, Ask::Txn(txn)).await.map(drop)
+        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        let delete = only_if(is_unchanged, request_op::Request::RequestDeleteRange(delete));
+        let still_holds = is_created(&holder.key, holder.create_revision);
+        let txn = only_if(still_holds, request_op::Request::RequestTxn(delete));
+        let reply = self.writer.ask(Caller::Server, Ask::Txn(txn)).await?;
+        Ok(matches!(reply, Reply::Txn(done) if done.succeeded))
     }
 
     async fn give_up(&self, caller: Caller, key: Vec<u8>) -> Result<i64, Status> {
@@ -271,10 +278,12 @@ impl Drop for Queued {
             // The caller may have failed for an outage that is not over.
             for _ in 0..LEAVING_ATTEMPTS {
                 match api.leave_queue(part.clone()).await {
-                    Err(status) if status.code() == Code::Unavailable => {}
+                    Ok(false) => {}
+                    Err(status) if status.code() == Code::Unavailable => {
+                        tokio::time::sleep(LOOK_EVERY).await
+                    }
                     _ => return,
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
             }
         });
     }

@@ -6,7 +6,7 @@
 //! second queue, whose transactions depend on the rows of their leases only.
 
 use std::collections::{HashSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use base::limits::{KEY_BYTES_MAX, TRANSACTION_SHARDS_MAX};
@@ -70,6 +70,8 @@ type Replies = Vec<Option<Outcome>>;
 struct Job {
     asked: Asked,
     reply: oneshot::Sender<Outcome>,
+    /// The client, if another task than its own waits for the reply.
+    client: Option<Weak<()>>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
@@ -79,7 +81,8 @@ impl Job {
     fn is_wanted(&self) -> bool {
         let is_write =
             matches!(self.asked.ask, Ask::Put(_) | Ask::Delete(_) | Ask::Txn(_) | Ask::Renew(_));
-        !(is_write && self.reply.is_closed())
+        let has_left = self.client.as_ref().is_some_and(|client| client.strong_count() == 0);
+        !(is_write && (has_left || self.reply.is_closed()))
     }
 }
 
@@ -120,13 +123,23 @@ impl Writer {
 
     /// Waits until a request is carried out, and durable.
     pub(crate) async fn ask(&self, caller: Caller, ask: Ask) -> std::result::Result<Reply, Status> {
+        self.ask_for(None, caller, ask).await
+    }
+
+    /// The same in a task for a client: a write that still waits is dropped once that is gone.
+    pub(crate) async fn ask_for(
+        &self,
+        client: Option<Weak<()>>,
+        caller: Caller,
+        ask: Ask,
+    ) -> Outcome {
         let bytes = match &ask {
             Ask::Put(request) => request.encoded_len(),
             Ask::Txn(request) => request.encoded_len(),
             _ => 0,
         };
         let room = self.room.clone().acquire_many_owned((bytes >> 10) as u32).await;
-        ask_in(&self.jobs, Asked { caller, ask }, room.ok()).await
+        ask_in(&self.jobs, Asked { caller, ask }, client, room.ok()).await
     }
 
     /// Renews a lease, also while earlier requests wait.
@@ -134,10 +147,10 @@ impl Writer {
         let asked = Asked { caller, ask: Ask::Renew(id) };
         let aside = async {
             tokio::time::sleep(RENEWAL_TIME).await;
-            ask_in(&self.renewals, asked.clone(), None).await
+            ask_in(&self.renewals, asked.clone(), None, None).await
         };
         tokio::select! {
-            outcome = ask_in(&self.jobs, asked.clone(), None) => outcome,
+            outcome = ask_in(&self.jobs, asked.clone(), None, None) => outcome,
             outcome = aside => outcome,
         }
     }
@@ -146,11 +159,12 @@ impl Writer {
 async fn ask_in(
     queue: &mpsc::Sender<Job>,
     asked: Asked,
+    client: Option<Weak<()>>,
     room: Option<OwnedSemaphorePermit>,
 ) -> Outcome {
     let (reply, answer) = oneshot::channel();
     let is_over = || Status::from(refusal::STOPPED);
-    queue.send(Job { asked, reply, _room: room }).await.map_err(|_| is_over())?;
+    queue.send(Job { asked, reply, client, _room: room }).await.map_err(|_| is_over())?;
     answer.await.map_err(|_| is_over())?
 }
 

@@ -500,6 +500,7 @@ impl Placement {
         let next = next.filter(|plan| {
             !is_placed || !matches!(plan.why, Reason::Zone | Reason::Load | Reason::Room)
         });
+        let next = next.filter(|plan| plan.is_done() || self.still(plan.clone(), voters).is_some());
         if let Some(plan) = next.filter(|plan| !is_busy || !copies_data(plan)) {
             tracing::info!(
                 event = "shard_moves",

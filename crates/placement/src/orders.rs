@@ -10,7 +10,7 @@ use crate::addresses::NodeId;
 use crate::explain::{explain, names, say_place, say_stopped};
 use crate::losses::needs;
 use crate::moves::Placement;
-use crate::plan::{Layout, Next, Plan, Reason, replaced};
+use crate::plan::{Layout, Next, Placed, Plan, Reason, replaced};
 
 impl Placement {
     /// Returns true if this node has heard of a shard besides the first.
@@ -68,13 +68,17 @@ impl Placement {
         needs(self.layout(), node, is_there, is_gone)
     }
 
-    /// Returns true if each shard is known to have a copy on a node that answers, and that
+    /// Returns true if each shard is known to have a whole copy on a node that answers, and that
     /// `counts`.
     pub fn has_each_shard(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let layout = self.layout();
-        let is_there =
-            |node: &NodeId| layout.nodes.get(node).is_some_and(|it| it.is_up) && counts(*node);
-        !layout.has_gap && layout.shards.values().all(|shard| shard.voters.iter().any(is_there))
+        let is_there = |node: &NodeId| {
+            layout.nodes.get(node).is_some_and(|it| it.is_up && !it.is_damaged) && counts(*node)
+        };
+        let is_kept = |shard: &Placed| {
+            shard.voters.iter().any(|it| is_there(it) && !shard.missing.contains(it))
+        };
+        !layout.has_gap && layout.shards.values().all(is_kept)
     }
 
     /// Returns true if all shards are known, and all their voters have the data.

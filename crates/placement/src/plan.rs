@@ -255,7 +255,7 @@ impl Layout {
             return Next::Stay;
         }
         let (mut targets, has_busy) = self.targets(voters, voters);
-        targets.retain(|node| self.has_most_room(*node));
+        targets.retain(|node| self.has_most_room(*node) && self.is_small_for(group, *node));
         match self.other_zone(group, voters, targets, None) {
             Some((from, to)) => Next::Go(replaced(voters, from, to, Reason::Zone)),
             None if has_busy => Next::Wait,
@@ -344,6 +344,15 @@ impl Layout {
     /// Returns true if no node that can take copies has more room.
     fn has_most_room(&self, node: NodeId) -> bool {
         self.nodes.values().all(|other| !other.is_usable() || self.room(node) <= other.room)
+    }
+
+    /// Returns true if a shard takes half of a node's free space at most. Otherwise it may fill the
+    /// disk, and go back.
+    fn is_small_for(&self, group: u64, node: NodeId) -> bool {
+        let capacity = self.nodes.get(&node).map_or(0, |node| node.capacity_bytes);
+        let held = self.shards.values().filter(|shard| shard.nodes().contains(&node));
+        let free = || capacity.saturating_sub(held.map(Placed::bytes).sum());
+        capacity == 0 || self.shards.get(&group).map_or(0, Placed::bytes) <= free() / 2
     }
 
     /// Returns true if the disk of a node is nearly full, and that of another one is not.

@@ -21,7 +21,7 @@ mod asks;
 mod rights;
 mod token;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
@@ -77,6 +77,8 @@ pub(crate) enum Caller {
 #[derive(Default)]
 pub(crate) struct Users {
     table: ArcSwap<Table>,
+    /// Held from reading the accounts to taking them over, so that older ones never come last.
+    reading: Mutex<()>,
 }
 
 impl Users {
@@ -85,6 +87,13 @@ impl Users {
         if self.table.load().source != *accounts {
             self.table.store(Arc::new(Table::new(accounts)));
         }
+    }
+
+    /// Takes over the accounts of a database.
+    pub(crate) fn learn_from(&self, db: &holm::Db) -> Result<(), Error> {
+        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        self.learn(&db.accounts()?);
+        Ok(())
     }
 
     /// Returns true if there are users, so that not every caller may do everything.
@@ -150,7 +159,8 @@ impl Users {
             return Ok(Caller::Unknown);
         }
         let caller = match connection.get::<Caller>() {
-            Some(known) if *known != Caller::Anybody => known.clone(),
+            // The user of a certificate may have been added since the stream began.
+            Some(known) if !matches!(known, Caller::Anybody | Caller::Unknown) => known.clone(),
             _ => self.identify(headers, connection)?,
         };
         let may = table.may(&caller, message);

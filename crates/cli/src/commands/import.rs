@@ -195,7 +195,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         Sink::Batches(Batch::new(&db, keyspace), Distinct::new(&folder, sort_bytes))
     };
     let records = match format {
-        FileFormat::Jsonl => Records::Json(Objects::new(shape)),
+        FileFormat::Jsonl => Records::Json(Objects::new(shape, note.around)),
         FileFormat::Csv => {
             let header = match note.header.take() {
                 Some(header) => header,
@@ -295,6 +295,9 @@ impl Import<'_> {
                 }
             }
             self.note.place = source.place();
+            if let Records::Json(objects) = &records {
+                self.note.around = objects.around();
+            }
             if self.sink.is_full() {
                 self.commit()?;
             }

@@ -8,7 +8,7 @@ use serde_json::json;
 use storage::repair::{self, RepairPlan};
 
 use super::Context;
-use crate::exit::{Code, Failure, Result};
+use crate::exit::{Code, Failure, Result, say};
 use crate::form::shown;
 use crate::output::Output;
 use crate::table::{count, grouped};
@@ -34,16 +34,16 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let owner = format!("pid {}, holm repair", std::process::id());
     let repair = if args.yes { repair::apply } else { repair::plan };
-    let mut plan = repair(&disk, &directory, &owner)?;
-    if args.yes && plan.is_needed() {
-        let db = context.target.open_directory()?;
-        for keyspace in db.name_lost_keyspaces()? {
-            plan.losses.push(format!("the name of a keyspace, which is now {}", keyspace.name()));
-        }
-        db.close()?;
-    }
+    let plan = repair(&disk, &directory, &owner)?;
     show(&mut context.output, &plan, args.yes, &directory)?;
     context.output.flush()?;
+    // Also if nothing is damaged any more, because an earlier run may have failed here.
+    if args.yes
+        && let Err(failure) = name_keyspaces(context)
+        && plan.is_needed()
+    {
+        return Err(failure.at("the files are repaired; to name lost keyspaces, run this again"));
+    }
     match plan.is_needed() && !args.yes {
         true => Err(Failure::with_code(
             Code::Damaged,
@@ -56,6 +56,14 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         )),
         false => Ok(()),
     }
+}
+
+fn name_keyspaces(context: &Context) -> Result {
+    let db = context.target.open_directory()?;
+    for keyspace in db.name_lost_keyspaces()? {
+        say(&format!("the name of a keyspace is lost: it is now {}", keyspace.name()));
+    }
+    Ok(db.close()?)
 }
 
 fn show(output: &mut Output, plan: &RepairPlan, is_done: bool, directory: &Path) -> Result {

@@ -171,6 +171,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 }
 
 pub(crate) fn run_grant(context: &mut Context, args: GrantArgs) -> Result {
+    if args.what.place.as_ref().is_some_and(|place| place.is_empty() || place.starts_with('/')) {
+        let what = "PLACE begins with the name of a keyspace: leave it out for all keyspaces";
+        return Err(Failure::usage(what));
+    }
     change_rights(context, &args.what, Change::Grant, "has the right now")
 }
 

@@ -1,5 +1,7 @@
 //! Files saved by other programs: each is read as intended, or rejected with the cause.
 
+use std::io::Write;
+
 use crate::bed::Bed;
 
 /// Runs a script, and compares the stored rows with the expected ones.
@@ -409,8 +411,40 @@ fn a_bad_object_is_passed_over_alone_or_not_at_all() {
     // The third record would be lost with the second.
     let (code, keys, said) = import("[{\"id\":1},{\"id\":\"2},{\"id\":3}]");
     assert!(code == 1 && keys.is_empty() && said[0].contains("nothing was imported"), "{said:?}");
+    let (code, keys, _) = import("[{\"id\":1},{\"id\":2,{\"id\":3},{\"id\":4}]");
+    assert!(code == 1 && keys.is_empty(), "{keys}");
     // A file without any record is an error, and a misspelt key does not give more than a thousand
     // messages.
     let (code, keys, said) = import(&"{\"no\":1}\n".repeat(5000));
     assert!(code == 1 && keys.is_empty() && said.len() == 1001, "{}", said.len());
+}
+
+#[test]
+fn an_import_that_goes_on_or_passes_over_lines_loses_no_good_records() {
+    let bed = Bed::new();
+    bed.write("rows.csv", "key,value\na,\"oops\nb,2\nc,\"x\"\nd,4\n");
+    assert_eq!(bed.holm(&["import", "rows.csv", "--skip-bad"], b"").code, 1);
+    let files =
+        [("[{\"id\":1},{\"id\":\"2},{\"id\":3}]", true), ("[{\"id\":1},{\"id\":2},", false)];
+    for (content, skips) in files {
+        let bed = Bed::new();
+        bed.write("rows.json", content);
+        let mut import = vec!["import", "rows.json", "--key", "id", "--batches"];
+        assert_eq!(bed.holm(&import, b"").code, 1, "{content}");
+        import.extend(["--continue"].into_iter().chain(skips.then_some("--skip-bad")));
+        let said = bed.holm(&import, b"");
+        assert_eq!(said.code, 1, "{content}: {said:?}");
+    }
+}
+
+#[test]
+fn a_script_is_not_run_by_halves() {
+    let script = "begin\nput a 1\nputt b 2\nsavepoint s\nrollback to s\ncommit\n";
+    check_script(["put z 0\n", script].concat(), &[("z", "0")], "rolled back");
+    check_script("put k 1\nuse \"bad name\"\ndelete k\n", &[("k", "1")], "error");
+    let bed = Bed::new();
+    let mut shell = bed.start(&["shell"]);
+    drop(shell.stdout.take());
+    shell.stdin.take().unwrap().write_all(b"put a 1\nput b 2\n").unwrap();
+    assert_eq!(shell.wait().unwrap().code(), Some(1));
 }

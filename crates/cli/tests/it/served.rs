@@ -444,3 +444,19 @@ fn a_deadlock_is_logged_without_keys_and_listed_with_them() {
 ";
     assert!(listed.ends_with(cycle), "{listed}");
 }
+
+#[test]
+fn a_transaction_of_the_shell_has_read_a_keyspace_that_did_not_exist() {
+    let bed = Bed::new();
+    let served = Served::start(&bed, &[]);
+    let mut shell = bed.start(&["--db", &served.url(), "shell"]);
+    let mut stdin = shell.stdin.take().unwrap();
+    let mut answers = BufReader::new(shell.stdout.take().unwrap()).lines();
+    stdin.write_all(b"begin\nget lock\n").unwrap();
+    assert_eq!(answers.by_ref().take(2).count(), 2);
+    bed.ok(&["--db", &served.url(), "put", "lock", "first"]);
+    stdin.write_all(b"put lock second\ncommit\n").unwrap();
+    drop(stdin);
+    assert_eq!(shell.wait().unwrap().code(), Some(1));
+    assert_eq!(bed.ok(&["--db", &served.url(), "get", "lock"]), "first\n");
+}

@@ -24,6 +24,13 @@ use crate::options::FIRST_GROUP;
 use crate::replica::Replica;
 use crate::version::REPEATS;
 
+/// Entries are stuck once the log behind them is this many times as long as usual, and as all
+/// unapplied ones.
+const STUCK_LOGS: u64 = 2;
+
+/// Bytes that a record of the log takes beside an entry, at most.
+const RECORD_BYTES: u64 = 80;
+
 /// A sealed memtable.
 pub(super) struct Seal {
     /// The last entry of each group that was applied to it.
@@ -179,17 +186,30 @@ impl Node {
     /// Returns true if the memtable is to be sealed.
     fn is_full(&self) -> bool {
         // Only then is it worth asking all replicas.
-        let end = self.engine.log_next();
-        let has_stuck = || self.replicas.values().any(|it| it.stuck_entries(end).is_some());
-        self.engine.wants_seal(end)
-            && (self.engine.wants_seal(self.needed()) || self.may_repeat() && has_stuck())
+        self.engine.wants_seal(self.engine.log_next())
+            && (self.engine.wants_seal(self.needed()) || !self.stuck_groups().is_empty())
     }
 
-    /// Returns true if entries can be appended to the log once more.
-    fn may_repeat(&self) -> bool {
+    /// Returns the groups whose unapplied entries are to be appended again, because they keep much
+    /// of the log: as they do without a majority.
+    fn stuck_groups(&self) -> Vec<u64> {
         // The state of the first group is the first that an older program reads, and refuses.
         let is_known = self.replica(FIRST_GROUP).is_some_and(|it| it.version() >= REPEATS);
-        is_known && !self.engine.is_short_of_space()
+        let end = self.engine.log_next().0;
+        let behind = |bytes: u64| {
+            let before = Lsn(end.saturating_sub(STUCK_LOGS * (self.options.log_bytes_max + bytes)));
+            self.replicas
+                .iter()
+                .filter(move |(_, it)| it.first_unapplied().is_some_and(|at| at < before))
+        };
+        if !is_known || self.engine.is_short_of_space() || behind(0).next().is_none() {
+            return Vec::new();
+        }
+        // Those of all groups, or what one repeats would make the others stuck again.
+        let entries = self.replicas.values().filter_map(Replica::unapplied_entries).flatten();
+        let bytes = entries.map(|entry| entry.bytes() as u64 + RECORD_BYTES).sum();
+        let stuck = behind(bytes).filter(|(_, it)| it.unapplied_entries().is_some());
+        stuck.map(|(group, _)| *group).collect()
     }
 
     /// Returns the position from which on the log has unapplied entries.
@@ -205,12 +225,11 @@ impl Node {
 
     /// Puts the states into the memtable and seals it, so that the next flush writes it.
     pub fn seal(&mut self) {
+        for group in self.stuck_groups() {
+            self.replicas.get_mut(&group).into_iter().for_each(Replica::repeat_entries);
+        }
         let mut applied = Vec::new();
-        let (end, may_repeat) = (self.engine.log_next(), self.may_repeat());
         for (group, replica) in self.replicas.iter_mut() {
-            if may_repeat {
-                replica.repeat_stuck_entries(end);
-            }
             self.newest = self.newest.max(replica.newest_version());
             if let Some(index) = replica.put_state() {
                 applied.push((*group, index));

@@ -21,9 +21,6 @@ use crate::state::state_key;
 /// The part of the memory that entries for slow replicas may take in all groups, as a divisor.
 const KEPT_SHARE: usize = 8;
 
-/// Entries are stuck once the log behind them is this many times the usual length and their own.
-const STUCK_LOGS: u64 = 2;
-
 /// An appended write that may not be durable yet.
 pub(super) struct Write {
     /// The write of the node that contains it; none until the end of the step.
@@ -107,28 +104,22 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns true if the hard state has to be appended again before the log can begin at `needed`.
+    /// Returns true if the hard state has to be appended again for the log to begin at `needed`.
     /// A replica without one may not have its first state in tables yet.
     pub(crate) fn has_hard_state_before(&self, needed: Lsn) -> bool {
         self.hard_state != HardState::default() && self.hard_state_at < needed
     }
 
-    /// Returns the unapplied entries if they keep much more of the log than their own length, as in
-    /// a group without a majority. `end` is the end of the log.
-    pub(crate) fn stuck_entries(&self, end: Lsn) -> Option<Vec<&raft::Entry>> {
-        let behind = end.0.saturating_sub(self.first_unapplied()?.0);
-        let more = behind.checked_sub(STUCK_LOGS * self.options.log_bytes_max)?;
-        // Otherwise the protocol has entries that the log has not.
+    /// Returns the unapplied entries, if the log has them as the protocol does.
+    pub(crate) fn unapplied_entries(&self) -> Option<Vec<&raft::Entry>> {
         let is_written = self.raft_out.is_empty() && !self.state.is_blank();
         let entries = self.positions.iter().map(|(index, _)| self.raft.entry(*index));
-        let entries: Vec<_> = entries.collect::<Option<_>>().filter(|_| is_written)?;
-        let bytes: usize = entries.iter().map(|entry| entry.bytes()).sum();
-        (more >= STUCK_LOGS * bytes as u64).then_some(entries)
+        is_written.then(|| entries.collect()).flatten()
     }
 
-    /// Appends such entries again, so that the log before can be released. If that fails, it stays.
-    pub(crate) fn repeat_stuck_entries(&mut self, end: Lsn) {
-        let Some(entries) = self.stuck_entries(end) else { return };
+    /// Appends them again, so that the log before can be released. If that fails, it stays.
+    pub(crate) fn repeat_entries(&mut self) {
+        let Some(entries) = self.unapplied_entries() else { return };
         let mut vote = encode_vote(&self.hard_state, self.id);
         encode_repeated(&entries, &mut vote);
         if self.append_vote(&vote).is_ok() {

@@ -411,6 +411,9 @@ impl Replica {
                 ));
             }
             Ok(message) if self.lacks_room_for(&message, bytes.len()) => {
+                if matches!(message.body, Body::Snapshot { .. }) {
+                    self.drop_unfinished_snapshot();
+                }
                 out.push(Output::Trouble("the disk takes nothing: entries are dropped".into()));
             }
             Ok(message) if node_of(message.from) == from => {

@@ -289,6 +289,11 @@ impl Replica {
         }
     }
 
+    /// Deletes the part of a snapshot whose rest has no room: it may be what fills the disk.
+    pub(super) fn drop_unfinished_snapshot(&mut self) {
+        self.incoming.take_if(|incoming| incoming.announced.is_none());
+    }
+
     /// Returns the snapshot that has arrived, if it is the one that was announced.
     fn check_snapshot(&self, incoming: Incoming, out: &mut Vec<Output>) -> Option<Arrived> {
         let Incoming { id, written: Some(written), announced: Some(announced), .. } = incoming

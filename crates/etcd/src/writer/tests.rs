@@ -224,7 +224,12 @@ fn op(request: request_op::Request) -> RequestOp {
 }
 
 fn job(ask: Ask) -> Job {
-    Job { asked: Asked { caller: Caller::Server, ask }, reply: oneshot::channel().0, _room: None }
+    Job {
+        asked: Asked { caller: Caller::Server, ask },
+        reply: oneshot::channel().0,
+        client: None,
+        _room: None,
+    }
 }
 
 /// Carries out requests with nothing known, as after a restart; returns how often it read.
@@ -293,7 +298,7 @@ async fn a_lease_ends_with_more_keys_than_a_transaction_can_have() {
         assert_eq!(now.scan(keyspace, ..).try_next().await.unwrap(), None);
     }
     // Each transaction has a revision.
-    assert_eq!(store.head(&now).await.unwrap().revision, before + 4);
+    assert_eq!(store.head(&now).await.unwrap().revision, before + 5);
 }
 
 #[tokio::test]

@@ -129,8 +129,15 @@ impl Layout {
                 let is_needed_there = why != Reason::Room && from.pressure < mean * NOISE;
                 let sets = movable.get(&from.node).into_iter().flatten();
                 let is_full = why == Reason::Room;
-                let keeps_zones =
-                    |voters: &[NodeId]| is_full || self.keeps_zones(voters, from.node, to.node);
+                // A full disk counts for more, if no node with room would keep the zone.
+                let keeps_zones = |voters: &[NodeId]| {
+                    let keeps = |to: NodeId| self.keeps_zones(voters, from.node, to);
+                    let others =
+                        sides.iter().map(|side| side.node).filter(|node| !voters.contains(node));
+                    keeps(to.node)
+                        || is_full
+                            && !others.filter(|node| self.room(*node) == Room::Enough).any(keeps)
+                };
                 let any = || sets.clone().any(|(voters, _)| keeps_zones(voters));
                 if !is_full && !*may_go.entry((from.node, self.zone(to.node))).or_insert_with(any) {
                     continue;

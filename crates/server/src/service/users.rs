@@ -18,9 +18,14 @@ impl Service {
         let change = change.ok_or_else(nothing)?;
         let db = self.db.clone();
         let pass = self.host.semaphores.logins.enter(1)?;
-        let work = move || db.change_accounts(|accounts| apply(accounts, &user, &change));
+        let users = self.host.users.clone();
+        let work = move || {
+            let changed = db.change_accounts(|accounts| apply(accounts, &user, &change));
+            // Here, because the caller may have given up by now.
+            let learned = users.learn_from(&db);
+            changed.and(learned)
+        };
         call.run_blocking(pass, Stage::Log, work).await?;
-        self.learn_users()?;
         if self.host.node.get().is_some() {
             // The next call of a script may go to another node.
             tokio::time::sleep(2 * crate::identity::LOOK_EVERY).await;
@@ -30,7 +35,6 @@ impl Service {
 
     /// Reads the accounts of the database that is served.
     pub(crate) fn learn_users(&self) -> Result<()> {
-        self.host.users.learn(&self.db.accounts()?);
-        Ok(())
+        self.host.users.learn_from(&self.db)
     }
 }

@@ -134,7 +134,7 @@ impl Engine {
         done
     }
 
-    /// Has compactions leave out the table that is damaged; all of the plan's if it is a value file.
+    /// Has compactions leave out a damaged table; all of the plan's if a value file is damaged.
     fn leave_out(&self, plan: &Plan, damaged: &Path, now_ms: u64) {
         let inputs = || plan.inputs.iter().map(|table| table.number);
         let found = inputs().find(|number| self.tables.path(FileId::table(*number)) == damaged);

@@ -7,6 +7,7 @@ use holm::{Durability, Error};
 use serde_json::{Value, json};
 
 use super::header::Header;
+use super::objects::Around;
 use super::record::Shape;
 use super::rows::Dialect;
 use super::source::Place;
@@ -23,6 +24,8 @@ const NOTES_KEYSPACE: &str = "holm.imports";
 pub(super) struct Note {
     /// The position in the input up to which everything was processed.
     pub(super) place: Place,
+    /// What is around it in a file of JSON.
+    pub(super) around: Around,
     /// Number of imported records.
     pub(super) records: u64,
     /// Number of skipped lines.
@@ -39,6 +42,7 @@ impl Note {
     pub(super) fn new(format: FileFormat, shape: &Shape) -> Note {
         Note {
             place: Place::START,
+            around: Around::default(),
             records: 0,
             bad: 0,
             header: None,
@@ -76,6 +80,8 @@ impl Note {
             "offset": self.place.offset,
             "crc32c": self.place.crc,
             "line": self.place.line,
+            "arrays": self.around.arrays,
+            "shares_line": self.around.shares_line,
             "records": self.records,
             "bad": self.bad,
             "columns": self.header.as_ref().map_or(&[][..], |header| &header.columns),
@@ -104,8 +110,10 @@ impl Note {
             crc: u32::try_from(number("crc32c")?).ok()?,
             line: number("line")?,
         };
+        let shares_line = note.get("shares_line").and_then(Value::as_bool).unwrap_or(false);
         Some(Note {
             place,
+            around: Around { arrays: number("arrays").unwrap_or(0), shares_line },
             records: number("records")?,
             bad: number("bad")?,
             header: (!columns.is_empty()).then_some(Header { dialect, columns }),

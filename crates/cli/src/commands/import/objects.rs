@@ -40,6 +40,13 @@ pub(super) struct Objects {
     has_fault: bool,
 }
 
+/// What is around a place between objects, for an import that goes on there.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct Around {
+    pub(super) arrays: u64,
+    pub(super) shares_line: bool,
+}
+
 /// The content of the text ahead.
 enum Read {
     /// A complete object, with its length in bytes.
@@ -52,8 +59,14 @@ enum Read {
 }
 
 impl Objects {
-    pub(super) fn new(shape: Shape) -> Objects {
-        Objects { shape, arrays: 0, shares_line: false, has_fault: false }
+    /// Begins at a place that is inside of these.
+    pub(super) fn new(shape: Shape, Around { arrays, shares_line }: Around) -> Objects {
+        Objects { shape, arrays, shares_line, has_fault: false }
+    }
+
+    /// Returns what is around the next object.
+    pub(super) fn around(&self) -> Around {
+        Around { arrays: self.arrays, shares_line: self.shares_line }
     }
 
     pub(super) fn next(&mut self, source: &mut Source) -> Result<Option<Item>> {
@@ -272,21 +285,22 @@ fn begins_object(source: &mut Source, indent: usize) -> Result<bool> {
 
 /// Returns the length of an object whose brackets match within its line.
 fn matched(line: &[u8]) -> Option<usize> {
-    let (mut depth, mut is_text, mut is_escaped) = (0usize, false, false);
+    let (mut closing, mut is_text, mut is_escaped) = (Vec::new(), false, false);
     for (index, byte) in line.iter().enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,
             b'\\' if is_text => is_escaped = true,
             b'"' => is_text = !is_text,
             _ if is_text => {}
-            b'{' | b'[' => depth += 1,
+            b'{' => closing.push(b'}'),
+            b'[' => closing.push(b']'),
             b'}' | b']' => {
-                depth = depth.checked_sub(1)?;
-                if depth == 0 {
+                closing.pop().filter(|expected| expected == byte)?;
+                if closing.is_empty() {
                     return Some(index + 1);
                 }
             }
-            _ if depth == 0 => return None,
+            _ if closing.is_empty() => return None,
             _ => {}
         }
     }

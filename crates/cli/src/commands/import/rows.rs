@@ -41,6 +41,8 @@ pub(super) enum Fault {
     Unclosed(usize),
     /// Something other than a delimiter or the end of the line follows a closing quote.
     Followed(usize),
+    /// The same after several lines, which may have been rows.
+    FollowedLater(usize),
     /// A byte is not UTF-8.
     Encoding(usize),
 }
@@ -110,7 +112,12 @@ impl Dialect {
                 }
                 (before, _) => {
                     if matches!(before, Place::Closed) {
-                        followed = followed.or(Some(Fault::Followed(opened)));
+                        let has_lines =
+                            text[opened..at].iter().any(|it| matches!(it, b'\n' | b'\r'));
+                        followed = match has_lines {
+                            true => Some(Fault::FollowedLater(opened)),
+                            false => followed.or(Some(Fault::Followed(opened))),
+                        };
                     }
                     let rest = &text[at..];
                     let ends = |&it: &u8| it == self.delimiter || matches!(it, b'\n' | b'\r');
@@ -152,10 +159,13 @@ impl Fault {
                 let what = "a quote is opened here and not closed";
                 (at, record::Fault::Rest(what.to_string()))
             }
-            Fault::Followed(at) => {
+            Fault::Followed(at) | Fault::FollowedLater(at) => {
                 let what = "text follows the closing quote of a field that begins here: a quote \
                             inside of it is written twice";
-                (at, record::Fault::Record(what.to_string()))
+                match self {
+                    Fault::Followed(_) => (at, record::Fault::Record(what.to_string())),
+                    _ => (at, record::Fault::Rest(what.to_string())),
+                }
             }
             Fault::Encoding(at) => (at, encoding::refusal(text, is_utf8_before).into()),
         }
@@ -223,7 +233,7 @@ mod tests {
         assert_eq!(fault("a,\"oops\nb,2\n"), Err(Fault::Unclosed(2)));
         assert_eq!(fault("\"a\n\",\""), Err(Fault::Unclosed(5)));
         assert_eq!(fault("\"x\"tail,b"), Err(Fault::Followed(0)));
-        assert_eq!(fault("a,\"oops\nb,\"2\"\n"), Err(Fault::Followed(2)));
+        assert_eq!(fault("a,\"oops\nb,\"2\"\n"), Err(Fault::FollowedLater(2)));
         let mut row = Row::default();
         let (_, fault) = Dialect::COMMAS.split(b"1,Jos\xe9\n", true, &mut row);
         assert_eq!(fault, Err(Fault::Encoding(5)));

@@ -53,21 +53,33 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
             Ok(Some(command)) => session.run(command, &mut context.output),
             Err(what) => Err(Failure::new(what)),
         };
-        match result {
+        match result.and_then(|()| context.output.flush()) {
             Ok(()) => {}
-            Err(Failure::OutputClosed) => return Err(Failure::OutputClosed),
+            // That is a success only if nothing was left to do.
+            Err(Failure::OutputClosed) => {
+                let is_last = matches!(lines.next(&mut line), Ok(None)) && failed == 0;
+                return Err(match is_last && !session.is_in_transaction() {
+                    true => Failure::OutputClosed,
+                    false => {
+                        Failure::new(format!("the output was closed: stopped at line {number}"))
+                    }
+                });
+            }
             Err(failure) => {
                 failed += 1;
                 session.failed(was_begin);
-                error(&mut context.output, &failure)?;
+                match error(&mut context.output, &failure).and_then(|()| context.output.flush()) {
+                    Err(Failure::OutputClosed) => {
+                        return Err(failure.at(format!("stopped at line {number}")));
+                    }
+                    told => told?,
+                }
                 // All further lines would wait for the server in vain.
                 if failure.is_code(Code::NotConnected) {
-                    context.output.flush()?;
                     return Err(failure.at(format!("stopped at line {number}")));
                 }
             }
         }
-        context.output.flush()?;
     }
     context.output.flush()?;
     if session.is_in_transaction() {

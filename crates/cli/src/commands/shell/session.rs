@@ -7,7 +7,7 @@ use super::grammar::{Command, Mode};
 use super::screen::Screen;
 use crate::commands::scan::What;
 use crate::exit::{Failure, Result, say};
-use crate::store::{Manner, Store, Transaction};
+use crate::store::{Manner, Span, Store, Transaction};
 use crate::target::DEFAULT_KEYSPACE;
 use crate::when::{self, When};
 
@@ -29,8 +29,38 @@ pub(super) struct Session {
 struct Open {
     txn: Transaction,
     modes: Vec<Mode>,
-    savepoints: Vec<(String, Savepoint)>,
+    /// Each with whether a command had failed before it.
+    savepoints: Vec<(String, Savepoint, bool)>,
     has_failed: bool,
+    /// What was found missing because its keyspace did not exist, by the name of that.
+    unread: Vec<(String, Unread)>,
+}
+
+enum Unread {
+    Key(Vec<u8>),
+    Rows(Span),
+}
+
+impl Open {
+    /// Reads what could not be read in keyspaces that exist by now, so that the commit checks it.
+    fn catch_up(&mut self, db: &Store) -> Result {
+        for at in (0..self.unread.len()).rev() {
+            let (name, unread) = &self.unread[at];
+            let Some(keyspace) = db.find_keyspace(name)? else { continue };
+            let is_there = match unread {
+                Unread::Key(key) => self.txn.get(&keyspace, key)?.is_some(),
+                Unread::Rows(span) => self.txn.rows(&keyspace, span).next().transpose()?.is_some(),
+            };
+            if is_there {
+                return Err(Failure::new(format!(
+                    "the keyspace {name:?} has got rows that this transaction has found missing: \
+                     run it again"
+                )));
+            }
+            self.unread.remove(at);
+        }
+        Ok(())
+    }
 }
 
 impl Session {
@@ -93,7 +123,10 @@ impl Session {
             }
             Command::Delete { key } => match self.db.find_keyspace(&self.keyspace)? {
                 Some(keyspace) => self.write(screen, |txn| Ok(txn.delete(&keyspace, &key.0)?)),
-                None => self.write(screen, |_| Ok(())),
+                None => {
+                    self.note_unread(Unread::Key(key.0));
+                    self.write(screen, |_| Ok(()))
+                }
             },
             Command::Scan { what, at } => self.scan(&what, at, screen),
             Command::Begin { modes } => self.begin(modes).and_then(|()| screen.done()),
@@ -102,10 +135,16 @@ impl Session {
             Command::Savepoint { name } => {
                 let open = self.open.as_mut().ok_or_else(no_transaction)?;
                 let savepoint = open.txn.savepoint();
-                open.savepoints.push((name, savepoint));
+                open.savepoints.push((name, savepoint, open.has_failed));
                 screen.done()
             }
-            Command::Use { keyspace } => self.enter(keyspace).and_then(|()| screen.done()),
+            Command::Use { keyspace } => {
+                if self.is_strict {
+                    // If this fails, the next commands must not go to the keyspace before.
+                    self.keyspace.clone_from(&keyspace);
+                }
+                self.enter(keyspace).and_then(|()| screen.done())
+            }
             Command::Keyspaces => {
                 let all = self.db.keyspaces()?;
                 screen.names(&all.iter().map(String::as_str).collect::<Vec<_>>())
@@ -117,8 +156,17 @@ impl Session {
         }
     }
 
-    fn get(&self, key: &[u8], at: Option<When>) -> Result<Option<holm::Bytes>> {
-        let Some(keyspace) = self.db.find_keyspace(&self.keyspace)? else { return Ok(None) };
+    fn note_unread(&mut self, unread: Unread) {
+        if let Some(open) = &mut self.open {
+            open.unread.push((self.keyspace.clone(), unread));
+        }
+    }
+
+    fn get(&mut self, key: &[u8], at: Option<When>) -> Result<Option<holm::Bytes>> {
+        let Some(keyspace) = self.db.find_keyspace(&self.keyspace)? else {
+            self.note_unread(Unread::Key(key.to_vec()));
+            return Ok(None);
+        };
         match &self.open {
             Some(open) => {
                 refuse_past(at)?;
@@ -136,9 +184,10 @@ impl Session {
         }
     }
 
-    fn scan(&self, what: &What, at: Option<When>, screen: &mut dyn Screen) -> Result {
+    fn scan(&mut self, what: &What, at: Option<When>, screen: &mut dyn Screen) -> Result {
         let span = what.span();
         let Some(keyspace) = self.db.find_keyspace(&self.keyspace)? else {
+            self.note_unread(Unread::Rows(span));
             return screen.rows(&mut std::iter::empty(), what.keys_only);
         };
         match &self.open {
@@ -160,6 +209,8 @@ impl Session {
         write: impl FnOnce(&mut Transaction) -> Result,
     ) -> Result {
         if let Some(open) = &mut self.open {
+            // Before its own writes could hide a row.
+            open.catch_up(&self.db)?;
             write(&mut open.txn)?;
             return screen.done();
         }
@@ -191,7 +242,7 @@ impl Session {
         };
         self.is_missing = false;
         let (txn, savepoints) = (self.db.begin(manner), Vec::new());
-        self.open = Some(Open { txn, modes, savepoints, has_failed: false });
+        self.open = Some(Open { txn, modes, savepoints, has_failed: false, unread: Vec::new() });
         Ok(())
     }
 
@@ -202,7 +253,7 @@ impl Session {
                  and run it again",
             ));
         }
-        let open = self.open.take().ok_or_else(no_transaction)?;
+        let mut open = self.open.take().ok_or_else(no_transaction)?;
         if open.has_failed {
             open.txn.rollback();
             return Err(Failure::new(
@@ -210,6 +261,7 @@ impl Session {
                  again",
             ));
         }
+        open.catch_up(&self.db)?;
         open.txn.commit().map_err(|error| self.db.explain(error))
     }
 
@@ -222,14 +274,14 @@ impl Session {
             }
             [word, name] if word == "to" => {
                 let open = self.open.as_mut().ok_or_else(no_transaction)?;
-                let found = open.savepoints.iter().rposition(|(known, _)| known == name);
+                let found = open.savepoints.iter().rposition(|(known, ..)| known == name);
                 let position = found.ok_or_else(|| {
                     Failure::new(format!("there is no savepoint {name:?} in this transaction"))
                 })?;
                 open.txn.rollback_to(open.savepoints[position].1)?;
                 // Savepoints that were set later are removed.
                 open.savepoints.truncate(position + 1);
-                open.has_failed = false;
+                open.has_failed = open.savepoints[position].2;
                 Ok(())
             }
             _ => Err(Failure::new("write `rollback`, or `rollback to NAME`")),
