@@ -48,6 +48,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
@@ -233,7 +234,7 @@ impl<'a> Place<'a> {
         if mode == OpenMode::ReadRandom {
             advise(&buffered, 0, 0, Advice::Random);
         }
-        Ok(Box::new(RealFile { buffered, direct }))
+        Ok(Box::new(RealFile { buffered, direct, syncing: Mutex::default() }))
     }
 
     fn is_folder(self) -> bool {
@@ -421,6 +422,9 @@ struct RealFile {
     buffered: fs::File,
     /// Only for [`OpenMode::WriteDurable`], and only if the file system supports direct writes.
     direct: Option<DirectFile>,
+    /// Held from a durable write that is not direct to its sync. The system reports a failure once
+    /// for each descriptor, so the sync of another thread could take it.
+    syncing: Mutex<()>,
 }
 
 impl File for RealFile {
@@ -470,6 +474,7 @@ impl File for RealFile {
         {
             return Ok(());
         }
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         self.write_at(buffer.as_slice(), offset)?;
         self.sync()
     }
@@ -576,7 +581,7 @@ mod tests {
         let path = folder.path.join("a");
         let mut options = OpenOptions::new();
         let buffered = options.read(true).write(true).create_new(true).open(&path).unwrap();
-        let mut file = RealFile { buffered, direct: None };
+        let mut file = RealFile { buffered, direct: None, syncing: Mutex::default() };
         write_durable_and_read(&file, 1);
         let direct =
             DirectFile { file: fs::File::open(&path).unwrap(), is_refused: AtomicBool::new(true) };
@@ -592,7 +597,7 @@ mod tests {
         // Opened for reading, so each write to it fails, but not because it is direct.
         let direct =
             DirectFile { file: fs::File::open(&path).unwrap(), is_refused: AtomicBool::new(false) };
-        let file = RealFile { buffered, direct: Some(direct) };
+        let file = RealFile { buffered, direct: Some(direct), syncing: Mutex::default() };
         let mut buffer = AlignedBuffer::default();
         buffer.pad_to(WRITE_ALIGN);
         assert!(file.write_durable(&buffer, 0).is_err());

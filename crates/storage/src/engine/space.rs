@@ -123,11 +123,14 @@ impl Engine {
         }
         if let Err(error) = self.directory.check_is_there() {
             self.wal.fail(&error);
-        } else if self.reserve.is_given_up() {
+            return;
+        }
+        if self.reserve.is_given_up() {
             self.remove_spares(1);
             self.reserve.restore();
-            self.wal.write_unwritten(on_durable);
         }
+        // They may need more space than the reserve did.
+        self.wal.write_unwritten(on_durable);
     }
 
     /// Returns false if the path by which the database was opened no longer leads to it.

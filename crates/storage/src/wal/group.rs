@@ -441,6 +441,11 @@ impl Wal {
         queue.leading = true;
         let mut queue = self.gather(queue);
         queue.leading = false;
+        // Meanwhile a write may have failed, or a record may have begun a segment, which has to
+        // wait for the writes under way. Their end wakes a leader.
+        if queue.failed.is_some() || !queue.unwritten.is_empty() || !queue.takes_leader() {
+            return;
+        }
         let mut taken = queue.take(self.durable());
         drop(queue);
         if cfg!(mutant = "reports_before_the_write") {
@@ -612,6 +617,9 @@ impl Queue {
 
     /// Takes the filling batch, to be written.
     fn take(&mut self, durable: Lsn) -> Taken {
+        if cfg!(any(debug_assertions, shuttle)) && self.filling.begins_segment() {
+            assert!(self.writes.iter().all(|(_, is_done)| *is_done), "a segment is begun alone");
+        }
         self.separate(durable);
         let until = self.next;
         self.writes.push_back((until, false));

@@ -13,11 +13,13 @@
 //! an old one begins, which would then be read as part of the log.
 //!
 //! A full segment ends with a record that names the next one, whose file was durable by then, at
-//! its full length. So a newest segment that is missing completely is detected as well.
+//! its full length. So a newest segment that is missing completely is detected as well. If it is
+//! there without a header, all of it lies beyond X.
 //!
 //! Files below the segment with the start are not needed, whatever is in them. From there on, the
 //! first segment that is missing or has a damaged header ends the log like a damaged record.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use base::Timestamp;
@@ -63,6 +65,8 @@ pub struct LogEnd {
     /// The offset in the last segment's file where the remains of unsynced records end, in bytes;
     /// zero if there are none.
     remains_end: u64,
+    /// The same in the segment after it, if that was named and has no header.
+    next_remains_end: u64,
     /// Set if the last record that was read names the segment after its own.
     pub(super) goes_on_in: Option<NextSegment>,
 }
@@ -148,23 +152,38 @@ pub(crate) fn read_log_through_damage(
         }
     }
     let damage = match unreadable {
-        None => find_missing_next(disk, folder, &recovered)?,
+        None => check_next(disk, folder, &mut recovered)?,
         unreadable => unreadable,
     };
     Ok((recovered, damage))
 }
 
-/// Checks that the segment named by the last record exists, if it names one.
-fn find_missing_next(
+/// Checks that the segment named by the last record exists, if it names one, and has not lost a
+/// header that was durable.
+fn check_next(
     disk: &dyn Disk,
     folder: &Path,
-    recovered: &Recovered,
+    recovered: &mut Recovered,
 ) -> Result<Option<DamagedSpan>> {
     let Some(next) = recovered.end.goes_on_in else { return Ok(None) };
     let path = folder.join(segment_name(next.number));
     let left = list_segment_files(disk, folder)?.into_iter().find(|(n, _)| *n == next.number);
     let what = match left {
-        Some((_, bytes)) if bytes >= next.file_bytes => return Ok(None),
+        Some((_, bytes)) if bytes >= next.file_bytes => {
+            let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
+            let bytes = file.read_all().map_err(Error::io(&path, "read"))?;
+            let base = recovered.end.next;
+            let rest = bytes.get(SEGMENT_HEADER_BYTES as usize..).unwrap_or_default();
+            let Beyond { voucher, end } = find_beyond(base, rest);
+            let Some(voucher) = voucher else {
+                if end > base {
+                    recovered.torn_bytes += end.0 - base.0;
+                    recovered.end.next_remains_end = end.0 - base.0 + SEGMENT_HEADER_BYTES;
+                }
+                return Ok(None);
+            };
+            format!("the header is gone, and a record at {voucher} says it was synced")
+        }
         Some((_, bytes)) => {
             format!("the file was cut: {bytes} of {} bytes are left", next.file_bytes)
         }
@@ -366,14 +385,22 @@ fn find_beyond(end: Lsn, rest: &[u8]) -> Beyond {
 pub(super) fn wipe_remains(disk: &dyn Disk, recovered: &Recovered) -> Result<()> {
     let Some(last) = recovered.segments.last() else { return Ok(()) };
     let from = recovered.end.next.0 - last.base.0 + SEGMENT_HEADER_BYTES;
-    let until = recovered.end.remains_end.next_multiple_of(WRITE_ALIGN as u64).min(last.file_bytes);
-    if recovered.end.remains_end == 0 || until <= from {
+    wipe(disk, &last.path, from..recovered.end.remains_end, last.file_bytes)?;
+    let Some(next) = recovered.end.goes_on_in else { return Ok(()) };
+    let path = last.path.with_file_name(segment_name(next.number));
+    wipe(disk, &path, SEGMENT_HEADER_BYTES..recovered.end.next_remains_end, next.file_bytes)
+}
+
+/// Overwrites some bytes of a file with zeros, durably, up to the end of their block.
+fn wipe(disk: &dyn Disk, path: &Path, remains: Range<u64>, file_bytes: u64) -> Result<()> {
+    let until = remains.end.next_multiple_of(WRITE_ALIGN as u64).min(file_bytes);
+    if until <= remains.start {
         return Ok(());
     }
-    let file = disk.open(&last.path, OpenMode::Write).map_err(Error::io(&last.path, "open"))?;
-    let zeros = vec![0; (until - from) as usize];
-    file.write_at(&zeros, from).map_err(Error::io(&last.path, "write"))?;
-    file.sync().map_err(Error::io(&last.path, "sync"))
+    let file = disk.open(path, OpenMode::Write).map_err(Error::io(path, "open"))?;
+    let zeros = vec![0; (until - remains.start) as usize];
+    file.write_at(&zeros, remains.start).map_err(Error::io(path, "write"))?;
+    file.sync().map_err(Error::io(path, "sync"))
 }
 
 /// Writes the end of the log again, from the position above which no later record vouches for it.

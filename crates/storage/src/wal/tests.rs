@@ -393,6 +393,43 @@ fn a_segment_that_was_named_and_not_begun_is_begun_by_the_next_record() {
     expect_prefix(&payloads, count + 1, count + 1, "after the segment was begun");
 }
 
+/// Returns a disk whose second segment has some records, and has lost its header.
+fn without_second_header(records: u64, is_each_synced: bool) -> SimDisk {
+    let disk = new_disk();
+    let (wal, _) = open(&disk, Lsn(0)).unwrap();
+    wal.sync_to(append_bytes(&wal, &vec![1; 7900 - SEGMENT_HEADER_BYTES as usize])).unwrap();
+    for _ in 0..records {
+        let end = append_bytes(&wal, &[2; 700]);
+        if is_each_synced {
+            wal.sync_to(end).unwrap();
+        }
+    }
+    wal.sync_to(wal.next()).unwrap();
+    let path = folder().join(segment_name(2));
+    let mut bytes = disk.read_file(&path).unwrap();
+    bytes[..512].fill(0);
+    disk.write_file(&path, &bytes).unwrap();
+    disk
+}
+
+fn append_bytes(wal: &Wal, payload: &[u8]) -> Lsn {
+    wal.append(Timestamp::from_raw(1), payload, checksum::of(&[payload])).unwrap()
+}
+
+#[test]
+fn a_segment_whose_header_is_gone_is_damage_if_it_had_been_synced() {
+    let opened = open(&without_second_header(3, true), Lsn(0));
+    assert!(matches!(opened, Err(Error::Damaged { .. })), "{:?}", opened.map(|it| it.1.len()));
+}
+
+#[test]
+fn remains_in_a_segment_that_was_not_begun_are_wiped() {
+    let disk = without_second_header(3, false);
+    assert_eq!(open(&disk, Lsn(0)).unwrap().1.len(), 1);
+    let bytes = disk.read_file(folder().join(segment_name(2))).unwrap();
+    assert!(bytes.iter().all(|byte| *byte == 0));
+}
+
 /// A crash can leave the header of a new segment without the first record that was written with it.
 #[test]
 fn a_segment_with_nothing_but_a_header_is_not_released_while_it_is_written_to() {
@@ -589,6 +626,31 @@ fn shuttle_finds_no_schedule_that_acknowledges_early_or_sleeps_for_ever() {
     let explore = || share_syncs(&new_disk(), 3, 2);
     shuttle::check_random(explore, 3_000);
     shuttle::check_pct(explore, 3_000, 3);
+}
+
+/// A leader that waited for more commits got one that began a segment, and wrote it beside an
+/// earlier write.
+#[test]
+#[cfg(shuttle)]
+fn shuttle_finds_no_schedule_that_begins_a_segment_too_early() {
+    let explore = || {
+        let options = WalOptions { segment_bytes_min: 16 << 10, ..options() };
+        let wal = Arc::new(open_with(&new_disk(), Lsn(0), options).unwrap().0);
+        append_bytes(&wal, b"alone");
+        let first = wal.try_take().unwrap();
+        // These have to wait, so their write leaves room for another one beside it.
+        (0..2).for_each(|_| _ = append_bytes(&wal, b"crowded"));
+        assert!(wal.try_take().is_none());
+        wal.write(first);
+        let under_way = wal.try_take().unwrap();
+        let end = append_bytes(&wal, b"beside");
+        let leader = wal.clone();
+        let leader = spawn(move || leader.sync_to(end).unwrap());
+        append_bytes(&wal, &[0; 14 << 10]);
+        wal.write(under_way);
+        leader.join().unwrap();
+    };
+    shuttle::check_random(explore, 3_000);
 }
 
 #[test]
