@@ -69,12 +69,15 @@ impl Past {
             Some((_, until)) if now_ms.saturating_sub(*until) < apart_ms => {}
             _ => self.seen.push_back((newest, now_ms)),
         }
+        let looked_within = LOOKED_WITHIN_MAX.min(retention / 4).as_millis() as u64;
+        // The timestamps of shards stand still after a clock was ahead, so `from` may pass them.
+        let is_past =
+            |until: u64| self.began_ms.is_none() || until.saturating_add(looked_within) <= from_ms;
         // Of the commits before the retention, only the last one can have been the newest within
         // it.
-        while self.seen.get(1).is_some_and(|(next, _)| *next <= from) {
+        while self.seen.get(1).is_some_and(|(next, _)| *next <= from) && is_past(self.seen[0].1) {
             self.seen.pop_front();
         }
-        let looked_within = LOOKED_WITHIN_MAX.min(retention / 4).as_millis() as u64;
         match self.seen.front() {
             Some((then, until))
                 if *then <= from && until.saturating_add(looked_within) >= from_ms =>
@@ -167,6 +170,17 @@ mod tests {
         for wall_s in 5603..7000 {
             let from = keep_from(wall_s, wall_s).wall_ms() / 1000;
             assert!((wall_s - 603..=wall_s - 600).contains(&from), "at {wall_s}: {from}");
+        }
+    }
+
+    #[test]
+    fn a_leader_keeps_the_retention_while_timestamps_only_count() {
+        let mut past = Past::of_leader(0);
+        for second in 1..2000 {
+            let newest = Timestamp::from_parts(5_000_000, second);
+            let from = past.keep_from(newest, ts(6000), second * 1000, RETENTION);
+            assert!(from.raw() + 600 <= newest.raw() || second <= 602, "at {second}: {from}");
+            assert!(from.raw() + 605 >= newest.raw() || second <= 602, "at {second}: {from}");
         }
     }
 

@@ -3,12 +3,14 @@
 //! ```text
 //!   reads, buffered writes      memory speed: on the task
 //!   a commit                    ordered on the task, awaited until it is on disk
-//!   locks, opening, closing     on a thread that may block
+//!   locks                       awaited: threads that waited would leave none for the holder
+//!   opening, closing            on a thread that may block
 //! ```
 
 pub(crate) mod batch;
 pub(crate) mod scan;
 
+use std::future::poll_fn;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -99,10 +101,14 @@ impl Transaction {
         key: &[u8],
     ) -> Result<Option<Bytes>> {
         let (keyspace, key) = (keyspace.embedded()?.clone(), Bytes::copy_from_slice(key));
+        let txn = self.txn.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let in_line = InLine(txn.as_mut().ok_or(Error::Finished)?);
+        poll_fn(|cx| in_line.0.poll_lock(&keyspace, &key, cx)).await?;
+        drop(in_line);
         self.with_blocking(move |txn| txn.get_for_update(&keyspace, &key)).await
     }
 
-    /// Runs a call that may wait for the disk or for a lock.
+    /// Runs a call that may wait for the disk.
     async fn with_blocking<R: Send + 'static>(
         &mut self,
         call: impl FnOnce(&mut holm::Transaction) -> Result<R> + Send + 'static,
@@ -176,16 +182,30 @@ impl Transaction {
 
     pub(crate) async fn commit(self) -> Result<Timestamp> {
         let txn = self.txn.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let txn = txn.ok_or(Error::Finished)?;
-        match txn.try_commit()? {
-            TryCommit::Pending { commit, pause } => {
-                let commit_ts = commit.await?;
-                if !pause.is_zero() {
-                    sleep(pause).await;
+        let mut tried = txn.ok_or(Error::Finished)?.try_commit()?;
+        loop {
+            match tried {
+                TryCommit::Pending { commit, pause } => {
+                    let commit_ts = commit.await?;
+                    if !pause.is_zero() {
+                        sleep(pause).await;
+                    }
+                    return Ok(commit_ts);
                 }
-                Ok(commit_ts)
+                TryCommit::Blocked(mut txn) => {
+                    poll_fn(|cx| txn.poll_written_locks(cx)).await?;
+                    tried = txn.try_commit()?;
+                }
             }
-            TryCommit::Blocked(txn) => run_blocking(move || txn.commit()).await,
         }
+    }
+}
+
+/// A transaction that waits for a lock, and stops doing so if its caller gives up.
+struct InLine<'t>(&'t mut holm::Transaction);
+
+impl Drop for InLine<'_> {
+    fn drop(&mut self) {
+        self.0.stop_waiting();
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holm_client::Database;
 
-use crate::world::everywhere;
+use crate::world::{Target, World, everywhere};
 
 /// Polls a future once, and drops it.
 pub(crate) async fn at_once<T>(call: impl Future<Output = T>) -> Option<T> {
@@ -48,6 +48,7 @@ async fn a_lock_that_is_not_waited_for_is_as_if_never_asked_for() {
                 }
             };
             tokio::select! {
+                biased;
                 got = txn.get_for_update(&rows, "held") => panic!("{got:?}"),
                 () = calls => {}
             }
@@ -74,4 +75,26 @@ async fn a_put_that_is_refused_leaves_the_lifetime() {
         assert!(db.lifetime(&rows, "a").await.unwrap().is_some());
     })
     .await;
+}
+
+/// Each took a thread, and none was left for the next call of the holder.
+#[test]
+fn more_tasks_than_threads_can_wait_for_a_lock() {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.max_blocking_threads(2).enable_all().build().unwrap().block_on(async {
+        let world = World::new(Target::Embedded).await;
+        let db = &world.client;
+        let rows = db.keyspace("rows").await.unwrap();
+        let mut tasks = tokio::task::JoinSet::new();
+        for _ in 0..20 {
+            let (mut txn, rows) = (db.begin(), rows.clone());
+            tasks.spawn(async move {
+                txn.get_for_update(&rows, "a").await?;
+                txn.get_for_update(&rows, "b").await?;
+                txn.put(&rows, "a", "1")?;
+                txn.commit().await
+            });
+        }
+        assert!(tasks.join_all().await.iter().all(Result::is_ok));
+    });
 }

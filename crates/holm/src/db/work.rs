@@ -7,7 +7,7 @@ use std::sync::{PoisonError, RwLock};
 
 use base::Timestamp;
 use storage::Compacted;
-use storage::compaction::Progress;
+use storage::compaction::{END_OF_TIME_MS, Progress};
 use transaction::{Error, Result};
 
 use super::Inner;
@@ -173,7 +173,8 @@ impl Inner {
     }
 
     pub(super) fn compact_next(&self, now_ms: u64) -> Result<Compacted> {
-        if !self.owns_engine {
+        // A node compacts by itself, but for what is asked for by hand.
+        if !self.owns_engine && now_ms != END_OF_TIME_MS {
             return Ok(Compacted::Nothing);
         }
         Ok(self.shard.engine().compact_next(now_ms, |_| self.stop_or_go())?)

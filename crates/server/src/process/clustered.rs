@@ -212,15 +212,12 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let environment = self.environment.clone();
         let mut known = Known::new(node.clone(), self.shard_options(), environment, with);
         // The whole database, and its first shard once it is split.
-        let mut opening = Opening::default();
+        let (mut opening, mut before) = (Opening::default(), None);
         let failure = loop {
-            let now = {
-                let now = leadership.borrow_and_update();
-                if now.has_changed() {
-                    (opening, known.opening) = Default::default();
-                }
-                now.clone()
-            };
+            let now = leadership.borrow_and_update().clone();
+            if before.replace(now.clone()).is_none_or(|before| before != now) {
+                (opening, known.opening) = Default::default();
+            }
             if let Leadership::Failed { what, cause } = now {
                 break Some(Failure { what, cause });
             }
