@@ -510,8 +510,9 @@ impl Db {
             // Tables in a compaction of the background are not available until it has finished.
             let engine = self.inner.shard.engine();
             let was_busy = engine.is_compacting();
-            self.inner.compact_all(END_OF_TIME_MS)?;
-            let is_done = !was_busy && !engine.is_compacting();
+            // A snapshot that a node installs stops it.
+            let is_whole = self.inner.compact_all(END_OF_TIME_MS)? == storage::Compacted::Nothing;
+            let is_done = is_whole && !was_busy && !engine.is_compacting();
             if is_done || self.inner.is_stopping.load(Ordering::Relaxed) {
                 return Ok(());
             }

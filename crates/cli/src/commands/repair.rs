@@ -35,15 +35,11 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let owner = format!("pid {}, holm repair", std::process::id());
     let repair = if args.yes { repair::apply } else { repair::plan };
     let plan = repair(&disk, &directory, &owner)?;
-    show(&mut context.output, &plan, args.yes, &directory)?;
-    context.output.flush()?;
     // Also if nothing is damaged any more, because an earlier run may have failed here.
-    if args.yes
-        && let Err(failure) = name_keyspaces(context)
-        && plan.is_needed()
-    {
-        return Err(failure.at("the files are repaired; to name lost keyspaces, run this again"));
-    }
+    let named = if args.yes { name_keyspaces(context, plan.is_needed()) } else { Ok(()) };
+    let told = show(&mut context.output, &plan, args.yes, &directory);
+    named.map_err(|failure| failure.at("to name keyspaces that may be lost, run this again"))?;
+    told.and_then(|()| context.output.flush())?;
     match plan.is_needed() && !args.yes {
         true => Err(Failure::with_code(
             Code::Damaged,
@@ -58,8 +54,12 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
 }
 
-fn name_keyspaces(context: &Context) -> Result {
-    let db = context.target.open_directory()?;
+fn name_keyspaces(context: &Context, was_repaired: bool) -> Result {
+    let db = match context.target.open_directory() {
+        // Such as that of a node.
+        Err(_) if !was_repaired => return Ok(()),
+        db => db?,
+    };
     for keyspace in db.name_lost_keyspaces()? {
         say(&format!("the name of a keyspace is lost: it is now {}", keyspace.name()));
     }

@@ -441,7 +441,10 @@ fn an_import_that_goes_on_or_passes_over_lines_loses_no_good_records() {
 fn a_script_is_not_run_by_halves() {
     let script = "begin\nput a 1\nputt b 2\nsavepoint s\nrollback to s\ncommit\n";
     check_script(["put z 0\n", script].concat(), &[("z", "0")], "rolled back");
-    check_script("put k 1\nuse \"bad name\"\ndelete k\n", &[("k", "1")], "error");
+    for place in ["\"bad name\"", "two words", ""] {
+        let script = format!("put k 1\nuse {place}\ndelete k\nuse default\nput l 2\n");
+        check_script(script, &[("k", "1"), ("l", "2")], "`use` has failed");
+    }
     let bed = Bed::new();
     let mut shell = bed.start(&["shell"]);
     drop(shell.stdout.take());

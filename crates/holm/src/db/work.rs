@@ -166,10 +166,14 @@ impl Inner {
         }
     }
 
-    /// Compacts until nothing is left to do at the given wall time.
-    pub(super) fn compact_all(&self, now_ms: u64) -> Result<()> {
-        while self.note_compaction(self.compact_next(now_ms))? == Compacted::Something {}
-        Ok(())
+    /// Compacts until nothing is left to do at the given wall time, or it is stopped.
+    pub(super) fn compact_all(&self, now_ms: u64) -> Result<Compacted> {
+        loop {
+            match self.note_compaction(self.compact_next(now_ms))? {
+                Compacted::Something => {}
+                last => return Ok(last),
+            }
+        }
     }
 
     pub(super) fn compact_next(&self, now_ms: u64) -> Result<Compacted> {

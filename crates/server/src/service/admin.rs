@@ -42,6 +42,7 @@ impl Admin for Service {
         let (_, mut call) = self.enter(Operation::Compact, Needs::New, request)?;
         let db = self.db.clone();
         let compacted = self.run_blocking(&mut call, move || db.compact()).await;
+        self.host.look_for_damage(&compacted);
         call.end(compacted.map(|()| v1::CompactResponse {}))
     }
 

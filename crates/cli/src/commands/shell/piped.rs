@@ -57,7 +57,13 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
             Ok(()) => {}
             // That is a success only if nothing was left to do.
             Err(Failure::OutputClosed) => {
-                let is_last = matches!(lines.next(&mut line), Ok(None)) && failed == 0;
+                let is_last = loop {
+                    let Ok(Some(_)) = lines.next(&mut line) else { break failed == 0 };
+                    match grammar.parse(&String::from_utf8_lossy(&line)) {
+                        Ok(None) => {}
+                        next => break matches!(next, Ok(Some(Command::Exit))) && failed == 0,
+                    }
+                };
                 return Err(match is_last && !session.is_in_transaction() {
                     true => Failure::OutputClosed,
                     false => {
@@ -68,6 +74,9 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
             Err(failure) => {
                 failed += 1;
                 session.failed(was_begin);
+                let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+                session.is_astray |=
+                    words.next().is_some_and(|word| word.eq_ignore_ascii_case(b"use"));
                 match error(&mut context.output, &failure).and_then(|()| context.output.flush()) {
                     Err(Failure::OutputClosed) => {
                         return Err(failure.at(format!("stopped at line {number}")));

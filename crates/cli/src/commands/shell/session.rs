@@ -1,5 +1,7 @@
 //! The state of a shell, and the implementation of its commands.
 
+use std::collections::BTreeMap;
+
 use base::Timestamp;
 use holm::Savepoint;
 
@@ -19,6 +21,8 @@ pub(super) struct Session {
     /// True if a `begin` failed, until the end of its transaction. Writes are rejected meanwhile,
     /// because without the transaction, only some of them might be committed.
     is_missing: bool,
+    /// True if a `use` of a script failed, until the next one. Writes are rejected meanwhile.
+    pub(super) is_astray: bool,
     at: Option<When>,
     /// Whether a failed command prevents the commit of its transaction. That is right for a script,
     /// which does not check the answers, but a nuisance for a person.
@@ -33,7 +37,7 @@ struct Open {
     savepoints: Vec<(String, Savepoint, bool)>,
     has_failed: bool,
     /// What was found missing because its keyspace did not exist, by the name of that.
-    unread: Vec<(String, Unread)>,
+    unread: BTreeMap<String, Vec<Unread>>,
 }
 
 enum Unread {
@@ -42,11 +46,11 @@ enum Unread {
 }
 
 impl Open {
-    /// Reads what could not be read in keyspaces that exist by now, so that the commit checks it.
-    fn catch_up(&mut self, db: &Store) -> Result {
-        for at in (0..self.unread.len()).rev() {
-            let (name, unread) = &self.unread[at];
-            let Some(keyspace) = db.find_keyspace(name)? else { continue };
+    /// Reads what could not be read in a keyspace, if it exists by now: the commit checks that.
+    fn catch_up(&mut self, db: &Store, name: &str) -> Result {
+        let Some(all) = self.unread.get(name) else { return Ok(()) };
+        let Some(keyspace) = db.find_keyspace(name)? else { return Ok(()) };
+        for unread in all {
             let is_there = match unread {
                 Unread::Key(key) => self.txn.get(&keyspace, key)?.is_some(),
                 Unread::Rows(span) => self.txn.rows(&keyspace, span).next().transpose()?.is_some(),
@@ -57,8 +61,8 @@ impl Open {
                      run it again"
                 )));
             }
-            self.unread.remove(at);
         }
+        self.unread.remove(name);
         Ok(())
     }
 }
@@ -66,7 +70,15 @@ impl Open {
 impl Session {
     pub(super) fn new(db: Store, is_strict: bool) -> Session {
         let keyspace = DEFAULT_KEYSPACE.to_string();
-        Session { db, keyspace, open: None, is_missing: false, at: None, is_strict }
+        Session {
+            db,
+            keyspace,
+            open: None,
+            is_missing: false,
+            is_astray: false,
+            at: None,
+            is_strict,
+        }
     }
 
     /// Switches to a keyspace. If it does not exist, prints a notice, since the name may be
@@ -76,7 +88,7 @@ impl Session {
         if keyspace != DEFAULT_KEYSPACE && self.db.find_keyspace(&keyspace)?.is_none() {
             say(&format!("there is no keyspace {keyspace:?} yet: the first put creates it"));
         }
-        self.keyspace = keyspace;
+        (self.keyspace, self.is_astray) = (keyspace, false);
         Ok(())
     }
 
@@ -138,13 +150,7 @@ impl Session {
                 open.savepoints.push((name, savepoint, open.has_failed));
                 screen.done()
             }
-            Command::Use { keyspace } => {
-                if self.is_strict {
-                    // If this fails, the next commands must not go to the keyspace before.
-                    self.keyspace.clone_from(&keyspace);
-                }
-                self.enter(keyspace).and_then(|()| screen.done())
-            }
+            Command::Use { keyspace } => self.enter(keyspace).and_then(|()| screen.done()),
             Command::Keyspaces => {
                 let all = self.db.keyspaces()?;
                 screen.names(&all.iter().map(String::as_str).collect::<Vec<_>>())
@@ -158,7 +164,7 @@ impl Session {
 
     fn note_unread(&mut self, unread: Unread) {
         if let Some(open) = &mut self.open {
-            open.unread.push((self.keyspace.clone(), unread));
+            open.unread.entry(self.keyspace.clone()).or_default().push(unread);
         }
     }
 
@@ -208,9 +214,12 @@ impl Session {
         screen: &mut dyn Screen,
         write: impl FnOnce(&mut Transaction) -> Result,
     ) -> Result {
+        if self.is_astray {
+            return Err(Failure::new("`use` has failed, so nothing is written until one succeeds"));
+        }
         if let Some(open) = &mut self.open {
             // Before its own writes could hide a row.
-            open.catch_up(&self.db)?;
+            open.catch_up(&self.db, &self.keyspace)?;
             write(&mut open.txn)?;
             return screen.done();
         }
@@ -242,7 +251,8 @@ impl Session {
         };
         self.is_missing = false;
         let (txn, savepoints) = (self.db.begin(manner), Vec::new());
-        self.open = Some(Open { txn, modes, savepoints, has_failed: false, unread: Vec::new() });
+        self.open =
+            Some(Open { txn, modes, savepoints, has_failed: false, unread: BTreeMap::new() });
         Ok(())
     }
 
@@ -261,7 +271,9 @@ impl Session {
                  again",
             ));
         }
-        open.catch_up(&self.db)?;
+        for name in open.unread.keys().cloned().collect::<Vec<_>>() {
+            open.catch_up(&self.db, &name)?;
+        }
         open.txn.commit().map_err(|error| self.db.explain(error))
     }
 
