@@ -30,7 +30,11 @@ fn neither_a_voter_nor_a_learner_is_ready_without_a_majority() {
     drop(nodes);
     for node in &left {
         until_ready(node, false);
-        assert!(!node.page("/metrics").1.contains("\nholm_shards_stopped 0\n"));
+        // It is sampled at intervals, and may follow later.
+        wait_for(|| match node.page("/metrics").1 {
+            page if page.contains("\nholm_shards_stopped 0\n") => Err(page.into()),
+            _ => Ok(()),
+        });
         let said = bed.holm(&["--db", &node.url(), "status"], b"");
         let text = String::from_utf8_lossy(&said.out);
         assert!(said.code == 1 && text.contains("none leads"), "{said:?}");
