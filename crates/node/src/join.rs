@@ -153,7 +153,8 @@ pub fn found(
 pub const NOT_JOINED: &str = "it has not joined a cluster itself yet";
 
 /// What a node says to one that had the data of another cluster.
-pub(crate) const OTHER_DATABASE: &str = "it has another database than this node had";
+pub(crate) const OTHER_DATABASE: &str =
+    "it has another database than this node had: name a node of its own cluster with --join";
 
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the

@@ -250,7 +250,8 @@ impl Watch {
     #[cfg(all(test, not(shuttle)))]
     pub(crate) fn held_bytes(&self) -> usize {
         let changes = self.backlog.iter().flat_map(|set| &set.changes);
-        let backlog = changes.map(|change| size_of(&change.key, change.value.as_ref()));
+        let backlog =
+            changes.map(|change| size_of(&change.key, change.value.as_ref()) - CHANGE_BYTES);
         lock(&self.queue.waiting).bytes + backlog.sum::<usize>()
     }
 

@@ -67,9 +67,9 @@ fn a_feed_with_a_small_share_of_a_watch_loses_nothing() {
     };
     put_some(0);
     let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), 1 << 20).unwrap();
-    assert!(watch.held_bytes() < 100, "{}", watch.held_bytes());
+    assert!(watch.held_bytes() <= 2 * 8, "{}", watch.held_bytes());
     put_some(50);
-    assert!(watch.held_bytes() < 110, "{}", watch.held_bytes());
+    assert!(watch.held_bytes() <= 3 * 8, "{}", watch.held_bytes());
     for n in 0..100 {
         let change = watch.try_next().unwrap().unwrap().changes.remove(0);
         assert_eq!(change.value.unwrap(), n.to_string());

@@ -67,7 +67,7 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
                 return Err(match is_last && !session.is_in_transaction() {
                     true => Failure::OutputClosed,
                     false => {
-                        Failure::new(format!("the output was closed: stopped at line {number}"))
+                        Failure::new(format!("the output was closed: run the lines after {number}"))
                     }
                 });
             }
