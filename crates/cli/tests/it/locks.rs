@@ -321,6 +321,7 @@ fn operations_in_one_shard_give_way_in_a_deadlock_over_several() {
         let first = holding(&db, &keys, "r").await;
         let mut second = holding(&db, &keys, "s").await;
         let mut third = holding(&db, &keys, "b").await;
+        db.put(&keys, "c", "later").await.unwrap();
         let batch = tokio::spawn({
             let (db, batch) = (db.clone(), Batch::new().put(&keys, "r", "1").put(&keys, "s", "1"));
             async move { db.execute(batch).await }

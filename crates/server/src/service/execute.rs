@@ -287,7 +287,7 @@ impl Trial {
             Some(id) if self.is_blind => builder.begin_at(id.start.min(self.db.now()))?,
             _ => builder.begin(),
         };
-        self.retry.began(txn.read_timestamp());
+        self.retry.began(txn.read_timestamp().max(self.id.map_or(Timestamp::ZERO, |id| id.start)));
         // Commits under this id until now are found here; later ones are a conflict.
         let id = self.id.filter(|_| !self.is_blind);
         match id.map(|id| self.db.outcome_beside(id, self.anchor.as_ref())).transpose()?.flatten() {

@@ -252,6 +252,11 @@ impl Runner {
                 Argument::KeyValue(key, value) if key == "age" => {
                     options.age = Some(Timestamp::from_raw(value.parse()?));
                 }
+                // With a name that a client has chosen after it saw this timestamp.
+                Argument::KeyValue(key, value) if key == "named" => {
+                    let start = Timestamp::from_raw(value.parse()?);
+                    options.id = Some(crate::TxnId { start, home: 1, nonce: 1 });
+                }
                 other => return Err(format!("unknown argument {other}").into()),
             }
         }

@@ -81,9 +81,11 @@ impl Transaction {
         pin: ReadPin,
         options: TransactionOptions,
     ) -> Transaction {
+        let after = options.id.map_or(Timestamp::ZERO, |id| id.start);
         Transaction {
-            age: options.age.unwrap_or(pin.ts()),
-            after: options.id.map_or(Timestamp::ZERO, |id| id.start),
+            // What a shard shows may be older than what the client has seen in another one.
+            age: options.age.unwrap_or(pin.ts().max(after)),
+            after,
             shard,
             id,
             options,
