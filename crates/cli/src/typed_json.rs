@@ -65,9 +65,21 @@ fn quoted(words: &str) -> String {
 
 /// Returns a value as JSON; `None` if it is not a typed value. Keys of maps become text.
 pub(crate) fn value_json(bytes: &[u8]) -> Option<String> {
-    let cbor = bytes.strip_prefix(&value::TAG)?;
-    let value: Value = cbor4ii::serde::from_slice(cbor).ok()?;
-    Some(json_of(&value))
+    let value: Value = value::decode(bytes).ok().filter(|_| bytes.starts_with(&value::TAG))?;
+    has_flat_keys(&value, false).then(|| json_of(&value))
+}
+
+/// Returns false if a key of a map has a map with such a key in it. Each of these levels would
+/// double the length of the text.
+fn has_flat_keys(value: &Value, is_in_key: bool) -> bool {
+    match value {
+        Value::Array(items) => items.iter().all(|item| has_flat_keys(item, is_in_key)),
+        Value::Map(fields) => fields.iter().all(|(name, value)| {
+            let is_nested = is_in_key && matches!(name, Value::Array(_) | Value::Map(_));
+            !is_nested && has_flat_keys(name, true) && has_flat_keys(value, is_in_key)
+        }),
+        _ => true,
+    }
 }
 
 fn json_of(value: &Value) -> String {
@@ -115,6 +127,8 @@ mod tests {
         let nested = [&value::TAG[..], &[0x81; 1 << 20]].concat();
         let long = [&value::TAG[..], &[0x9b], &[0x7f; 8]].concat();
         assert_eq!((value_json(&nested), value_json(&long)), (None, None));
+        let keys_in_keys = [&value::TAG[..], &[0xa1; 24], &[0; 25]].concat();
+        assert!(value_json(&keys_in_keys).is_none());
         assert!(value::decode::<Vec<u64>>(&long).is_err());
     }
 

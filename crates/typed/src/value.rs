@@ -6,6 +6,15 @@
 //!
 //! Fields are stored with their names. So a type may change: fields that it does not have any more
 //! are ignored, and new ones need `#[serde(default)]` or an `Option` to read older rows.
+//!
+//! `None` and `()` are null. `Some` of such a value has that tag in front of it once more.
+
+mod read;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::fmt::Display;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,12 +24,44 @@ use crate::TypeError;
 /// The tag in front of each value.
 pub const TAG: [u8; 3] = [0xd9, 0xd9, 0xf7];
 
+/// Maximum number of arrays, maps and options in each other. Reading takes stack for each.
+const DEPTH_MAX: usize = 256;
+
+/// The bits of the first byte of an item that tell its kind, and the kinds.
+const KIND: u8 = 0xe0;
+const UNSIGNED: u8 = 0x00;
+const NEGATIVE: u8 = 0x20;
+const BYTES: u8 = 0x40;
+const TEXT: u8 = 0x60;
+const ARRAY: u8 = 0x80;
+const MAP: u8 = 0xa0;
+const TAGGED: u8 = 0xc0;
+
+/// The other bits of that byte if the length is not told, and the byte that ends such an item.
+const OPEN: u8 = 0x1f;
+const BREAK: u8 = 0xff;
+
+/// The first bytes of the other items.
+const FALSE: u8 = 0xf4;
+const TRUE: u8 = 0xf5;
+const NULL: u8 = 0xf6;
+const UNDEFINED: u8 = 0xf7;
+const F16: u8 = 0xf9;
+const F32: u8 = 0xfa;
+const F64: u8 = 0xfb;
+
+/// The tags of numbers beyond 64 bits.
+const LARGE: u64 = 2;
+const LARGE_NEGATIVE: u64 = 3;
+
 /// Returns the bytes of a value.
 ///
 /// # Errors
-/// If the type cannot be encoded, such as a map of unknown length.
+/// If it is nested too deeply to be read again, or its `Serialize` fails.
 pub fn encode<V: Serialize>(value: &V) -> Result<Vec<u8>, TypeError> {
-    cbor4ii::serde::to_vec(TAG.to_vec(), value).map_err(|error| TypeError::Value(error.to_string()))
+    let mut writer = write::Writer::new();
+    value.serialize(&mut writer)?;
+    Ok(writer.bytes)
 }
 
 /// Reads a value.
@@ -28,43 +69,26 @@ pub fn encode<V: Serialize>(value: &V) -> Result<Vec<u8>, TypeError> {
 /// # Errors
 /// If it has another type.
 pub fn decode<V: DeserializeOwned>(bytes: &[u8]) -> Result<V, TypeError> {
-    let cbor = bytes.strip_prefix(&TAG).unwrap_or(bytes);
-    cbor4ii::serde::from_slice(cbor).map_err(|error| TypeError::Value(error.to_string()))
+    let mut reader = read::Reader::new(bytes.strip_prefix(&TAG).unwrap_or(bytes));
+    let value = V::deserialize(&mut reader)?;
+    match reader.rest.len() {
+        0 => Ok(value),
+        more => Err(TypeError::Value(format!("{more} more bytes follow it"))),
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde::Deserialize;
+fn too_deep() -> TypeError {
+    TypeError::Value(format!("it is nested more than {DEPTH_MAX} deep"))
+}
 
-    use super::*;
-
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Order {
-        item: String,
-        cups: u32,
+impl serde::ser::Error for TypeError {
+    fn custom<T: Display>(what: T) -> TypeError {
+        TypeError::Value(what.to_string())
     }
+}
 
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct LaterOrder {
-        cups: u32,
-        #[serde(default)]
-        is_paid: bool,
-        note: Option<String>,
-    }
-
-    #[test]
-    fn values_are_self_described_cbor() {
-        let bytes = encode(&Order { item: "tea".into(), cups: 3 }).unwrap();
-        assert_eq!(bytes, b"\xd9\xd9\xf7\xa2\x64item\x63tea\x64cups\x03");
-    }
-
-    #[test]
-    fn rows_are_read_after_fields_were_added_and_removed() {
-        let old = encode(&Order { item: "tea".into(), cups: 3 }).unwrap();
-        let read: LaterOrder = decode(&old).unwrap();
-        assert_eq!(read, LaterOrder { cups: 3, is_paid: false, note: None });
-        // Back again: the removed field has no default there.
-        let error = decode::<Order>(&encode(&read).unwrap()).unwrap_err().to_string();
-        assert!(error.contains("item"), "{error}");
+impl serde::de::Error for TypeError {
+    fn custom<T: Display>(what: T) -> TypeError {
+        TypeError::Value(what.to_string())
     }
 }
