@@ -52,7 +52,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::io::Write;
 
     use super::read::File;
@@ -60,7 +60,7 @@ mod tests {
 
     type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-    fn written(buckets: &[(&'static str, Rows)]) -> Vec<u8> {
+    pub(crate) fn written(buckets: &[(&'static str, Rows)]) -> Vec<u8> {
         let plan = Plan::new(
             buckets
                 .iter()
@@ -110,7 +110,7 @@ mod tests {
             assert!(found == *rows, "{name}: {} of {}", found.len(), rows.len());
         }
         let missing = file.each("none", &mut |_, _| panic!("it has no row"));
-        assert_eq!(missing, Ok(()));
+        assert_eq!(missing, Ok(false));
     }
 
     /// Whatever is damaged gives an error or other rows, and never a panic or an endless loop.
@@ -122,6 +122,13 @@ mod tests {
             let read =
                 opened(&whole[..cut]).and_then(|(_f, it)| it.each("key", &mut |_, _| Ok(())));
             assert!(read.is_err(), "cut at {cut}");
+        }
+        // The first three pages are the two metas and the list of free ones.
+        for page in 3..whole.len() / 4096 {
+            let mut damaged = whole.clone();
+            damaged[4096 * page..][..4096].fill(0);
+            let read = opened(&damaged).and_then(|(_f, it)| it.each("key", &mut |_, _| Ok(())));
+            assert!(read.is_err(), "zeros in page {page}");
         }
         let mut random = 1u64;
         for _ in 0..2_000 {

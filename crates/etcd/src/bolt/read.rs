@@ -108,6 +108,9 @@ impl File {
         let mut bytes = vec![0; self.page_bytes as usize];
         let failed = |error: std::io::Error| error.to_string();
         self.file.read_exact_at(&mut bytes, id * self.page_bytes).map_err(failed)?;
+        if u64_at(&bytes, 0) != Some(id) {
+            return Err(damaged("a page has a wrong number"));
+        }
         let further = u64::from(u32_at(&bytes, 12).unwrap_or_default());
         if further >= self.pages - id {
             return Err(damaged("a page goes beyond its end"));
@@ -119,11 +122,11 @@ impl File {
         Ok(bytes)
     }
 
-    /// Calls `each` for the rows of a bucket, in order; for none if there is no such bucket.
+    /// Calls `each` for the rows of a bucket, in order. Returns false if there is no such bucket.
     ///
     /// # Errors
     /// Those of `each`, and of the file.
-    pub(crate) fn each(&self, bucket: &str, each: Each<'_>) -> Result<(), String> {
+    pub(crate) fn each(&self, bucket: &str, each: Each<'_>) -> Result<bool, String> {
         let mut found = None;
         let mut left = self.pages;
         self.walk(&self.page(self.root)?, 0, &mut left, &mut |flags, name, value| {
@@ -132,14 +135,14 @@ impl File {
             }
             Ok(())
         })?;
-        let Some(found) = found else { return Ok(()) };
+        let Some(found) = found else { return Ok(false) };
         let page = match u64_at(&found, 0) {
             Some(0) => found.get(BUCKET_BYTES..).unwrap_or_default().to_vec(),
             Some(root) => self.page(root)?,
             None => return Err(damaged("a bucket has no root")),
         };
         let mut left = self.pages;
-        self.walk(&page, 0, &mut left, &mut |_, key, value| each(key, value))
+        self.walk(&page, 0, &mut left, &mut |_, key, value| each(key, value)).map(|()| true)
     }
 
     /// Calls `each` for the elements of all leaves below a page. `left` bounds how many pages there
@@ -159,6 +162,9 @@ impl File {
         let head = u64_at(page, 8).ok_or_else(bad)?;
         let (kind, count) = (head as u16, (head >> 16) as u16 as usize);
         let part = |from: usize, len: usize| page.get(from..from.checked_add(len)?);
+        if kind != LEAF && (kind != BRANCH || count == 0) {
+            return Err(bad());
+        }
         for number in 0..count {
             match kind {
                 BRANCH => {
@@ -166,7 +172,7 @@ impl File {
                     let child = u64_at(page, at + 8).ok_or_else(bad)?;
                     self.walk(&self.page(child)?, depth + 1, left, each)?;
                 }
-                LEAF => {
+                _ => {
                     let at = PAGE_HEAD_BYTES + number * LEAF_ELEMENT_BYTES;
                     let field = |place| u32_at(page, at + place).map(|it| it as usize);
                     let read = || {
@@ -178,7 +184,6 @@ impl File {
                     let (flags, key, value) = read().ok_or_else(bad)?;
                     each(flags, key, value)?;
                 }
-                _ => return Err(bad()),
             }
         }
         Ok(())

@@ -18,8 +18,9 @@ use crate::span::Span;
 /// one byte more.
 const REVISION_BYTES: usize = 17;
 
-/// Rows that are handed over at once, and how many lots may wait.
+/// Rows and bytes that are handed over at once, and how many lots may wait.
 const LOT: usize = 8000;
+const LOT_BYTES: usize = 16 << 20;
 const LOTS_AHEAD: usize = 2;
 
 fn revision_of(key: &[u8]) -> Option<(i64, i64)> {
@@ -43,16 +44,21 @@ fn wrong(what: &str) -> String {
 fn look_through(path: &Path) -> std::result::Result<Found, String> {
     let file = File::open(path)?;
     let (mut last, mut revision) = (HashMap::new(), 1);
-    file.each("key", &mut |key, value| {
+    let has_keys = file.each("key", &mut |key, value| {
         let at = revision_of(key).ok_or_else(|| wrong("a revision"))?;
         let row = KeyValue::decode(value).map_err(|_| wrong("a row"))?;
         revision = revision.max(at.0);
         match key.len() > REVISION_BYTES {
             true => _ = last.remove(&row.key),
+            // A restore with `--bump-revision` writes such a row.
+            false if row.key.is_empty() => {}
             false => _ = last.insert(row.key, at),
         }
         Ok(())
     })?;
+    if !has_keys {
+        return Err(wrong("a list of buckets"));
+    }
     let mut leases = BTreeMap::new();
     file.each("lease", &mut |_, value| {
         let lease = StoredLease::decode(value).map_err(|_| wrong("a lease"))?;
@@ -61,7 +67,7 @@ fn look_through(path: &Path) -> std::result::Result<Found, String> {
     })?;
     file.each("meta", &mut |name, value| {
         // After a compaction, the last revisions may be those of deletions that are gone.
-        if name == b"finishedCompactRev" {
+        if name == b"finishedCompactRev" || name == b"scheduledCompactRev" {
             revision = revision.max(revision_of(value).unwrap_or_default().0);
         }
         Ok(())
@@ -86,13 +92,15 @@ pub(super) async fn import(path: &Path, target: &mut Target<'_>) -> Result<Impor
     let (lots, mut received) = mpsc::channel::<Vec<Change>>(LOTS_AHEAD);
     let reading = tokio::task::spawn_blocking(move || {
         let Found { file, last, revision, leases } = look_through(&source)?;
-        let mut lot = Vec::new();
+        let (mut lot, mut bytes) = (Vec::new(), 0);
         file.each("key", &mut |key, value| {
             let row = KeyValue::decode(value).map_err(|_| wrong("a row"))?;
             if key.len() == REVISION_BYTES && last.get(&row.key).copied() == revision_of(key) {
+                bytes += value.len();
                 lot.push((row.key.clone(), Some(row)));
             }
-            if lot.len() == LOT {
+            if lot.len() == LOT || bytes >= LOT_BYTES {
+                bytes = 0;
                 let lot = std::mem::take(&mut lot);
                 lots.blocking_send(lot).map_err(|_| "the import has ended".to_string())?;
             }
@@ -109,4 +117,37 @@ pub(super) async fn import(path: &Path, target: &mut Target<'_>) -> Result<Impor
     let (revision, leases, last) = read.map_err(|what| about(path, &what))?;
     target.keep_only(&Span::new(b"\0", b"\0"), |key| last.contains_key(key)).await?;
     target.end(revision, &leases, None).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+    use crate::bolt::tests::written;
+
+    fn found(bytes: &[u8]) -> std::result::Result<(usize, i64), String> {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(bytes).unwrap();
+        look_through(file.path()).map(|found| (found.last.len(), found.revision))
+    }
+
+    fn revision(number: i64) -> Vec<u8> {
+        [&number.to_be_bytes()[..], b"_", &[0; 8]].concat()
+    }
+
+    #[test]
+    fn the_revision_is_that_of_etcd_after_a_bump_and_in_a_compaction() {
+        let row = KeyValue { key: "a".into(), ..KeyValue::default() }.encode_to_vec();
+        let rows = vec![(revision(2), row), (revision(1000), Vec::new())];
+        assert_eq!(found(&written(&[("key", rows.clone())])), Ok((1, 1000)));
+        let meta = vec![(b"scheduledCompactRev".to_vec(), revision(1001))];
+        assert_eq!(found(&written(&[("key", rows), ("meta", meta)])), Ok((1, 1001)));
+    }
+
+    #[test]
+    fn the_file_of_another_program_is_refused() {
+        let refused = found(&written(&[("users", Vec::new())])).unwrap_err();
+        assert!(refused.contains("another program"), "{refused}");
+    }
 }

@@ -30,8 +30,12 @@ const ANSWER_TIME: Duration = Duration::from_secs(60);
 
 /// Rows of the first answer, and bytes that later ones should have.
 const ROWS_FIRST: i64 = 200;
-const ROWS_MAX: i64 = 20_000;
+const ROWS_MAX: i64 = 10_000;
 const ANSWER_BYTES: i64 = 4 << 20;
+
+/// Bytes of an answer with several rows above which fewer are asked for: long rows may follow short
+/// ones.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A running etcd, and how to get in.
 #[derive(Debug, Clone, Default)]
@@ -122,6 +126,14 @@ impl Etcd<'_> {
         Ok(self.wait(asked).await?.map(tonic::Response::into_inner))
     }
 
+    /// The same for several rows; `None` if the answer is too long, or they are compacted.
+    async fn range_if_short(&self, request: RangeRequest) -> Result<Option<RangeResponse>> {
+        let mut client = self.kv().max_decoding_message_size(ANSWER_BYTES_MAX);
+        let is_long = |it: &Status| matches!(it.code(), Code::OutOfRange | Code::ResourceExhausted);
+        let asked = unless(client.range(self.request(request)), is_long);
+        Ok(self.wait(asked).await?.map(tonic::Response::into_inner))
+    }
+
     /// Returns the leases with their lengths in seconds.
     async fn leases(&self) -> Result<BTreeMap<i64, i64>> {
         let mut client = LeaseClient::new(self.channel.clone());
@@ -180,7 +192,7 @@ pub(super) async fn import(
         && is_same_history(&etcd, target, origin).await?
     {
         target.newest.clone_from(&origin.newest);
-        target.is_continued = changes_since(&etcd, target, origin.revision, revision).await?;
+        target.is_continued = changes_since(&etcd, target, origin, revision).await?;
     }
     if !target.is_continued {
         if let Some(origin) = known {
@@ -216,7 +228,15 @@ async fn is_same_history(etcd: &Etcd<'_>, target: &Target<'_>, origin: &Origin) 
 async fn rows_at(etcd: &Etcd<'_>, target: &mut Target<'_>, revision: i64) -> Result<()> {
     let (mut next, mut limit) = (vec![0], ROWS_FIRST);
     loop {
-        let page = etcd.range(RangeRequest { revision, limit, ..keys_from(next.clone()) }).await?;
+        let asked = RangeRequest { revision, limit, ..keys_from(next.clone()) };
+        let page = match limit {
+            1 => Some(etcd.range(asked).await?),
+            _ => etcd.range_if_short(asked).await?,
+        };
+        let Some(page) = page else {
+            limit = (limit / 16).max(1);
+            continue;
+        };
         let end = match page.kvs.last() {
             Some(last) if page.more => [&last.key[..], b"\0"].concat(),
             _ => vec![0],
@@ -235,13 +255,14 @@ async fn rows_at(etcd: &Etcd<'_>, target: &mut Target<'_>, revision: i64) -> Res
     }
 }
 
-/// Takes over what has changed between two revisions; returns false if some of it is compacted.
+/// Takes over what has changed since an import; returns false if some of it is compacted.
 async fn changes_since(
     etcd: &Etcd<'_>,
     target: &mut Target<'_>,
-    from: i64,
+    origin: &Origin,
     to: i64,
 ) -> Result<bool> {
+    let from = origin.revision;
     if from == to {
         return Ok(true);
     }
@@ -287,6 +308,8 @@ async fn changes_since(
     if etcd.range_if_kept(before).await?.is_none() {
         return Ok(false);
     }
+    // The source may be restored before the next import, and not have these changes then.
+    target.break_with(origin.clone()).await?;
     target.apply(changes.into_iter().collect()).await?;
     Ok(true)
 }

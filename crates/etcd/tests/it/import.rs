@@ -147,6 +147,19 @@ async fn a_source_that_was_restored_is_imported_anew() {
     assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&source).await));
 }
 
+/// What it had written stayed if the source was restored to a state without that.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_of_changes_that_fails_is_followed_by_a_whole_one() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    let source = from(&server);
+    target.import(&source).await.unwrap();
+    put(&server, "other", "1", 0).await;
+    let mut stop = |_| panic!("interrupted");
+    assert!(AssertUnwindSafe(import(&target.db, &source, &mut stop)).catch_unwind().await.is_err());
+    assert!(!target.import(&source).await.unwrap().is_continued);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_ends_when_an_import_brings_no_higher_revision() {
     for new in [1, 3] {
