@@ -525,7 +525,14 @@ impl Manifest {
     /// # Errors
     /// As [`Manifest::open`], except that it may belong to any database.
     pub fn read(disk: &dyn Disk, directory: &Path) -> Result<(ManifestState, DatabaseId)> {
-        let path = directory.join(MANIFEST_NAME);
+        Manifest::read_file(disk, directory.join(MANIFEST_NAME))
+    }
+
+    /// The same for a file of any name.
+    ///
+    /// # Errors
+    /// As [`Manifest::read`].
+    pub fn read_file(disk: &dyn Disk, path: PathBuf) -> Result<(ManifestState, DatabaseId)> {
         let file = match disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(Error::damaged(&path, 0, "the manifest is missing"));

@@ -118,6 +118,22 @@ pub fn read_log(
     damage.map_or(Ok(recovered), |damage| Err(damage.into_error()))
 }
 
+/// Returns the segments of the log, up to the first damaged one.
+///
+/// # Errors
+/// The system's errors.
+pub fn readable_segments(
+    disk: &dyn Disk,
+    folder: &Path,
+    database_id: [u8; 16],
+    start: Lsn,
+) -> Result<Vec<SegmentSummary>> {
+    let (mut read, _) = read_log_through_damage(disk, folder, database_id, start, |_| Ok(()))?;
+    let last = read.segments.last_mut();
+    last.into_iter().for_each(|last| last.end = last.end.max(read.end.next));
+    Ok(read.segments)
+}
+
 /// As [`read_log`], but damage ends the reading instead of failing it, and is returned. The visited
 /// records are the longest undamaged prefix of the log.
 ///

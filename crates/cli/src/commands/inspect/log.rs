@@ -5,6 +5,7 @@ use std::path::Path;
 use base::text;
 use env::RealDisk;
 use serde_json::json;
+use storage::directory::Directory;
 use storage::manifest::Manifest;
 use storage::wal::{self, Lsn, Record, RecordKind, SegmentSummary};
 use storage::{Value, batch};
@@ -16,7 +17,13 @@ use crate::form::shown;
 use crate::table::{bytes, count};
 
 pub(super) fn run(context: &mut Context, file: Option<&Path>, with_writes: bool) -> Result {
-    let (directory, id) = database(context)?;
+    // A segment of a copy has the same name as one of the database.
+    let of_file = file.and_then(|file| {
+        let directory = file.parent().filter(|folder| folder.ends_with("wal"))?.parent()?;
+        let directory = Path::new(".").join(directory);
+        Directory::read_id(&RealDisk, &directory).ok().map(|id| (directory, id))
+    });
+    let (directory, id) = of_file.map_or_else(|| database(context), Ok)?;
     let folder = directory.join("wal");
     let (state, _) = Manifest::read(&RealDisk, &directory)?;
     let start = Lsn(state.log_start);
@@ -27,7 +34,9 @@ pub(super) fn run(context: &mut Context, file: Option<&Path>, with_writes: bool)
         })
     };
     let part = match file {
-        Some(file) => Some(part_of(file, &read(&mut |_| ())?.segments)?),
+        Some(file) => {
+            Some(part_of(file, &wal::readable_segments(&RealDisk, &folder, id.0, start)?)?)
+        }
         None => None,
     };
     // Lines are printed as they are read, so that everything before a damaged record is shown.

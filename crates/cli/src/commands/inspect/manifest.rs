@@ -13,11 +13,10 @@ use crate::exit::Result;
 use crate::table::{bytes, grouped, pairs, plain};
 
 pub(super) fn run(context: &mut Context, file: Option<&Path>) -> Result {
-    let directory = match file {
-        Some(file) => file.parent().unwrap_or(Path::new(".")).to_path_buf(),
-        None => database(context)?.0,
+    let (state, id) = match file {
+        Some(file) => Manifest::read_file(&RealDisk, file.to_path_buf())?,
+        None => Manifest::read(&RealDisk, &database(context)?.0)?,
     };
-    let (state, id) = Manifest::read(&RealDisk, &directory)?;
     let is_tiered = |(_, style): &(_, &Style)| **style == Style::Tiered;
     let tiered: Vec<u32> = state.styles.iter().filter(is_tiered).map(|(tree, _)| tree.0).collect();
     let output = &mut context.output;
