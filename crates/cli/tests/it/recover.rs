@@ -140,8 +140,11 @@ fn lose_all_copies(needs_plan: bool) {
     assert!(bed.holm(&refused, b"").err.contains("there is no node 9"));
 
     nodes[3..].iter_mut().for_each(kill);
+    // A plan that is not wanted any more must not stay for `apply`.
+    ok(&["cluster", "recover", "plan", "--replace-lost"]);
     let plan = ok(&["cluster", "recover", "plan"]);
     assert!(plan.contains("--skip-lost"), "{plan}");
+    assert_eq!(bed.path.join("recovery.plan").exists(), !plan.contains("Nothing is to be"));
     if needs_plan {
         ok(&["cluster", "recover", "apply"]);
     } else {

@@ -1,6 +1,6 @@
 //! The node's part in the recovery of groups without a majority ([`crate::recovery`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use raft::{ReplicaId, Ticks};
@@ -159,22 +159,23 @@ impl Node {
         names.map(|(name, of)| (of, name)).collect()
     }
 
-    /// Returns the keyspaces of which the node has keys. Reads one row of each.
+    /// Returns the keyspaces of which the node has keys, or will. Reads one row of each.
     fn keyspaces(&self) -> storage::Result<Vec<u32>> {
         let pin = self.engine.pin_newest(|| Timestamp::MAX);
-        let mut found = Vec::new();
+        let mut found: BTreeSet<u32> =
+            self.replicas.values().flat_map(Replica::keyspaces_to_come).collect();
         let mut next = Some(KeyspaceId(KeyspaceId::CATALOGUE.0 + 1));
         while let Some(from) = next {
             next = None;
             let rows = KeyRange { start: from.encode(b"").into(), end: key::all_data().end };
             pin.rows(rows, Direction::Forward).visit(|row, _, _| {
                 if let Some((keyspace, _)) = key::decode(row) {
-                    found.push(keyspace.0);
+                    found.insert(keyspace.0);
                     next = keyspace.0.checked_add(1).map(KeyspaceId);
                 }
                 Visit::Stop
             })?;
         }
-        Ok(found)
+        Ok(found.into_iter().collect())
     }
 }

@@ -106,10 +106,14 @@ impl Plan {
             Fate::Outdated { by } if !self.is_dead_end(group) => {
                 said.push(format!("  it is merged into shard {by}, which has its keys"));
             }
-            Fate::Outdated { by } => said.push(format!(
-                "  the nodes that answer have it from before shard {by} was split off: it cannot \
-                 be recovered"
-            )),
+            Fate::Outdated { by } => {
+                said.push(format!(
+                    "  the nodes that answer have it from before shard {by} was split off: it \
+                     cannot be recovered, and these keys are LOST"
+                ));
+                let lost = self.keys_without_group().into_iter().map(|it| it.common(&group.keys));
+                said.extend(lost.filter(|it| !it.is_empty()).flat_map(|it| self.show_lost(&it)));
+            }
         }
         said
     }
@@ -134,7 +138,7 @@ impl Plan {
             add("Lost keys are only in a backup, and calls for them wait. To go on with empty\n\
                  shards in their place, make a plan with --replace-lost. Without that, the rest\n\
                  can be read with `holm export --skip-lost`.");
-        } else if groups.iter().any(|group| matches!(group.fate, Fate::Lost)) {
+        } else if self.leaves_outdated() || groups.iter().any(|it| matches!(it.fate, Fate::Lost)) {
             add(
                 "Lost keys are only in a backup. This plan cannot replace them: make another one\n\
                  after it, or export the shards that are left with `holm export --skip-lost`.",
@@ -142,7 +146,7 @@ impl Plan {
         }
         if !self.has_work() {
             add("Nothing is to be recovered.");
-            if !self.lost.is_empty() {
+            if !self.lost.is_empty() && !self.leaves_outdated() {
                 add("`holm cluster remove NODE` takes a lost node out.");
             }
             return said;

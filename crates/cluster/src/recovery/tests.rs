@@ -238,6 +238,9 @@ fn outdated_copies_make_way_for_an_empty_group_but_not_those_of_the_first() {
     ];
     let plain = plan(&[4, 5], &nodes.each_ref().map(String::as_str));
     assert!(plain.leaves_outdated());
+    let said = plain.explain();
+    assert!(said.contains("are LOST\n    of events: --start 'd' --end 'm'\n"), "{said}");
+    assert!(!said.contains("cluster remove"), "{said}");
     let (plan, said) = replacing(plain);
     assert!(said.starts_with("Node 2 begins") && said.contains("d to events/m | The"), "{said}");
     assert_eq!((plan.replacement().unwrap().outdated, plan.leaves_outdated()), (vec![3], false));

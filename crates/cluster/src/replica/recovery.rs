@@ -1,6 +1,6 @@
 //! The replica's part in the recovery of its group ([`crate::recovery`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
@@ -30,6 +30,13 @@ struct End {
     keys: KeyRange,
     /// The rows of the catalogue that it writes.
     catalogue: Vec<Write>,
+    /// The keyspaces that it writes to, or has promised to.
+    keyspaces: BTreeSet<u32>,
+}
+
+fn keyspaces_of(writes: &[Write]) -> impl Iterator<Item = u32> {
+    let all = writes.iter().filter_map(|(row, _)| key::decode(row)).map(|(of, _)| of);
+    all.filter(|of| *of != KeyspaceId::CATALOGUE).map(|of| of.0)
 }
 
 impl Replica {
@@ -102,6 +109,7 @@ impl Replica {
             epoch: state.epoch,
             keys: state.keys.clone(),
             catalogue: Vec::new(),
+            keyspaces: state.promises.values().flat_map(|it| keyspaces_of(&it.1.writes)).collect(),
         };
         let mut next = state.applied.index.next();
         let mut pieces = state.pieces.clone();
@@ -121,7 +129,11 @@ impl Replica {
                 command = whole;
             }
             match &command.body {
-                Body::Promise { ts, part } => _ = end.promises.insert(part.txn, *ts),
+                Body::Commit { writes, .. } => end.keyspaces.extend(keyspaces_of(writes)),
+                Body::Promise { ts, part } => {
+                    end.keyspaces.extend(keyspaces_of(&part.writes));
+                    end.promises.insert(part.txn, *ts);
+                }
                 Body::End { txn, .. } => _ = end.promises.remove(txn),
                 Body::Split { ts, at, .. } => {
                     end.split_ts.get_or_insert(*ts);
@@ -143,6 +155,11 @@ impl Replica {
             }
         }
         end
+    }
+
+    /// Returns the keyspaces that may get rows from its log or its promises.
+    pub(crate) fn keyspaces_to_come(&self) -> BTreeSet<u32> {
+        self.end_of_log().keyspaces
     }
 
     /// Returns a timestamp above which it knows of none that was issued.

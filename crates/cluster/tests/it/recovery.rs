@@ -400,6 +400,22 @@ fn a_split_that_no_survivor_has_applied_needs_a_second_plan() {
     assert_eq!(next.leaves_over(nodes.plan(&[], WALL_MS).survivors), None);
 }
 
+/// The next new keyspace got its number, and began with its rows.
+#[test]
+fn a_keyspace_gets_a_name_if_its_first_rows_are_only_in_a_log() {
+    let mut nodes = five();
+    let mut commit = nodes.writing(SECOND, "y", "2");
+    commit.writes.push((KeyspaceId(7).encode(b"a").into(), Some("1".into())));
+    let last = |node: &Node| node.replica(SECOND).unwrap().raft().last();
+    let known = last(&nodes.up[&1]);
+    nodes.lose_others(SECOND, Request::Commit(commit), |node| last(node) > known);
+    let plan = nodes.plan(&[], WALL_MS);
+    nodes.apply(&plan);
+    let leader = nodes.leader(FIRST_GROUP);
+    let names = nodes.up[&leader].replica(FIRST_GROUP).and_then(Replica::shard).unwrap();
+    assert!(names.snapshot().get(&KeyspaceId::CATALOGUE.encode(b"lost-7")).unwrap().is_some());
+}
+
 #[test]
 fn a_plan_is_carried_out_although_one_of_its_groups_is_absorbed_then() {
     let mut nodes = five();

@@ -364,9 +364,12 @@ impl Gateway {
         mut message: M,
     ) -> Answered<Response<M::Answer>> {
         for name in message.keyspaces() {
-            if led.service.db.id_of(name).is_none() {
+            let known = led.service.db.id_of(name);
+            if known.is_none() || self.names.were_forgotten() {
                 let id = self.keyspace(name).await?;
-                led.service.db.learn_keyspace(name, id.0);
+                if known != Some(id.0) {
+                    led.service.db.learn_keyspace(name, id.0);
+                }
             }
         }
         match message.moment() {

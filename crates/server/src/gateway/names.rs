@@ -1,7 +1,7 @@
 //! The names and numbers of keyspaces, which the first shard has.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use base::{KeyspaceId, Timestamp};
@@ -13,14 +13,31 @@ use super::asked::Later;
 use super::{Gateway, Head};
 use crate::service::Answered;
 
-/// The keyspaces that this node has met. A keyspace keeps its number for ever.
+/// The keyspaces that this node has met. A keyspace keeps its number, unless a recovery loses it.
 #[derive(Default)]
 pub(crate) struct Names {
     ids: RwLock<HashMap<String, KeyspaceId>>,
     all_made_at: AtomicU64,
+    /// The last plan of a recovery that this node has accepted.
+    recovery: AtomicU64,
+    were_forgotten: AtomicBool,
 }
 
 impl Names {
+    /// Forgets all names if this is a new plan: the first shard may lose some by it.
+    pub(crate) fn note_recovery(&self, plan: u64) {
+        if self.recovery.swap(plan, Ordering::Relaxed) != plan {
+            let mut ids = self.ids.write().unwrap_or_else(PoisonError::into_inner);
+            self.were_forgotten.fetch_or(!ids.is_empty(), Ordering::Relaxed);
+            ids.clear();
+        }
+    }
+
+    /// Returns true if what shards were told of names may be outdated.
+    pub(super) fn were_forgotten(&self) -> bool {
+        self.were_forgotten.load(Ordering::Relaxed)
+    }
+
     pub(super) fn find(&self, name: &str) -> Option<KeyspaceId> {
         self.ids.read().unwrap_or_else(PoisonError::into_inner).get(name).copied()
     }
@@ -85,5 +102,22 @@ impl Gateway {
             self.names.insert(name, id, made_at);
             Ok(id)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A name that the first shard had lost led to its old number, which another keyspace could get.
+    #[test]
+    fn names_are_asked_for_again_after_a_recovery() {
+        let names = Names::default();
+        names.note_recovery(5);
+        names.insert("events", KeyspaceId(7), Timestamp::ZERO);
+        names.note_recovery(5);
+        assert_eq!((names.find("events"), names.were_forgotten()), (Some(KeyspaceId(7)), false));
+        names.note_recovery(6);
+        assert_eq!((names.find("events"), names.were_forgotten()), (None, true));
     }
 }

@@ -68,6 +68,7 @@ impl Known {
         views: &[ShardView],
     ) -> Result<Split, ProcessError> {
         let node = &self.node;
+        self.names.note_recovery(node.last_recovery());
         let by_group: HashMap<u64, &ShardView> =
             views.iter().map(|view| (view.group, view)).collect();
         self.led.retain(|group, (led, known)| {

@@ -14,7 +14,7 @@ use crate::form::shown;
 pub(super) enum Step {
     /// Asks all nodes what they have, writes a plan, and says what is lost. Changes nothing.
     Plan {
-        /// The file for the plan. An older plan in it is replaced.
+        /// The file for the plan. An older plan in it is replaced, or removed if nothing is to do.
         #[arg(default_value = "recovery.plan")]
         file: PathBuf,
         /// Plans empty shards in place of keys that are lost with all their copies.
@@ -42,7 +42,8 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
     match step {
         Step::Plan { file, replace_lost } => {
             // Before the nodes are asked, so that a wrong name is noticed at once.
-            if file.exists() {
+            let has_older = file.exists();
+            if has_older {
                 read(&file)?;
             }
             let text = admin.plan_recovery().await?;
@@ -50,6 +51,8 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
             plan.replaces_lost = replace_lost;
             if plan.has_work() {
                 std::fs::write(&file, plan.to_text()).map_err(Failure::io(&file, "write"))?;
+            } else if has_older {
+                std::fs::remove_file(&file).map_err(Failure::io(&file, "remove"))?;
             }
             explain(context, &plan, plan.has_work().then_some(&file))
         }
@@ -57,11 +60,20 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
         Step::Apply { file } => {
             let (text, plan) = read(&file)?;
             admin.recover(&text).await?;
-            let lost: Vec<_> = plan.lost.keys().map(ToString::to_string).collect();
+            let lost: Vec<_> = plan.given_up().iter().map(ToString::to_string).collect();
+            let leaves_outdated = plan.leaves_outdated();
             if context.output.is_json() {
-                return context.output.json(&json!({ "done": true }));
+                return context
+                    .output
+                    .json(&json!({ "done": true, "leaves_outdated": leaves_outdated }));
             }
-            context.output.line("each shard of the plan has a leader again")?;
+            context.output.line(match leaves_outdated {
+                false => "each shard of the plan has a leader again",
+                true => {
+                    "each shard that can be recovered has a leader again. One with only outdated \
+                     copies has none: `holm cluster recover plan` says what to do"
+                }
+            })?;
             if let Some(replacement) = plan.replacement() {
                 let shards: Vec<_> = replacement.groups.iter().map(|it| it.0.to_string()).collect();
                 context
