@@ -148,10 +148,10 @@ impl Bed {
 
 /// Gives a node its connections, until there is one after its end.
 fn accept(listener: &TcpListener, node: &Weak<Node>) {
-    while let Ok((mut socket, _)) = listener.accept()
-        && let Some(node) = node.upgrade()
-    {
-        if socket.read_exact(&mut [0; PREFACE.len()]).is_ok() {
+    while let Ok((mut socket, _)) = listener.accept() {
+        let is_node = socket.read_exact(&mut [0; PREFACE.len()]).is_ok();
+        let Some(node) = node.upgrade() else { return };
+        if is_node {
             node.take(Link::plain(socket));
         }
     }

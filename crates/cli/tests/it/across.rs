@@ -6,7 +6,7 @@ use holm_client::{Admin, Database, Error, Keyspace, Outcome, TxnId};
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, can_lose, node, until};
+use crate::cluster::{PATIENCE, can_lose, node, until, wait_for};
 use crate::served::Served;
 use crate::sharded::{in_three_shards, spread, three_with_shards, through_each};
 use crate::steady::on_steady_nodes;
@@ -127,8 +127,10 @@ fn a_transaction_that_only_reads_is_listed_while_it_keeps_old_versions() {
             }
         });
         listed.await.expect("the client reports it");
-        let said = bed.ok(&["--db", &nodes[2].url(), "cluster", "transactions"]);
-        assert!(said.lines().skip(1).any(|line| line.contains("reads")), "{said}");
+        wait_for(|| match bed.ok(&["--db", &nodes[2].url(), "cluster", "transactions"]) {
+            said if said.lines().skip(1).any(|line| line.contains("reads")) => Ok(()),
+            said => Err(said.into()),
+        });
     });
 }
 

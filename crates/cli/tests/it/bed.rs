@@ -3,8 +3,11 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
+
+use tokio::net::TcpSocket;
 
 use crate::served::Served;
 
@@ -17,6 +20,7 @@ pub(crate) struct Bed {
     pub(crate) served: Option<Served>,
     /// Other nodes of the server's cluster.
     pub(crate) others: Vec<Served>,
+    ports: Mutex<Vec<TcpSocket>>,
 }
 
 /// The exit code and output of a command.
@@ -34,7 +38,19 @@ impl Bed {
         let name = format!("bed-{}-{number}", std::process::id());
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         std::fs::create_dir_all(&path).unwrap();
-        Bed { path, served: None, others: Vec::new() }
+        Bed { path, served: None, others: Vec::new(), ports: Mutex::default() }
+    }
+
+    /// Returns a free address. The system gives it to no other test, also while no server runs
+    /// there: a socket that does not listen keeps it, and lets a server have it, too.
+    pub(crate) fn address(&self) -> String {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        // Other systems let no server share it.
+        self.ports.lock().unwrap().extend(cfg!(target_os = "linux").then_some(socket));
+        address
     }
 
     pub(crate) fn command(&self, program: &str) -> Command {

@@ -19,7 +19,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Starts a node in a directory of the bed.
 pub(crate) fn node(bed: &Bed, name: &str, arguments: &[&str]) -> Served {
-    Served::start(bed, &[&["--db", name], arguments].concat())
+    let listen = ["--listen", &bed.address()];
+    let listen = if arguments.contains(&"--listen") { &[] } else { &listen[..] };
+    Served::start(bed, &[&["--db", name], listen, arguments].concat())
 }
 
 fn status(bed: &Bed, of: &Served) -> Value {
@@ -49,6 +51,10 @@ pub(crate) fn wait_for<T>(mut look: impl FnMut() -> Result<T, Value>) -> T {
         thread::sleep(LOOK_EVERY);
     }
     panic!("it has not come to that: {last}");
+}
+
+fn until_true(wanted: &str, is_so: impl Fn() -> bool) {
+    wait_for(|| if is_so() { Ok(()) } else { Err(wanted.into()) });
 }
 
 pub(crate) fn can_lose(number: u64) -> impl Fn(&Value) -> bool {
@@ -134,6 +140,12 @@ fn a_directory_with_data_becomes_the_first_node_and_all_have_what_it_had() {
 /// While there is no majority, a commit waits. Others on its stream, which need none, must not.
 #[test]
 fn a_commit_that_waits_for_other_nodes_holds_up_no_read() {
+    // A leader without a majority ends its calls soon, and on a busy machine before the read.
+    let mut attempts = std::iter::repeat_with(read_beside_a_commit).take(3);
+    assert!(attempts.any(|read| read.inspect_err(|what| eprintln!("{what}")).is_ok()));
+}
+
+fn read_beside_a_commit() -> Result<(), Box<dyn std::error::Error>> {
     let bed = Bed::new();
     let nodes = three(&bed);
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
@@ -143,7 +155,7 @@ fn a_commit_that_waits_for_other_nodes_holds_up_no_read() {
         let url = format!("http://{}", nodes[leader].address);
         let channel = tonic::transport::Endpoint::from_shared(url).unwrap().connect().await;
         let calls = SmallCalls::new(DatabaseClient::new(channel.unwrap()));
-        let start = calls.ask("", BeginRequest::default()).await.unwrap();
+        let start = calls.ask("", BeginRequest::default()).await?;
         let read_ts = start.into_inner().read_ts;
         let put = |nonce| {
             let write = Write { key: "a".into(), value: Some("2".into()) };
@@ -153,7 +165,7 @@ fn a_commit_that_waits_for_other_nodes_holds_up_no_read() {
         };
         // One after the other, so that the server takes the next one for that of a lone client.
         for nonce in 0..100 {
-            put(nonce).await.unwrap();
+            put(nonce).await?;
         }
         assert!(calls.has_stream());
         let others = nodes.iter().enumerate().filter(|(at, _)| *at != leader);
@@ -165,12 +177,13 @@ fn a_commit_that_waits_for_other_nodes_holds_up_no_read() {
         };
         tokio::select! {
             biased;
-            committed = put(100) => panic!("the read had to wait for it: {committed:?}"),
+            committed = put(100) => Err(format!("the read had to wait for it: {committed:?}"))?,
             // It waits for the first one.
-            repeated = put(100) => panic!("the read had to wait for it: {repeated:?}"),
-            read = read => assert_eq!(read.unwrap().into_inner().value.unwrap(), "1"),
+            repeated = put(100) => Err(format!("the read had to wait for it: {repeated:?}"))?,
+            read = read => assert_eq!(read?.into_inner().value.unwrap(), "1"),
         }
-    });
+        Ok(())
+    })
 }
 
 #[test]
@@ -209,11 +222,7 @@ fn the_demo_on_three_nodes_loses_no_coin() {
 #[test]
 fn nodes_of_one_template_wait_until_one_is_made_the_first() {
     let bed = Bed::new();
-    // All ports must be known before the first node starts, so these are ports that are free now.
-    let ports: Vec<_> = (0..3)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
-        .map(|listener| listener.local_addr().unwrap().to_string())
-        .collect();
+    let ports = [(); 3].map(|()| bed.address());
     let join = ports.join(",");
     let start = |at: usize| {
         let name = format!("n{at}");
@@ -225,15 +234,11 @@ fn nodes_of_one_template_wait_until_one_is_made_the_first() {
     let mut nodes = [start(0), start(1), start(2)];
     let url = format!("holm://{}", ports[1]);
     let ask = |arguments: &[&str]| bed.holm(&[&["--db", &url], arguments].concat(), b"");
-    while ask(&["cluster", "init"]).code != 0 {
-        thread::sleep(LOOK_EVERY);
-    }
+    until_true("a node that answers", || ask(&["cluster", "init"]).code == 0);
     let is_whole = || String::from_utf8(ask(&["cluster"]).out).unwrap().contains("1 can be lost");
-    while !is_whole() {
-        thread::sleep(LOOK_EVERY);
-    }
+    until_true("a whole cluster", is_whole);
     assert_eq!(ask(&["cluster", "init"]).code, 0, "it is safe to repeat");
-    wait_for(|| if is_whole() { Ok(()) } else { Err("it is whole no more".into()) });
+    until_true("a cluster that is still whole", is_whole);
     assert_eq!(ask(&["put", "a", "1"]).code, 0);
     for node in &mut nodes {
         node.kill().unwrap();
@@ -250,9 +255,7 @@ fn no_second_cluster_begins_beside_one_that_lacks_a_majority() {
         node.signal("-KILL");
         node.wait();
     }
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = free.local_addr().unwrap().to_string();
-    drop(free);
+    let port = bed.address();
     let arguments = ["--db", "new", "start", "--admin", "127.0.0.1:0", "--listen", &port];
     let mut command = bed.command(crate::bed::HOLM);
     command.args(arguments).args(["--join", &nodes[0].address]);
@@ -403,9 +406,7 @@ fn with_certificates_everything_is_encrypted_and_clients_need_one() {
     let url = others[0].url();
     let ask = |arguments: &[&str]| bed.holm(&[&["--db", &url], arguments].concat(), b"");
     let whole = |said: &Said| String::from_utf8_lossy(&said.out).contains("1 can be lost now");
-    while !whole(&ask(&["--certs", "certs", "cluster"])) {
-        thread::sleep(LOOK_EVERY);
-    }
+    until_true("a whole cluster", || whole(&ask(&["--certs", "certs", "cluster"])));
     assert_eq!(ask(&["--certs", "certs", "put", "a", "1"]).code, 0);
     assert_eq!(ask(&["--certs", "certs", "get", "a"]).out, b"1\n");
     let said = ask(&["get", "a"]);
@@ -428,12 +429,12 @@ fn with_certificates_everything_is_encrypted_and_clients_need_one() {
 #[test]
 fn who_cannot_join_is_told_why() {
     let bed = Bed::new();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let port = bed.address();
     let start = |name: &str, listen: &str, join: &str| {
         let arguments = ["--admin", "127.0.0.1:0", "--listen", listen, "--join", join];
         bed.holm(&[&["--db", name, "start"], &arguments[..]].concat(), b"")
     };
-    let said = start("self", &port.to_string(), &port.to_string());
+    let said = start("self", &port, &port);
     assert!(said.code == 1 && said.err.contains("names this node itself"), "{said:?}");
     assert!(!bed.path.join("self").exists(), "nothing is left behind");
     let said = start("x", "127.0.0.1:0", "a b");

@@ -57,11 +57,12 @@ fn a_follower_checks_its_own_files_and_has_its_own_status() {
     assert_eq!(ask(2, "verify").code, 0);
     spoil_tables(&bed, "n3", &nodes[2]);
     assert_eq!(ask(0, "verify").code, 0);
-    let text = wait_for(|| match ask(2, "status") {
-        said if said.code == 1 => Ok(String::from_utf8(said.out).unwrap()),
-        said => Err(format!("{said:?}").into()),
+    let text = wait_for(|| {
+        let said = ask(2, "status");
+        let text = String::from_utf8(said.out).unwrap();
+        if said.code == 1 && text.contains("n3/tables") { Ok(text) } else { Err(text.into()) }
     });
-    assert!(text.contains("n3/tables") && !text.contains("holm repair"), "{text}");
+    assert!(!text.contains("holm repair"), "{text}");
 }
 
 /// It never caught up, and counted as a copy.
@@ -120,8 +121,8 @@ fn the_highest_number_of_copies_counts_until_no_node_asks_for_it() {
         nodes[4].wait();
         nodes[4] = node(&bed, "n5", &["--listen", &address, "--replicas", copies]);
         let is_whole = |status: &Value| can_lose(count as u64 / 2)(status);
-        let status = until(&bed, &nodes[0], |status| voters(status) == count && is_whole(status));
-        assert_eq!(status.to_string().contains("and 4; 5 at node 5"), count == 5, "{status}");
+        let is_told = |it: &Value| it.to_string().contains("and 4; 5 at node 5") == (count == 5);
+        until(&bed, &nodes[0], |it| voters(it) == count && is_whole(it) && is_told(it));
         wait_for(|| match shards(&bed, &nodes[0]) {
             all if all.len() == 2 && all.iter().all(|(.., on)| on.len() == count) => Ok(()),
             all => Err(format!("{all:?}").into()),

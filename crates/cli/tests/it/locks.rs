@@ -8,7 +8,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::bed::Bed;
 use crate::cluster::{three, wait_for};
 use crate::sharded::{in_three_shards, leaders};
-use crate::steady::{commit, in_steady_shards};
+use crate::steady::{again, commit, in_steady_shards};
 
 /// Time for the other nodes to hear of a lock, which no call shows. A commit in several shards that
 /// comes earlier does not wait for it.
@@ -209,7 +209,9 @@ async fn until_waiting<T>(admin: &Admin, count: usize, task: &JoinHandle<T>) {
         if running.iter().filter(|it| it.waits.is_some()).count() == count {
             return;
         }
-        assert!(!task.is_finished(), "it has not waited");
+        if task.is_finished() {
+            again("it has not waited");
+        }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -290,7 +292,10 @@ fn a_commit_waits_for_locks_under_a_name_that_was_rolled_back() {
         let second = tokio::spawn(second.commit());
         until_waiting(&admin, 1, &second).await;
         holder.rollback().await;
-        second.await.unwrap().unwrap();
+        if let Err(error) = second.await.unwrap() {
+            assert!(matches!(error, Error::GivenUp), "{error}");
+            again("it was given up");
+        }
     });
 }
 
@@ -306,7 +311,8 @@ fn a_commit_in_several_shards_can_be_ended_for_a_deadlock() {
         until_waiting(&admin, 1, &waiting).await;
         tokio::time::sleep(HEARD).await;
         young.put(&keys, "r", "young").unwrap();
-        let explained = db.explain(&young.commit().await.unwrap_err());
+        let Err(error) = young.commit().await else { again("it has not waited") };
+        let explained = db.explain(&error);
         let cycle = r#"(each waited for the next: "b" in shard 4, "r" in shard 2)"#;
         assert!(explained.to_string().ends_with(cycle), "{explained}");
         waiting.await.unwrap().unwrap().rollback().await;

@@ -59,7 +59,12 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     lead(&bed, &first, "1");
     let said = refused(&bed, &first, &["remove", "1"]);
     assert!(said.contains("node 1 leads"), "{said}");
-    run(&["cluster", "remove", "2"]);
+    wait_for(|| {
+        lead(&bed, &first, "1");
+        let said = bed.holm(&["--db", &url, "cluster", "remove", "2"], b"");
+        assert!(said.code == 0 || said.err.contains("node 2 leads"), "{said:?}");
+        if said.code == 0 { Ok(()) } else { Err(said.err.into()) }
+    });
     until_on(&bed, &first, |nodes| nodes == [1]);
     run(&["put", "s", "2"]);
     assert_eq!(run(&["scan"]), "r\t1\ns\t2\n");

@@ -243,7 +243,7 @@ fn a_transaction_in_one_of_several_shards_is_as_in_a_whole_database() {
 
 #[test]
 fn names_watches_holds_and_keyspaces_work_in_shards() {
-    in_three_shards(async |db, keys| {
+    in_steady_shards(&["h", "q"], async |db, keys, _| {
         // The outcome under a name of the program's own is in the first shard, whatever it writes.
         let start = db.put(&keys, "b", "1").await.unwrap();
         for (nonce, key) in [(1, "b"), (2, "j")] {
@@ -251,7 +251,7 @@ fn names_watches_holds_and_keyspaces_work_in_shards() {
             for value in ["2", "3"] {
                 let mut txn = db.transaction().id(id).durability(Durability::Sync).begin();
                 txn.put(&keys, key, value).unwrap();
-                let committed = Outcome::Committed(txn.commit().await.unwrap());
+                let committed = Outcome::Committed(commit(txn).await.unwrap());
                 assert_eq!(db.outcome(id).await.unwrap(), Some(committed));
                 assert_eq!(db.get(&keys, key).await.unwrap().as_deref(), Some(&b"2"[..]));
             }

@@ -1,8 +1,8 @@
 //! Clusters for tests that need each shard to keep its leader: a new one knows neither the locks
 //! nor the labels of transactions, and a node that stalls for a quarter of a second is replaced.
 //!
-//! Such a test begins again on a new cluster, but only if the logs show a new leader, or a commit
-//! was given up for being slow. Any other failure counts at once.
+//! Such a test begins again on a new cluster, but only if the logs show a new leader, or a node
+//! was too slow for a commit. Any other failure counts at once.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::SystemTime;
@@ -18,15 +18,20 @@ const ATTEMPTS: u32 = 3;
 /// Ends an attempt in which a commit took too long.
 struct GivenUp;
 
-/// Commits a transaction that has locks, which the client does not send again if it is given up.
+/// Commits a transaction that has locks or a name, which the client does not send again if it is given up.
 pub(crate) async fn commit(txn: Transaction) -> Result<Timestamp, Error> {
     match txn.commit().await {
-        Err(Error::Conflict(it)) if it.winner_ts == it.read_ts => {
-            eprintln!("{it}");
-            resume_unwind(Box::new(GivenUp))
-        }
+        Err(Error::Conflict(it)) if it.winner_ts == it.read_ts => again(&it.to_string()),
+        Err(error @ Error::GivenUp) => again(&error.to_string()),
         ended => ended,
     }
+}
+
+/// Ends an attempt in which a node may have heard of something too late. If that is so in each
+/// attempt, the test fails.
+pub(crate) fn again(what: &str) -> ! {
+    eprintln!("{what}");
+    resume_unwind(Box::new(GivenUp))
 }
 
 /// Runs a test on three nodes, with shards that begin at these keys.
