@@ -240,6 +240,14 @@ pub enum Response {
 }
 
 impl Commit {
+    /// Returns the length of its keys and values, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        let writes = self.writes.iter().map(|(key, value)| key.len() + len(value));
+        let ranges = self.ranges.iter().map(|range| range.start.len() + len(&range.end));
+        writes.chain(ranges).chain(self.points.iter().map(Bytes::len)).sum()
+    }
+
     /// Returns what the transaction has read and writes in a range of keys; `None` if that is
     /// nothing.
     pub fn part_in(&self, keys: &KeyRange) -> Option<Commit> {

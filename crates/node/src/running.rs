@@ -261,6 +261,11 @@ impl Node {
         self.engine.stats()
     }
 
+    /// Returns how long a writer of some bytes should pause, for its storage to keep up.
+    pub fn write_delay(&self, bytes: usize) -> Duration {
+        self.engine.write_delay(bytes)
+    }
+
     /// Returns its directory.
     pub fn directory(&self) -> &std::path::Path {
         self.engine.directory().path()

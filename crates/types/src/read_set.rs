@@ -54,17 +54,14 @@ impl ReadSet {
         if range.is_empty() || cfg!(mutant = "forgets_scans") {
             return;
         }
-        let touches = |other: &KeyRange| {
-            range.end.as_ref().is_none_or(|end| other.start <= *end)
-                && other.end.as_ref().is_none_or(|end| end >= &range.start)
-        };
-        let from = self.ranges.iter().position(touches);
-        let Some(from) = from else {
-            let at = self.ranges.partition_point(|other| other.start < range.start);
-            self.ranges.insert(at, range);
-            return;
-        };
-        let until = self.ranges.iter().rposition(touches).map_or(from + 1, |last| last + 1);
+        let is_before = |other: &KeyRange| other.end.as_ref().is_some_and(|end| *end < range.start);
+        let is_reached =
+            |other: &KeyRange| range.end.as_ref().is_none_or(|end| other.start <= *end);
+        let from = self.ranges.partition_point(is_before);
+        let until = self.ranges.partition_point(is_reached);
+        if from == until {
+            return self.ranges.insert(from, range);
+        }
         let start = self.ranges[from].start.clone().min(range.start);
         let last = &self.ranges[until - 1];
         let end = match (&last.end, range.end) {

@@ -234,6 +234,8 @@ impl LeaderLog {
 
     /// Appends the promise to commit a part of a transaction.
     pub(super) fn append_promise(&self, ts: Timestamp, part: &Part) -> Result<Appended> {
+        let writes = part.writes.entries().map(|(key, value)| (&key[..], value.as_deref()));
+        self.engine.check_space_for_writes(writes)?;
         let part = Arc::new(Commit {
             txn: part.txn,
             read_ts: part.txn.start,

@@ -321,7 +321,9 @@ impl Replica {
     /// Returns the promises whose transactions should have ended, each once in a while, and those
     /// that others cannot wait for.
     pub(crate) fn overdue(&mut self, out: &mut Vec<Output>) -> Vec<Overdue> {
-        if self.leading.is_none() || self.state.promises.is_empty() {
+        if self.leading.is_none()
+            || self.state.promises.is_empty() && self.known.promises.is_empty()
+        {
             self.known.promises.clear();
             return Vec::new();
         }

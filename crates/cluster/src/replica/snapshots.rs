@@ -46,6 +46,9 @@ const FORMATS: [u8; 2] = [1, 2];
 /// for that: a minute. Its snapshot keeps the old versions of all groups of the node.
 const SILENT_TIMEOUTS_MAX: u64 = 240;
 
+/// Size of the open promises, in chunks, above which a snapshot waits for their end if it can.
+const PROMISED_CHUNKS_MAX: usize = 16;
+
 /// A snapshot that is being sent. A receiver that answers keeps the one that it began with, because
 /// a snapshot that was replaced before its end would never arrive.
 pub(super) struct Outgoing {
@@ -120,8 +123,8 @@ impl Replica {
             None => outgoing.source.meta.position.index >= base,
         };
         if id.is_none() && !self.outgoing.iter().any(is_usable) {
-            if !self.state.pieces.is_empty() {
-                // The first chunk would be as long as they are. The protocol asks again soon.
+            if self.has_long_state() && self.commits_without(to) {
+                // The first chunk would be as long. The protocol asks again soon.
                 return self.raft_step(raft::Input::SnapshotFailed(to));
             }
             let new = self.begin_snapshot();
@@ -136,6 +139,23 @@ impl Replica {
             None => self.raft_step(raft::Input::SnapshotFailed(to)),
         }
         self.outgoing.retain(|outgoing| !outgoing.receivers.is_empty());
+    }
+
+    /// Returns true if the state holds a large transaction, which leaves it with later entries.
+    fn has_long_state(&self) -> bool {
+        let promised: usize = self.state.promises.values().map(|(_, part)| part.bytes()).sum();
+        !self.state.pieces.is_empty() || promised > PROMISED_CHUNKS_MAX * self.options.chunk_bytes
+    }
+
+    /// Returns true if enough voters take entries while one waits for a snapshot.
+    fn commits_without(&self, waiting: ReplicaId) -> bool {
+        let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
+        let takes_entries = |id| {
+            let is_in_step = self.raft.others().any(|other| other.id == id && !other.gets_snapshot);
+            id != waiting && is_in_step && self.raft.hears(id, silent_ticks, self.now)
+        };
+        let config = self.raft.current_config().1;
+        config.outcome(|id| Some(id == self.id || takes_entries(id))) == raft::Outcome::Won
     }
 
     /// Releases the snapshots that no other replica receives any more, because they hold back

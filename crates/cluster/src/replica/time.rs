@@ -109,6 +109,12 @@ impl Time {
     pub(super) fn len(&self) -> usize {
         self.next.len() + self.asked.len() + self.openings.len()
     }
+
+    /// Returns the requests that wait.
+    pub(super) fn requests(&self) -> impl Iterator<Item = &Request> {
+        let waiting = self.next.iter().chain(&self.asked).map(|(_, request)| request);
+        waiting.chain(self.openings.iter().map(|opening| &opening.request))
+    }
 }
 
 /// The side of the leader that asks.

@@ -114,3 +114,94 @@ fn a_follower_whose_flush_hangs_does_not_fill_its_memory() {
     let applied = |node: &Node| node.replica(FIRST_GROUP).unwrap().applied();
     assert_eq!(applied(&nodes.nodes[at]), applied(&nodes.nodes[nodes.leader()]));
 }
+
+/// Returns the promise of a part that writes or deletes a key.
+fn promise(nodes: &mut Nodes, name: &str, nonce: u64, bytes: Option<usize>) -> Request {
+    let Request::Commit(mut part) = put(nodes, name, nonce, bytes.unwrap_or(0)) else {
+        unreachable!()
+    };
+    part.writes[0].1.take_if(|_| bytes.is_none());
+    Request::Promise(part)
+}
+
+/// Returns a node alone with two groups, which flushes only when it is told to.
+fn alone() -> Nodes {
+    let mut nodes = Nodes::open(1, |mut options| {
+        options.replicas.has_inline_background = false;
+        options
+    });
+    nodes.split([key("m")]);
+    nodes
+}
+
+#[test]
+fn a_full_disk_takes_deletes_of_long_keys_and_no_promises_of_rows() {
+    let mut nodes = alone();
+    nodes.disks[0].set_capacity_bytes(nodes.disks[0].allocated_bytes());
+    let is_full = (1..2000).any(|nonce| {
+        let put = put(&mut nodes, "a", nonce, 2000);
+        nodes.call(FIRST_GROUP, put);
+        nodes.nodes[0].engine().is_short_of_space()
+    });
+    assert!(is_full);
+    let adds = promise(&mut nodes, "b", 5001, Some(300));
+    assert!(matches!(nodes.call(FIRST_GROUP, adds), Some(Response::Busy { .. })));
+    let deletes = promise(&mut nodes, "c", 5002, None);
+    assert!(matches!(nodes.call(FIRST_GROUP, deletes), Some(Response::Promised { .. })));
+    // The record of its outcome has the key once more.
+    let Request::Promise(long) = promise(&mut nodes, &"z".repeat(300), 5003, None) else {
+        unreachable!()
+    };
+    let answer = nodes.call(SECOND_GROUP, Request::Commit(long));
+    assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
+}
+
+/// Parts of commits in several shards come as such requests, and no client is slowed down for them.
+#[test]
+fn a_leader_whose_flush_hangs_does_not_fill_its_memory() {
+    let mut nodes = alone();
+    let memory = nodes.nodes[0].engine().memory();
+    let mut hanging = None;
+    for nonce in 1..10 * memory.memtable_bytes as u64 / 2000 {
+        let put = put(&mut nodes, &format!("a{nonce}"), nonce, 2000);
+        nodes.call(FIRST_GROUP, put);
+        hanging = nodes.nodes[0].begin_flush().or(hanging);
+    }
+    let bytes = nodes.nodes[0].engine().stats().memtable_bytes;
+    assert!(bytes < 6 * memory.memtable_bytes, "{bytes} of {memory:?}");
+    nodes.nodes[0].end_flush(Ticks(nodes.now), hanging.unwrap().run(), &mut Vec::new());
+    nodes.nodes[0].flush(&mut Vec::new()).unwrap();
+    commit(&mut nodes, FIRST_GROUP, "b", 1 << 20);
+}
+
+#[test]
+fn a_read_that_fails_in_one_group_does_not_stop_the_node() {
+    let mut nodes = alone();
+    // Transactions in the new group begin after the split.
+    commit(&mut nodes, FIRST_GROUP, "a", 2);
+    let Request::Commit(commit) = put(&mut nodes, "z", 1, 10) else { unreachable!() };
+    let committed = nodes.call(SECOND_GROUP, Request::Commit(commit.clone()));
+    let Some(Response::Committed { ts }) = committed else { panic!("{committed:?}") };
+    nodes.nodes[0].flush(&mut Vec::new()).unwrap();
+    let status = Request::Status { txn: commit.txn, anchor: commit.anchor, abort_if_absent: false };
+    nodes.disks[0].count_reads(true);
+    nodes.disks[0].fail_at(nodes.disks[0].operations(), std::io::ErrorKind::Other);
+    assert_eq!(nodes.call(SECOND_GROUP, status.clone()), Some(Response::Unknown { hint: None }));
+    assert_eq!(nodes.nodes[0].failure(), None);
+    let ended = Response::Ended(Some(cluster::Outcome::Committed(ts)));
+    assert_eq!(nodes.call(SECOND_GROUP, status), Some(ended));
+}
+
+#[test]
+fn a_promise_that_is_sent_again_waits_for_the_time_once() {
+    let mut nodes = Nodes::open(3, |options| options);
+    nodes.split([key("m")]);
+    let Request::Promise(part) = promise(&mut nodes, "z", 1, Some(10)) else { unreachable!() };
+    let part = Request::Promise(Commit { promised: vec![key("a")], is_at_once: true, ..part });
+    // The leader of the first group cannot make sure that it still leads.
+    let at = nodes.leader();
+    nodes.deaf = (0..3).filter(|other| *other != at).map(|other| (other, FIRST_GROUP)).collect();
+    nodes.run(5000);
+    assert_eq!(nodes.call(SECOND_GROUP, part.clone()), None);
+    assert!(matches!(nodes.call(SECOND_GROUP, part), Some(Response::Busy { .. })));
+}

@@ -75,3 +75,36 @@ fn a_leader_that_ends_between_two_pieces_leaves_all_or_nothing() {
     }
     assert!(whole > 4 && none > 4, "{whole} were whole, {none} left nothing");
 }
+
+/// No snapshot began between two pieces, and the next piece needed the vote of its receiver.
+#[test]
+fn a_node_that_is_needed_for_the_next_piece_gets_a_snapshot() {
+    let mut between = 0;
+    for steps in (0..160).step_by(8) {
+        let mut group = group(2);
+        let leader = group.elect();
+        let [lost, behind] = group.others(leader)[..] else { unreachable!() };
+        group.crash(behind, None);
+        for nonce in 10..20 {
+            group.call(leader, &Request::Commit(blind(nonce, nonce, b"short")));
+            group.run(100);
+            group.flush(leader);
+        }
+        let applied = |group: &Group| group.replica(leader).unwrap().applied().index.0;
+        let before = applied(&group);
+        group.ask(leader, &Request::Commit(blind(1, 1, &VALUE)));
+        (0..steps).for_each(|_| group.step());
+        group.crash(lost, None);
+        between += u32::from((1..10).contains(&(applied(&group) - before)));
+        group.start(behind);
+        let is_committed = (0..5).any(|_| {
+            let leader = group.elect();
+            let answer = group.call(leader, &Request::Commit(blind(2, 2, b"next")));
+            matches!(answer, Some(Response::Committed { .. }))
+        });
+        assert!(is_committed, "after {steps} steps");
+        group.run(300);
+        group.compare_states();
+    }
+    assert!(between > 2, "{between}");
+}

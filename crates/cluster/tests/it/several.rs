@@ -259,6 +259,35 @@ fn a_repeated_commit_holds_no_key_for_long() {
     }
 }
 
+/// With one promise at a time, each late one made the group wait longer, for good.
+#[test]
+fn a_group_waits_less_for_promises_once_they_end_in_time_again() {
+    let mut nodes = two_groups(7);
+    let (leader, second) = (nodes.elect(), leader_of(&mut nodes, SECOND));
+    let left_for = |nodes: &mut Group, nonce| {
+        let part = both(nodes, nonce, "1").remove(1);
+        nodes.call_group(second, SECOND, &Request::Promise(part));
+        let is_open = |nodes: &Group| {
+            let replica = nodes.stage.node(second).and_then(|node| node.node().replica(SECOND));
+            replica.and_then(Replica::shard).expect("it leads").has_promises()
+        };
+        let mut ticks = 0;
+        while is_open(nodes) {
+            nodes.run(10);
+            ticks += 10;
+        }
+        ticks
+    };
+    let late = [1, 2, 3].map(|nonce| left_for(&mut nodes, nonce));
+    assert!(late[2] > 4 * late[0], "{late:?}");
+    for nonce in 10..60 {
+        let parts = both(&mut nodes, nonce, "1");
+        nodes.call(leader, &Request::CommitAtOnce(parts));
+        nodes.run(50);
+    }
+    assert!(left_for(&mut nodes, 4) < 2 * late[0]);
+}
+
 /// Returns a transaction that writes "a" and "z", and has read nothing.
 fn blind(nodes: &mut Group, value: &'static str) -> Vec<Commit> {
     let parts = both(nodes, 1, value).into_iter();

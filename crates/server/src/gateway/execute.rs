@@ -149,6 +149,7 @@ impl Gateway {
             reads,
             writes,
         };
+        let pause_ms = self.pause_ms(&commit.writes);
         let ts = match self.drive(commit, shards).await? {
             Ok(ts) => ts,
             Err(failed) => return failed.end(call),
@@ -159,12 +160,13 @@ impl Gateway {
             !matches!(it.action, Some(Action::Put(_) | Action::Delete(_) | Action::Check(_)))
         };
         let is_unsure = !asked.is_first && asked.operations.iter().any(has_result);
-        let answer = if ts <= read_ts || is_unsure {
+        let mut answer = if ts <= read_ts || is_unsure {
             drop(executed);
             self.answer_again(head, &asked.operations, ts, call).await?
         } else {
             executed.end(ts, call)?
         };
+        answer.get_mut().pause_ms = pause_ms;
         Ok(self.point_to(anchor, answer))
     }
 

@@ -25,7 +25,7 @@ use super::{Gateway, Head, Shard};
 use crate::identity::Asks;
 use crate::observe::Operation;
 use crate::route::no_leader;
-use crate::service::{Answered, Call, Needs, Place, has_read, moved, txn_id as named};
+use crate::service::{Answered, Call, Needs, Place, has_read, millis, moved, txn_id as named};
 
 /// Stands for several shards: no shard has this number.
 const SEVERAL: Place = Place { shard: 0, epoch: 0 };
@@ -140,13 +140,20 @@ impl Gateway {
             return self.settle(head, id, named_anchor).await?.ok_or(deadlock);
         }
         self.date_in_several(shards, &commit).await?;
+        let pause_ms = self.pause_ms(&commit.writes);
         match self.drive(commit, shards).await? {
             Ok(ts) => {
-                let answer = v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
+                let answer = v1::CommitResponse { commit_ts: ts.raw(), pause_ms };
                 Ok(self.point_to(anchor, call.end(Ok(answer))?))
             }
             Err(failed) => failed.end(call),
         }
+    }
+
+    /// Returns how long the client of a commit is to pause. This node's storage stands for that of
+    /// the others.
+    pub(super) fn pause_ms(&self, writes: &WriteSet) -> u32 {
+        millis(self.node.write_delay(writes.memory_bytes()))
     }
 
     /// Says in an answer who leads the shard with an anchor. That node drives such a transaction

@@ -570,6 +570,6 @@ pub(crate) fn txn_id(id: Option<v1::TxnId>) -> Result<TxnId> {
     Ok(TxnId { start: Timestamp::from_raw(start), home, nonce })
 }
 
-fn millis(duration: Duration) -> u32 {
+pub(crate) fn millis(duration: Duration) -> u32 {
     duration.as_millis().min(u128::from(u32::MAX)) as u32
 }

@@ -14,7 +14,6 @@
 use base::Timestamp;
 
 use super::Engine;
-use crate::Value;
 use crate::batch::decode_batch;
 use crate::sync::Ordering;
 use crate::wal::Lsn;
@@ -72,6 +71,25 @@ impl Engine {
         match self.is_short_of_space() && !deletes(payload) {
             true => Err(Error::DiskFull { path: self.directory.wal_path() }),
             false => Ok(()),
+        }
+    }
+
+    /// The same for a part of a transaction, which may also write nothing. `None` deletes a key.
+    ///
+    /// # Errors
+    /// `DiskFull`.
+    pub fn check_space_for_writes<'w>(
+        &self,
+        writes: impl Iterator<Item = (&'w [u8], Option<&'w [u8]>)>,
+    ) -> Result<()> {
+        if !self.is_short_of_space() {
+            return Ok(());
+        }
+        let mut balance = Balance::default();
+        writes.for_each(|(key, value)| balance.count(key, value));
+        match balance.added_bytes == 0 || balance.shrinks() {
+            true => Ok(()),
+            false => Err(Error::DiskFull { path: self.directory.wal_path() }),
         }
     }
 
@@ -139,12 +157,31 @@ impl Engine {
     }
 }
 
+/// What the writes of a transaction delete and add.
+#[derive(Default)]
+struct Balance {
+    deletes: usize,
+    added_bytes: usize,
+}
+
+impl Balance {
+    fn count(&mut self, key: &[u8], value: Option<&[u8]>) {
+        match value {
+            None => self.deletes += 1,
+            // Such a record repeats keys of the transaction, however long they are.
+            Some(_) if base::key::anchored_record_start(key).is_some() => {}
+            Some(value) => self.added_bytes += key.len() + value.len(),
+        }
+    }
+
+    fn shrinks(&self) -> bool {
+        self.deletes > 0 && self.added_bytes <= ADDED_BYTES_MAX
+    }
+}
+
 /// Returns true if a transaction deletes more than it adds.
 fn deletes(payload: &[u8]) -> bool {
-    let (mut deletes, mut added_bytes) = (0, 0);
-    let decoded = decode_batch(payload, |key, value| match value {
-        Value::Tombstone => deletes += 1,
-        Value::Put(value) => added_bytes += key.len() + value.len(),
-    });
-    decoded.is_ok() && deletes > 0 && added_bytes <= ADDED_BYTES_MAX
+    let mut balance = Balance::default();
+    let decoded = decode_batch(payload, |key, value| balance.count(key, value.as_put()));
+    decoded.is_ok() && balance.shrinks()
 }

@@ -65,9 +65,12 @@ impl Replica {
     }
 
     /// Returns true if the same promise waits already: nodes repeat what is not answered soon.
-    pub(super) fn is_blocked_already(&self, request: &Request) -> bool {
-        let mut blocked = self.leading.iter().flat_map(|leading| &leading.blocked.requests);
-        matches!(request, Request::Promise(_)) && blocked.any(|(.., waiting)| waiting == request)
+    pub(super) fn waits_already(&self, request: &Request) -> bool {
+        let blocked = self.leading.iter().flat_map(|leading| &leading.blocked.requests);
+        let queued = self.queue.iter().map(|(_, waiting)| waiting);
+        let mut all =
+            blocked.map(|(.., waiting)| waiting).chain(queued).chain(self.time.requests());
+        matches!(request, Request::Promise(_)) && all.any(|waiting| waiting == request)
     }
 
     /// Refuses the requests that wait for other transactions, because one of those does not end.

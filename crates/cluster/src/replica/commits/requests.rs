@@ -56,7 +56,9 @@ impl Replica {
                 | Request::HadPart { .. }
         );
         let is_full = self.waiting() >= self.options.requests_max && !is_end;
-        if is_full || self.is_blocked_already(&request) || self.engine.no_room().is_some() {
+        let writes = matches!(request, Request::Commit(_) | Request::Promise(_));
+        let lacks_memory = self.engine.no_room().is_some() || writes && self.engine.is_overfull();
+        if is_full || lacks_memory || self.waits_already(&request) {
             let response = self.busy();
             return out.push(Output::Reply { id, response });
         }
@@ -408,8 +410,13 @@ impl Replica {
             Error::Storage(storage) if matches!(**storage, storage::Error::DiskFull { .. }) => {
                 self.busy()
             }
-            // Only reads meet damage, and those come before anything is ordered.
-            Error::Storage(storage) if matches!(**storage, storage::Error::Damaged { .. }) => {
+            // Only reads use the disk here, and those come before anything is ordered.
+            Error::Storage(storage)
+                if matches!(
+                    **storage,
+                    storage::Error::Damaged { .. } | storage::Error::Io { .. }
+                ) =>
+            {
                 self.could_not_read(storage, out);
                 Response::Unknown { hint: None }
             }
