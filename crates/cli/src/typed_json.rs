@@ -1,9 +1,10 @@
 //! Typed keys and values as JSON, without knowing their types.
 
+use std::convert::identity;
 use std::fmt::Write;
 
 use base::text;
-use cbor4ii::core::Value;
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use typed::{Element, Reader, value};
 
 /// Returns a key as JSON: `[7,"tea"]`; `None` if it is not an encoded key. Bytes are text in
@@ -65,43 +66,73 @@ fn quoted(words: &str) -> String {
 
 /// Returns a value as JSON; `None` if it is not a typed value. Keys of maps become text.
 pub(crate) fn value_json(bytes: &[u8]) -> Option<String> {
-    let value: Value = value::decode(bytes).ok().filter(|_| bytes.starts_with(&value::TAG))?;
-    has_flat_keys(&value, false).then(|| json_of(&value))
+    let Json { text, .. } = bytes.starts_with(&value::TAG).then(|| value::decode(bytes))?.ok()?;
+    Some(text)
 }
 
-/// Returns false if a key of a map has a map with such a key in it. Each of these levels would
-/// double the length of the text.
-fn has_flat_keys(value: &Value, is_in_key: bool) -> bool {
-    match value {
-        Value::Array(items) => items.iter().all(|item| has_flat_keys(item, is_in_key)),
-        Value::Map(fields) => fields.iter().all(|(name, value)| {
-            let is_nested = is_in_key && matches!(name, Value::Array(_) | Value::Map(_));
-            !is_nested && has_flat_keys(name, true) && has_flat_keys(value, is_in_key)
-        }),
-        _ => true,
+/// Any value.
+#[derive(Default)]
+struct Json {
+    text: String,
+    /// A map in it has an array or a map as a key.
+    has_nested_key: bool,
+}
+
+impl<'de> Deserialize<'de> for Json {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Json, D::Error> {
+        from.deserialize_any(Json::default())
     }
 }
 
-fn json_of(value: &Value) -> String {
-    let list = |items: Vec<String>| items.join(",");
-    match value {
-        Value::Array(items) => format!("[{}]", list(items.iter().map(json_of).collect())),
-        Value::Map(fields) => {
-            let field = |(name, value): &(Value, Value)| {
-                let name = match name {
-                    Value::Text(name) => quoted(name),
-                    other => quoted(json_of(other).trim_matches('"')),
-                };
-                format!("{name}:{}", json_of(value))
-            };
-            format!("{{{}}}", list(fields.iter().map(field).collect()))
+macro_rules! plain {
+    ($($method:ident $type:ty => $show:expr),*) => {$(
+        fn $method<E>(self, value: $type) -> Result<Json, E> {
+            Ok(Json { text: $show(value).to_string(), ..self })
         }
-        Value::Text(words) => quoted(words),
-        Value::Integer(number) => number.to_string(),
-        Value::Float(float) => number(*float),
-        Value::Bool(is_true) => is_true.to_string(),
-        Value::Bytes(bytes) => hex(bytes),
-        _ => "null".into(),
+    )*};
+}
+
+impl<'de> Visitor<'de> for Json {
+    type Value = Json;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("any value")
+    }
+
+    plain!(visit_bool bool => identity, visit_f64 f64 => number);
+    plain!(visit_u64 u64 => identity, visit_u128 u128 => identity);
+    plain!(visit_i64 i64 => identity, visit_i128 i128 => identity);
+    plain!(visit_str &str => quoted, visit_bytes &[u8] => hex);
+
+    fn visit_unit<E>(self) -> Result<Json, E> {
+        Ok(Json { text: "null".into(), ..self })
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, inner: D) -> Result<Json, D::Error> {
+        Json::deserialize(inner)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Json, A::Error> {
+        let mut all = Vec::new();
+        while let Some(Json { text, has_nested_key }) = items.next_element()? {
+            self.has_nested_key |= has_nested_key;
+            all.push(text);
+        }
+        Ok(Json { text: format!("[{}]", all.join(",")), ..self })
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Json, A::Error> {
+        let mut all = Vec::new();
+        while let Some((name, value)) = fields.next_entry::<Json, Json>()? {
+            // Each such level would double the length of the text.
+            if name.has_nested_key {
+                return Err(de::Error::custom("keys in keys"));
+            }
+            self.has_nested_key |= value.has_nested_key || name.text.starts_with(['[', '{']);
+            let name = if name.text.starts_with('"') { name.text } else { quoted(&name.text) };
+            all.push(format!("{name}:{}", value.text));
+        }
+        Ok(Json { text: format!("{{{}}}", all.join(",")), ..self })
     }
 }
 
@@ -119,6 +150,8 @@ mod tests {
         assert_eq!(key_json(&key).unwrap(), r#"[7,"a \"b\"\u000a",-1,null,"0x01ff",true]"#);
         let value = value::encode(&(1u8, BTreeMap::from([(2, 2.5), (3, f64::NAN)]))).unwrap();
         assert_eq!(value_json(&value).unwrap(), r#"[1,{"2":2.5,"3":null}]"#);
+        let value = value::encode(&BTreeMap::from([((1, "a"), Some(()))])).unwrap();
+        assert_eq!(value_json(&value).unwrap(), r#"{"[1,\"a\"]":null}"#);
         assert_eq!((key_json(b"plain"), value_json(b"plain")), (None, None));
     }
 

@@ -2,8 +2,7 @@
 
 use std::borrow::Cow;
 
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{self, DeserializeSeed, IntoDeserializer, Visitor};
+use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 
 use super::{
     ARRAY, BREAK, BYTES, DEPTH_MAX, F16, F32, F64, FALSE, KIND, LARGE, LARGE_NEGATIVE, MAP,
@@ -200,6 +199,64 @@ impl<'b> de::MapAccess<'b> for Items<'_, 'b> {
     }
 }
 
+/// A variant with data is a map from its name to that.
+impl<'r, 'b> de::EnumAccess<'b> for &'r mut Items<'_, 'b> {
+    type Error = TypeError;
+    type Variant = &'r mut Reader<'b>;
+
+    fn variant_seed<S: DeserializeSeed<'b>>(self, seed: S) -> Result<(S::Value, Self::Variant)> {
+        let name = self.next(seed)?.ok_or_else(|| wrong("it names no variant"))?;
+        Ok((name, self.reader))
+    }
+}
+
+impl<'b> de::VariantAccess<'b> for &mut Reader<'b> {
+    type Error = TypeError;
+
+    /// It has data if it stands for unknown variants.
+    fn unit_variant(self) -> Result<()> {
+        de::IgnoredAny::deserialize(self).map(drop)
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'b>>(self, seed: S) -> Result<S::Value> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'b>>(self, _: usize, visitor: V) -> Result<V::Value> {
+        self.deserialize_any(visitor)
+    }
+
+    fn struct_variant<V: Visitor<'b>>(self, _: &[&str], visitor: V) -> Result<V::Value> {
+        self.deserialize_struct("", &[], visitor)
+    }
+}
+
+/// A visitor may take only the type that it has asked for.
+macro_rules! numbers {
+    ($($method:ident $type:ident $visit:ident),*) => {$(
+        fn $method<V: Visitor<'b>>(self, visitor: V) -> Result<V::Value> {
+            visitor.$visit($type::deserialize(Any(self))?)
+        }
+    )*};
+}
+
+/// Reads what is there, whatever is asked for.
+struct Any<'r, 'b>(&'r mut Reader<'b>);
+
+impl<'b> Deserializer<'b> for Any<'_, 'b> {
+    type Error = TypeError;
+
+    fn deserialize_any<V: Visitor<'b>>(self, visitor: V) -> Result<V::Value> {
+        self.0.deserialize_any(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        <V: Visitor<'b>>
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
+        unit unit_struct newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
+}
+
 fn visit_negative<'b, V: Visitor<'b>>(visitor: V, size: u128) -> Result<V::Value> {
     let number = !i128::try_from(size).map_err(|_| wrong("it has a number below -2^127"))?;
     match i64::try_from(number) {
@@ -208,10 +265,15 @@ fn visit_negative<'b, V: Visitor<'b>>(visitor: V, size: u128) -> Result<V::Value
     }
 }
 
-impl<'b> de::Deserializer<'b> for &mut Reader<'b> {
+impl<'b> Deserializer<'b> for &mut Reader<'b> {
     type Error = TypeError;
 
     fn deserialize_any<V: Visitor<'b>>(self, visitor: V) -> Result<V::Value> {
+        if let Some(rest) = self.rest.strip_prefix(&TAG)
+            && (rest.starts_with(&[NULL]) || rest.starts_with(&TAG))
+        {
+            return self.deserialize_option(visitor);
+        }
         let first = self.peek()?;
         self.rest = &self.rest[1..];
         match (first & KIND, first) {
@@ -281,14 +343,20 @@ impl<'b> de::Deserializer<'b> for &mut Reader<'b> {
         self.rest = &self.rest[1..];
         match first & KIND {
             TEXT => visitor.visit_enum(text(&self.string(first)?)?.into_deserializer()),
-            _ => self.items(first, |items| visitor.visit_enum(MapAccessDeserializer::new(items))),
+            _ => self.items(first, |items| visitor.visit_enum(items)),
         }
     }
 
+    numbers!(deserialize_i8 i8 visit_i8, deserialize_u8 u8 visit_u8);
+    numbers!(deserialize_i16 i16 visit_i16, deserialize_u16 u16 visit_u16);
+    numbers!(deserialize_i32 i32 visit_i32, deserialize_u32 u32 visit_u32);
+    numbers!(deserialize_i64 i64 visit_i64, deserialize_u64 u64 visit_u64);
+    numbers!(deserialize_i128 i128 visit_i128, deserialize_u128 u128 visit_u128);
+    numbers!(deserialize_f32 f32 visit_f32, deserialize_f64 f64 visit_f64);
+
     serde::forward_to_deserialize_any! {
         <V: Visitor<'b>>
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf seq
-        tuple tuple_struct map identifier ignored_any
+        bool char str string bytes byte_buf seq tuple tuple_struct map identifier ignored_any
     }
 
     fn is_human_readable(&self) -> bool {

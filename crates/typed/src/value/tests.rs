@@ -1,3 +1,5 @@
+//! Values come back as they were, and are the CBOR that others read and write.
+
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
@@ -84,13 +86,47 @@ fn fields_that_serde_reads_ahead_come_back() {
     #[serde(tag = "kind")]
     enum Event {
         Paid {
-            note: Option<u8>,
+            note: Option<Option<u8>>,
             unit: (),
             #[serde(flatten)]
             order: Order,
         },
     }
-    comes_back(&Event::Paid { note: None, unit: (), order: Order { item: "tea".into(), cups: 3 } });
+    comes_back(&Event::Paid {
+        note: Some(None),
+        unit: (),
+        order: Order { item: "tea".into(), cups: 3 },
+    });
+}
+
+#[test]
+fn an_unknown_variant_is_read_as_the_other_one() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    enum Old {
+        Nothing,
+        #[serde(other)]
+        Unknown,
+    }
+    let bytes = encode(&[Shape::Two(1, 'a'), Shape::Nothing]).unwrap();
+    assert_eq!(decode(&bytes), Ok([Old::Unknown, Old::Nothing]));
+}
+
+#[test]
+fn a_number_comes_in_the_type_that_is_asked_for() {
+    struct Nanoseconds;
+    impl serde::de::Visitor<'_> for Nanoseconds {
+        type Value = i128;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("nanoseconds")
+        }
+
+        fn visit_i128<E>(self, number: i128) -> Result<i128, E> {
+            Ok(number)
+        }
+    }
+    let read = serde::Deserializer::deserialize_i128(&mut read::Reader::new(&[7]), Nanoseconds);
+    assert_eq!(read, Ok(7));
 }
 
 #[test]
