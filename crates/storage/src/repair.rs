@@ -172,6 +172,7 @@ struct Salvage {
     plan: RepairPlan,
     id: DatabaseId,
     format_is_damaged: bool,
+    loses_past: bool,
     tables: Tables,
     values: Values,
     log: Log,
@@ -194,6 +195,7 @@ impl Salvage {
         };
         let folder = path.join(TABLES_FOLDER);
         let wal_folder = path.join(WAL_FOLDER);
+        let mut loses_past = true;
         let (tables, values, log) = match manifest {
             Some((state, _)) => {
                 plan.last_ts = state.last_ts;
@@ -201,7 +203,15 @@ impl Salvage {
                 let named = state.values.iter().map(|(&number, &meta)| (number, Some(meta)));
                 let values = Values::read(disk, &folder, named, &mut plan)?;
                 let tables = Tables::named(&**disk, &folder, state, &values, &mut plan)?;
-                (tables, values, Log::read(&**disk, wal_folder, id, start, index, &mut plan)?)
+                loses_past = !plan.losses.is_empty();
+                let log = Log::read(&**disk, wal_folder, id, start, index, &mut plan)?;
+                // The lost parts may have contained older versions.
+                if loses_past {
+                    let last_ts = plan.last_ts;
+                    plan.losses
+                        .push(format!("the past before timestamp {last_ts}, also for holds"));
+                }
+                (tables, values, log)
             }
             None => {
                 let start = wal::oldest_position(&**disk, &wal_folder)?;
@@ -218,7 +228,7 @@ impl Salvage {
                 (tables, values, log)
             }
         };
-        Ok(Salvage { plan, id, format_is_damaged, tables, values, log })
+        Ok(Salvage { plan, id, format_is_damaged, loses_past, tables, values, log })
     }
 
     /// Steps 2 to 4 of the module's header.
@@ -229,10 +239,7 @@ impl Salvage {
             Tables::Named { state, broken, lost } => {
                 let mut edit = tables::rewrite(&mut new, broken, &self.values)?;
                 edit.removed.extend(lost);
-                // The lost parts may have contained older versions, so reads in the past are no
-                // longer possible.
-                let floor = last_ts.max(state.gc_watermark);
-                edit.gc_watermark = (!edit.removed.is_empty()).then_some(floor);
+                edit.gc_watermark = self.loses_past.then_some(last_ts.max(state.gc_watermark));
                 let shape = tables::shape_of(state);
                 let watermark = state.gc_watermark;
                 let of_log = self.log.write(&mut new, &shape, watermark, limits)?;

@@ -64,10 +64,9 @@ pub(super) fn into_one_run(
         }
         let Some(at) = first else { break };
         if let Some(entry) = open[at].entry() {
-            // Two tables may hold the same version; the copies are equal.
+            // Two tables may hold the same version, and one of them refer to a value that is lost.
             let is_new = last.as_ref().is_none_or(|(key, ts)| key != entry.key || *ts != entry.ts);
-            if is_new {
-                writer.add(new, entry)?;
+            if is_new && writer.add(new, entry)? {
                 last = Some((entry.key.to_vec(), entry.ts));
             }
         }
@@ -113,11 +112,12 @@ struct RunWriter<'v> {
 }
 
 impl RunWriter<'_> {
-    fn add(&mut self, new: &mut NewTables<'_>, entry: Entry<'_>) -> Result<()> {
-        let Some(value) = self.saver.save(new, entry.key, entry.value)? else { return Ok(()) };
+    /// Returns false if the value of the entry is lost.
+    fn add(&mut self, new: &mut NewTables<'_>, entry: Entry<'_>) -> Result<bool> {
+        let Some(value) = self.saver.save(new, entry.key, entry.value)? else { return Ok(false) };
         // All tables are merged, so no older version lies beneath.
         if self.rule.judge(entry.key, entry.ts, entry.value, |_| false) == Fate::Drop {
-            return Ok(());
+            return Ok(true);
         }
         // Only one version of each key is kept, so a table may end after any of them.
         if self.builder.as_ref().is_some_and(|(_, it)| it.bytes() >= self.table_bytes) {
@@ -128,7 +128,7 @@ impl RunWriter<'_> {
             self.builder = Some((number, TableBuilder::new(file, &path, TableOptions::default())));
         }
         let (_, builder) = self.builder.as_mut().expect("a table is open");
-        builder.add(entry.key, entry.ts, value)
+        builder.add(entry.key, entry.ts, value).map(|()| true)
     }
 
     fn finish_table(&mut self) -> Result<()> {

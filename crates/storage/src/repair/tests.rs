@@ -363,14 +363,15 @@ fn whatever_block_is_damaged_only_its_keys_are_touched() {
                         differ.iter().all(|key| **key >= first && **key <= last),
                         "{place}: {differ:?}"
                     );
-                    assert_eq!(plan.losses.len(), 1, "{place}");
+                    assert_eq!(plan.losses.len(), 2, "{place}");
+                    assert!(plan.losses[1].starts_with("the past before"), "{place}");
                     let lost = format!("{} of {} versions", block.entries, meta.entries);
                     assert!(plan.losses[0].contains(&lost), "{place}: {:?}", plan.losses);
                 }
                 BlockRole::Filter => {
                     assert_eq!((differ.len(), plan.losses.len()), (0, 0), "{place}: {plan:?}");
                 }
-                _ => assert_eq!(plan.losses.len(), 1, "{place}: {plan:?}"),
+                _ => assert_eq!(plan.losses.len(), 2, "{place}: {plan:?}"),
             }
             let after = damaged.state();
             for new in after.tables.values().filter(|new| new.number >= state.next_file_number) {
@@ -392,7 +393,7 @@ fn a_missing_table_is_all_that_is_lost() {
             Layered { disk: disk.crash(CrashMode::KeepUnsynced), rows: rows.clone(), ts: *ts };
         damaged.disk.remove(&path().join(TABLES_FOLDER).join(table_name(meta.number))).unwrap();
         let plan = damaged.repair();
-        assert!(plan.losses.len() == 1 && plan.losses[0].contains("all that it held"), "{plan:?}");
+        assert!(plan.losses.len() == 2 && plan.losses[0].contains("all that it held"), "{plan:?}");
         let found = damaged.found();
         for (key, value) in rows {
             if !meta.overlaps(key, key) {
@@ -515,7 +516,7 @@ fn a_damaged_value_is_lost_and_those_beside_it_are_not() {
     let disk = database_of_values();
     let file = file_of(&disk, ".values");
     let plan = repair(&disk, &file, 1000);
-    assert!(plan.losses.len() == 1 && plan.losses[0].contains(": 1 value that"), "{plan:?}");
+    assert!(plan.losses.len() == 2 && plan.losses[0].contains(": 1 value that"), "{plan:?}");
     assert_eq!(keys_in(&disk).len(), 599);
     check_values(&disk);
     let gone = open(&disk).unwrap();
@@ -532,6 +533,30 @@ fn a_value_file_without_its_footer_loses_nothing() {
     assert!(plan.losses.is_empty(), "{plan:?}");
     assert_eq!(keys_in(&disk).len(), 600);
     check_values(&disk);
+    assert!(open(&disk).unwrap().pin_at(Timestamp::from_raw(300)).is_ok(), "nor the past");
+}
+
+#[test]
+fn a_read_that_fails_once_in_a_repair_loses_nothing() {
+    let (mut repaired, mut of_values) = (0, 0);
+    for failing in (0..).step_by(7) {
+        let disk = database_of_values();
+        disk.flip_bit(file_of(&disk, ".values"), 1000, 1).unwrap();
+        disk.count_reads(true);
+        let failing = disk.operations() + failing;
+        disk.fail_at(failing, std::io::ErrorKind::Other);
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        let done = apply(&shared, &path(), "a test");
+        if disk.operations() <= failing {
+            break;
+        }
+        if let Ok(plan) = done {
+            assert_eq!(keys_in(&disk).len(), 599, "{failing}: {plan:?}");
+            repaired += 1;
+            of_values += u32::from(plan.damages.len() > 1);
+        }
+    }
+    assert!(repaired > 10 && of_values > 0, "{repaired}, {of_values}");
 }
 
 #[test]
@@ -543,7 +568,7 @@ fn a_value_file_that_is_missing_loses_what_it_held() {
     assert!(refused.contains("value file") && refused.contains("missing"), "{refused}");
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let plan = apply(&shared, &path(), "a test").unwrap();
-    assert!(plan.losses.len() == 1 && plan.losses[0].contains("value file"), "{plan:?}");
+    assert!(plan.losses.len() == 2 && plan.losses[0].contains("value file"), "{plan:?}");
     let kept = keys_in(&disk).len();
     assert!((500..560).contains(&kept), "{kept} keys");
     check_values(&disk);
@@ -566,8 +591,21 @@ fn a_damaged_manifest_loses_no_value() {
 
 #[test]
 fn a_repair_of_values_that_is_interrupted_anywhere_can_be_made_again() {
+    interrupt_repairs_of_values(false);
+}
+
+/// The table of the first attempt referred to values that were never written, and counted.
+#[test]
+fn a_repair_of_values_without_a_manifest_can_be_made_again() {
+    interrupt_repairs_of_values(true);
+}
+
+fn interrupt_repairs_of_values(lacks_manifest: bool) {
     for stop in 0.. {
         let disk = database_of_values();
+        if lacks_manifest {
+            disk.flip_bit(file_of(&disk, "MANIFEST"), 30, 1).unwrap();
+        }
         disk.flip_bit(file_of(&disk, ".values"), 1000, 1).unwrap();
         disk.stop_at(disk.operations() + stop);
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -16,7 +16,7 @@ use crate::Result;
 use crate::directory::{FileId, FileKind};
 use crate::manifest::TableMeta;
 use crate::open_files::DataFile;
-use crate::table::{Table, TableOptions, WholeEntries};
+use crate::table::{Table, TableOptions, WholeEntries, is_damage, try_hard};
 use crate::value::Stored;
 use crate::values::{ValueHandle, ValueWriter, ValuesFile, ValuesMeta};
 
@@ -42,12 +42,17 @@ impl Values {
         for (number, meta) in numbers {
             let path = folder.join(FileId::values(number).name());
             let open = || DataFile::open(disk, &path, OpenMode::Read);
-            let read =
-                open().and_then(|file| ValuesFile::read_from(file, number)).and_then(|file| {
-                    file.verify()?;
-                    Ok(file)
-                });
-            if let Some(file) = tolerate(plan, read)? {
+            let Some(file) = tolerate(plan, open())? else { continue };
+            let read = ValuesFile::read_from(file, number);
+            let read = match read.and_then(|file| file.verify().map(|_| file)) {
+                // A bad sector.
+                Err(error) if is_damage(&error) => {
+                    plan.damages.push(error.to_string());
+                    None
+                }
+                read => tolerate(plan, read)?,
+            };
+            if let Some(file) = read {
                 if meta.is_none_or(|meta| meta == file.meta()) {
                     values.whole.insert(number);
                 } else {
@@ -58,7 +63,7 @@ impl Values {
                     ));
                 }
                 values.files.insert(number, file);
-            } else if let Ok(file) = open().and_then(|it| ValuesFile::read_damaged(it, number)) {
+            } else if let Ok(file) = try_hard(|| ValuesFile::read_damaged(open()?, number)) {
                 values.files.insert(number, file);
             }
         }
@@ -115,7 +120,7 @@ impl Values {
         if self.is_whole(handle.file) {
             return Fate::Stays;
         }
-        let read = self.files.get(&handle.file).map(|file| file.read(key, handle));
+        let read = self.files.get(&handle.file).map(|file| try_hard(|| file.read(key, handle)));
         if matches!(read, Some(Ok(_))) { Fate::Moves } else { Fate::Lost }
     }
 }

@@ -108,7 +108,8 @@ impl WholeEntries {
         }
         while let Some(handle) = self.next_handle()? {
             let inner = &*self.table.inner;
-            let entered = inner.read_data_block(handle, Fill::No).and_then(|block: DataBlock| {
+            let entered = try_hard(|| inner.read_data_block(handle, Fill::No));
+            let entered = entered.and_then(|block: DataBlock| {
                 let mut cursor = DataCursor::new(block);
                 let moved = cursor.seek_first().map_err(at(inner.path(), handle.offset))?;
                 Ok(moved.then_some(cursor))
@@ -131,7 +132,7 @@ impl WholeEntries {
             self.partition += 1;
             let index = partition.handle.index;
             let mut handles = VecDeque::new();
-            let read = inner.index_block(index).and_then(|block| {
+            let read = try_hard(|| inner.index_block(index)).and_then(|block| {
                 let mut cursor = BlockCursor::new(block);
                 let flaw = at(inner.path(), index.offset);
                 let mut is_valid = cursor.seek_first().map_err(&flaw)?;
@@ -153,14 +154,6 @@ impl WholeEntries {
 
     /// Records damage, and I/O errors that come from the disk, instead of failing.
     fn tolerate<T>(&mut self, read: Result<T>) -> Result<Option<T>> {
-        let is_damage = |error: &Error| match error {
-            Error::Damaged { .. } => true,
-            Error::Io { source, .. } => !matches!(
-                source.kind(),
-                io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied
-            ),
-            _ => false,
-        };
         match read {
             Ok(value) => Ok(Some(value)),
             Err(error) if is_damage(&error) => {
@@ -175,5 +168,27 @@ impl WholeEntries {
         self.damages.push(what);
         let last = Position::decode(&self.last).map(|last| Bytes::copy_from_slice(last.key));
         self.open_gap.get_or_insert(last);
+    }
+}
+
+/// How often something is read before it counts as lost.
+const READS_MAX: u32 = 3;
+
+/// Repeats a read that the disk has failed: what cannot be read is given up for good.
+pub(crate) fn try_hard<T>(read: impl Fn() -> Result<T>) -> Result<T> {
+    (1..READS_MAX).fold(read(), |last, _| match last {
+        Err(Error::Io { .. }) => read(),
+        last => last,
+    })
+}
+
+/// Returns true for damage, and for I/O errors that come from the disk.
+pub(crate) fn is_damage(error: &Error) -> bool {
+    match error {
+        Error::Damaged { .. } => true,
+        Error::Io { source, .. } => {
+            !matches!(source.kind(), io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied)
+        }
+        _ => false,
     }
 }
