@@ -173,6 +173,7 @@ pub struct Replica {
     time: Time,
     known: promises::Known,
     outgoing: Vec<Outgoing>,
+    put_off: Option<Box<snapshots::PutOff>>,
     /// Number of snapshots that were begun.
     snapshots: u64,
     /// The rows, once another thread has read them.
@@ -284,6 +285,7 @@ impl Replica {
             time: Time::default(),
             known: promises::Known::default(),
             outgoing: Vec::new(),
+            put_off: None,
             snapshots: 0,
             copy: None,
             closed: (LogIndex(0), Timestamp::ZERO),

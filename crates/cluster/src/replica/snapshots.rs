@@ -30,7 +30,7 @@ use base::codec::{Reader, Truncated, put_bytes, put_u32, put_varint};
 use base::key::anchored_record_start;
 use base::{KeyRange, Timestamp, checksum};
 use bytes::Bytes;
-use raft::{Other, ReplicaId, SnapshotMeta, Ticks};
+use raft::{LogIndex, Other, ReplicaId, SnapshotMeta, Ticks};
 use storage::{Place, ReadPin, Visit};
 
 use super::Replica;
@@ -48,6 +48,16 @@ const SILENT_TIMEOUTS_MAX: u64 = 240;
 
 /// Size of the open promises, in chunks, above which a snapshot waits for their end if it can.
 const PROMISED_CHUNKS_MAX: usize = 16;
+
+/// Election timeouts without an applied entry after which it waits no longer.
+const STALLED_TIMEOUTS: u64 = 4;
+
+/// Since when a snapshot waits for a shorter state, and what was applied last.
+pub(super) struct PutOff {
+    since: Ticks,
+    applied: LogIndex,
+    applied_at: Ticks,
+}
 
 /// A snapshot that is being sent. A receiver that answers keeps the one that it began with, because
 /// a snapshot that was replaced before its end would never arrive.
@@ -123,7 +133,7 @@ impl Replica {
             None => outgoing.source.meta.position.index >= base,
         };
         if id.is_none() && !self.outgoing.iter().any(is_usable) {
-            if self.has_long_state() && self.commits_without(to) {
+            if self.puts_snapshot_off() {
                 // The first chunk would be as long. The protocol asks again soon.
                 return self.raft_step(raft::Input::SnapshotFailed(to));
             }
@@ -141,21 +151,23 @@ impl Replica {
         self.outgoing.retain(|outgoing| !outgoing.receivers.is_empty());
     }
 
-    /// Returns true if the state holds a large transaction, which leaves it with later entries.
-    fn has_long_state(&self) -> bool {
+    /// Returns true if a snapshot should wait for the end of a large transaction in the state. That
+    /// end may need the receiver, so it waits only while entries are applied, and not for ever.
+    fn puts_snapshot_off(&mut self) -> bool {
         let promised: usize = self.state.promises.values().map(|(_, part)| part.bytes()).sum();
-        !self.state.pieces.is_empty() || promised > PROMISED_CHUNKS_MAX * self.options.chunk_bytes
-    }
-
-    /// Returns true if enough voters take entries while one waits for a snapshot.
-    fn commits_without(&self, waiting: ReplicaId) -> bool {
-        let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
-        let takes_entries = |id| {
-            let is_in_step = self.raft.others().any(|other| other.id == id && !other.gets_snapshot);
-            id != waiting && is_in_step && self.raft.hears(id, silent_ticks, self.now)
-        };
-        let config = self.raft.current_config().1;
-        config.outcome(|id| Some(id == self.id || takes_entries(id))) == raft::Outcome::Won
+        let is_long = !self.state.pieces.is_empty()
+            || promised > PROMISED_CHUNKS_MAX * self.options.chunk_bytes;
+        let (now, applied) = (self.now, self.state.applied.index);
+        let new = || Box::new(PutOff { since: now, applied, applied_at: now });
+        let mut put_off = self.put_off.take().unwrap_or_else(new);
+        if put_off.applied != applied {
+            (put_off.applied, put_off.applied_at) = (applied, now);
+        }
+        let stalled_ticks = STALLED_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        let until = put_off.since.after(self.silence_max());
+        let waits = is_long && now < until.min(put_off.applied_at.after(stalled_ticks));
+        self.put_off = waits.then_some(put_off);
+        waits
     }
 
     /// Releases the snapshots that no other replica receives any more, because they hold back

@@ -148,6 +148,10 @@ fn a_full_disk_takes_deletes_of_long_keys_and_no_promises_of_rows() {
     assert!(matches!(nodes.call(FIRST_GROUP, adds), Some(Response::Busy { .. })));
     let deletes = promise(&mut nodes, "c", 5002, None);
     assert!(matches!(nodes.call(FIRST_GROUP, deletes), Some(Response::Promised { .. })));
+    // Parts in other groups wait for this record.
+    let (txn, anchor) = (TxnId { start: nodes.begin(), home: 7, nonce: 5001 }, Some(key("b")));
+    let aborted = nodes.call(FIRST_GROUP, Request::Status { txn, anchor, abort_if_absent: true });
+    assert_eq!(aborted, Some(Response::Ended(Some(cluster::Outcome::Aborted))));
     // The record of its outcome has the key once more.
     let Request::Promise(long) = promise(&mut nodes, &"z".repeat(300), 5003, None) else {
         unreachable!()

@@ -12,6 +12,7 @@
 //! called now and then, and before a commit while [`Engine::is_short_of_space`].
 
 use base::Timestamp;
+use base::key::{anchored_record_start, record_start};
 
 use super::Engine;
 use crate::batch::decode_batch;
@@ -20,7 +21,7 @@ use crate::wal::Lsn;
 use crate::{Error, Result};
 
 /// Maximum bytes that a transaction may add and still count as one that shrinks the database: room
-/// for the record of its outcome.
+/// for a counter or a note beside its deletes.
 const ADDED_BYTES_MAX: usize = 256;
 
 /// Bytes kept free in the log for the votes of groups while the disk is full, and for one vote of
@@ -50,7 +51,7 @@ impl Engine {
             appended => appended,
         };
         match appended {
-            Err(Error::DiskFull { .. }) if deletes(payload) => {
+            Err(Error::DiskFull { .. }) if Balance::of(payload).shrinks() => {
                 self.reserve.give_up();
                 self.wal.append_from_reserve(ts, payload, payload_crc)
             }
@@ -63,12 +64,13 @@ impl Engine {
         self.reserve.is_given_up() && !self.is_read_only
     }
 
-    /// Fails if the disk is full and the transaction does not shrink the database.
+    /// Fails if the disk is full and the transaction makes the database grow by more than the
+    /// record of its outcome.
     ///
     /// # Errors
     /// `DiskFull`.
     pub fn check_space_for(&self, payload: &[u8]) -> Result<()> {
-        match self.is_short_of_space() && !deletes(payload) {
+        match self.is_short_of_space() && Balance::of(payload).grows() {
             true => Err(Error::DiskFull { path: self.directory.wal_path() }),
             false => Ok(()),
         }
@@ -87,9 +89,9 @@ impl Engine {
         }
         let mut balance = Balance::default();
         writes.for_each(|(key, value)| balance.count(key, value));
-        match balance.added_bytes == 0 || balance.shrinks() {
-            true => Ok(()),
-            false => Err(Error::DiskFull { path: self.directory.wal_path() }),
+        match balance.grows() {
+            true => Err(Error::DiskFull { path: self.directory.wal_path() }),
+            false => Ok(()),
         }
     }
 
@@ -165,11 +167,19 @@ struct Balance {
 }
 
 impl Balance {
+    fn of(payload: &[u8]) -> Balance {
+        let mut balance = Balance::default();
+        match decode_batch(payload, |key, value| balance.count(key, value.as_put())) {
+            Ok(_) => balance,
+            Err(_) => Balance { deletes: 0, added_bytes: payload.len() },
+        }
+    }
+
     fn count(&mut self, key: &[u8], value: Option<&[u8]>) {
         match value {
             None => self.deletes += 1,
-            // Such a record repeats keys of the transaction, however long they are.
-            Some(_) if base::key::anchored_record_start(key).is_some() => {}
+            // The record of the outcome repeats keys of the transaction, however long they are.
+            Some(_) if anchored_record_start(key).or(record_start(key)).is_some() => {}
             Some(value) => self.added_bytes += key.len() + value.len(),
         }
     }
@@ -177,11 +187,8 @@ impl Balance {
     fn shrinks(&self) -> bool {
         self.deletes > 0 && self.added_bytes <= ADDED_BYTES_MAX
     }
-}
 
-/// Returns true if a transaction deletes more than it adds.
-fn deletes(payload: &[u8]) -> bool {
-    let mut balance = Balance::default();
-    let decoded = decode_batch(payload, |key, value| balance.count(key, value.as_put()));
-    decoded.is_ok() && balance.shrinks()
+    fn grows(&self) -> bool {
+        self.added_bytes > 0 && !self.shrinks()
+    }
 }

@@ -418,6 +418,7 @@ impl Replica {
                 ) =>
             {
                 self.could_not_read(storage, out);
+                out.push(Output::Trouble(format!("shard {}: {storage}", self.group)));
                 Response::Unknown { hint: None }
             }
             Error::Storage(storage) => {
