@@ -255,7 +255,7 @@ impl Options {
         let (first, longest) = self.segment_bytes.unwrap_or((wal.segment_bytes_min, longest));
         // What the log has needed once, it keeps until the database is idle.
         let spares_max = (self.log_bytes / longest.max(1)).clamp(3, 64) as usize;
-        WalOptions { segment_bytes_min: first, segment_bytes_max: longest, spares_max }
+        WalOptions { segment_bytes_min: first, segment_bytes_max: longest.max(first), spares_max }
     }
 
     pub(crate) fn engine(&self, environment: &Environment) -> EngineOptions {

@@ -128,6 +128,68 @@ fn what_is_live_in_a_worn_file_is_taken_along() {
     db.verify().unwrap();
 }
 
+/// All worn files were emptied at once, which took more space than there was.
+#[test]
+fn deletes_all_over_give_space_back_on_a_full_disk() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+    let db = open(&disk, &clock, &options()).unwrap();
+    let keyspace = db.keyspace("large").unwrap();
+    let put = |n: u64| db.put(&keyspace, format!("{:04}", n * 77 % 4001), value(n / KEYS, n));
+    for n in 0..3000 {
+        put(n).unwrap();
+        if n % 10 == 0 {
+            clock.advance(10);
+            db.maintain();
+        }
+    }
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    assert!((3000..4000).any(|n| put(n).is_err()));
+    let before = db.stats().engine.values.bytes;
+    for from in (0..4000).step_by(500) {
+        let mut keys = (from..from + 500).filter(|n| n % 5 < 2).map(|n| format!("{n:04}"));
+        let mut txn = db.begin();
+        keys.try_for_each(|key| txn.delete(&keyspace, key)).unwrap();
+        txn.commit().unwrap();
+    }
+    db.flush().unwrap();
+    for _ in 0..10 {
+        clock.advance(1_000);
+        db.maintain();
+    }
+    assert!(db.stats().engine.values.bytes < before);
+    put(0).unwrap();
+    db.verify().unwrap();
+}
+
+/// Garbage was judged by its share of the entries only.
+#[test]
+fn deleted_values_among_small_rows_give_their_space_back() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+    let db = open(&disk, &clock, &options().memtable_bytes(1 << 20).log_bytes(8 << 20)).unwrap();
+    let keyspace = db.keyspace("mixed").unwrap();
+    let large: Vec<u8> = (0..40).flat_map(|n| value(0, n)).collect();
+    for n in 0..300 {
+        db.put(&keyspace, format!("{n:03}"), if n % 100 == 50 { &large[..] } else { b"" }).unwrap();
+    }
+    for key in ["050", "150", "250"] {
+        db.delete(&keyspace, key).unwrap();
+    }
+    db.flush().unwrap();
+    assert!(db.stats().engine.values.files > 0);
+    clock.advance(1_000);
+    db.compact().unwrap();
+    assert_eq!(db.stats().engine.values.files, 0);
+}
+
+#[test]
+fn the_first_segment_may_be_set_longer_than_the_longest() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+    let db = open(&disk, &clock, &options().segment_bytes(16 << 10, 8 << 10)).unwrap();
+    let keyspace = db.keyspace("large").unwrap();
+    fill(&db, &clock, &keyspace, 0);
+    check(&db, &keyspace, 0);
+}
+
 #[test]
 fn a_snapshot_and_a_copy_keep_the_values_they_have() {
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));

@@ -16,7 +16,7 @@ const MULTIPLIER_MIN: f64 = 4.0;
 /// A column is compacted, whatever its share, once it refers to this many times as many bytes in
 /// value files as the compaction writes. That adds a sixteenth to the cost of its values, and finds
 /// the values that they replace.
-const APART_SHARE: u64 = 16;
+pub(super) const APART_SHARE: u64 = 16;
 
 /// The size limits of the levels.
 #[derive(Debug, Clone, PartialEq, Eq)]

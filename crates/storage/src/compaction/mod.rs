@@ -84,7 +84,7 @@ use base::KeyRange;
 use bytes::Bytes;
 
 pub(crate) use picker::is_share;
-pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick};
+pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick, pick_on_full_disk};
 pub(crate) use run::write_keys;
 pub use run::{Done, Failed, PROGRESS_BYTES, Progress, RunOptions, run, write};
 pub use shape::{InProgress, Shape, TreeShape, ValuesShape};

@@ -38,7 +38,34 @@ pub fn pick(
     now_ms: u64,
 ) -> Choice {
     let worn = values::worn(&shape.values, options, now_ms);
-    let worn = &worn[..];
+    pick_with(shape, options, busy, watermark, now_ms, &worn)
+}
+
+/// As [`pick`], for a full disk. Values are copied last, and those of one file at a time: there may
+/// be no space for more until that file is deleted.
+pub fn pick_on_full_disk(
+    shape: &Shape,
+    options: &CompactionOptions,
+    busy: &InProgress,
+    watermark: Timestamp,
+    now_ms: u64,
+) -> Choice {
+    let options = CompactionOptions { small_values_bytes: 0, ..options.clone() };
+    let with = |worn: &[u64]| pick_with(shape, &options, busy, watermark, now_ms, worn);
+    match with(&[]) {
+        Choice::Nothing => with(values::worst(&shape.values).as_slice()),
+        choice => choice,
+    }
+}
+
+fn pick_with(
+    shape: &Shape,
+    options: &CompactionOptions,
+    busy: &InProgress,
+    watermark: Timestamp,
+    now_ms: u64,
+    worn: &[u64],
+) -> Choice {
     let values = &shape.values[..];
     let view = |tree| View { tree, options, busy, watermark, now_ms, values, worn };
     let views = || shape.trees.iter().map(view);
@@ -283,6 +310,9 @@ impl View<'_> {
         if is_expired {
             return self.plan(vec![Arc::clone(table)], target, reason).map(Choice::Drop);
         }
+        // Any entry may keep a large value, and rewriting the table costs little beside those.
+        let is_cheap = table.apart_bytes() >= leveled::APART_SHARE.saturating_mul(table.bytes);
+        let percent = if is_cheap { 0 } else { percent };
         // This is asked of each table, and a plan looks at all of them.
         if !is_share(table.garbage_entries(), table.entries, percent.min(100)) {
             return None;

@@ -16,6 +16,7 @@
 //! Garbage is counted only once a merge has dropped the entry that referred to it. Tables of
 //! references are small beside their values, so they are merged early (see `leveled`).
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::picker::{END_OF_TIME_MS, Target, View};
@@ -40,15 +41,12 @@ pub(super) fn worn(values: &[ValuesShape], options: &CompactionOptions, now_ms: 
     };
     let mut bytes: u64 = values.iter().map(|file| file.bytes).sum();
     let mut garbage: u64 = values.iter().map(ValuesShape::garbage_bytes).sum();
-    let share = |file: &ValuesShape| file.garbage_bytes() as f64 / file.bytes.max(1) as f64;
     let mut worst: Vec<&ValuesShape> = values.iter().collect();
-    worst.sort_by(|a, b| share(b).total_cmp(&share(a)).then(a.number.cmp(&b.number)));
+    worst.sort_by(worst_first);
     let mut worn = Vec::new();
     for file in worst {
         let is_too_much = u128::from(garbage) * 100 > u128::from(bytes) * u128::from(percent);
-        let is_worth_it =
-            u128::from(file.garbage_bytes()) * 100 >= u128::from(file.bytes * WORN_PERCENT_MIN);
-        if !is_too_much || !is_worth_it {
+        if !is_too_much || !is_worth_copying(file) {
             break;
         }
         worn.push(file.number);
@@ -59,6 +57,21 @@ pub(super) fn worn(values: &[ValuesShape], options: &CompactionOptions, now_ms: 
     }
     worn.sort_unstable();
     worn
+}
+
+/// Returns the number of the file with the largest share of garbage, if that is worth copying.
+pub(super) fn worst(values: &[ValuesShape]) -> Option<u64> {
+    let worst = values.iter().min_by(worst_first);
+    worst.filter(|file| is_worth_copying(file)).map(|file| file.number)
+}
+
+fn worst_first(a: &&ValuesShape, b: &&ValuesShape) -> Ordering {
+    let share = |file: &ValuesShape| file.garbage_bytes() as f64 / file.bytes.max(1) as f64;
+    share(b).total_cmp(&share(a)).then(a.number.cmp(&b.number))
+}
+
+fn is_worth_copying(file: &ValuesShape) -> bool {
+    u128::from(file.garbage_bytes()) * 100 >= u128::from(file.bytes * WORN_PERCENT_MIN)
 }
 
 /// Returns the choice to rewrite the table that refers to most bytes in worn files.

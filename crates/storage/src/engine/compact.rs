@@ -107,7 +107,11 @@ impl Engine {
                 compactions.in_progress.forget_damage();
             }
             let in_progress = &compactions.in_progress;
-            let choice = compaction::pick(&shape, options, in_progress, watermark, now_ms);
+            let pick = match self.is_short_of_space() {
+                true => compaction::pick_on_full_disk,
+                false => compaction::pick,
+            };
+            let choice = pick(&shape, options, in_progress, watermark, now_ms);
             if let Some(plan) = choice.plan() {
                 compactions.in_progress.begin(plan);
             }

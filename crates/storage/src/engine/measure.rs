@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use base::{KeyRange, Timestamp};
+use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 
 use super::Engine;
 use crate::Result;
 use crate::iterator::{Cursor, LiveCursor};
 use crate::table::Parts;
+use crate::value::Stored;
 use crate::version::LiveTable;
 
 /// With fewer partitions than this a range is divided by blocks.
@@ -85,6 +86,33 @@ fn overlaps(table: &LiveTable, range: &KeyRange) -> bool {
 }
 
 fn bytes_of(table: &LiveTable, range: &KeyRange) -> Result<u64> {
+    let bytes = own_bytes(table, range)?;
+    let meta = &table.meta;
+    let keyspace = |key| key::decode(key).map(|(id, _)| id);
+    let is_mixed = keyspace(meta.first_key()) != keyspace(meta.last_key());
+    if is_mixed && bytes < meta.bytes && meta.apart_bytes() > meta.bytes {
+        return Ok(bytes + value_bytes(table, range)?);
+    }
+    // Within a keyspace, values are taken to be spread as the rows are.
+    let values = u128::from(meta.apart_bytes()) * u128::from(bytes) / u128::from(meta.bytes.max(1));
+    Ok(bytes + values as u64)
+}
+
+/// Returns the bytes in value files that a table refers to in a range. Reads all of that.
+fn value_bytes(table: &LiveTable, range: &KeyRange) -> Result<u64> {
+    let (mut cursor, mut bytes) = (table.cursor(), 0);
+    cursor.seek(&range.start, Timestamp::MAX)?;
+    while let Some(entry) = cursor.entry().filter(|entry| range.contains(entry.key)) {
+        if let Stored::Apart(handle) = entry.value {
+            bytes += u64::from(handle.record_bytes);
+        }
+        cursor.next()?;
+    }
+    Ok(bytes)
+}
+
+/// Returns the bytes of a range in the file of a table.
+fn own_bytes(table: &LiveTable, range: &KeyRange) -> Result<u64> {
     let (meta, table) = (&table.meta, table.table());
     let Some(bounds) = &meta.bounds else { return Ok(0) };
     let start = if bounds.first_key < range.start { table.bytes_before(&range.start)? } else { 0 };
@@ -92,17 +120,15 @@ fn bytes_of(table: &LiveTable, range: &KeyRange) -> Result<u64> {
         Some(end) if bounds.last_key >= *end => table.bytes_before(end)?,
         _ => meta.bytes,
     };
-    let bytes = end.saturating_sub(start);
-    // Those of the values are spread alike.
-    let value_bytes = meta.values.iter().map(|values| values.bytes).sum::<u64>();
-    let values = u128::from(value_bytes) * u128::from(bytes) / u128::from(meta.bytes.max(1));
-    Ok(bytes + values as u64)
+    Ok(end.saturating_sub(start))
 }
 
 fn parts(tables: &[&Arc<LiveTable>], range: &KeyRange, parts: Parts) -> Result<Vec<Part>> {
     let mut all = Vec::new();
     for (number, table) in tables.iter().enumerate() {
+        let with_values = bytes_of(table, range)? as f64 / own_bytes(table, range)?.max(1) as f64;
         table.table().visit_parts(range, parts, |end, bytes| {
+            let bytes = (bytes as f64 * with_values.max(1.0)) as u64;
             all.push(Part { end: Bytes::copy_from_slice(end), bytes, table: number });
         })?;
     }

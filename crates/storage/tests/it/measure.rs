@@ -1,6 +1,6 @@
 //! Sizes and middles of ranges of keys.
 
-use base::KeyRange;
+use base::{KeyRange, KeyspaceId};
 use env::{SeededRandom, SimDisk};
 use storage::Value;
 
@@ -40,4 +40,21 @@ fn small_ranges_are_measured_in_tables_with_all_keys() {
     // Less than a part.
     let middle = number(engine.middle(&KeyRange::from("key 0100".."key 0110")).unwrap());
     assert!((104..=106).contains(&middle), "{middle}");
+}
+
+/// Their bytes were counted for the small rows, whose shard was split instead of theirs.
+#[test]
+fn large_values_count_for_their_own_keyspace() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    let (mut random, mut value) = (SeededRandom::new(7), vec![0; 100_000]);
+    for raw in 2..3022 {
+        let (keyspace, len) = if raw < 3002 { (1, 20) } else { (2, value.len()) };
+        value[..len].fill_with(|| random.next_u64() as u8);
+        let key = format!("\x03\0\0\0{}{raw:04}", char::from(keyspace));
+        write(&engine, raw, &key, Value::Put(&value[..len]));
+    }
+    flush(&engine, 3021).unwrap();
+    let bytes = |id| engine.bytes_in(&KeyspaceId(id).range(&KeyRange::all())).unwrap();
+    assert!(bytes(1) < 200_000 && bytes(2) > 1_900_000, "{} and {}", bytes(1), bytes(2));
 }
