@@ -40,14 +40,14 @@ pub(crate) struct Found {
 impl Place {
     /// Opens a place. Creates a directory that is missing, if it may.
     pub(crate) fn open(target: &str, may_create: bool) -> Result<Place> {
-        match target.split_once("://") {
-            None => Place::directory(target, target, may_create),
-            Some(("file", path)) => Place::directory(target, path, may_create),
-            Some(_) => Place::remote(target),
+        match types::file_url::path_of(target).map_err(Error::Invalid)? {
+            Some(path) => Place::directory(target, &path, may_create),
+            None if target.contains("://") => Place::remote(target),
+            None => Place::directory(target, target.as_ref(), may_create),
         }
     }
 
-    fn directory(target: &str, path: &str, may_create: bool) -> Result<Place> {
+    fn directory(target: &str, path: &std::path::Path, may_create: bool) -> Result<Place> {
         let name = target.trim_end_matches('/').to_string();
         let failed = |error: std::io::Error| {
             let what = match error.kind() {
@@ -56,7 +56,7 @@ impl Place {
             };
             Error::Place { place: name.clone(), what }
         };
-        if path.is_empty() {
+        if path.as_os_str().is_empty() {
             return invalid("name a directory, or an object store as in s3://BUCKET/FOLDER");
         }
         if may_create {
@@ -203,10 +203,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_directory_may_be_named_by_any_form_of_a_file_url() {
+        let temporary = std::env::temp_dir().canonicalize().unwrap();
+        for scheme in ["file:", "file://", "FILE://localhost"] {
+            let url = format!("{scheme}{}/%2e", temporary.display());
+            assert_eq!(Place::open(&url, false).unwrap().directory.as_ref(), Some(&temporary));
+        }
+    }
+
+    #[test]
     fn a_wrong_target_is_told_with_what_to_write() {
         for (target, advice) in [
             ("", "name a directory"),
-            ("file://", "name a directory"),
+            ("file://", "names no directory"),
+            ("file://host/folder", "file:///PATH"),
             ("ftp://host/folder", "s3://BUCKET/FOLDER"),
             ("s3://key:secret@bucket/folder", "AWS_ACCESS_KEY_ID"),
             ("https://a.blob.core.windows.net/c?sig=secret", "in the environment"),

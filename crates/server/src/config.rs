@@ -129,18 +129,18 @@ pub static SETTINGS: [Setting; 25] = [
     },
     Setting {
         name: "shard-size",
-        form: "auto|SIZE",
+        form: "auto|off|SIZE",
         default: "auto",
         what: "The size above which a shard of a cluster is split in the middle. auto: 256MiB, or \
-               4GiB as long as each node has all data. Empty: you split by hand",
+               4GiB as long as each node has all data. off: you split by hand",
         set: Set::Text(|config, text, _| shard_size(text).map(|it| config.shard_size = it)),
     },
     Setting {
         name: "shard-calls",
-        form: "NUMBER",
+        form: "off|NUMBER",
         default: SHARD_CALLS_TEXT,
         what: "The number of calls a second above which a shard of a cluster is split where half \
-               of them are; empty: you split by hand",
+               of them are; off: you split by hand",
         set: Set::Text(|config, text, _| shard_calls(text).map(|it| config.shard_calls = it)),
     },
     Setting {
@@ -216,10 +216,7 @@ pub static SETTINGS: [Setting; 25] = [
         default: "",
         what: "Where backups go by themselves: a directory, or an object store such as \
                s3://BUCKET/FOLDER. The leader of a cluster makes them",
-        set: Set::Text(|config, text, _| {
-            config.backup = text.to_string();
-            Ok(())
-        }),
+        set: Set::Text(|config, text, _| paths::target(text).map(|it| config.backup = it)),
     },
     Setting {
         name: "backup-every",
@@ -434,14 +431,14 @@ impl Config {
         let size = match self.shard_size {
             ShardSize::Auto => "auto".into(),
             ShardSize::Above(bytes) => format!("{bytes} bytes"),
-            ShardSize::ByHand => "empty".into(),
+            ShardSize::ByHand => "off".into(),
         };
         // Its place may have a password in it.
         let backup = if self.backup.is_empty() { "not set" } else { "set" };
         [
             ("retention", base::quantity::show(self.retention)),
             ("shard-size", size),
-            ("shard-calls", self.shard_calls.map_or("empty".into(), |calls| calls.to_string())),
+            ("shard-calls", self.shard_calls.map_or("off".into(), |calls| calls.to_string())),
             ("backup", backup.into()),
         ]
     }

@@ -25,6 +25,15 @@ pub fn given(path: &OsStr) -> Result<PathBuf, String> {
     Ok(meant)
 }
 
+/// The same for the place of backups, which may also be an address.
+///
+/// # Errors
+/// As [`given`].
+pub fn target(text: &str) -> Result<String, String> {
+    let meant = given(text.as_ref())?.into_os_string().into_string();
+    meant.map_err(|_| "the name of the home directory is not UTF-8".to_string())
+}
+
 fn with_home(path: &Path, home: Option<&Path>) -> Result<PathBuf, String> {
     let Some(first) = path.iter().next().filter(|first| first.as_encoded_bytes()[0] == b'~') else {
         return Ok(path.to_path_buf());

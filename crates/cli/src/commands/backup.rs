@@ -37,7 +37,7 @@ pub(crate) struct Args {
     task: Option<Task>,
 
     /// Where the backups are.
-    #[arg(required = true)]
+    #[arg(required = true, value_parser = server::paths::target)]
     target: Option<String>,
 
     /// Reads all rows, even if the changes would do.
@@ -92,6 +92,7 @@ enum Task {
 #[derive(Debug, clap::Args)]
 struct Place {
     /// Where the backups are.
+    #[arg(value_parser = server::paths::target)]
     target: String,
 
     #[command(flatten)]

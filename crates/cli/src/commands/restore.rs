@@ -25,6 +25,7 @@ use crate::when::When;
 #[command(args = super::unused(&["keyspace"]))]
 pub(crate) struct Args {
     /// Where the backups are, as for `holm backup`.
+    #[arg(value_parser = server::paths::target)]
     target: String,
 
     /// The moment: a date such as 2026-12-18T09:30:00Z, an age such as -5m, or a commit timestamp;

@@ -18,7 +18,7 @@ const ATTEMPTS: u32 = 3;
 /// Ends an attempt in which a commit took too long.
 struct GivenUp;
 
-/// Commits a transaction that has locks or a name, which the client does not send again if it is given up.
+/// Commits a transaction with locks or a name. The client does not repeat those if given up.
 pub(crate) async fn commit(txn: Transaction) -> Result<Timestamp, Error> {
     match txn.commit().await {
         Err(Error::Conflict(it)) if it.winner_ts == it.read_ts => again(&it.to_string()),

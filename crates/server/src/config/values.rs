@@ -99,7 +99,7 @@ pub(super) fn zone(text: &str) -> Result<String, String> {
 
 pub(super) fn shard_size(text: &str) -> Result<ShardSize, String> {
     match text {
-        "" => return Ok(ShardSize::ByHand),
+        "" | "off" => return Ok(ShardSize::ByHand),
         "auto" => return Ok(ShardSize::Auto),
         _ => {}
     }
@@ -112,7 +112,7 @@ pub(super) fn shard_size(text: &str) -> Result<ShardSize, String> {
 
 pub(super) fn shard_calls(text: &str) -> Result<Option<u64>, String> {
     match text.parse() {
-        _ if text.is_empty() => Ok(None),
+        _ if matches!(text, "" | "off") => Ok(None),
         Ok(calls @ 1..) => Ok(Some(calls)),
         _ => Err("a number of calls a second is wanted, such as 50000".to_string()),
     }

@@ -109,7 +109,7 @@ impl Gateway {
 mod tests {
     use super::*;
 
-    /// A name that the first shard had lost led to its old number, which another keyspace could get.
+    /// A name that the first shard had lost kept its number, which another keyspace could get.
     #[test]
     fn names_are_asked_for_again_after_a_recovery() {
         let names = Names::default();

@@ -120,7 +120,7 @@ impl Service {
             value_bytes_max: holm::limits::VALUE_BYTES_MAX as u64,
             transaction_bytes_max: holm::limits::TRANSACTION_BYTES_MAX as u64,
             lock_lease_ms: millis(self.host.limits.lease),
-            retention_ms: u64::from(millis(self.db.retention())),
+            retention_ms: self.db.retention().as_millis().try_into().unwrap_or(u64::MAX),
         }
     }
 
