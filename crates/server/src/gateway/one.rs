@@ -7,18 +7,30 @@ use protocol::v1::operation::Action;
 use protocol::v1::transaction_status_response::State;
 use protocol::v1::{
     Anchor, CommitRequest, CommitResponse, ExecuteRequest, ExecuteResponse,
-    TransactionStatusRequest,
+    TransactionStatusRequest, Write, WriteSet,
 };
 use tonic::{Response, Status};
 
 use super::asked::Asked;
 use super::several::txn_id;
 use super::{Gateway, Head, Shard};
+use crate::connection::stay;
 use crate::service::{Answered, moved};
 
 /// Returns the key beside which the outcome of a commit is asked for.
 pub(super) fn anchor_of(asked: &CommitRequest) -> Option<Anchor> {
     of_writes(&asked.writes).filter(|_| asked.anchored).map(to_wire)
+}
+
+/// Maximum length of a value whose commit stays on the task of its connection, in bytes.
+const SMALL_BYTES_MAX: usize = 16 << 10;
+
+/// Returns true if a transaction has read and locked nothing, and writes one short row.
+fn is_small_put(asked: &CommitRequest) -> bool {
+    let [WriteSet { writes, .. }] = &asked.writes[..] else { return false };
+    let [Write { value, .. }] = &writes[..] else { return false };
+    let is_small = value.as_ref().is_none_or(|value| value.len() <= SMALL_BYTES_MAX);
+    is_small && asked.read_ts == 0 && asked.reads.is_empty() && !asked.has_locks
 }
 
 impl Gateway {
@@ -29,6 +41,11 @@ impl Gateway {
         head: &Head,
         asked: CommitRequest,
     ) -> Answered<Response<CommitResponse>> {
+        // It holds no lock while it waits for one, and so is in no cycle.
+        if is_small_put(&asked) {
+            stay();
+            return self.ask(shard, head, asked).await;
+        }
         let (id, anchor) = (asked.id, anchor_of(&asked));
         let circle = match self.unless_deadlock(txn_id(id), self.ask(shard, head, asked)).await {
             Ok(committed) => return committed,
