@@ -90,6 +90,11 @@ impl Db {
         self.inner().shard.parts()
     }
 
+    /// Returns an engine's key of some of those parts since the last call.
+    pub fn take_part_keys(&self) -> Vec<bytes::Bytes> {
+        self.inner().shard.take_part_keys()
+    }
+
     /// Returns about how many bytes the tables have for a range of the engine's keys. May read.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 use storage::memtable::{Collected, Direction};
-use storage::sync::{AtomicU64, Ordering};
+use storage::sync::{AtomicU64, Mutex, Ordering, lock};
 use storage::wal::Lsn;
 use storage::{BulkTables, Checkpoint, Engine, ReadPin};
 
@@ -23,6 +23,10 @@ use crate::snapshot::ReadSnapshot;
 use crate::transaction::{PendingCommit, Transaction};
 use crate::watch::Watch;
 use crate::{Error, KeyspaceName, Result};
+
+/// One part of a transaction over several shards in so many has a key kept, up to a number of keys.
+const PARTS_SAMPLED_EVERY: u64 = 32;
+const PART_KEYS_MAX: usize = 512;
 
 /// Counts since the shard was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -49,6 +53,7 @@ pub struct Shard {
     pub(crate) conflicts: AtomicU64,
     pub(crate) deadlocks: AtomicU64,
     parts: AtomicU64,
+    part_keys: Mutex<Vec<Bytes>>,
 }
 
 impl Shard {
@@ -77,6 +82,7 @@ impl Shard {
             conflicts: AtomicU64::new(0),
             deadlocks: AtomicU64::new(0),
             parts: AtomicU64::new(0),
+            part_keys: Mutex::new(Vec::new()),
         })
     }
 
@@ -201,6 +207,9 @@ impl Shard {
         at: Option<Timestamp>,
         append: impl FnOnce(Timestamp) -> storage::Result<Appended>,
     ) -> Result<Option<PendingCommit>> {
+        if self.parts().is_multiple_of(PARTS_SAMPLED_EVERY) {
+            self.sample_part(txn);
+        }
         let ended = self.sequencer.end_promise(txn, at, append)?;
         self.parts.fetch_add(u64::from(ended.is_some()), Ordering::Relaxed);
         Ok(ended.map(|commit| PendingCommit::new(self.clone(), commit)))
@@ -504,6 +513,21 @@ impl Shard {
     /// Returns how many transactions over several shards have ended their part in this one.
     pub fn parts(&self) -> u64 {
         self.parts.load(Ordering::Relaxed)
+    }
+
+    /// Returns a key of some of those parts since the last call, for splits by load.
+    pub fn take_part_keys(&self) -> Vec<Bytes> {
+        std::mem::take(&mut *lock(&self.part_keys))
+    }
+
+    fn sample_part(&self, txn: &TxnId) {
+        let Some((Promise { part, .. }, _)) = self.promise_of(txn) else { return };
+        let mut written = part.writes.iter().map(|(key, _)| key);
+        let mut keys = lock(&self.part_keys);
+        if keys.len() < PART_KEYS_MAX {
+            let first = written.find(|key| key::decode(key).is_some());
+            keys.extend(first.map(|key| Bytes::copy_from_slice(key)));
+        }
     }
 
     /// Detects that the disk has space again, and writes what waited for it; also detects that the

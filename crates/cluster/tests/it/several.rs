@@ -90,6 +90,25 @@ fn commits_are_counted_by_their_rounds() {
     assert_eq!(nodes.stage.node(at).unwrap().node().commit_rounds(), [2, 1]);
 }
 
+/// A shard with only such commits counted them, and knew no key at which to split.
+#[test]
+fn each_group_keeps_keys_of_some_of_its_parts() {
+    let mut nodes = two_groups(8);
+    let at = nodes.elect();
+    for nonce in 0..40 {
+        let parts = both(&mut nodes, nonce, "1");
+        nodes.call(at, &Request::CommitAtOnce(parts));
+        nodes.run(50);
+    }
+    for (group, name) in [(FIRST_GROUP, "a"), (SECOND, "z")] {
+        let leader = leader_of(&mut nodes, group);
+        let replica = nodes.stage.node(leader).and_then(|node| node.node().replica(group));
+        let shard = replica.and_then(Replica::shard).expect("it leads");
+        assert_eq!(shard.take_part_keys(), [key(name), key(name)]);
+        assert!(shard.take_part_keys().is_empty());
+    }
+}
+
 #[test]
 fn a_first_attempt_is_answered_before_anything_is_written() {
     for (rounds, is_written) in ROUNDS.into_iter().zip([true, false]) {

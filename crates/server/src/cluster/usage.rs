@@ -103,6 +103,7 @@ fn per_call(cores_used: f64, calls_per_s: u64) -> f64 {
 fn led(route: &Route, seconds: f64) -> Vec<Led> {
     let led = |shard, keys: KeyRange, service: &Service| {
         let (calls_per_s, mut sampled) = service.load.take(seconds, service.db.parts());
+        sampled.extend(service.db.take_part_keys());
         // Any other key would have another shard split.
         sampled.retain(|key| keys.contains(key));
         Led { keys, bytes: None, done: Done { shard, calls_per_s, keys: sampled } }
