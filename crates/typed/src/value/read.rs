@@ -253,7 +253,8 @@ impl<'b> Deserializer<'b> for Any<'_, 'b> {
     serde::forward_to_deserialize_any! {
         <V: Visitor<'b>>
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
-        unit unit_struct newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
+        unit unit_struct newtype_struct seq tuple tuple_struct map struct enum identifier
+        ignored_any
     }
 }
 

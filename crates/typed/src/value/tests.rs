@@ -174,7 +174,8 @@ proptest! {
     #[test]
     fn values_are_the_bytes_that_another_library_writes(shape in shapes()) {
         comes_back(&shape);
-        prop_assert_eq!(encode(&shape).unwrap(), cbor4ii::serde::to_vec(TAG.to_vec(), &shape).unwrap());
+        let theirs = cbor4ii::serde::to_vec(TAG.to_vec(), &shape).unwrap();
+        prop_assert_eq!(encode(&shape).unwrap(), theirs);
     }
 
     #[test]
