@@ -137,7 +137,15 @@ pub(crate) fn leaders_to_move(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+    use std::sync::Arc;
+
+    use cluster::{Input, Node, Output, ReplicaOptions};
+    use env::SimDisk;
+    use raft::ReplicaId;
+
     use super::*;
+    use crate::plan::{Candidate, Room};
 
     /// Returns how many shards node 1 gives to each of the others, which could take any.
     fn given(led: [usize; 3], must_give: bool) -> [usize; 2] {
@@ -169,5 +177,60 @@ mod tests {
         let offers = [(NodeId(2), vec![(90, 5), (10, 6), (50, 7)])].into();
         let moves = leaders_to_move(NodeId(1), [(NodeId(1), 4)].into(), offers, false);
         assert_eq!(moves, [(6, NodeId(2)), (7, NodeId(2))]);
+    }
+
+    /// Returns the leader of three nodes once both others can take over, and the time.
+    fn leader_of_three() -> (Node, Ready) {
+        let mut nodes = Vec::from([1, 2, 3].map(|id| {
+            let options = ReplicaOptions::small(ReplicaId(id), &[1, 2, 3], 7);
+            Node::open(Arc::new(SimDisk::new()), "node".as_ref(), options, Ticks(0)).unwrap()
+        }));
+        let mut outputs = Vec::new();
+        for now in (1..100_000).map(Ticks) {
+            let mut inputs: VecDeque<_> = (0..3).map(|at| (at, Input::Timer)).collect();
+            while let Some((at, input)) = inputs.pop_front() {
+                let from = nodes[at].id();
+                nodes[at].step(now, input, &mut outputs);
+                inputs.extend(outputs.drain(..).filter_map(|output| match output {
+                    Output::Send { group, to, bytes, .. } => {
+                        Some((to.0 as usize - 1, Input::Message { group, from, bytes }))
+                    }
+                    Output::Disk { ticket } => {
+                        Some((at, Input::DiskDone { ticket, result: Ok(()) }))
+                    }
+                    _ => None,
+                }));
+            }
+            let ready = Ready { now, silent_ticks: 1000 };
+            let has_heirs =
+                |node: &Node| heirs(node.replica(FIRST_GROUP).unwrap(), ready).count() == 2;
+            if let Some(at) = nodes.iter().position(has_heirs) {
+                return (nodes.swap_remove(at), ready);
+            }
+        }
+        panic!("no node leads");
+    }
+
+    #[test]
+    fn a_full_node_is_offered_shards_only_by_a_leader_that_is_full_or_unfit() {
+        let (leader, ready) = leader_of_three();
+        let (own, replica) = (NodeId(leader.id().0), leader.replica(FIRST_GROUP).unwrap());
+        let others: Vec<_> = heirs(replica, ready).collect();
+        let takers = |full: &[NodeId], is_unfit: bool| {
+            let node = |node: &NodeId| {
+                let room = if full.contains(node) { Room::Little } else { Room::Enough };
+                (*node, Candidate { is_up: true, room, ..Candidate::default() })
+            };
+            let nodes = others.iter().chain([&own]).map(node).collect();
+            let layout = Layout { copies: 3, nodes, ..Layout::default() };
+            // Under another number, because the first group is never offered.
+            let led = [(7, replica)].into_iter();
+            let offers = offers(own, led, ready, &layout, |node| is_unfit && node == own);
+            offers.into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(takers(&[], false), others);
+        assert_eq!(takers(&[others[0]], false), [others[1]]);
+        assert_eq!(takers(&[others[0], own], false), others);
+        assert_eq!(takers(&others, true), others);
     }
 }

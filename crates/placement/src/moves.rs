@@ -605,4 +605,58 @@ mod tests {
         assert!(!is_kept(&[2, 3, 4], &[1, 2, 3], &[2, 3, 4]));
         assert!(!is_kept(&[1, 2, 3], &[1, 2, 4], &[2, 3]), "it has lost its vote");
     }
+
+    /// Nodes 1 to 5, which answer and have room, and shard 7 on the first three.
+    fn five_nodes(change: fn(&mut Layout)) -> Placement {
+        let mut placement = Placement::new(NodeId(1), "", 3, 1);
+        let up = |node| (NodeId(node), Candidate { is_up: true, ..Candidate::default() });
+        placement.layout.nodes = (1..=5).map(up).collect();
+        let voters = [1, 2, 3].map(NodeId).to_vec();
+        placement.layout.shards.insert(7, Placed { voters, ..Placed::default() });
+        change(&mut placement.layout);
+        placement
+    }
+
+    fn node(layout: &mut Layout, node: u64) -> &mut Candidate {
+        layout.nodes.get_mut(&NodeId(node)).unwrap()
+    }
+
+    /// Returns true if the plan to move a copy from node 3 to node 4 is kept.
+    fn is_move_kept(why: Reason, change: fn(&mut Layout)) -> bool {
+        let [was, nodes] = [[1, 2, 3], [1, 2, 4]].map(|nodes| nodes.map(NodeId).to_vec());
+        five_nodes(change).still(Plan { was: was.clone(), nodes, why }, &was).is_some()
+    }
+
+    #[test]
+    fn a_plan_is_void_once_it_waits_for_a_full_node_while_another_has_room() {
+        assert!(is_move_kept(Reason::Drained, |it| node(it, 4).room = Room::Scarce));
+        assert!(!is_move_kept(Reason::Drained, |it| node(it, 4).room = Room::Little));
+        assert!(is_move_kept(Reason::Order, |it| node(it, 4).room = Room::Little));
+        let both_are_full: fn(&mut Layout) =
+            |it| (4..=5).for_each(|id| node(it, id).room = Room::Little);
+        assert!(is_move_kept(Reason::Drained, both_are_full));
+    }
+
+    #[test]
+    fn a_plan_is_void_once_most_of_its_voters_are_silent() {
+        assert!(is_move_kept(Reason::Load, |it| node(it, 2).is_up = false));
+        let two_are_silent = |it: &mut Layout| (1..=2).for_each(|id| node(it, id).is_up = false);
+        assert!(!is_move_kept(Reason::Load, two_are_silent));
+    }
+
+    /// A damaged node erases its files only if this holds without it.
+    #[test]
+    fn only_a_whole_copy_on_a_sound_node_that_answers_keeps_a_shard() {
+        // Node 3 has the only copy that may count.
+        let is_kept = |change| five_nodes(change).has_each_shard(|node| node.0 > 2);
+        assert!(is_kept(|_| {}));
+        assert!(is_kept(|it| node(it, 3).is_drained = true));
+        assert!(!is_kept(|it| node(it, 3).is_up = false));
+        assert!(!is_kept(|it| node(it, 3).is_damaged = true));
+        assert!(!is_kept(|it| it.shards.get_mut(&7).unwrap().missing = vec![NodeId(3)]));
+        assert!(!is_kept(|it| it.has_gap = true));
+        assert!(!is_kept(|it| {
+            it.shards.insert(8, Placed { voters: vec![NodeId(1)], ..Placed::default() });
+        }));
+    }
 }

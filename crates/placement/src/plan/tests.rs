@@ -394,6 +394,10 @@ fn a_busy_node_gives_work_to_those_that_stay_below_it() {
     };
     check(changed(|_| {}), "3@3");
     check(changed(|it| it.shards.get_mut(&3).unwrap().missing = ids(&[3])), "");
+    check(
+        changed(|it| it.nodes.get_mut(&NodeId(3)).unwrap().room = Room::Little),
+        "3 on nodes 1, 3 and 4",
+    );
     let has_fewer_cores = |it: &mut Layout| {
         (1..).zip([32, 4, 4, 4]).for_each(|(node, cores)| {
             it.nodes.get_mut(&NodeId(node)).unwrap().cores = cores;
