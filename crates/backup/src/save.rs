@@ -614,4 +614,28 @@ mod tests {
         assert!((1..=3).contains(&noted_parts[9]), "{noted_parts:?}");
         assert!(noted_parts[10] >= 9, "{noted_parts:?}");
     }
+
+    /// A shard that replaces a lost one answers `TooOld`, so each later attempt would fail, too.
+    #[tokio::test]
+    async fn a_backup_goes_on_after_an_error_unless_its_moment_is_lost() {
+        let folder = tempfile::TempDir::new().unwrap();
+        let path = |name| folder.path().join(name).to_str().unwrap().to_string();
+        let db = Database::open(&path("db")).await.unwrap();
+        let backups = Backups::open_or_create(&path("backups"), None).await.unwrap();
+        let (now, options) = (db.snapshot().await.unwrap(), SaveOptions::default());
+        let from = now.timestamp();
+        let mut set = new_set(&db, Kind::Full, Timestamp::ZERO, &[]).unwrap();
+        set.end(from);
+        let keep = Keep { db: &db, name: "test".into(), from };
+        let mut writer = Writer::new(&backups, set, keep, &options);
+        writer.write("a", None);
+        let mut goes_on_after = async |error| {
+            writer.break_off(&Error::Database(error)).await.unwrap();
+            backups.unfinished(&db, None).await.unwrap().is_some()
+        };
+        assert!(goes_on_after(holm_client::Error::Finished).await);
+        assert!(
+            !goes_on_after(holm_client::Error::TooOld { asked: from, oldest: from.next() }).await
+        );
+    }
 }

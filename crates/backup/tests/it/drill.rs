@@ -380,6 +380,40 @@ async fn a_copy_that_went_another_way_needs_a_place_of_its_own() {
     assert!(restored(&backups, None).await.unwrap() == rows(&third.db, None).await);
 }
 
+/// The rows of the original were continued with those of the copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_was_interrupted_goes_on_with_its_database_and_not_with_a_copy() {
+    let mut world = World::new(11).await;
+    world.work(20).await;
+    let World { folder, db, .. } = world;
+    db.close().await.unwrap();
+    let target = |name: &str| folder.path().join(name).to_str().unwrap().to_string();
+    copy(target("db").as_ref(), target("copy").as_ref());
+    let original = Database::open(&target("db")).await.unwrap();
+    let hashed = original.keyspace("hashed").await.unwrap();
+    original.put(&hashed, "only in the original", "1").await.unwrap();
+    // A backup of the original that goes on with the keyspace "ordered", the last one.
+    let interrupt = async |place: &str| {
+        let backups = Backups::open_or_create(&target(place), None).await.unwrap();
+        let set = backups.save(&original, &SaveOptions::default()).await.unwrap();
+        let path = |folder| target(&format!("{place}/{folder}/{}.json", set.id));
+        let note = serde_json::json!({ "set": set, "keyspace": "ordered", "behind": null });
+        std::fs::remove_file(path("sets")).unwrap();
+        std::fs::create_dir_all(target(&format!("{place}/unfinished"))).unwrap();
+        std::fs::write(path("unfinished"), note.to_string()).unwrap();
+        (backups, set.through)
+    };
+    let places = [interrupt("for the copy").await, interrupt("for the original").await];
+    let copy = Database::open(&target("copy")).await.unwrap();
+    copy.put(&copy.keyspace("ordered").await.unwrap(), "only in the copy", "1").await.unwrap();
+    for ((backups, begun), (db, goes_on)) in places.iter().zip([(&copy, false), (&original, true)])
+    {
+        backups.save(db, &SaveOptions::default()).await.unwrap();
+        assert!(restored(backups, None).await.unwrap() == rows(db, None).await);
+        assert_eq!(backups.sets().await.unwrap()[0].through == *begun, goes_on);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_what_no_moment_needs_is_pruned() {
     let mut world = World::new(7).await;

@@ -135,6 +135,8 @@ fn lose_all_copies(needs_plan: bool) {
     for place in ["saved", "followed"] {
         ok(&["backup", place]);
     }
+    ok(&["backup", "interrupted"]);
+    interrupt(&bed.path.join("interrupted"));
     let last = shards(&bed, &nodes[0]).pop().unwrap().0.to_string();
     let refused = ["--db", &url, "cluster", "move", &last, "--from", "9", "--to", "1"];
     assert!(bed.holm(&refused, b"").err.contains("there is no node 9"));
@@ -180,6 +182,16 @@ fn lose_all_copies(needs_plan: bool) {
     }
 }
 
+/// Turns the only backup of a place into one that was interrupted after the key h of "ordered".
+fn interrupt(place: &std::path::Path) {
+    let file = std::fs::read_dir(place.join("sets")).unwrap().next().unwrap().unwrap();
+    let set: Value = serde_json::from_slice(&std::fs::read(file.path()).unwrap()).unwrap();
+    let note = serde_json::json!({ "set": set, "keyspace": "ordered", "behind": "68" });
+    std::fs::remove_file(file.path()).unwrap();
+    std::fs::create_dir_all(place.join("unfinished")).unwrap();
+    std::fs::write(place.join("unfinished").join(file.file_name()), note.to_string()).unwrap();
+}
+
 /// Has the cluster go on with empty shards in place of the keys from g to p, and of a bucket.
 fn replace_lost(bed: &Bed, node: &Served) {
     let url = node.url();
@@ -207,6 +219,10 @@ fn replace_lost(bed: &Bed, node: &Served) {
     });
     following.kill().unwrap();
     following.wait().unwrap();
+    // It begins anew, without the rows that it had of the lost shards.
+    ok(&["backup", "interrupted"]);
+    bed.ok(&["--db", "restored", "restore", "interrupted"]);
+    assert_eq!(bed.ok(&["--db", "restored", "--keyspace", "ordered", "scan"]), ordered(&["scan"]));
 
     let read_past =
         |key| bed.holm(&["--db", &url, "--keyspace", "ordered", "get", key, "--at", before], b"");
