@@ -34,6 +34,7 @@ mod served;
 mod sharded;
 mod shards;
 mod sim;
+mod sim_disk;
 mod steady;
 mod stopped;
 mod transcript;
