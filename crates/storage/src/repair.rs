@@ -173,6 +173,8 @@ struct Salvage {
     id: DatabaseId,
     format_is_damaged: bool,
     loses_past: bool,
+    /// The number of versions that the plan keeps of the tables that the manifest names.
+    kept_in_tables: u64,
     tables: Tables,
     values: Values,
     log: Log,
@@ -195,7 +197,7 @@ impl Salvage {
         };
         let folder = path.join(TABLES_FOLDER);
         let wal_folder = path.join(WAL_FOLDER);
-        let mut loses_past = true;
+        let (mut loses_past, mut kept_in_tables) = (true, 0);
         let (tables, values, log) = match manifest {
             Some((state, _)) => {
                 plan.last_ts = state.last_ts;
@@ -203,7 +205,7 @@ impl Salvage {
                 let named = state.values.iter().map(|(&number, &meta)| (number, Some(meta)));
                 let values = Values::read(disk, &folder, named, &mut plan)?;
                 let tables = Tables::named(&**disk, &folder, state, &values, &mut plan)?;
-                loses_past = !plan.losses.is_empty();
+                (loses_past, kept_in_tables) = (!plan.losses.is_empty(), plan.kept_versions);
                 let log = Log::read(&**disk, wal_folder, id, start, index, &mut plan)?;
                 // The lost parts may have contained older versions.
                 if loses_past {
@@ -228,7 +230,7 @@ impl Salvage {
                 (tables, values, log)
             }
         };
-        Ok(Salvage { plan, id, format_is_damaged, loses_past, tables, values, log })
+        Ok(Salvage { plan, id, format_is_damaged, loses_past, kept_in_tables, tables, values, log })
     }
 
     /// Steps 2 to 4 of the module's header.
@@ -239,6 +241,12 @@ impl Salvage {
             Tables::Named { state, broken, lost } => {
                 let mut edit = tables::rewrite(&mut new, broken, &self.values)?;
                 edit.removed.extend(lost);
+                let stay = state.tables.values().filter(|it| !edit.removed.contains(&it.number));
+                if stay.chain(&edit.added).map(|it| it.entries).sum::<u64>() < self.kept_in_tables {
+                    let what = "what could be read a moment ago cannot now: nothing was changed; \
+                                copy the directory to another disk, and repair it there";
+                    return Err(Error::io(path, "read")(std::io::Error::other(what)));
+                }
                 edit.gc_watermark = self.loses_past.then_some(last_ts.max(state.gc_watermark));
                 let shape = tables::shape_of(state);
                 let watermark = state.gc_watermark;

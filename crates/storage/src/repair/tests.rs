@@ -560,6 +560,21 @@ fn a_read_that_fails_once_in_a_repair_loses_nothing() {
 }
 
 #[test]
+fn a_repair_fails_if_it_cannot_read_what_its_plan_keeps() {
+    let disk = database_of_values();
+    let file = file_of(&disk, ".values");
+    disk.flip_bit(&file, 1000, 1).unwrap();
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let salvage = Salvage::read(&shared, &path()).unwrap();
+    disk.flip_bit(&file, 2000, 1).unwrap();
+    let failed = salvage.write(&shared, &path(), Limits::DEFAULT).unwrap_err().to_string();
+    assert!(failed.contains("a moment ago"), "{failed}");
+    disk.flip_bit(&file, 2000, 1).unwrap();
+    apply(&shared, &path(), "a test").unwrap();
+    assert_eq!(keys_in(&disk).len(), 599);
+}
+
+#[test]
 fn a_value_file_that_is_missing_loses_what_it_held() {
     let disk = database_of_values();
     let file = file_of(&disk, ".values");
