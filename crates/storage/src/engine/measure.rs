@@ -1,9 +1,10 @@
 //! The size of a range of keys, and the key that halves it, as far as the indexes of tables tell.
+//! A table with several keyspaces and many large values is read once, to see whose those are.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use base::{KeyRange, Timestamp, key};
+use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 
 use super::Engine;
@@ -18,6 +19,9 @@ const PARTITIONS_MIN: usize = 64;
 
 /// With fewer blocks than this, rows are counted.
 const BLOCKS_MIN: usize = 16;
+
+/// Bytes that are read at a time of a whole table.
+const READ_BYTES: usize = 256 << 10;
 
 impl Engine {
     /// Returns about how many bytes the tables have for a range, with the values that they refer to
@@ -86,29 +90,46 @@ fn overlaps(table: &LiveTable, range: &KeyRange) -> bool {
 }
 
 fn bytes_of(table: &LiveTable, range: &KeyRange) -> Result<u64> {
-    let bytes = own_bytes(table, range)?;
-    let meta = &table.meta;
-    let keyspace = |key| key::decode(key).map(|(id, _)| id);
-    let is_mixed = keyspace(meta.first_key()) != keyspace(meta.last_key());
-    if is_mixed && bytes < meta.bytes && meta.apart_bytes() > meta.bytes {
-        return Ok(bytes + value_bytes(table, range)?);
-    }
+    let (own, meta) = (own_bytes(table, range)?, &table.meta);
+    let share = |values: u64, part: u64, whole: u64| {
+        (u128::from(values) * u128::from(part) / u128::from(whole.max(1))) as u64
+    };
+    let is_mixed = keyspace_of(meta.first_key()) != keyspace_of(meta.last_key());
     // Within a keyspace, values are taken to be spread as the rows are.
-    let values = u128::from(meta.apart_bytes()) * u128::from(bytes) / u128::from(meta.bytes.max(1));
-    Ok(bytes + values as u64)
+    if !is_mixed || own == meta.bytes || meta.apart_bytes() <= meta.bytes {
+        return Ok(own + share(meta.apart_bytes(), own, meta.bytes));
+    }
+    let mut bytes = own;
+    // If the table cannot be read, its own bytes still count.
+    for (keys, values) in table.apart.get_or_init(|| apart_by_keyspace(table).unwrap_or_default()) {
+        bytes += match own_bytes(table, keys)? {
+            _ if !range.overlaps(keys) => 0,
+            0 => values * u64::from(range.contains(&keys.start)),
+            whole => share(*values, own_bytes(table, &range.common(keys))?, whole),
+        };
+    }
+    Ok(bytes)
 }
 
-/// Returns the bytes in value files that a table refers to in a range. Reads all of that.
-fn value_bytes(table: &LiveTable, range: &KeyRange) -> Result<u64> {
-    let (mut cursor, mut bytes) = (table.cursor(), 0);
-    cursor.seek(&range.start, Timestamp::MAX)?;
-    while let Some(entry) = cursor.entry().filter(|entry| range.contains(entry.key)) {
-        if let Stored::Apart(handle) = entry.value {
-            bytes += u64::from(handle.record_bytes);
+fn keyspace_of(key: &[u8]) -> Option<KeyspaceId> {
+    key::decode(key).map(|(id, _)| id)
+}
+
+/// Reads a table; returns the keys of each keyspace with large values, and the bytes of those.
+fn apart_by_keyspace(table: &LiveTable) -> Result<Vec<(KeyRange, u64)>> {
+    let (mut cursor, mut all) = (table.sequential_cursor(READ_BYTES), Vec::new());
+    cursor.seek(b"", Timestamp::MAX)?;
+    while let Some(entry) = cursor.entry() {
+        if let (Stored::Apart(handle), Some(id)) = (entry.value, keyspace_of(entry.key)) {
+            let bytes = u64::from(handle.record_bytes);
+            match all.last_mut() {
+                Some((last, sum)) if *last == id => *sum += bytes,
+                _ => all.push((id, bytes)),
+            }
         }
         cursor.next()?;
     }
-    Ok(bytes)
+    Ok(all.into_iter().map(|(id, bytes)| (id.range(&KeyRange::all()), bytes)).collect())
 }
 
 /// Returns the bytes of a range in the file of a table.
@@ -126,9 +147,12 @@ fn own_bytes(table: &LiveTable, range: &KeyRange) -> Result<u64> {
 fn parts(tables: &[&Arc<LiveTable>], range: &KeyRange, parts: Parts) -> Result<Vec<Part>> {
     let mut all = Vec::new();
     for (number, table) in tables.iter().enumerate() {
-        let with_values = bytes_of(table, range)? as f64 / own_bytes(table, range)?.max(1) as f64;
+        let with_values = match own_bytes(table, range)? {
+            0 => 1.0,
+            own => bytes_of(table, range)? as f64 / own as f64,
+        };
         table.table().visit_parts(range, parts, |end, bytes| {
-            let bytes = (bytes as f64 * with_values.max(1.0)) as u64;
+            let bytes = (bytes as f64 * with_values) as u64;
             all.push(Part { end: Bytes::copy_from_slice(end), bytes, table: number });
         })?;
     }

@@ -1,8 +1,8 @@
 //! A live table: an open file with its metadata from the manifest.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use base::Timestamp;
+use base::{KeyRange, Timestamp};
 
 use crate::Result;
 use crate::directory::FileId;
@@ -20,12 +20,20 @@ pub struct LiveTable {
     table: Table,
     /// See [`LiveTable::cost_readers`].
     reader_cost: AtomicU64,
+    /// The keys of each keyspace that has large values here, and the bytes of those; found when
+    /// the table is first measured.
+    pub(crate) apart: OnceLock<Vec<(KeyRange, u64)>>,
 }
 
 impl LiveTable {
     /// Combines an open table with its metadata.
     pub fn new(meta: TableMeta, table: Table) -> LiveTable {
-        LiveTable { meta: Arc::new(meta), table, reader_cost: AtomicU64::new(0) }
+        LiveTable {
+            meta: Arc::new(meta),
+            table,
+            reader_cost: AtomicU64::new(0),
+            apart: OnceLock::new(),
+        }
     }
 
     /// Counts time that a reader only spent because this table lies above others. The unit is the
