@@ -55,6 +55,7 @@ const STALLED_TIMEOUTS: u64 = 4;
 /// Since when a snapshot waits for a shorter state, and what was applied last.
 pub(super) struct PutOff {
     since: Ticks,
+    asked_at: Ticks,
     applied: LogIndex,
     applied_at: Ticks,
 }
@@ -158,12 +159,14 @@ impl Replica {
         let is_long = !self.state.pieces.is_empty()
             || promised > PROMISED_CHUNKS_MAX * self.options.chunk_bytes;
         let (now, applied) = (self.now, self.state.applied.index);
-        let new = || Box::new(PutOff { since: now, applied, applied_at: now });
-        let mut put_off = self.put_off.take().unwrap_or_else(new);
+        let stalled_ticks = STALLED_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        let new = || Box::new(PutOff { since: now, asked_at: now, applied, applied_at: now });
+        let recent = self.put_off.take().filter(|it| now < it.asked_at.after(stalled_ticks));
+        let mut put_off = recent.unwrap_or_else(new);
+        put_off.asked_at = now;
         if put_off.applied != applied {
             (put_off.applied, put_off.applied_at) = (applied, now);
         }
-        let stalled_ticks = STALLED_TIMEOUTS * self.options.raft.election_timeout_ticks;
         let until = put_off.since.after(self.silence_max());
         let waits = is_long && now < until.min(put_off.applied_at.after(stalled_ticks));
         self.put_off = waits.then_some(put_off);
