@@ -8,7 +8,7 @@
 //! ```text
 //!   RESERVE is there ──── no space for a delete, a flush, a compaction, ───► released: commits
 //!        ▲                opening, or overwriting the log                    that add are rejected
-//!        └─────────────── there is space for it, and as much again ◄─────────┘
+//!        └─────────────── there is space for it, and some more ◄─────────────┘
 //! ```
 //!
 //! The file is filled with bytes that do not compress, because some file systems store zeros
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use env::{Disk, OpenMode};
 
-use crate::sync::{AtomicBool, Mutex, Ordering, lock};
+use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, lock};
 
 /// Name of the file in the directory of a database.
 pub(crate) const RESERVE_NAME: &str = "RESERVE";
@@ -36,7 +36,12 @@ const BYTES_MIN: u64 = 256 << 10;
 /// rewrite about this much of it at a time.
 const SHARE_OF_TABLES: u64 = 4;
 
-/// The file is created or extended only if this many times the added length is free.
+/// The same for large values, and the limit of their part, in memtables. They seldom compress, so
+/// a flush takes a whole one, and the file may have only half of the length that is wanted.
+const SHARE_OF_VALUES: u64 = 16;
+const MEMTABLES_OF_VALUES: u64 = 3;
+
+/// The file is extended only if this many times the added length is free.
 const ROOM_FACTOR: u64 = 2;
 
 /// Bytes per write.
@@ -46,11 +51,14 @@ const CHUNK_BYTES: u64 = 256 << 10;
 pub(crate) struct Reserve {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// Maximum length, in bytes.
+    /// Maximum length without large values, in bytes: that of a memtable.
     bytes_max: u64,
     /// Current length, in bytes.
     bytes: Mutex<u64>,
+    /// The length with which it comes back after it was given up.
+    bytes_back: AtomicU64,
     is_given_up: AtomicBool,
+    is_used: AtomicBool,
 }
 
 impl Reserve {
@@ -62,7 +70,16 @@ impl Reserve {
         let bytes = file.and_then(|file| file.len()).unwrap_or(0);
         let bytes_max = bytes_max.max(BYTES_MIN);
         let is_given_up = AtomicBool::new(bytes < BYTES_MIN);
-        Reserve { disk, path, bytes_max, bytes: Mutex::new(bytes), is_given_up }
+        let (bytes_back, is_used) = (AtomicU64::new(BYTES_MIN), AtomicBool::new(false));
+        Reserve {
+            disk,
+            path,
+            bytes_max,
+            bytes: Mutex::new(bytes),
+            bytes_back,
+            is_given_up,
+            is_used,
+        }
     }
 
     /// Returns true after the disk was found full, until there is space for the reserve again.
@@ -70,49 +87,63 @@ impl Reserve {
         self.is_given_up.load(Ordering::Relaxed)
     }
 
+    /// Returns true after the disk was found full, until a flush has left room for the reserve.
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
     /// Releases the space. Returns true if that freed any: then the failed operation is worth
     /// trying again.
     pub(crate) fn give_up(&self) -> bool {
         let mut bytes = lock(&self.bytes);
         self.is_given_up.store(true, Ordering::Relaxed);
+        self.is_used.store(true, Ordering::Relaxed);
+        if *bytes > 0 {
+            self.bytes_back.store(BYTES_MIN.max(*bytes), Ordering::Relaxed);
+        }
         // If the file cannot be removed, the next opening finds it again.
         std::mem::take(&mut *bytes) > 0 && self.disk.remove(&self.path).is_ok()
     }
 
     /// Creates the reserve again after it was given up, if there is space; returns true if it
-    /// exists. It is short at first, because a commit may be waiting for space.
+    /// exists. It is as long as before: or commits would take the space that a flush needs.
     pub(crate) fn restore(&self) -> bool {
         let mut bytes = lock(&self.bytes);
-        if self.is_given_up() && self.write(&mut bytes, BYTES_MIN) {
+        let wanted = self.bytes_back.load(Ordering::Relaxed);
+        if self.is_given_up() && self.write(&mut bytes, wanted, BYTES_MIN) {
             self.is_given_up.store(false, Ordering::Relaxed);
         }
         !self.is_given_up()
     }
 
-    /// Adapts the length of the reserve to the tables, of `table_bytes` in all. Small changes are
+    /// Adapts the length of the reserve to the tables and the large values. Small changes are
     /// ignored, because writing the file costs as much as a table.
-    pub(crate) fn fit_to(&self, table_bytes: u64) {
+    pub(crate) fn fit_to(&self, table_bytes: u64, value_bytes: u64) {
+        let wanted = (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, self.bytes_max)
+            + (value_bytes / SHARE_OF_VALUES).min(MEMTABLES_OF_VALUES * self.bytes_max);
+        self.bytes_back.fetch_min(wanted, Ordering::Relaxed);
         if !self.restore() {
             return;
         }
-        let wanted = (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, self.bytes_max);
         let mut bytes = lock(&self.bytes);
         if wanted / 2 >= *bytes {
-            self.write(&mut bytes, wanted);
+            let room = (wanted - *bytes) * (ROOM_FACTOR - 1);
+            self.write(&mut bytes, wanted, room);
         } else if wanted <= *bytes / 4 {
             let file = self.disk.open(&self.path, OpenMode::Write);
             if file.and_then(|file| file.set_len(wanted)).is_ok() {
                 *bytes = wanted;
             }
         }
+        self.is_used.fetch_and(wanted / 2 >= *bytes, Ordering::Relaxed);
     }
 
-    /// Extends the file to `wanted` bytes if there is space. Errors are ignored, and leave the file
-    /// as it was: it is only a precaution.
-    fn write(&self, bytes: &mut u64, wanted: u64) -> bool {
+    /// Extends the file to `wanted` bytes if `room` bytes stay free. Errors are ignored, and leave
+    /// the file as it was: it is only a precaution.
+    fn write(&self, bytes: &mut u64, wanted: u64, room: u64) -> bool {
         let folder = self.path.parent().unwrap_or(&self.path);
         let free = self.disk.free_bytes(folder).ok().flatten();
-        if free.is_some_and(|free| free < (wanted - (*bytes).min(wanted)) * ROOM_FACTOR) {
+        if free.is_some_and(|free| free < wanted.saturating_sub(*bytes) + room) {
             return false;
         }
         let mode = if *bytes == 0 { OpenMode::CreateNew } else { OpenMode::Write };
@@ -181,7 +212,7 @@ mod tests {
             (20 * MIB, 16 * MIB),
             (16 * MIB, 4 * MIB),
         ] {
-            reserve.fit_to(table_bytes);
+            reserve.fit_to(table_bytes, 0);
             assert_eq!(disk.allocated_bytes(), wanted, "{table_bytes} bytes of tables");
         }
         assert!(!on(&disk).is_given_up(), "the next program finds it");

@@ -132,9 +132,13 @@ fn what_is_live_in_a_worn_file_is_taken_along() {
 #[test]
 fn deletes_all_over_give_space_back_on_a_full_disk() {
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
-    let db = open(&disk, &clock, &options()).unwrap();
+    // The reserve is much longer than at first, and value files are longer than that, too.
+    let table = holm::TableOptions { separate_from: Some(1_000), ..Default::default() };
+    let options = options().memtable_bytes(1 << 20).log_bytes(2 << 20).table(table);
+    let db = open(&disk, &clock, &options).unwrap();
     let keyspace = db.keyspace("large").unwrap();
-    let put = |n: u64| db.put(&keyspace, format!("{:04}", n * 77 % 4001), value(n / KEYS, n));
+    let value = |n: u64| [0, 1, 2, 3, 4].map(|part| value(5 * n + part, n)).concat();
+    let put = |n: u64| db.put(&keyspace, format!("{:04}", n * 77 % 4001), value(n));
     for n in 0..3000 {
         put(n).unwrap();
         if n % 10 == 0 {
@@ -156,7 +160,7 @@ fn deletes_all_over_give_space_back_on_a_full_disk() {
         clock.advance(1_000);
         db.maintain();
     }
-    assert!(db.stats().engine.values.bytes < before);
+    assert!(db.stats().engine.values.bytes < before * 9 / 10);
     put(0).unwrap();
     db.verify().unwrap();
 }

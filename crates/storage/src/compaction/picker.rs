@@ -37,12 +37,23 @@ pub fn pick(
     watermark: Timestamp,
     now_ms: u64,
 ) -> Choice {
-    let worn = values::worn(&shape.values, options, now_ms);
-    pick_with(shape, options, busy, watermark, now_ms, &worn)
+    let worn = &values::worn(&shape.values, options, now_ms)[..];
+    let values = &shape.values[..];
+    let view = |tree| View { tree, options, busy, watermark, now_ms, values, worn };
+    let views = || shape.trees.iter().map(view);
+    let costly = || {
+        let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
+        leveled.find_map(|view| leveled::costly(&view))
+    };
+    most_overdue(views())
+        .or_else(|| values::rewrite(views()))
+        .or_else(|| views().find_map(|view| garbage(&view).or_else(|| aged(&view))))
+        .or_else(costly)
+        .unwrap_or(Choice::Nothing)
 }
 
-/// As [`pick`], for a full disk. Values are copied last, and those of one file at a time: there may
-/// be no space for more until that file is deleted.
+/// As [`pick`], for a disk that is nearly full. What frees space comes first. Values are copied
+/// from one file at a time: there may be no space for more until that file is deleted.
 pub fn pick_on_full_disk(
     shape: &Shape,
     options: &CompactionOptions,
@@ -50,52 +61,39 @@ pub fn pick_on_full_disk(
     watermark: Timestamp,
     now_ms: u64,
 ) -> Choice {
-    let options = CompactionOptions { small_values_bytes: 0, ..options.clone() };
-    let with = |worn: &[u64]| pick_with(shape, &options, busy, watermark, now_ms, worn);
-    match with(&[]) {
-        Choice::Nothing => with(values::worst(&shape.values).as_slice()),
-        choice => choice,
+    let options = &CompactionOptions { small_values_bytes: 0, ..options.clone() };
+    let (values, worst) = (&shape.values[..], values::worst(&shape.values));
+    let views = |worn| {
+        let view = move |tree| View { tree, options, busy, watermark, now_ms, values, worn };
+        shape.trees.iter().map(view)
+    };
+    most_overdue(views(&[]))
+        .or_else(|| views(&[]).find_map(|view| garbage(&view)))
+        .or_else(|| values::rewrite(views(worst.as_slice())))
+        .or_else(|| views(&[]).find_map(|view| aged(&view)))
+        .unwrap_or(Choice::Nothing)
+}
+
+fn most_overdue<'a>(views: impl Iterator<Item = View<'a>>) -> Option<Choice> {
+    let scored = views.filter_map(|view| match view.tree.style {
+        Style::Leveled => leveled::most_overdue(&view),
+        Style::Tiered => tiered::most_overdue(&view),
+    });
+    scored.reduce(|best, found| if found.0 > best.0 { found } else { best }).map(|best| best.1)
+}
+
+fn garbage(view: &View<'_>) -> Option<Choice> {
+    match view.tree.style {
+        Style::Leveled => leveled::garbage(view),
+        Style::Tiered => tiered::garbage(view),
     }
 }
 
-fn pick_with(
-    shape: &Shape,
-    options: &CompactionOptions,
-    busy: &InProgress,
-    watermark: Timestamp,
-    now_ms: u64,
-    worn: &[u64],
-) -> Choice {
-    let values = &shape.values[..];
-    let view = |tree| View { tree, options, busy, watermark, now_ms, values, worn };
-    let views = || shape.trees.iter().map(view);
-    let mut best: Option<Scored> = None;
-    for view in views() {
-        let found = match view.tree.style {
-            Style::Leveled => leveled::most_overdue(&view),
-            Style::Tiered => tiered::most_overdue(&view),
-        };
-        if let Some(found) = found
-            && best.as_ref().is_none_or(|best| found.0 > best.0)
-        {
-            best = Some(found);
-        }
+fn aged(view: &View<'_>) -> Option<Choice> {
+    match view.tree.style {
+        Style::Leveled => leveled::aged(view),
+        Style::Tiered => tiered::aged(view),
     }
-    if let Some((_, choice)) = best {
-        return choice;
-    }
-    if let Some(choice) = values::rewrite(views()) {
-        return choice;
-    }
-    let found = views().find_map(|view| match view.tree.style {
-        Style::Leveled => leveled::garbage(&view).or_else(|| leveled::aged(&view)),
-        Style::Tiered => tiered::garbage(&view).or_else(|| tiered::aged(&view)),
-    });
-    let costly = || {
-        let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
-        leveled.find_map(|view| leveled::costly(&view))
-    };
-    found.or_else(costly).unwrap_or(Choice::Nothing)
 }
 
 /// Returns roughly how many bytes wait for compaction; writers are throttled by it. It stays near
@@ -295,7 +293,7 @@ impl View<'_> {
     }
 
     /// Returns the choice to rewrite a table in place, or to drop it, if its garbage can be dropped
-    /// here and is at least `percent` of it.
+    /// here and is at least `percent` of it, or may keep large values.
     pub(crate) fn rewrite(
         &self,
         table: &Arc<TableMeta>,
@@ -310,9 +308,10 @@ impl View<'_> {
         if is_expired {
             return self.plan(vec![Arc::clone(table)], target, reason).map(Choice::Drop);
         }
-        // Any entry may keep a large value, and rewriting the table costs little beside those.
+        // Beside many such values a rewrite costs little, and by hand the cost does not count.
         let is_cheap = table.apart_bytes() >= leveled::APART_SHARE.saturating_mul(table.bytes);
-        let percent = if is_cheap { 0 } else { percent };
+        let is_by_hand = self.now_ms == END_OF_TIME_MS && table.apart_bytes() > 0;
+        let percent = if is_cheap || is_by_hand { 0 } else { percent };
         // This is asked of each table, and a plan looks at all of them.
         if !is_share(table.garbage_entries(), table.entries, percent.min(100)) {
             return None;

@@ -107,7 +107,7 @@ impl Engine {
                 compactions.in_progress.forget_damage();
             }
             let in_progress = &compactions.in_progress;
-            let pick = match self.is_short_of_space() {
+            let pick = match self.is_short_of_space() || self.reserve.is_used() {
                 true => compaction::pick_on_full_disk,
                 false => compaction::pick,
             };

@@ -37,9 +37,6 @@ use crate::version::{Opened, Version};
 /// files.
 pub(super) type Written = (Edit, Opened);
 
-/// Bytes of value files that count as one of tables for the size of the reserve.
-const VALUES_DIVISOR: u64 = 4;
-
 impl Engine {
     /// Flushes the oldest sealed memtable, if everything in it is visible; returns false if there
     /// was none, or the database is open for reading only.
@@ -64,9 +61,8 @@ impl Engine {
             // Apart from the flush: tried again, that would take the next memtable, too.
             self.with_reserve(|| self.release_log())?;
             if has_flushed {
-                // Value files count less: on a full disk only one is copied at a time.
                 let apart: u64 = self.version().tables().map(|it| it.meta.apart_bytes()).sum();
-                self.reserve.fit_to(self.tables.live_bytes() + apart / VALUES_DIVISOR);
+                self.reserve.fit_to(self.tables.live_bytes(), apart);
             }
             Ok(has_flushed)
         });
