@@ -59,6 +59,8 @@ pub(crate) struct Reserve {
     bytes_back: AtomicU64,
     is_given_up: AtomicBool,
     is_used: AtomicBool,
+    /// The number of operations under way that may need its space.
+    users: AtomicU64,
 }
 
 impl Reserve {
@@ -70,6 +72,7 @@ impl Reserve {
         let bytes = file.and_then(|file| file.len()).unwrap_or(0);
         let bytes_max = bytes_max.max(BYTES_MIN);
         let is_given_up = AtomicBool::new(bytes < BYTES_MIN);
+        let users = AtomicU64::new(0);
         let (bytes_back, is_used) = (AtomicU64::new(BYTES_MIN), AtomicBool::new(false));
         Reserve {
             disk,
@@ -79,6 +82,7 @@ impl Reserve {
             bytes_back,
             is_given_up,
             is_used,
+            users,
         }
     }
 
@@ -87,9 +91,18 @@ impl Reserve {
         self.is_given_up.load(Ordering::Relaxed)
     }
 
-    /// Returns true after the disk was found full, until a flush has left room for the reserve.
+    /// Returns true after the disk was found full, until a flush has left room for the reserve, or
+    /// there is room for all data once more.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
+    }
+
+    /// Runs an operation that may need the space of the reserve.
+    pub(crate) fn while_needed<T>(&self, run: impl FnOnce() -> T) -> T {
+        self.users.fetch_add(1, Ordering::Relaxed);
+        let done = run();
+        self.users.fetch_sub(1, Ordering::Relaxed);
+        done
     }
 
     /// Releases the space. Returns true if that freed any: then the failed operation is worth
@@ -110,25 +123,49 @@ impl Reserve {
     pub(crate) fn restore(&self) -> bool {
         let mut bytes = lock(&self.bytes);
         let wanted = self.bytes_back.load(Ordering::Relaxed);
-        if self.is_given_up() && self.write(&mut bytes, wanted, BYTES_MIN) {
-            self.is_given_up.store(false, Ordering::Relaxed);
+        // It must not take its space back from a flush that it was given up for.
+        let needed = if self.users.load(Ordering::Relaxed) > 0 { wanted } else { 0 };
+        if self.is_given_up() && self.has_room(wanted + needed + BYTES_MIN) {
+            match self.write(&mut bytes, wanted) {
+                true => self.is_given_up.store(false, Ordering::Relaxed),
+                // The free space does not show a quota, and the next attempts have to be cheap.
+                false => self.bytes_back.store(BYTES_MIN, Ordering::Relaxed),
+            }
         }
         !self.is_given_up()
+    }
+
+    /// As [`Reserve::restore`], with the bytes that tables and large values have by now.
+    pub(crate) fn look(&self, table_bytes: u64, value_bytes: u64) -> bool {
+        self.bytes_back.fetch_min(self.wanted(table_bytes, value_bytes), Ordering::Relaxed);
+        let is_there = self.restore();
+        if is_there && self.is_used() && self.has_room(table_bytes + value_bytes) {
+            self.is_used.store(false, Ordering::Relaxed);
+        }
+        is_there
+    }
+
+    fn wanted(&self, table_bytes: u64, value_bytes: u64) -> u64 {
+        (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, self.bytes_max)
+            + (value_bytes / SHARE_OF_VALUES).min(MEMTABLES_OF_VALUES * self.bytes_max)
+    }
+
+    /// Returns true unless the disk says that it has fewer bytes free.
+    fn has_room(&self, bytes: u64) -> bool {
+        let folder = self.path.parent().unwrap_or(&self.path);
+        self.disk.free_bytes(folder).ok().flatten().is_none_or(|free| free >= bytes)
     }
 
     /// Adapts the length of the reserve to the tables and the large values. Small changes are
     /// ignored, because writing the file costs as much as a table.
     pub(crate) fn fit_to(&self, table_bytes: u64, value_bytes: u64) {
-        let wanted = (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, self.bytes_max)
-            + (value_bytes / SHARE_OF_VALUES).min(MEMTABLES_OF_VALUES * self.bytes_max);
-        self.bytes_back.fetch_min(wanted, Ordering::Relaxed);
-        if !self.restore() {
+        if !self.look(table_bytes, value_bytes) {
             return;
         }
+        let wanted = self.wanted(table_bytes, value_bytes);
         let mut bytes = lock(&self.bytes);
-        if wanted / 2 >= *bytes {
-            let room = (wanted - *bytes) * (ROOM_FACTOR - 1);
-            self.write(&mut bytes, wanted, room);
+        if wanted / 2 >= *bytes && self.has_room((wanted - *bytes) * ROOM_FACTOR) {
+            self.write(&mut bytes, wanted);
         } else if wanted <= *bytes / 4 {
             let file = self.disk.open(&self.path, OpenMode::Write);
             if file.and_then(|file| file.set_len(wanted)).is_ok() {
@@ -138,14 +175,9 @@ impl Reserve {
         self.is_used.fetch_and(wanted / 2 >= *bytes, Ordering::Relaxed);
     }
 
-    /// Extends the file to `wanted` bytes if `room` bytes stay free. Errors are ignored, and leave
-    /// the file as it was: it is only a precaution.
-    fn write(&self, bytes: &mut u64, wanted: u64, room: u64) -> bool {
-        let folder = self.path.parent().unwrap_or(&self.path);
-        let free = self.disk.free_bytes(folder).ok().flatten();
-        if free.is_some_and(|free| free < wanted.saturating_sub(*bytes) + room) {
-            return false;
-        }
+    /// Extends the file to `wanted` bytes. Errors are ignored, and leave the file as it was: it is
+    /// only a precaution.
+    fn write(&self, bytes: &mut u64, wanted: u64) -> bool {
         let mode = if *bytes == 0 { OpenMode::CreateNew } else { OpenMode::Write };
         if *bytes == 0 {
             // A crash may have left one that is too short.
@@ -216,6 +248,22 @@ mod tests {
             assert_eq!(disk.allocated_bytes(), wanted, "{table_bytes} bytes of tables");
         }
         assert!(!on(&disk).is_given_up(), "the next program finds it");
+    }
+
+    #[test]
+    fn it_comes_back_whole_and_not_at_the_cost_of_a_flush() {
+        let disk = SimDisk::new();
+        let reserve = on(&disk);
+        reserve.fit_to(16 * MIB, 0);
+        disk.set_capacity_bytes(5 * MIB);
+        assert!(reserve.while_needed(|| reserve.give_up() && !reserve.restore()));
+        assert!(reserve.look(16 * MIB, 0) && reserve.is_used());
+        assert_eq!(disk.allocated_bytes(), 4 * MIB);
+        // Most of the data is gone, and others have taken the space.
+        reserve.give_up();
+        disk.set_capacity_bytes(2 * MIB);
+        assert!(!reserve.look(16 * MIB, 0));
+        assert!(reserve.look(MIB, 0) && !reserve.is_used());
     }
 
     #[test]

@@ -61,8 +61,7 @@ impl Engine {
             // Apart from the flush: tried again, that would take the next memtable, too.
             self.with_reserve(|| self.release_log())?;
             if has_flushed {
-                let apart: u64 = self.version().tables().map(|it| it.meta.apart_bytes()).sum();
-                self.reserve.fit_to(self.tables.live_bytes(), apart);
+                self.reserve.fit_to(self.tables.live_bytes(), self.apart_bytes());
             }
             Ok(has_flushed)
         });

@@ -20,6 +20,9 @@ const PARTITIONS_MIN: usize = 64;
 /// With fewer blocks than this, rows are counted.
 const BLOCKS_MIN: usize = 16;
 
+/// About so many groups of large values are remembered of a table.
+const GROUPS: u64 = 256;
+
 /// Bytes that are read at a time of a whole table.
 const READ_BYTES: usize = 256 << 10;
 
@@ -91,45 +94,42 @@ fn overlaps(table: &LiveTable, range: &KeyRange) -> bool {
 
 fn bytes_of(table: &LiveTable, range: &KeyRange) -> Result<u64> {
     let (own, meta) = (own_bytes(table, range)?, &table.meta);
-    let share = |values: u64, part: u64, whole: u64| {
-        (u128::from(values) * u128::from(part) / u128::from(whole.max(1))) as u64
-    };
     let is_mixed = keyspace_of(meta.first_key()) != keyspace_of(meta.last_key());
+    if is_mixed && own < meta.bytes && meta.apart_bytes() > meta.bytes {
+        // If the table cannot be read, the estimate below has to do.
+        let read = || groups_of_values(table).ok().map(|all| table.apart.get_or_init(|| all));
+        if let Some(groups) = table.apart.get().or_else(read) {
+            let inside = groups.iter().filter(|(first, _)| range.contains(first));
+            return Ok(own + inside.map(|(_, bytes)| bytes).sum::<u64>());
+        }
+    }
     // Within a keyspace, values are taken to be spread as the rows are.
-    if !is_mixed || own == meta.bytes || meta.apart_bytes() <= meta.bytes {
-        return Ok(own + share(meta.apart_bytes(), own, meta.bytes));
-    }
-    let mut bytes = own;
-    // If the table cannot be read, its own bytes still count.
-    for (keys, values) in table.apart.get_or_init(|| apart_by_keyspace(table).unwrap_or_default()) {
-        bytes += match own_bytes(table, keys)? {
-            _ if !range.overlaps(keys) => 0,
-            0 => values * u64::from(range.contains(&keys.start)),
-            whole => share(*values, own_bytes(table, &range.common(keys))?, whole),
-        };
-    }
-    Ok(bytes)
+    let values = u128::from(meta.apart_bytes()) * u128::from(own) / u128::from(meta.bytes.max(1));
+    Ok(own + values as u64)
 }
 
 fn keyspace_of(key: &[u8]) -> Option<KeyspaceId> {
     key::decode(key).map(|(id, _)| id)
 }
 
-/// Reads a table; returns the keys of each keyspace with large values, and the bytes of those.
-fn apart_by_keyspace(table: &LiveTable) -> Result<Vec<(KeyRange, u64)>> {
-    let (mut cursor, mut all) = (table.sequential_cursor(READ_BYTES), Vec::new());
+/// Reads a table for [`LiveTable::apart`].
+fn groups_of_values(table: &LiveTable) -> Result<Vec<(Bytes, u64)>> {
+    let (mut cursor, mut all) = (table.sequential_cursor(READ_BYTES), Vec::<(Bytes, u64)>::new());
+    let group_bytes = table.meta.apart_bytes() / GROUPS;
     cursor.seek(b"", Timestamp::MAX)?;
     while let Some(entry) = cursor.entry() {
-        if let (Stored::Apart(handle), Some(id)) = (entry.value, keyspace_of(entry.key)) {
-            let bytes = u64::from(handle.record_bytes);
+        if let Stored::Apart(handle) = entry.value {
+            let (bytes, keyspace) = (u64::from(handle.record_bytes), keyspace_of(entry.key));
             match all.last_mut() {
-                Some((last, sum)) if *last == id => *sum += bytes,
-                _ => all.push((id, bytes)),
+                Some((first, sum)) if *sum < group_bytes && keyspace_of(first) == keyspace => {
+                    *sum += bytes;
+                }
+                _ => all.push((Bytes::copy_from_slice(entry.key), bytes)),
             }
         }
         cursor.next()?;
     }
-    Ok(all.into_iter().map(|(id, bytes)| (id.range(&KeyRange::all()), bytes)).collect())
+    Ok(all)
 }
 
 /// Returns the bytes of a range in the file of a table.

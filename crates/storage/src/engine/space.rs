@@ -33,10 +33,15 @@ impl Engine {
     /// Runs `f`, and if the disk is full once more with the space of the reserve.
     pub(super) fn with_reserve<T>(&self, mut f: impl FnMut() -> Result<T>) -> Result<T> {
         // One spare segment stays, for the deletes that make room.
-        match f() {
+        self.reserve.while_needed(|| match f() {
             Err(Error::DiskFull { .. }) if self.remove_spares(1) | self.reserve.give_up() => f(),
             done => done,
-        }
+        })
+    }
+
+    /// Returns the bytes of large values that tables refer to.
+    pub(super) fn apart_bytes(&self) -> u64 {
+        self.version().tables().map(|table| table.meta.apart_bytes()).sum()
     }
 
     pub(super) fn append_to_log(
@@ -147,7 +152,9 @@ impl Engine {
         }
         if self.reserve.is_given_up() {
             self.remove_spares(1);
-            self.reserve.restore();
+        }
+        if self.reserve.is_given_up() || self.reserve.is_used() {
+            self.reserve.look(self.tables.live_bytes(), self.apart_bytes());
         }
         // They may need more space than the reserve did.
         self.wal.write_unwritten(on_durable);

@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use base::{KeyRange, Timestamp};
+use base::Timestamp;
+use bytes::Bytes;
 
 use crate::Result;
 use crate::directory::FileId;
@@ -20,9 +21,9 @@ pub struct LiveTable {
     table: Table,
     /// See [`LiveTable::cost_readers`].
     reader_cost: AtomicU64,
-    /// The keys of each keyspace that has large values here, and the bytes of those; found when
+    /// Its large values in groups of neighbours: the first key of each, and their bytes. Found when
     /// the table is first measured.
-    pub(crate) apart: OnceLock<Vec<(KeyRange, u64)>>,
+    pub(crate) apart: OnceLock<Vec<(Bytes, u64)>>,
 }
 
 impl LiveTable {

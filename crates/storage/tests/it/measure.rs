@@ -57,4 +57,7 @@ fn large_values_count_for_their_own_keyspace() {
     flush(&engine, 3021).unwrap();
     let bytes = |id| engine.bytes_in(&KeyspaceId(id).range(&KeyRange::all())).unwrap();
     assert!(bytes(1) < 200_000 && bytes(2) > 1_900_000, "{} and {}", bytes(1), bytes(2));
+    // The references to all of them are in one block.
+    let half = KeyRange::from(KeyspaceId(2).encode(b"3012")..);
+    assert!((1_000_000..1_050_000).contains(&engine.bytes_in(&half).unwrap()));
 }
