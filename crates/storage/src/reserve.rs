@@ -91,8 +91,8 @@ impl Reserve {
         self.is_given_up.load(Ordering::Relaxed)
     }
 
-    /// Returns true after the disk was found full, until a flush has left room for the reserve, or
-    /// there is room for all data once more.
+    /// Returns true while compactions have to save space. That begins when the reserve is given up,
+    /// and ends once it is back after a flush, or the disk has room for a second copy of all data.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
@@ -119,7 +119,7 @@ impl Reserve {
     }
 
     /// Creates the reserve again after it was given up, if there is space; returns true if it
-    /// exists. It is as long as before: or commits would take the space that a flush needs.
+    /// exists. It gets its former length, so that commits cannot take the space of a flush.
     pub(crate) fn restore(&self) -> bool {
         let mut bytes = lock(&self.bytes);
         let wanted = self.bytes_back.load(Ordering::Relaxed);

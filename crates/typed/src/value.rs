@@ -8,6 +8,10 @@
 //! are ignored, and new ones need `#[serde(default)]` or an `Option` to read older rows.
 //!
 //! `None` and `()` are null. `Some` of such a value has that tag in front of it once more.
+//!
+//! # Why no library
+//! cbor4ii writes `()` as an empty array, so a null in a `serde_json::Value` comes back as `[]`.
+//! Libraries that write it as null cannot tell `Some(())` from `None`.
 
 mod read;
 #[cfg(test)]
@@ -78,7 +82,7 @@ pub fn decode<V: DeserializeOwned>(bytes: &[u8]) -> Result<V, TypeError> {
 }
 
 fn too_deep() -> TypeError {
-    TypeError::Value(format!("it is nested more than {DEPTH_MAX} deep"))
+    TypeError::Value(format!("it is nested more than {DEPTH_MAX} deep: store it in a flatter form"))
 }
 
 impl serde::ser::Error for TypeError {

@@ -131,6 +131,16 @@ fn what_is_live_in_a_worn_file_is_taken_along() {
 /// All worn files were emptied at once, which took more space than there was.
 #[test]
 fn deletes_all_over_give_space_back_on_a_full_disk() {
+    delete_on_a_full_disk(0);
+}
+
+#[test]
+fn deletes_all_over_give_space_back_when_only_the_reserve_fits_again() {
+    delete_on_a_full_disk(4 << 20);
+}
+
+/// Fills a disk with large values and deletes two fifths of them. Then the disk gets `more_bytes`.
+fn delete_on_a_full_disk(more_bytes: u64) {
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
     // The reserve is much longer than at first, and value files are longer than that, too.
     let table = holm::TableOptions { separate_from: Some(1_000), ..Default::default() };
@@ -146,7 +156,8 @@ fn deletes_all_over_give_space_back_on_a_full_disk() {
             db.maintain();
         }
     }
-    disk.set_capacity_bytes(disk.allocated_bytes());
+    let capacity = disk.allocated_bytes();
+    disk.set_capacity_bytes(capacity);
     assert!((3000..4000).any(|n| put(n).is_err()));
     let before = db.stats().engine.values.bytes;
     for from in (0..4000).step_by(500) {
@@ -156,6 +167,7 @@ fn deletes_all_over_give_space_back_on_a_full_disk() {
         txn.commit().unwrap();
     }
     db.flush().unwrap();
+    disk.set_capacity_bytes(capacity + more_bytes);
     for _ in 0..10 {
         clock.advance(1_000);
         db.maintain();
