@@ -212,7 +212,7 @@ impl Engine {
             Err(Error::DiskFull { .. }) => recovery::open(disk, path, options, None, Full::Kept),
             opened => opened,
         };
-        opened.inspect(|(engine, _)| _ = engine.reserve.restore())
+        opened.inspect(|(engine, _)| engine.restore_reserve())
     }
 
     /// Opens the database in a directory without changing anything there, so that it can be on a

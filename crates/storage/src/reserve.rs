@@ -59,6 +59,8 @@ pub(crate) struct Reserve {
     bytes_back: AtomicU64,
     is_given_up: AtomicBool,
     is_used: AtomicBool,
+    /// True if a write has failed although the disk says that it has room, as under a quota.
+    is_room_wrong: AtomicBool,
     /// The number of operations under way that may need its space.
     users: AtomicU64,
 }
@@ -82,6 +84,7 @@ impl Reserve {
             bytes_back,
             is_given_up,
             is_used,
+            is_room_wrong: AtomicBool::new(false),
             users,
         }
     }
@@ -128,18 +131,32 @@ impl Reserve {
         if self.is_given_up() && self.has_room(wanted + needed + BYTES_MIN) {
             match self.write(&mut bytes, wanted) {
                 true => self.is_given_up.store(false, Ordering::Relaxed),
-                // The free space does not show a quota, and the next attempts have to be cheap.
-                false => self.bytes_back.store(BYTES_MIN, Ordering::Relaxed),
+                false => {
+                    self.is_room_wrong.store(true, Ordering::Relaxed);
+                    // The next attempts have to be cheap.
+                    self.bytes_back.store(BYTES_MIN, Ordering::Relaxed);
+                }
             }
         }
         !self.is_given_up()
+    }
+
+    /// As [`Reserve::restore`], for a database that was just opened. If the file is missing, its
+    /// former length is not known: it gets the least that it has beside this much data.
+    pub(crate) fn restore_after_opening(&self, table_bytes: u64, value_bytes: u64) {
+        if self.is_given_up() {
+            self.bytes_back.fetch_max(self.wanted(table_bytes, value_bytes) / 2, Ordering::Relaxed);
+            self.is_used.store(true, Ordering::Relaxed);
+            self.look(table_bytes, value_bytes);
+        }
     }
 
     /// As [`Reserve::restore`], with the bytes that tables and large values have by now.
     pub(crate) fn look(&self, table_bytes: u64, value_bytes: u64) -> bool {
         self.bytes_back.fetch_min(self.wanted(table_bytes, value_bytes), Ordering::Relaxed);
         let is_there = self.restore();
-        if is_there && self.is_used() && self.has_room(table_bytes + value_bytes) {
+        let may_end = is_there && self.is_used() && !self.is_room_wrong.load(Ordering::Relaxed);
+        if may_end && self.has_room(table_bytes + value_bytes) {
             self.is_used.store(false, Ordering::Relaxed);
         }
         is_there
@@ -172,7 +189,10 @@ impl Reserve {
                 *bytes = wanted;
             }
         }
-        self.is_used.fetch_and(wanted / 2 >= *bytes, Ordering::Relaxed);
+        if wanted / 2 < *bytes {
+            self.is_used.store(false, Ordering::Relaxed);
+            self.is_room_wrong.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Extends the file to `wanted` bytes. Errors are ignored, and leave the file as it was: it is
@@ -264,6 +284,25 @@ mod tests {
         disk.set_capacity_bytes(2 * MIB);
         assert!(!reserve.look(16 * MIB, 0));
         assert!(reserve.look(MIB, 0) && !reserve.is_used());
+    }
+
+    #[test]
+    fn after_a_restart_on_a_full_disk_it_does_not_come_back_short() {
+        let disk = SimDisk::new();
+        let reserve = on(&disk);
+        reserve.fit_to(16 * MIB, 0);
+        reserve.give_up();
+        disk.set_capacity_bytes(MIB);
+        let reserve = on(&disk);
+        reserve.restore_after_opening(16 * MIB, 0);
+        assert!(reserve.is_given_up() && !reserve.look(16 * MIB, 0));
+        disk.set_capacity_bytes(3 * MIB);
+        assert!(reserve.look(16 * MIB, 0) && reserve.is_used());
+        assert_eq!(disk.allocated_bytes(), 2 * MIB);
+        reserve.give_up();
+        let reserve = on(&disk);
+        reserve.restore_after_opening(16 * MIB, 0);
+        assert!(!reserve.is_given_up() && reserve.is_used(), "compactions go on saving space");
     }
 
     #[test]

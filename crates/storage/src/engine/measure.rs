@@ -96,9 +96,13 @@ fn bytes_of(table: &LiveTable, range: &KeyRange) -> Result<u64> {
     let (own, meta) = (own_bytes(table, range)?, &table.meta);
     let is_mixed = keyspace_of(meta.first_key()) != keyspace_of(meta.last_key());
     if is_mixed && own < meta.bytes && meta.apart_bytes() > meta.bytes {
-        // If the table cannot be read, the estimate below has to do.
-        let read = || groups_of_values(table).ok().map(|all| table.apart.get_or_init(|| all));
-        if let Some(groups) = table.apart.get().or_else(read) {
+        // If the table cannot be read, the estimate below has to do: for ever, if it is damaged.
+        let read = || match groups_of_values(table) {
+            Ok(all) => Some(table.apart.get_or_init(|| all)),
+            Err(crate::Error::Damaged { .. }) => Some(table.apart.get_or_init(Vec::new)),
+            Err(_) => None,
+        };
+        if let Some(groups) = table.apart.get().or_else(read).filter(|all| !all.is_empty()) {
             let inside = groups.iter().filter(|(first, _)| range.contains(first));
             return Ok(own + inside.map(|(_, bytes)| bytes).sum::<u64>());
         }

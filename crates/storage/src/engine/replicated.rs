@@ -76,7 +76,7 @@ impl Engine {
         visit: &mut dyn FnMut(&Record<'_>) -> Result<()>,
     ) -> Result<(Engine, Recovery)> {
         recovery::open(disk, path, options, Some(visit), recovery::Full::Kept)
-            .inspect(|(engine, _)| _ = engine.reserve.restore())
+            .inspect(|(engine, _)| engine.restore_reserve())
     }
 
     /// Appends a record of a replicated group to the log; returns where it begins.

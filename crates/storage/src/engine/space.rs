@@ -39,6 +39,11 @@ impl Engine {
         })
     }
 
+    /// Creates the reserve of a database that was just opened, if it is missing and there is space.
+    pub(super) fn restore_reserve(&self) {
+        self.reserve.restore_after_opening(self.tables.live_bytes(), self.apart_bytes());
+    }
+
     /// Returns the bytes of large values that tables refer to.
     pub(super) fn apart_bytes(&self) -> u64 {
         self.version().tables().map(|table| table.meta.apart_bytes()).sum()
