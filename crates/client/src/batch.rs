@@ -132,6 +132,21 @@ impl Batch {
         self.step(keyspace, Step::Delete(copy(key)))
     }
 
+    /// As [`Batch::check`], without a copy.
+    #[doc(hidden)]
+    pub fn check_shared(self, keyspace: &Keyspace, key: Bytes, expected: Option<Bytes>) -> Batch {
+        self.step(keyspace, Step::Check(key, expected))
+    }
+
+    /// As [`Batch::put`] and, without a value, [`Batch::delete`], without a copy.
+    #[doc(hidden)]
+    pub fn write_shared(self, keyspace: &Keyspace, key: Bytes, value: Option<Bytes>) -> Batch {
+        match value {
+            Some(value) => self.step(keyspace, Step::Put(key, value)),
+            None => self.step(keyspace, Step::Delete(key)),
+        }
+    }
+
     /// Adds to a counter and returns the sum; see
     /// [`Transaction::add`](crate::Transaction::add).
     pub fn add(self, keyspace: &Keyspace, key: impl AsRef<[u8]>, delta: i64) -> Batch {

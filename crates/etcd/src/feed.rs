@@ -8,12 +8,16 @@
 //!
 //! Who needs older ones reads them from the database's past ([`crate::watch`]). An import brings
 //! rows and no events. The feed begins anew behind it, and earlier watches end as compacted.
+//!
+//! The feed runs only while it has a [`Listener`]: at a node that does not lead, it has each value
+//! sent a second time.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::Timestamp;
+use futures_util::FutureExt;
 use holm_client::{ChangeSet, Error, Result, WatchFrom};
 use tokio::sync::{Notify, OnceCell, watch};
 use tracing::warn;
@@ -29,6 +33,13 @@ const BYTES_MAX: usize = 32 << 20;
 
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// Time for which the feed goes on without listeners, for clients that take one lock after the
+/// other.
+const UNHEARD_MAX: Duration = Duration::from_secs(10);
+
+/// How long a listener waits for the feed to begin, which takes a leader in each shard.
+const BEGIN_MAX: Duration = Duration::from_secs(4);
 
 /// A changed key.
 pub(crate) struct Event {
@@ -162,37 +173,85 @@ impl Ring {
 }
 
 /// The last changes.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Feed {
     ring: Arc<Mutex<Ring>>,
     news: watch::Sender<i64>,
     pub(crate) interests: Arc<Interests>,
     /// Told of an import.
     import: Arc<Notify>,
+    listeners: watch::Sender<usize>,
+    /// True once the feed has begun for its listeners, or has tried to.
+    is_awake: watch::Sender<bool>,
+}
+
+/// Keeps the feed running.
+pub(crate) struct Listener(watch::Sender<usize>);
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
 }
 
 impl Feed {
-    /// Returns a feed, and the changes that it is to [`Feed::follow`].
-    pub(crate) async fn start(store: &Store) -> Result<(Feed, holm_client::Watch)> {
-        let (ring, news) = (Arc::default(), watch::Sender::new(0));
-        let feed = Feed { ring, news, interests: Arc::default(), import: Arc::default() };
-        let watch = feed.begin_anew(store).await?;
-        Ok((feed, watch))
+    /// Waits until the feed has the changes from now on. If it cannot begin, it is like one that is
+    /// behind: it begins anew later, and listeners find in the past what they have missed.
+    pub(crate) async fn listen(&self) -> Listener {
+        self.listeners.send_modify(|count| *count += 1);
+        let listener = Listener(self.listeners.clone());
+        let mut is_awake = self.is_awake.subscribe();
+        let _ = tokio::time::timeout(BEGIN_MAX, is_awake.wait_for(|is_awake| *is_awake)).await;
+        listener
     }
 
-    /// Follows the changes, for ever.
-    pub(crate) async fn follow(self, store: Store, mut watch: holm_client::Watch) {
-        loop {
+    /// Follows the changes whenever there are listeners, for ever.
+    pub(crate) async fn follow(self, store: Store) {
+        let mut listeners = self.listeners.subscribe();
+        while listeners.wait_for(|count| *count > 0).await.is_ok() {
             tokio::select! {
-                () = self.follow_to_gap(&store, watch) => {}
-                () = self.import.notified() => {}
+                () = self.follow_over_gaps(&store) => {}
+                () = self.unheard() => {}
             }
-            watch = loop {
-                match self.begin_anew(&store).await {
-                    Ok(again) => break again,
-                    Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
+            let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+            *ring = Ring { after: *self.news.borrow(), began: ring.began, ..Ring::default() };
+        }
+    }
+
+    /// Waits until there was no listener for [`UNHEARD_MAX`]. The next one waits for a new start.
+    async fn unheard(&self) {
+        let mut listeners = self.listeners.subscribe();
+        loop {
+            let _ = listeners.wait_for(|count| *count == 0).await;
+            if tokio::time::timeout(UNHEARD_MAX, listeners.changed()).await.is_err() {
+                // While the count is borrowed, no listener is added.
+                let count = listeners.borrow();
+                if *count == 0 {
+                    self.is_awake.send_replace(false);
+                    return;
                 }
-            };
+            }
+        }
+    }
+
+    async fn follow_over_gaps(&self, store: &Store) {
+        // What was imported so far is in the head that is read next.
+        let _ = self.import.notified().now_or_never();
+        let mut has_failed = false;
+        loop {
+            let begun = self.begin_anew(store).await;
+            self.is_awake.send_replace(true);
+            if let (false, Err(error)) = (has_failed, &begun) {
+                warn!(event = "etcd_feed_waits", %error, "etcd watches get their events later");
+            }
+            has_failed = begun.is_err();
+            match begun {
+                Ok(watch) => tokio::select! {
+                    () = self.follow_to_gap(store, watch) => {}
+                    () = self.import.notified() => {}
+                },
+                Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
+            }
         }
     }
 
@@ -315,17 +374,44 @@ mod tests {
 
     #[tokio::test]
     async fn streams_are_woken_before_changes_of_other_keys_are_given_up() {
-        let directory = tempfile::tempdir().unwrap();
-        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
-        let (feed, _watch) = Feed::start(&Store::open(db).await.unwrap()).await.unwrap();
+        let feed = Feed::default();
         let wake = Arc::new(tokio::sync::Notify::new());
         let _interest = feed.interests.add(&crate::span::Span::new(b"x", b""), &wake);
         let woken = [2, 3].map(|last| {
             let (events, ts) = (vec![Event::put("other")], Timestamp::ZERO);
             feed.add(Commit { events, last, ts, bytes: BYTES_MAX / 5 });
-            futures_util::FutureExt::now_or_never(wake.notified()).is_some()
+            wake.notified().now_or_never().is_some()
         });
         assert_eq!(woken, [false, true]);
+    }
+
+    #[tokio::test]
+    async fn it_runs_only_for_listeners_and_begins_at_the_newest_revision() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let store = Store::open(db).await.unwrap();
+        let (writer, feed) = (Writer::start(store.clone()), Feed::default());
+        tokio::spawn(feed.clone().follow(store));
+        let put = async || {
+            let put = PutRequest { key: b"k".into(), ..PutRequest::default() };
+            writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        };
+        for unheard in [2, 4] {
+            put().await;
+            let listener = feed.listen().await;
+            feed.is_awake.subscribe().wait_for(|is_awake| *is_awake).await.unwrap();
+            assert_eq!(*feed.news().borrow(), unheard);
+            assert!(feed.after(unheard - 1).is_none(), "it has followed without a listener");
+            put().await;
+            feed.news().wait_for(|last| *last > unheard).await.unwrap();
+            tokio::time::pause();
+            tokio::time::sleep(2 * UNHEARD_MAX).await;
+            assert_eq!(feed.after(unheard).unwrap().len(), 1);
+            drop(listener);
+            tokio::time::sleep(2 * UNHEARD_MAX).await;
+            assert!(feed.after(unheard).is_none(), "the changes are still kept");
+            tokio::time::resume();
+        }
     }
 
     /// A deletion is short, but the row before it may be long.
@@ -336,7 +422,8 @@ mod tests {
         let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
         let store = Store::open(db).await.unwrap();
         let writer = Writer::start(store.clone());
-        let (feed, mut watch) = Feed::start(&store).await.unwrap();
+        let feed = Feed::default();
+        let mut watch = feed.begin_anew(&store).await.unwrap();
         for number in 0..40 {
             let (key, value) = (vec![number], vec![0; VALUE_BYTES]);
             let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };

@@ -49,6 +49,7 @@ mod http2;
 pub mod import;
 mod interests;
 mod json;
+mod known;
 mod leases;
 mod line;
 mod locks;

@@ -132,6 +132,7 @@ impl Api {
         out: &mpsc::Sender<Result<LeaderResponse, Status>>,
     ) -> Result<(), Status> {
         const NEWEST: i64 = 0;
+        let _listener = self.feed.listen().await;
         let mut news = self.feed.news();
         let mut request = oldest_of(name);
         // The revisions to read at, and the one up to which changes are accounted for.
@@ -186,7 +187,7 @@ impl Api {
     /// the caller gives up before, so does the key.
     async fn wait_for_turn(&self, queued: &mut Queued) -> Result<(i64, i64), Status> {
         let (part, name) = (&queued.part, &queued.part.name);
-        let mut news = self.feed.news();
+        let (mut news, mut listener) = (self.feed.news(), None);
         loop {
             let mut seen = *news.borrow_and_update();
             if let Some(holder) =
@@ -200,6 +201,11 @@ impl Api {
             if self.first_of(&Caller::Server, own).await?.is_none() {
                 // The lease has ended meanwhile.
                 return Err(Status::unknown("mutex: session is expired"));
+            }
+            if listener.is_none() {
+                // Only now, because a lock that is free needs no feed.
+                listener = Some(self.feed.listen().await);
+                continue;
             }
             let is_about = |event: &Event| event.is_delete && event.row.key.starts_with(name);
             let changed = async {

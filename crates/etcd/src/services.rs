@@ -85,14 +85,14 @@ impl Api {
             Some(server) => Writer::start_in_line(store.clone(), server.has_shards.clone()),
             None => Writer::start(store.clone()),
         };
-        let (feed, changes) = Feed::start(&store).await?;
+        let feed = Feed::default();
         let (leases, renewals) = Leases::open(&store).await?;
         // Nothing can fail any more.
         let (read_from, told) = (store.clone(), feed.clone());
         let contact = Contact::start(move || probe(read_from.clone(), told.clone()));
         tokio::spawn(compaction::resume(store.clone()));
         leases.start(store.clone(), renewals, writer.clone(), &contact);
-        tokio::spawn(feed.clone().follow(store.clone(), changes));
+        tokio::spawn(feed.clone().follow(store.clone()));
         let cluster_id = store.db.id() as u64;
         let request_kb = Arc::new(Semaphore::new(REQUEST_KB_MAX));
         let node = AtomicU64::new(member.id);
@@ -296,9 +296,12 @@ impl pb::watch_server::Watch for Api {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Answer<Self::WatchStream> {
         let (out, stream) = mpsc::channel(STREAM_BUFFER);
-        let watchers = Watchers::new(self.clone(), Caller::of(&request), out.clone());
+        let (api, caller, sender) = (self.clone(), Caller::of(&request), out.clone());
         let lost = self.contact.lost_for(&request);
-        spawn_stream(out, lost, watchers.run(request.into_inner()));
+        spawn_stream(out, lost, async move {
+            let _listener = api.feed.listen().await;
+            Watchers::new(api, caller, sender).run(request.into_inner()).await;
+        });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

@@ -88,7 +88,10 @@ pub(crate) fn is_too_long(key: &[u8]) -> bool {
 
 /// Returns the key of a row.
 pub(crate) fn row_key(key: &[u8]) -> Vec<u8> {
-    typed::encode(&key.to_vec())
+    // Its type, its end, and a zero or two in it.
+    let mut row = Vec::with_capacity(key.len() + 4);
+    typed::Key::write(&key, &mut row);
+    row
 }
 
 #[cfg(test)]

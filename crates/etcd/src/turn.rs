@@ -14,10 +14,9 @@
 pub(crate) mod admission;
 mod compare;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::pin::Pin;
 
-use bytes::Bytes;
 use holm_client::Error;
 use tonic::Status;
 
@@ -194,8 +193,6 @@ pub(crate) struct Turn<'t, A> {
     /// The newest revision now, and when the transaction began.
     head: Head,
     began: Head,
-    /// Rows that were read or written.
-    known: HashMap<Vec<u8>, Option<Record>>,
     /// Keys that earlier requests have changed, and that the current one changes.
     changed: HashSet<Vec<u8>>,
     changing: Vec<Vec<u8>>,
@@ -205,12 +202,7 @@ pub(crate) struct Turn<'t, A> {
     is_partial: bool,
     /// Number of keys that are deleted in this transaction when their lease ends, at most.
     pub(crate) ended_max: usize,
-    /// Rows that the answers depend on.
-    read: HashSet<(Place, Vec<u8>)>,
 }
-
-/// What a transaction has read, and its access to the rows, with the writes.
-pub(crate) type Ended<A> = (HashSet<(Place, Vec<u8>)>, A);
 
 impl<'t, A: Access> Turn<'t, A> {
     /// Begins a transaction.
@@ -220,25 +212,17 @@ impl<'t, A: Access> Turn<'t, A> {
             store,
             head: Head::default(),
             began: Head::default(),
-            known: HashMap::new(),
             changed: HashSet::new(),
             changing: Vec::new(),
             deleted: Vec::new(),
             is_partial: false,
             ended_max: usize::MAX,
-            read: HashSet::new(),
         };
-        if let Some(bytes) = turn.get(Place::Revisions, typed::encode(&HEAD)).await? {
+        if let Some(bytes) = turn.rows.get(Place::Revisions, &typed::encode(&HEAD)).await? {
             turn.head = read(&bytes)?;
             turn.began = turn.head;
         }
         Ok(turn)
-    }
-
-    async fn get(&mut self, place: Place, key: Vec<u8>) -> Done<Option<Bytes>> {
-        let found = self.rows.get(place, key.clone()).await?;
-        self.read.insert((place, key));
-        Ok(found)
     }
 
     /// Carries out a request; `None` if the next transaction has to do it, or to go on with it.
@@ -268,10 +252,7 @@ impl<'t, A: Access> Turn<'t, A> {
         self.rows.back_to(mark)?;
         self.deleted.truncate(before);
         self.is_partial = false;
-        if !self.changing.is_empty() {
-            self.changing.clear();
-            self.known.clear();
-        }
+        self.changing.clear();
         reply
     }
 
@@ -284,9 +265,9 @@ impl<'t, A: Access> Turn<'t, A> {
         has_changed
     }
 
-    /// Writes the revisions of the transaction.
-    pub(crate) fn end(self) -> Result<Ended<A>, Error> {
-        let Turn { mut rows, head, began, deleted, read, .. } = self;
+    /// Writes the revisions of the transaction, and returns its rows.
+    pub(crate) fn end(self) -> Result<A, Error> {
+        let Turn { mut rows, head, began, deleted, .. } = self;
         if head != began {
             rows.set(Place::Revisions, typed::encode(&HEAD), Some(write(&head)?))?;
         }
@@ -296,7 +277,7 @@ impl<'t, A: Access> Turn<'t, A> {
             let revisions = write(&Revisions { last: head.revision, deleted })?;
             rows.set(Place::Revisions, first, Some(revisions))?;
         }
-        Ok((read, rows))
+        Ok(rows)
     }
 
     async fn carry_out(&mut self, ask: &Ask) -> Done<Reply> {
@@ -374,7 +355,7 @@ impl<'t, A: Access> Turn<'t, A> {
     }
 
     async fn lease(&mut self, id: i64) -> Done<Option<Lease>> {
-        let row = self.get(Place::Leases, typed::encode(&id)).await?;
+        let row = self.rows.get(Place::Leases, &typed::encode(&id)).await?;
         Ok(row.map(|bytes| read(&bytes)).transpose()?)
     }
 
@@ -411,13 +392,8 @@ impl<'t, A: Access> Turn<'t, A> {
         if is_too_long(key) {
             return Ok(None);
         }
-        if let Some(known) = self.known.get(key) {
-            return Ok(known.clone());
-        }
-        let row = self.get(Place::Rows, row_key(key)).await?;
-        let record: Option<Record> = row.map(|bytes| read(&bytes)).transpose()?;
-        self.known.insert(key.to_vec(), record.clone());
-        Ok(record)
+        let row = self.rows.get(Place::Rows, &row_key(key)).await?;
+        Ok(row.map(|bytes| read(&bytes)).transpose()?)
     }
 
     /// Returns the rows of a range, in order.
@@ -478,7 +454,6 @@ impl<'t, A: Access> Turn<'t, A> {
             }
         }
         self.rows.set(Place::Rows, row_key(&request.key), Some(write(&record)?))?;
-        self.known.insert(request.key.clone(), Some(record));
         self.changing.push(request.key.clone());
         let previous = old.filter(|_| request.prev_kv);
         let prev_kv = previous.map(|old| old.into_key_value(request.key.clone()));
@@ -499,7 +474,6 @@ impl<'t, A: Access> Turn<'t, A> {
         self.rows.set(Place::Rows, row_key(&key), None)?;
         let (revision, order) = (self.head.revision + 1, self.changing.len() as i64);
         self.deleted.push(Deleted { key: key.clone(), revision, order });
-        self.known.insert(key.clone(), None);
         self.changing.push(key);
         Ok(())
     }

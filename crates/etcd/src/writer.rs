@@ -17,7 +17,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
 
-use crate::access::{Known, Locked, Place, Row, Wanted, head_row};
+use crate::access::{Locked, Place};
+use crate::known::{Decided, Known, Wanted};
 use crate::line::{HasShards, Line};
 use crate::login::Caller;
 use crate::refusal::{self, failed};
@@ -266,13 +267,13 @@ async fn decide(
         // After the read, which may have waited for it. The check of the head fails then.
         store.follow_recovery_from(known.head()).await?;
         match draft(store, known, waiting, &mut wanted) {
-            Ok((_, read, writes)) if read.len() + writes.len() > OPERATIONS_MAX => return Ok(None),
-            Ok((replies, mut read, writes)) => {
+            Ok((_, decided)) if decided.len() > OPERATIONS_MAX => return Ok(None),
+            Ok((replies, mut decided)) => {
                 attempts += 1;
                 if kind == Queue::Renewals {
-                    read.remove(&head_row());
+                    decided.ignore_head();
                 }
-                if known.commit(store, read.into_iter().collect(), writes).await? {
+                if known.commit(store, decided).await? {
                     return Ok(Some(replies));
                 }
             }
@@ -284,22 +285,18 @@ async fn decide(
     Ok(None)
 }
 
-/// What was decided from known rows: the answers, the rows that they depend on, and the writes.
-type Drafted = (Replies, HashSet<Row>, Vec<(Row, Option<Vec<u8>>)>);
-
 /// Evaluates requests with the rows that are known. `wanted` is empty, and gets the others.
 fn draft(
     store: &Store,
     known: &Known,
     waiting: &[Job],
     wanted: &mut Wanted,
-) -> std::result::Result<Drafted, Stop> {
+) -> std::result::Result<(Replies, Decided), Stop> {
     let asks: Vec<&Asked> = waiting.iter().map(|job| &job.asked).collect();
     let drafting = async {
         let mut turn = Turn::begin(store, known.draft(wanted)).await?;
         let replies = answer_all(&mut turn, &asks).await?;
-        let (read, draft) = turn.end()?;
-        Ok((replies, read, draft.into_writes()))
+        Ok((replies, turn.end()?.end()))
     };
     let drafted = drafting.now_or_never();
     if wanted.len() > 0 {

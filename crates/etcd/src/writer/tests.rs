@@ -168,7 +168,7 @@ async fn an_imported_lease_ends_only_after_a_change() {
         other => panic!("{other:?}"),
     };
     assert_eq!(left().await, Some(lease));
-    let (feed, _) = crate::feed::Feed::start(&store).await.unwrap();
+    let feed = crate::feed::Feed::default();
     assert!(probe(store.clone(), feed.clone()).await == Some(Renewals::NotHere));
     writer.ask(Caller::Server, put("a", 0)).await.unwrap();
     assert!(probe(store.clone(), feed).await == Some(Renewals::Here));

@@ -10,6 +10,9 @@ use crate::TypeError;
 
 type Result<T = ()> = std::result::Result<T, TypeError>;
 
+/// Capacity with which a value begins.
+const FIRST_BYTES: usize = 128;
+
 pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
     depth: usize,
@@ -26,7 +29,7 @@ pub(super) struct Items<'w> {
 
 impl Writer {
     pub(super) fn new() -> Writer {
-        let mut bytes = Vec::with_capacity(128);
+        let mut bytes = Vec::with_capacity(FIRST_BYTES);
         bytes.extend(TAG);
         Writer { bytes, depth: 0 }
     }
@@ -52,6 +55,10 @@ impl Writer {
 
     fn string(&mut self, kind: u8, bytes: &[u8]) -> Result {
         self.head(kind, bytes.len() as u64);
+        if bytes.len() > self.bytes.capacity() {
+            // With room for short fields behind it, which would double the capacity.
+            self.bytes.reserve(bytes.len() + FIRST_BYTES);
+        }
         self.bytes.extend_from_slice(bytes);
         Ok(())
     }

@@ -1,0 +1,312 @@
+//! The rows that a server remembers, so that requests change them without locks and in one call.
+//!
+//! ```text
+//!   known rows ──► evaluate ──► one call: these rows are as known, and these writes ──► committed
+//!       ▲              │                              │
+//!       └── read ◄─────┴─ some are not known          └─ one is not: now it is known; again
+//! ```
+//!
+//! An evaluation goes on when a row is not known, as if there were none, to find out what else has
+//! to be read: all of it is then read at once. Its answers and writes do not count.
+//!
+//! A server remembers the rows that it has read and written lately. What it decides from them holds
+//! if they are still the same when the writes take place, which the same call checks. Ranges are
+//! read as well: each change of any key also changes the row with the newest revision, so it is
+//! enough that this row is still the same.
+
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::{Index, IndexMut};
+
+use bytes::Bytes;
+use holm_client::{Answer, Batch, Result};
+
+use crate::access::{Access, Place, Range};
+use crate::store::{HEAD, Store};
+
+/// Bytes of rows that are remembered.
+const KNOWN_BYTES_MAX: usize = 32 << 20;
+
+/// Bytes that a row takes beside its key and value.
+const ROW_BYTES: usize = 100;
+
+/// Rows that are read in one call.
+const READ_MAX: usize = 256;
+
+/// A row: its place, its key and its value. Both are shared with the call that writes them.
+type Row = (Place, Bytes, Option<Bytes>);
+
+/// Something for each of some rows.
+struct ByKey<V>([HashMap<Bytes, V>; Place::ALL.len()]);
+
+impl<V> Default for ByKey<V> {
+    fn default() -> ByKey<V> {
+        ByKey(Place::ALL.map(|_| HashMap::new()))
+    }
+}
+
+impl<V> Index<Place> for ByKey<V> {
+    type Output = HashMap<Bytes, V>;
+
+    fn index(&self, place: Place) -> &HashMap<Bytes, V> {
+        &self.0[place as usize]
+    }
+}
+
+impl<V> IndexMut<Place> for ByKey<V> {
+    fn index_mut(&mut self, place: Place) -> &mut HashMap<Bytes, V> {
+        &mut self.0[place as usize]
+    }
+}
+
+/// Returns the key of the row with the newest revision, in [`Place::Revisions`].
+fn head_key() -> Vec<u8> {
+    typed::encode(&HEAD)
+}
+
+/// What has to be read before requests can be evaluated.
+#[derive(Default)]
+pub(crate) struct Wanted {
+    pub(crate) rows: Vec<(Place, Vec<u8>)>,
+    pub(crate) ranges: Vec<Range>,
+}
+
+impl Wanted {
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len() + self.ranges.len()
+    }
+}
+
+/// The rows that this server has read and written lately.
+#[derive(Default)]
+pub(crate) struct Known {
+    rows: ByKey<Option<Bytes>>,
+    bytes: usize,
+    /// Ranges as they are at the newest revision that is known.
+    ranges: HashMap<Range, Vec<(Bytes, Bytes)>>,
+    /// How often something was read.
+    #[cfg(test)]
+    pub(crate) reads: usize,
+}
+
+impl Known {
+    pub(crate) fn has(&self, place: Place, key: &[u8]) -> bool {
+        self.rows[place].contains_key(key)
+    }
+
+    /// Returns the row with the newest revision.
+    pub(crate) fn head(&self) -> Option<&[u8]> {
+        self.rows[Place::Revisions].get(&head_key()[..])?.as_deref()
+    }
+
+    fn set(&mut self, (place, key, value): Row) {
+        let is_head = || place == Place::Revisions && key == head_key();
+        if !self.ranges.is_empty() && is_head() && self.rows[place].get(&key) != Some(&value) {
+            self.ranges.clear();
+        }
+        let len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
+        let key_bytes = key.len();
+        self.bytes += key_bytes + len(&value) + ROW_BYTES;
+        if let Some(old) = self.rows[place].insert(key, value) {
+            self.bytes -= key_bytes + len(&old) + ROW_BYTES;
+        }
+    }
+
+    /// Forgets everything if it is too much. Only between transactions, because one may need all
+    /// that it has read.
+    pub(crate) fn trim(&mut self) {
+        self.ranges = HashMap::new();
+        if self.bytes > KNOWN_BYTES_MAX {
+            self.forget();
+        }
+    }
+
+    /// Forgets everything, because others may have changed it.
+    pub(crate) fn forget(&mut self) {
+        *self = Known::default();
+    }
+
+    fn forget_leases(&mut self) {
+        for (key, value) in self.rows[Place::Leases].drain() {
+            self.bytes -= key.len() + value.map_or(0, |value| value.len()) + ROW_BYTES;
+        }
+    }
+
+    /// Reads what is wanted: many rows in one call, and all ranges at one moment.
+    pub(crate) async fn read(&mut self, store: &Store, wanted: Wanted) -> Result<()> {
+        #[cfg(test)]
+        {
+            self.reads += 1;
+        }
+        for rows in wanted.rows.chunks(READ_MAX) {
+            let batch = rows
+                .iter()
+                .fold(Batch::new(), |batch, (place, key)| batch.get(store.keyspace(*place), key));
+            let answers = store.db.execute(batch).await?.answers;
+            for ((place, key), answer) in rows.iter().zip(answers) {
+                if let Answer::Value(value) = answer {
+                    self.set((*place, Bytes::copy_from_slice(key), value));
+                }
+            }
+        }
+        if wanted.ranges.is_empty() {
+            return Ok(());
+        }
+        let now = store.db.snapshot().await?;
+        // They hold as long as this row is the same.
+        let (place, key) = (Place::Revisions, head_key());
+        let head = now.get(store.keyspace(place), &key).await?;
+        self.set((place, key.into(), head));
+        for range in wanted.ranges {
+            // Several requests may want the same.
+            let Entry::Vacant(new) = self.ranges.entry(range) else { continue };
+            let (place, keys, values) = new.key();
+            let rows = values.collect(now.scan(store.keyspace(*place), keys.clone())).await?;
+            new.insert(rows);
+        }
+        Ok(())
+    }
+
+    /// Begins a transaction on these rows. It adds those that are not known to `wanted`.
+    pub(crate) fn draft<'k>(&'k self, wanted: &'k mut Wanted) -> Draft<'k> {
+        let (read, last) = Default::default();
+        Draft { known: self, wanted, read, writes: Vec::new(), last }
+    }
+
+    /// Writes what was decided from known rows, if those are still the same; returns whether they
+    /// were.
+    pub(crate) async fn commit(&mut self, store: &Store, decided: Decided) -> Result<bool> {
+        let Decided { read, writes } = decided;
+        let mut batch = Batch::new().label("etcd");
+        for (place, key, value) in read.iter().cloned() {
+            batch = batch.check_shared(store.keyspace(place), key, value);
+        }
+        for (place, key, value) in writes.iter().cloned() {
+            batch = batch.write_shared(store.keyspace(place), key, value);
+        }
+        let executed = match store.db.execute(batch).await {
+            Ok(executed) => executed,
+            Err(error) => {
+                // It may have taken place.
+                self.forget();
+                return Err(error);
+            }
+        };
+        if let Some(failed) = executed.failed_check {
+            let actual = executed.answers.into_iter().nth(failed);
+            let row = read.into_iter().nth(failed);
+            if let (Some((place, key, _)), Some(Answer::Value(value))) = (row, actual) {
+                if place == Place::Leases {
+                    // Others were probably renewed, too, and each would cost an attempt.
+                    self.forget_leases();
+                }
+                self.set((place, key, value));
+            }
+            return Ok(false);
+        }
+        writes.into_iter().for_each(|row| self.set(row));
+        Ok(true)
+    }
+}
+
+/// The rows that a transaction depends on, and those that it writes.
+pub(crate) struct Decided {
+    read: Vec<Row>,
+    writes: Vec<Row>,
+}
+
+impl Decided {
+    /// Returns the number of operations of its call.
+    pub(crate) fn len(&self) -> usize {
+        self.read.len() + self.writes.len()
+    }
+
+    /// Has it take place whatever the newest revision is.
+    pub(crate) fn ignore_head(&mut self) {
+        self.read.retain(|(place, key, _)| *place != Place::Revisions || *key != head_key());
+    }
+}
+
+/// A transaction on known rows, before it is sent.
+pub(crate) struct Draft<'k> {
+    known: &'k Known,
+    wanted: &'k mut Wanted,
+    read: ByKey<Option<Bytes>>,
+    writes: Vec<Row>,
+    /// The number of the last write of each row.
+    last: ByKey<usize>,
+}
+
+impl Draft<'_> {
+    /// Returns the rows that were read, and the last write of each row.
+    pub(crate) fn end(self) -> Decided {
+        let Draft { read, mut writes, last, .. } = self;
+        if last.0.iter().map(HashMap::len).sum::<usize>() < writes.len() {
+            let mut numbers = 0..;
+            writes.retain(|(place, key, _)| last[*place].get(key).copied() == numbers.next());
+        }
+        let read = Place::ALL.into_iter().zip(read.0).flat_map(|(place, rows)| {
+            rows.into_iter().map(move |(key, value)| (place, key, value))
+        });
+        Decided { read: read.collect(), writes }
+    }
+}
+
+impl Access for Draft<'_> {
+    async fn get(&mut self, place: Place, key: &[u8]) -> Result<Option<Bytes>> {
+        if let Some(number) = self.last[place].get(key) {
+            return Ok(self.writes[*number].2.clone());
+        }
+        let Some((key, value)) = self.known.rows[place].get_key_value(key) else {
+            self.wanted.rows.push((place, key.to_vec()));
+            return Ok(None);
+        };
+        self.read[place].insert(key.clone(), value.clone());
+        Ok(value.clone())
+    }
+
+    async fn scan(&mut self, range: Range) -> Result<Vec<(Bytes, Bytes)>> {
+        let Some(rows) = self.known.ranges.get(&range) else {
+            self.wanted.ranges.push(range);
+            return Ok(Vec::new());
+        };
+        let mut written = self.last[range.0].iter().filter(|it| range.1.contains(it.0)).peekable();
+        if written.peek().is_none() {
+            return Ok(rows.clone());
+        }
+        let mut rows: BTreeMap<Bytes, Bytes> = rows.iter().cloned().collect();
+        for (key, number) in written {
+            match &self.writes[*number].2 {
+                Some(value) => _ = rows.insert(key.clone(), value.clone()),
+                None => _ = rows.remove(key),
+            }
+        }
+        Ok(rows.into_iter().collect())
+    }
+
+    fn unknown(&self) -> usize {
+        self.wanted.len()
+    }
+
+    fn set(&mut self, place: Place, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<()> {
+        let key = Bytes::from(key);
+        self.last[place].insert(key.clone(), self.writes.len());
+        self.writes.push((place, key, value.map(Bytes::from)));
+        Ok(())
+    }
+
+    fn mark(&mut self) -> usize {
+        self.writes.len()
+    }
+
+    fn back_to(&mut self, mark: usize) -> Result<()> {
+        if mark < self.writes.len() {
+            self.writes.truncate(mark);
+            self.last = ByKey::default();
+            for (number, (place, key, _)) in self.writes.iter().enumerate() {
+                self.last[*place].insert(key.clone(), number);
+            }
+        }
+        Ok(())
+    }
+}
