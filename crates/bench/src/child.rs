@@ -17,6 +17,7 @@ use std::process::{Command, Stdio};
 use crate::cell::{Begin, Cell};
 use crate::figures::Figures;
 use crate::json::Json;
+use crate::leftovers::Started;
 use crate::options::{Options, Task};
 use crate::peer::{Peer, Role};
 use crate::prepare;
@@ -88,7 +89,8 @@ impl<'a> Children<'a> {
             // As in the program `holm`: see `crates/cli/src/heap.rs`.
             command.env("MALLOC_ARENA_MAX", "1");
         }
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+        let mut started = Started::new(command.stdin(Stdio::null()).stdout(Stdio::piped()))?;
+        let child = &mut started.0;
         let mut last = String::new();
         if let Some(stdout) = child.stdout.take() {
             for line in BufReader::new(stdout).lines() {
@@ -103,7 +105,8 @@ impl<'a> Children<'a> {
 /// Copies a directory, keeping holes: a mapped file consists mostly of them.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     remove(to)?;
-    let status = Command::new("cp").args(["-a", "--sparse=auto"]).arg(from).arg(to).status()?;
+    let mut cp = Command::new("cp");
+    let status = Started::new(cp.args(["-a", "--sparse=auto"]).arg(from).arg(to))?.0.wait()?;
     if status.success() { Ok(()) } else { Err(format!("cp ended: {status}").into()) }
 }
 

@@ -150,7 +150,7 @@ fn shared_mappings(dir: &Path) -> Result<Vec<Mapping>> {
     let maps = fs::read_to_string("/proc/self/maps")?;
     // proc(5): address, permissions, offset, device, inode, path.
     let mappings = maps.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
+        let fields: Vec<&str> = line.splitn(6, ' ').collect();
         let [address, permissions, offset, _, _, path] = fields.as_slice() else { return None };
         let (start, end) = address.split_once('-')?;
         let start = u64::from_str_radix(start, 16).ok()?;
@@ -158,7 +158,7 @@ fn shared_mappings(dir: &Path) -> Result<Vec<Mapping>> {
         let is_data = permissions.ends_with('s')
             && offset.chars().all(|digit| digit == '0')
             && end - start >= DATA_MAPPING_BYTES_MIN;
-        let path = PathBuf::from(path);
+        let path = PathBuf::from(path.trim_start());
         (is_data && path.starts_with(&dir)).then_some(Mapping { path, start, end })
     });
     Ok(mappings.collect())

@@ -121,10 +121,13 @@ impl Lane {
     /// Records operations that ended together, with a single latency.
     pub(crate) fn done(&mut self, done: Done) {
         let now = Instant::now();
-        let inside =
-            now > self.window.measured_from && self.window.end.is_none_or(|end| now <= end);
-        if inside {
+        let is_by_end = |at| self.window.end.is_none_or(|end| at <= end);
+        let is_after_start = now > self.window.measured_from;
+        // A stall counts also if it lasts beyond the end.
+        if is_after_start && is_by_end(self.last) {
             self.latencies.saturating_record((now - self.last).as_nanos() as u64);
+        }
+        if is_after_start && is_by_end(now) {
             self.total.ops += done.ops;
             self.total.aborts += done.aborts;
             self.total.bytes += done.bytes;

@@ -35,6 +35,7 @@ mod evict;
 mod figures;
 mod json;
 mod lane;
+mod leftovers;
 mod load;
 mod machine;
 mod operate;
@@ -53,7 +54,7 @@ mod ycsb;
 
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::{fs, io};
 
@@ -62,12 +63,14 @@ use clap::Parser;
 use crate::cell::Cell;
 use crate::child::Children;
 use crate::json::Json;
+use crate::leftovers::Scratch;
 use crate::machine::Machine;
 use crate::peer::{Peer, Role};
 use crate::report::Sample;
 
 pub use crate::compare::Compare;
 pub use crate::lane::Lane;
+pub use crate::leftovers::keep_apart;
 pub use crate::load::Load;
 pub use crate::options::{Command, Options, Output, Task};
 pub use crate::store::{
@@ -125,13 +128,14 @@ pub fn run(prefix: &[&str], options: Options) -> Result<bool> {
     if options.list {
         return list(is_json, &peer::all(), &cells).map(|()| true);
     }
-    let root = Scratch::new(&options.dir)?;
-    let machine = Machine::look(&root.0)?;
+    leftovers::remove_at_signals()?;
+    let root = Scratch::new(&options.dir, "holm-bench")?;
+    let machine = Machine::look(root.path())?;
     if !is_json {
         say(&format!("{}\n", machine.line()))?;
     }
     let report = Report { options: &options, machine, stores, cells };
-    let (samples, failures) = report.measure(prefix, &root.0)?;
+    let (samples, failures) = report.measure(prefix, root.path())?;
     if is_json {
         // A program that reads lines gets the whole value in one line; the file is formatted for
         // diffs.
@@ -150,7 +154,7 @@ pub fn run(prefix: &[&str], options: Options) -> Result<bool> {
 fn chosen(options: &Options) -> Result<(Vec<Peer>, Vec<Cell>)> {
     let (mut stores, mut cells) = (peer::all(), Cell::all());
     let too_few = options.records < 2 || options.cold_records() < 2;
-    if too_few || options.runs == 0 || options.seconds <= 0.0 {
+    if too_few || options.runs == 0 || options.seconds <= 0.0 || options.patience <= 0.0 {
         return Err("at least 2 records, 1 run and some time are needed".into());
     }
     for word in &options.stores {
@@ -274,24 +278,4 @@ fn describe(options: &Options) -> Json {
 
 fn say(text: &str) -> Result<()> {
     Ok(writeln!(io::stdout().lock(), "{text}")?)
-}
-
-/// A temporary directory of this run, removed at its end.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(dir: &Path) -> Result<Scratch> {
-        let scratch = dir.join(format!("holm-bench-{}", std::process::id()));
-        fs::create_dir_all(&scratch)
-            .map_err(|error| format!("cannot make {}: {error}", scratch.display()))?;
-        Ok(Scratch(scratch))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0) {
-            eprintln!("cannot remove {}: {error}", self.0.display());
-        }
-    }
 }

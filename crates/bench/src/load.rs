@@ -36,6 +36,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use ::holm::limits::VALUE_BYTES_MAX;
+
 use crate::figures::{Figures, median};
 use crate::json::Json;
 use crate::load::adaptor::Address;
@@ -43,6 +45,7 @@ use crate::load::client::Client;
 use crate::load::drive::Plan;
 use crate::load::etcd::Watches;
 use crate::load::servers::{Api, Server, Start};
+use crate::options::seconds;
 use crate::store::Result;
 use crate::table::{Table, rate, ratio, time};
 
@@ -98,15 +101,15 @@ pub struct Load {
     records: u64,
 
     /// Measured time of each cell. Operations due in it are awaited for up to ten more seconds.
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     seconds: f64,
 
     /// Time before the measured one.
-    #[arg(long, default_value_t = 1.0)]
+    #[arg(long, default_value_t = 1.0, value_parser = seconds)]
     warm_up: f64,
 
     /// Number of repetitions of everything; the table shows medians.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
 
     /// Directory for the data of the started servers.
@@ -220,6 +223,9 @@ impl Load {
         if self.clients.iter().any(|clients| !(1..=CLIENTS_MAX).contains(clients)) {
             return Err(format!("1 to {CLIENTS_MAX} clients").into());
         }
+        if self.value_bytes > VALUE_BYTES_MAX {
+            return Err(format!("--value-bytes: it takes {VALUE_BYTES_MAX} at most").into());
+        }
         if let Some(rate) = self.rate.filter(|rate| !RATES.contains(rate)) {
             let (least, most) = (RATES.start(), RATES.end());
             return Err(format!("--rate {rate}: it takes {least} to {most} a second").into());
@@ -233,6 +239,7 @@ impl Load {
             )
             .into());
         }
+        crate::leftovers::remove_at_signals()?;
         // One thread, because the rest of the machine is for the server.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut servers: Vec<Server> = Vec::new();
@@ -320,7 +327,10 @@ impl Load {
                 row.push(of_first("server_cpu_us_per_op").unwrap_or_default());
                 let written = get("server_written_bytes_per_op");
                 row.push(written.map(|bytes| format!("{bytes:.0} B")).unwrap_or_default());
-                row.push(get("errors").map(|errors| format!("{errors:.0}")).unwrap_or_default());
+                // Of all runs: a median would hide those of one.
+                let runs = samples.get(&(cell, number)).into_iter().flatten();
+                let errors: f64 = runs.filter_map(|figures| figures.get("errors")).sum();
+                row.push(format!("{errors:.0}"));
                 table.row(row);
             }
         }

@@ -32,20 +32,20 @@ pub struct Options {
     pub workloads: Vec<String>,
 
     /// Measured time of a cell, unless its work is done earlier.
-    #[arg(long, default_value_t = 3.0)]
+    #[arg(long, default_value_t = 3.0, value_parser = seconds)]
     pub seconds: f64,
 
     /// Time before the measured one, to fill caches and to start background threads.
-    #[arg(long, default_value_t = 0.5)]
+    #[arg(long, default_value_t = 0.5, value_parser = seconds)]
     pub warm_up: f64,
 
     /// Time after which a cell ends even if its work is not done: fills, overwriting, the queue.
-    #[arg(long, default_value_t = 15.0)]
+    #[arg(long, default_value_t = 15.0, value_parser = seconds)]
     pub patience: f64,
 
     /// Time for which a store is left alone after `overwrite`, before its space at rest is
     /// measured.
-    #[arg(long, default_value_t = 0.0)]
+    #[arg(long, default_value_t = 0.0, value_parser = seconds)]
     pub rest: f64,
 
     /// Ends a cell after this many operations, for equal work instead of equal time.
@@ -144,6 +144,13 @@ pub enum Output {
     Text,
     /// One JSON value, for programs.
     Json,
+}
+
+/// Parses a time in seconds.
+pub(crate) fn seconds(text: &str) -> Result<f64, String> {
+    const WEEK: f64 = 7.0 * 86_400.0;
+    let seconds = text.parse().ok().filter(|seconds| (0.0..=WEEK).contains(seconds));
+    seconds.ok_or_else(|| format!("it takes 0 to {WEEK} seconds"))
 }
 
 impl Options {

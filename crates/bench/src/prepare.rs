@@ -66,15 +66,18 @@ pub(crate) fn sync_files(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Loads a store durably, reports that, and waits to be killed, or for the end of the pipe if the
-/// parent has died.
+/// Loads a store durably, reports that, and waits to be killed. If the parent dies, the pipe ends,
+/// and this process with it.
 pub(crate) fn load_and_wait(options: &Options, peer: &Peer) -> Result<()> {
+    let parent = std::thread::spawn(|| {
+        let _ = std::io::stdin().read_line(&mut String::new());
+        std::process::exit(1);
+    });
     let store = open(peer, &setup(options, Durability::Sync))?;
     let mut values = Values::new(options.seed, VALUE_BYTES, options.compressible);
     load(&mut *store.session()?, options.records, DURABLE_LOAD_BATCH, &mut values)?;
     println!("{LOADED}");
-    std::io::stdin().lock().read_line(&mut String::new())?;
-    Ok(())
+    parent.join().map_err(|_| "a thread has panicked".into())
 }
 
 /// Makes a child load a store, and kills it when the records are durable.

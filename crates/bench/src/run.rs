@@ -111,6 +111,7 @@ impl<'a> Runner<'a> {
             },
             access: match begin {
                 Begin::Hot => Access::Read,
+                Begin::Closed if self.cell.workload.group() == "loaded" => Access::Read,
                 Begin::Cold if self.cell.workload.group() == "paged" => Access::Read,
                 Begin::Cold if is_scan => Access::ColdRanges,
                 Begin::Cold => Access::ColdPoints,

@@ -92,6 +92,11 @@ pub(crate) struct Global {
 }
 
 impl Global {
+    /// Returns true if `--memory` was given.
+    pub(crate) fn has_memory(&self) -> bool {
+        self.memory.is_some()
+    }
+
     /// Returns the target of the command, from flags, environment variables or defaults.
     ///
     /// # Errors

@@ -104,7 +104,7 @@ pub(crate) fn run(cli: Cli) -> Result {
         Command::User(args) => user::run(context, args),
         Command::Grant(args) => user::run_grant(context, args),
         Command::Revoke(args) => user::run_revoke(context, args),
-        Command::Bench(args) => bench::run(context, args),
+        Command::Bench(args) => bench::run(context, args, cli.global.has_memory()),
         Command::Demo(args) => demo::run(context, args),
         Command::Sim(args) => sim::run(context, args),
         Command::Completions(args) => completions::run(context, args),

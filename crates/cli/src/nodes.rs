@@ -57,6 +57,7 @@ impl NodeProcess {
         let log = File::options().create(true).append(true).open(&path).map_err(failure)?;
         let own = || std::env::current_exe().map_err(failure);
         let mut command = Command::new(start.program.clone().map_or_else(own, Ok)?);
+        bench::keep_apart(&mut command);
         command.arg("--db").arg(&start.directory);
         command.args(["start", "--admin", "127.0.0.1:0", "-o", "json", "--log", "json"]);
         command.args(["--listen", &start.listen, "--replicas", &start.replicas.to_string()]);

@@ -38,6 +38,9 @@ impl FromStr for Address {
     fn from_str(word: &str) -> std::result::Result<Address, String> {
         match word.split_once("://") {
             None => Ok(Address::Directory(word.into())),
+            Some(("holm", host)) if host.ends_with(']') || !host.contains(':') => {
+                Ok(Address::Holm(format!("{host}:{}", protocol::PORT)))
+            }
             Some(("holm", host)) => Ok(Address::Holm(host.to_owned())),
             Some(("etcd", host)) => Ok(Address::Etcd(host.to_owned())),
             Some(("redis", host)) => Ok(Address::Redis(host.to_owned())),

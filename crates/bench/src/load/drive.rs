@@ -138,6 +138,10 @@ async fn work<C: Operate>(run: Arc<Run>, mut client: C, first: Instant) {
     let _ = timeout_at(run.deadline, send(&run, &mut client, &mut due)).await;
     // The client ran out of time or gave up: operations due since then have no response.
     let ended = Instant::now();
+    if run.every.is_none() && ended < run.from {
+        // It has given up during the warm-up, so the measurement lacks a client.
+        run.seen().errors += 1;
+    }
     while due < run.until {
         run.count(due, ended, Err(UNANSWERED.into()));
         match run.every {

@@ -4,8 +4,8 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use clap::ValueEnum;
 
 use super::adaptor::Address;
 use super::holm::Leaders;
+use crate::leftovers::{Scratch, Started, keep_apart};
 use crate::store::Result;
 
 /// Maximum time until a server listens.
@@ -95,8 +96,8 @@ pub(crate) struct Server {
     pub(crate) address: Address,
     pub(crate) leaders: Leaders,
     name: String,
-    /// The processes started by this run, and their folder.
-    started: Option<(Vec<Child>, PathBuf)>,
+    /// The processes started by this run, and their folder, which is dropped after them.
+    started: Option<(Vec<Started>, Scratch)>,
 }
 
 impl Server {
@@ -126,9 +127,8 @@ impl Server {
         let name = if nodes == 1 { name.to_string() } else { format!("{name}:{nodes}") };
         let name = if shards == 1 { name } else { format!("{name}/{shards}") };
         let folder = name.replace([':', '/'], "-");
-        let data = dir.join(format!("holm-load-{folder}-{}", std::process::id()));
-        fs::create_dir_all(&data)?;
-        let data = data.canonicalize()?;
+        let scratch = Scratch::new(dir, &format!("holm-load-{folder}"))?;
+        let data = scratch.path().to_path_buf();
         let mut ports = free_ports(3 * nodes)?.into_iter();
         let mut take = || ports.by_ref().take(nodes).collect::<Vec<String>>();
         let (hosts, others) = (take(), take());
@@ -150,7 +150,7 @@ impl Server {
             Kind::Etcd => Address::Etcd(hosts[0].clone()),
             Kind::Redis => Address::Redis(hosts[0].clone()),
         };
-        let started = Some((Vec::new(), data.clone()));
+        let started = Some((Vec::new(), scratch));
         let mut server = Server { address, leaders: Leaders::default(), name, started };
         for node in 0..nodes {
             let mut command = command(kind, &data, node, &hosts, &others)?;
@@ -160,7 +160,7 @@ impl Server {
             let log = File::create(data.join(format!("log{node}")))?;
             command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
             let program = command.get_program().to_string_lossy().into_owned();
-            let child = command.spawn();
+            let child = Started::new(&mut command);
             let child = child.map_err(|error| format!("cannot start {program}: {error}"))?;
             if let Some((children, _)) = &mut server.started {
                 children.push(child);
@@ -195,7 +195,7 @@ impl Server {
         let began = Instant::now();
         while TcpStream::connect(host).is_err() {
             let last = self.started.as_mut().and_then(|(children, _)| children.last_mut());
-            let ended = last.and_then(|child| child.try_wait().ok()?);
+            let ended = last.and_then(|child| child.0.try_wait().ok()?);
             if ended.is_some() || began.elapsed() > START_MAX {
                 let said = fs::read_to_string(log).unwrap_or_default();
                 return Err(
@@ -215,7 +215,7 @@ impl Server {
     pub(crate) fn usage(&self) -> Option<Usage> {
         let (children, _) = self.started.as_ref()?;
         let mut sum = Usage::default();
-        for child in children {
+        for Started(child) in children {
             let of = |file: &str| fs::read_to_string(format!("/proc/{}/{file}", child.id())).ok();
             let stat = of("stat")?;
             // proc(5): the name may contain spaces, but the fields after its closing bracket do
@@ -236,7 +236,9 @@ impl Server {
 fn holm() -> Result<Command> {
     let own = std::env::current_exe()?;
     let is_holm = own.file_name().is_some_and(|name| name == "holm");
-    Ok(Command::new(if is_holm { own } else { "holm".into() }))
+    let mut command = Command::new(if is_holm { own } else { "holm".into() });
+    keep_apart(&mut command);
+    Ok(command)
 }
 
 /// Returns the command that starts a node. `hosts` are the addresses for clients, `others` those
@@ -368,20 +370,6 @@ fn etcd_status(host: &str) -> std::io::Result<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
     Ok(answer)
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if let Some((children, data)) = &mut self.started {
-            for child in children {
-                let _ = child.kill();
-                let _ = child.wait();
-            }
-            if let Err(error) = fs::remove_dir_all(&*data) {
-                eprintln!("cannot remove {}: {error}", data.display());
-            }
-        }
-    }
 }
 
 /// Returns addresses with different free ports. If another process takes one before the server

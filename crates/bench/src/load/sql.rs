@@ -1,5 +1,6 @@
 //! Transfers between accounts on databases that speak SQL, in as few round trips as there can be:
-//! one that reads both balances, and one that writes them and commits.
+//! one that reads both balances, and one that writes them and commits. The accounts are in a table
+//! `holm_bench`, which is replaced.
 
 use std::fmt::Write;
 
@@ -29,17 +30,17 @@ pub(crate) trait Sql {
 
     /// Makes the accounts, unless they are there.
     async fn open_accounts(&mut self, count: u64) -> Result<()> {
-        let table = "CREATE TABLE IF NOT EXISTS accounts (id BIGINT PRIMARY KEY, balance BIGINT)";
+        let table = "CREATE TABLE IF NOT EXISTS holm_bench (id BIGINT PRIMARY KEY, balance BIGINT)";
         self.query(table).await?;
-        let Answer::Rows(rows) = self.query("SELECT count(*) FROM accounts").await? else {
+        let Answer::Rows(rows) = self.query("SELECT count(*) FROM holm_bench").await? else {
             return Err("the accounts cannot be counted".into());
         };
         if rows.first().is_some_and(|there| there.parse() == Ok(count)) {
             return Ok(());
         }
-        self.query("DELETE FROM accounts").await?;
+        self.query("DELETE FROM holm_bench").await?;
         for first in (0..count).step_by(INSERTED_AT_ONCE as usize) {
-            let mut insert = "INSERT INTO accounts VALUES ".to_string();
+            let mut insert = "INSERT INTO holm_bench VALUES ".to_string();
             for id in first..count.min(first + INSERTED_AT_ONCE) {
                 let comma = if id == first { "" } else { ", " };
                 write!(insert, "{comma}({id}, {FIRST_BALANCE})")?;
@@ -53,7 +54,7 @@ pub(crate) trait Sql {
         // In one order, so that the locks of two transfers do not close a circle.
         let (low, high) = (from.min(to), from.max(to));
         let (begin, lock) = (Self::BEGIN, Self::LOCK);
-        let read = |id| format!("SELECT balance FROM accounts WHERE id = {id}{lock}");
+        let read = |id| format!("SELECT balance FROM holm_bench WHERE id = {id}{lock}");
         let begin = format!("{begin}; {}; {}", read(low), read(high));
         loop {
             if let Answer::Rows(rows) = self.query(&begin).await? {
@@ -62,7 +63,7 @@ pub(crate) trait Sql {
                 let (first, second) =
                     (first.parse::<i64>()? + taken, second.parse::<i64>()? - taken);
                 let write = |id, balance| {
-                    format!("UPDATE accounts SET balance = {balance} WHERE id = {id}")
+                    format!("UPDATE holm_bench SET balance = {balance} WHERE id = {id}")
                 };
                 let end = format!("{}; {}; COMMIT", write(low, first), write(high, second));
                 if let Answer::Rows(_) = self.query(&end).await? {

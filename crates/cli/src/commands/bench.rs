@@ -30,7 +30,8 @@ fn with_home(command: Command) -> Command {
     command.mut_subcommands(with_home)
 }
 
-pub(crate) fn run(context: &Context, args: Args) -> Result {
+/// `has_memory`: `--memory` was taken as the flag that all commands have.
+pub(crate) fn run(context: &Context, args: Args, has_memory: bool) -> Result {
     let words = iter::once(OsString::from("holm bench")).chain(args.arguments);
     let matches = with_home(bench::Options::command()).try_get_matches_from(words);
     let options = matches.and_then(|matches| bench::Options::from_arg_matches(&matches));
@@ -46,6 +47,12 @@ pub(crate) fn run(context: &Context, args: Args) -> Result {
             return Ok(());
         }
     };
+    if has_memory {
+        if options.command.is_some() {
+            return Err(Failure::usage("--memory is for stores: servers take HOLM_MEMORY"));
+        }
+        options.memory = context.target.memory_bytes >> 20;
+    }
     if context.output.is_json() {
         options.output = bench::Output::Json;
     }
