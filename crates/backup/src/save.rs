@@ -117,7 +117,7 @@ impl Backups {
         }
         // That one is as old as its beginning.
         match self.save_since(db, Some(set.through), options).await {
-            saved if is_too_old(&saved) => Ok(set),
+            saved if is_too_old(&saved) => Ok(self.save_since(db, None, options).await?.0),
             saved => Ok(saved?.0),
         }
     }

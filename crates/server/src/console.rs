@@ -39,6 +39,7 @@ use crate::cluster::ClusterCalls;
 use crate::health::Health;
 use crate::http::{Page, Visit};
 use crate::identity::Users;
+use crate::one_thread::OneThread;
 use crate::pages::Figures;
 use crate::telemetry::Telemetry;
 
@@ -84,6 +85,8 @@ pub(crate) struct Console {
     transactions: Asked<Vec<v1::RunningTransaction>>,
     holds: Asked<Vec<v1::Hold>>,
     keyspaces: Asked<Vec<(String, u64)>>,
+    for_status: OneThread,
+    for_space: OneThread,
 }
 
 impl Console {
@@ -105,6 +108,8 @@ impl Console {
             transactions: Asked::new(GOOD_FOR),
             holds: Asked::new(GOOD_FOR),
             keyspaces: Asked::new(SPACE_GOOD_FOR),
+            for_status: OneThread::default(),
+            for_space: OneThread::default(),
         }
     }
 
@@ -145,14 +150,15 @@ impl Console {
         let calls = source.as_ref().map(|source| source.calls.clone()).unwrap_or_default();
         let runtime = source.map_or_else(Handle::current, |source| source.runtime);
         let figures = self.figures.clone();
+        let (for_status, for_space) = (self.for_status.clone(), self.for_space.clone());
         let status = async move {
             let look = move || figures.look().map(|(_, status)| status);
-            tokio::task::spawn_blocking(look).await.ok().flatten()
+            for_status.run(look).await.flatten()
         };
         macro_rules! ask {
-            ($what:ident, $method:ident) => {{
+            ($what:ident, $method:ident $(, $with:expr)?) => {{
                 let calls = calls.clone();
-                let question = async move { calls.upgrade()?.$method().await };
+                let question = async move { calls.upgrade()?.$method($($with)?).await };
                 self.$what.get(&runtime, question)
             }};
         }
@@ -162,7 +168,7 @@ impl Console {
             ask!(shards, ask_shards),
             ask!(transactions, ask_transactions),
             ask!(holds, ask_holds),
-            ask!(keyspaces, ask_keyspaces),
+            ask!(keyspaces, ask_keyspaces, &for_space),
         );
         let now = std::time::Instant::now();
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();

@@ -11,6 +11,7 @@
 //! |---|---|---|---|
 //! | `log` | the log has failed: nothing can be written before a restart | no | no |
 //! | `disk` | a background write fails, data is damaged, or the disk hangs | yes | no |
+//! | `starting` | the directory is being opened, or the node waits to join a cluster | yes | no |
 //! | `draining` | a shutdown has begun | yes | no |
 //! | `leader` | the cluster has no leader, or this node does not know it | yes | no |
 //! | `space` | little disk space is free (a warning) | yes | yes |
@@ -76,6 +77,7 @@ pub(crate) struct Verdict {
 /// The health of a server.
 pub(crate) struct Health {
     last: Mutex<Look>,
+    is_starting: AtomicBool,
     is_draining: AtomicBool,
     /// Whether a node of a cluster knows the leader; `None` for a standalone server.
     has_leader: Mutex<Option<bool>>,
@@ -115,6 +117,7 @@ impl Health {
         };
         Health {
             last: Mutex::new(last),
+            is_starting: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             has_leader: Mutex::new(None),
             accepts: watch::Sender::new(true),
@@ -127,6 +130,13 @@ impl Health {
         let before = std::mem::replace(&mut *self.lock(), look);
         self.judge(Instant::now());
         before
+    }
+
+    /// Records whether the server has yet to serve data. Its disk is not checked meanwhile.
+    pub(crate) fn set_starting(&self, is_starting: bool) {
+        self.lock().at = Instant::now();
+        self.is_starting.store(is_starting, Ordering::Relaxed);
+        self.judge(Instant::now());
     }
 
     /// Rejects new work from now on.
@@ -164,7 +174,8 @@ impl Health {
     pub(crate) fn checks(&self, now: Instant) -> Vec<Check> {
         let Look { at, disk, log, space, place, certificates } = self.lock().clone();
         let age = now.saturating_duration_since(at);
-        let disk = match age > LOOK_AGE_MAX {
+        let is_starting = self.is_starting.load(Ordering::Relaxed);
+        let disk = match age > LOOK_AGE_MAX && !is_starting {
             true => Finding::Problem(format!("the disk has not answered for {} s", age.as_secs())),
             false => disk,
         };
@@ -178,6 +189,10 @@ impl Health {
             ("certificates", certificates),
             ("draining", draining),
         ];
+        if is_starting {
+            let what = "the server opens its directory, or waits to join a cluster";
+            checks.push(("starting", Finding::Problem(what.to_string())));
+        }
         let has_leader = *self.has_leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(has_leader) = has_leader {
             let what = "no node leads the cluster, or this one does not reach it";
@@ -274,5 +289,17 @@ mod tests {
         assert_eq!(health.judge(late), Verdict { is_live: true, is_ready: false });
         health.begin_draining();
         assert_eq!(*health.verdict.borrow(), Verdict { is_live: true, is_ready: false });
+    }
+
+    #[test]
+    fn a_server_that_starts_is_not_ready_and_does_not_blame_its_disk() {
+        let health = Health::new();
+        health.set_starting(true);
+        assert_eq!(*health.verdict.borrow(), Verdict { is_live: true, is_ready: false });
+        let checks = health.checks(Instant::now() + LOOK_AGE_MAX * 2);
+        let failed = checks.iter().filter(|(_, found)| found.is_problem());
+        assert_eq!(failed.map(|(name, _)| *name).collect::<Vec<_>>(), ["starting"]);
+        health.set_starting(false);
+        assert!(health.verdict.borrow().is_ready);
     }
 }

@@ -63,6 +63,7 @@ mod http;
 mod logging;
 mod metrics;
 mod notify;
+mod one_thread;
 mod pages;
 mod slow;
 mod stderr;

@@ -19,6 +19,7 @@ use crate::console::Console;
 use crate::health::{Check, Finding, Health};
 use crate::http::{Page, Pages, Visit};
 use crate::metrics::{Shown, page};
+use crate::one_thread::OneThread;
 use crate::telemetry::Telemetry;
 
 /// The current source of the metrics, which changes with the database that is served.
@@ -49,8 +50,7 @@ pub(crate) struct AdminPages {
     telemetry: Arc<Telemetry>,
     health: Arc<Health>,
     figures: Arc<Figures>,
-    /// Held while metrics are read, so that a hanging disk blocks one thread and no more.
-    asking: tokio::sync::Mutex<()>,
+    for_metrics: OneThread,
     console: Arc<Console>,
 }
 
@@ -61,13 +61,12 @@ impl AdminPages {
         figures: Arc<Figures>,
         console: Arc<Console>,
     ) -> AdminPages {
-        AdminPages { telemetry, health, figures, asking: tokio::sync::Mutex::new(()), console }
+        AdminPages { telemetry, health, figures, for_metrics: OneThread::default(), console }
     }
 
     async fn metrics(&self) -> Option<Page> {
-        let _asking = self.asking.lock().await;
         let (figures, telemetry) = (self.figures.clone(), self.telemetry.clone());
-        let asked = tokio::task::spawn_blocking(move || {
+        let asked = self.for_metrics.run(move || {
             let (stats, status) = figures.look()?;
             let certificates_left = telemetry.certificates_left();
             Some(page(&Shown {
@@ -77,7 +76,7 @@ impl AdminPages {
                 certificates_left,
             }))
         });
-        let text = asked.await.ok()??;
+        let text = asked.await??;
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         Some(Page { content_type, ..Page::text(StatusCode::OK, text) })
     }
@@ -101,7 +100,10 @@ impl Pages for AdminPages {
                 Some(checklist(&self.health.checks(now), is_ready, is_verbose))
             }
             "/metrics" => self.metrics().await.or_else(|| {
-                let what = "the server is being stopped\n";
+                let what = match self.health.is_draining() {
+                    true => "the server is being stopped\n",
+                    false => "the server serves no data yet: /readyz says why\n",
+                };
                 Some(Page::text(StatusCode::SERVICE_UNAVAILABLE, what))
             }),
             "/version" => {

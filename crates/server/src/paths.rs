@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 /// path exists, because an older version without this expansion created it.
 pub fn given(path: &OsStr) -> Result<PathBuf, String> {
     let path = Path::new(path);
+    // Office programs, for one, make files with such names.
+    if !path.starts_with("~") && path.exists() {
+        return Ok(path.to_path_buf());
+    }
     let meant = with_home(path, std::env::home_dir().as_deref())?;
     if meant != path && path.exists() && !meant.exists() {
         return Err(format!(

@@ -206,6 +206,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     let addresses =
         Addresses { listen: ports.listen.local_addr()?, admin: ports.admin.local_addr()? };
     let health = Arc::new(Health::new());
+    health.set_starting(true);
     let certs = config.certs.as_deref().map(NodeCerts::open).transpose()?.map(Arc::new);
     let telemetry = Arc::new(Telemetry::new(config.slow, health.clone(), certs.clone()));
     let mut options = ServerOptions::new().address(config.listen).observer(telemetry.clone());
@@ -291,6 +292,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
 
     /// Announces that clients can connect.
     fn tell_started(&mut self) {
+        self.health.set_starting(false);
         let Some(announce) = self.announce.take() else { return };
         tracing::info!(
             event = "started",

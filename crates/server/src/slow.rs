@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use base::limits::LABEL_BYTES_MAX;
 use tonic::Code;
 
 use crate::observe::{Finished, Operation, Phases};
@@ -80,11 +81,13 @@ impl SlowLog {
         }
         let Some(left_out) = self.take_line(self.begun.elapsed().as_secs()) else { return };
         let Phases { queue, locks, work, order, log } = call.phases;
+        // Only commits refuse a longer one.
+        let label = &call.label[..call.label.floor_char_boundary(LABEL_BYTES_MAX)];
         tracing::warn!(
             event = "slow_operation",
             operation = call.operation.name(),
             code = ?call.code,
-            label = call.label,
+            label,
             total_ms = milliseconds(call.total),
             queue_ms = milliseconds(queue),
             locks_ms = milliseconds(locks),
@@ -101,7 +104,7 @@ impl SlowLog {
             at: Instant::now(),
             operation: call.operation,
             code: call.code,
-            label: call.label.into(),
+            label: label.into(),
             total: call.total,
             phases: call.phases,
             items: call.items,

@@ -129,9 +129,6 @@ const FILE_FLAGS: [&str; 9] =
 /// during that time.
 const SORT_MEMORY_DIVISOR: usize = 4;
 
-/// Number of invalid lines at the start after which the input is assumed to contain no records.
-const BAD_FIRST_MAX: u64 = 1000;
-
 /// Number of records after which the progress bar is updated.
 const BAR_RECORDS: u64 = 4096;
 
@@ -282,9 +279,6 @@ impl Import<'_> {
                 Err(Fault::Record(what) | Fault::Cut(what)) if self.skip_bad => {
                     self.note.bad += 1;
                     self.bar.suspend(|| say(&self.bad_line(item.line, &what)));
-                    if self.note.records == 0 && self.note.bad == BAD_FIRST_MAX {
-                        break;
-                    }
                 }
                 Err(fault) => {
                     // The records before the line are committed if possible, so that it is enough

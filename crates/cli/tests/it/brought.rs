@@ -385,6 +385,14 @@ fn objects_are_read_whatever_stands_between_them() {
 }
 
 #[test]
+fn a_good_record_behind_many_bad_ones_is_imported_from_a_file_with_a_tilde() {
+    let bed = Bed::new();
+    bed.write("~rows.csv", format!("id,name\n{}1,Anna\n", ",Ben\n".repeat(1001)));
+    let said = bed.ok(&["import", "~rows.csv", "--key", "id", "--skip-bad"]);
+    assert!(said.starts_with("imported 1 record "), "{said}");
+}
+
+#[test]
 fn a_bad_object_is_passed_over_alone_or_not_at_all() {
     let import = |content: &str| {
         let bed = Bed::new();

@@ -210,7 +210,11 @@ fn the_console_of_each_node_shows_the_whole_cluster() {
 fn the_demo_on_three_nodes_loses_no_coin() {
     let bed = Bed::new();
     let arguments = ["--seconds", "3", "--kills", "3", "--seed", "7", "-o", "json"];
-    let result = bed.ok(&[&["demo", "--nodes", "3"], &arguments[..]].concat());
+    // The settings of a real server on this machine are not those of the demo's nodes.
+    let settings = format!("HOLM_JOIN={} HOLM_BACKUP=backups HOLM_CONFIG=none", bed.address());
+    let done = bed.sh(&format!("{settings} holm demo --nodes 3 {}", arguments.join(" ")));
+    let result = String::from_utf8(done.stdout).unwrap();
+    assert!(done.status.success(), "{result}");
     for part in
         ["\"kills_survived\":3", "\"lost\":0", "\"total_always_exact\":true", "\"wrong\":[]"]
     {

@@ -64,12 +64,7 @@ impl Served {
 
     /// Returns the status code and text of an admin page.
     pub(crate) fn page(&self, path: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(&self.admin).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        let (head, text) = answer.split_once("\r\n\r\n").unwrap();
-        (head.split(' ').nth(1).unwrap().parse().unwrap(), text.to_string())
+        page(&self.admin, path)
     }
 
     pub(crate) fn signal(&self, name: &str) {
@@ -119,6 +114,56 @@ impl Drop for Served {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn page(admin: &str, path: &str) -> (u16, String) {
+    let mut stream = TcpStream::connect(admin).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let (head, text) = answer.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), text.to_string())
+}
+
+/// A script runs `holm cluster init` after the service has started.
+#[test]
+fn a_node_that_waits_to_join_has_started_and_says_why_it_is_not_ready() {
+    let bed = Bed::new();
+    let (socket, admin) = (bed.path.join("notify"), bed.address());
+    let manager = UnixDatagram::bind(&socket).unwrap();
+    manager.set_read_timeout(Some(crate::cluster::PATIENCE)).unwrap();
+    let mut command = bed.command(HOLM);
+    command.args(["start", "--listen", "127.0.0.1:0", "--admin", &admin, "--join", &bed.address()]);
+    let mut node = command.env("NOTIFY_SOCKET", &socket).stderr(Stdio::null()).spawn().unwrap();
+    let mut told = [0; 7];
+    let pages = manager.recv(&mut told).map(|_| ["/readyz", "/metrics"].map(|it| page(&admin, it)));
+    node.kill().unwrap();
+    node.wait().unwrap();
+    let [ready, metrics] = pages.unwrap();
+    assert_eq!(&told, b"READY=1");
+    assert!(ready.0 == 503 && ready.1.contains("[-] starting"), "{ready:?}");
+    assert!(metrics.1.contains("serves no data yet"), "{metrics:?}");
+}
+
+#[test]
+fn a_benchmark_that_is_stopped_leaves_no_server_and_no_data() {
+    let bed = Bed::new();
+    let load = ["bench", "load", "--start", "holm", "--seconds", "600", "--records", "2"];
+    let mut bench = bed.start(&load);
+    let address = || {
+        let data = std::fs::read_dir(&bed.path).ok()?.next()?.ok()?;
+        let log = std::fs::read_to_string(data.path().join("log0")).ok()?;
+        Some(log.split_once("holm://")?.1.split_once(',')?.0.to_string())
+    };
+    let listens = crate::cluster::wait_for(|| address().ok_or_else(|| "no server".into()));
+    let mut client = TcpStream::connect(listens).unwrap();
+    assert!(bed.sh(&format!("kill {}", bench.id())).status.success());
+    assert_eq!(bench.wait().unwrap().code(), Some(143));
+    assert_eq!(std::fs::read_dir(&bed.path).unwrap().count(), 0);
+    // It ends with the server.
+    client.set_read_timeout(Some(crate::cluster::PATIENCE)).unwrap();
+    let ended = client.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+    assert_ne!(ended, Err(std::io::ErrorKind::WouldBlock));
 }
 
 #[test]

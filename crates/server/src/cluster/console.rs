@@ -5,8 +5,9 @@ use base::KeyRange;
 use protocol::keyspaces::identifier;
 use protocol::v1;
 
-use super::shards::blocking;
 use super::{ClusterCalls, Part};
+use crate::one_thread::OneThread;
+use crate::route::Served;
 
 impl ClusterCalls {
     /// Returns the number of this node; `None` for a server that is none.
@@ -35,8 +36,12 @@ impl ClusterCalls {
         }
     }
 
-    /// Returns the transactions that hold locks, wait for one or keep what they read.
+    /// Returns the transactions that hold locks, wait for one or keep what they read; `None` if no
+    /// node leads.
     pub(crate) async fn ask_transactions(&self) -> Option<Vec<v1::RunningTransaction>> {
+        if matches!(**self.route.now(), Served::Away(None)) {
+            return None;
+        }
         let listed = self.list_transactions(v1::TransactionsRequest::default()).await;
         listed.ok().map(|listed| listed.transactions)
     }
@@ -52,7 +57,7 @@ impl ClusterCalls {
     }
 
     /// Returns the names of all keyspaces, with the bytes that each has in tables on this node.
-    pub(crate) async fn ask_keyspaces(&self) -> Option<Vec<(String, u64)>> {
+    pub(crate) async fn ask_keyspaces(&self, thread: &OneThread) -> Option<Vec<(String, u64)>> {
         let service = self.route.service();
         let keyspaces = match &service {
             Some(service) => service.list().keyspaces,
@@ -63,7 +68,7 @@ impl ClusterCalls {
             }
         };
         let part = self.part.clone();
-        let measured = blocking(move || {
+        let measured = thread.run(move || {
             let bytes_in = |keys: &KeyRange| match (&part, &service) {
                 (Part::Node(node), _) => node.bytes_in(keys).ok(),
                 (_, Some(service)) => service.db.bytes_in(keys).ok(),
@@ -75,6 +80,6 @@ impl ClusterCalls {
             });
             sized.collect()
         });
-        measured.await.ok()
+        measured.await
     }
 }

@@ -28,6 +28,12 @@ use ring::rand::SystemRandom;
 use crate::http::{Page, Visit};
 use crate::identity::{Caller, Users};
 
+/// Time for which no password is checked after a wrong one: guesses need no certificate here.
+const PAUSE_AFTER_WRONG: Duration = Duration::from_millis(500);
+
+/// Bytes of a user's name that are logged: it may be that of no user.
+const LOGGED_BYTES_MAX: usize = 255;
+
 /// How long a right password is not checked again, as long as the user keeps it: the life of the
 /// token of a login.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
@@ -121,7 +127,11 @@ impl Access {
             let _turn = turn;
             let caller = users.log_in(&user, &password, REMEMBERED_FOR);
             let is_right = caller.is_some();
+            let user = &user[..user.floor_char_boundary(LOGGED_BYTES_MAX)];
             tracing::info!(event = "audit", user, operation = "console", is_right);
+            if !is_right {
+                std::thread::sleep(PAUSE_AFTER_WRONG);
+            }
             caller
         });
         let caller = checked.await.ok()??;

@@ -138,8 +138,10 @@ class Table {
     return header;
   }
 
-  set(rows, nothing) {
+  // The server may list only the first rows of a larger total.
+  set(rows, nothing, total) {
     this.rows = rows;
+    this.total = total;
     this.nothing = nothing;
     this.show();
   }
@@ -172,7 +174,9 @@ class Table {
     }
     rows.forEach((row, at) => this.showRow(row, this.body.children[at]));
     this.more.hidden = all.length <= ROWS_MAX;
-    write(this.more, this.isWhole ? "Show fewer" : `Show all ${grouped.format(all.length)}`);
+    const listed = grouped.format(all.length);
+    const more = this.total > all.length ? `the first ${listed} of ${grouped.format(this.total)}` : `all ${listed}`;
+    write(this.more, this.isWhole ? "Show fewer" : `Show ${more}`);
   }
 
   showRow(row, line) {
@@ -447,20 +451,21 @@ class ShardMap {
 
 const startOf = (shard) => shard.start ?? "the beginning";
 
-const named = (label, id) => label || `(no label, ${id.slice(0, 8)})`;
+const named = (label, id) => label || `(no label, ${id})`;
 
 function stateOfNode(node) {
   if (!node.is_there) {
     const silence = `has not answered for ${span(node.silent_s)}`;
     return node.problem ? `does not answer: ${node.problem}` : silence;
   }
+  if (!node.is_known) return "not known without a leader";
   if (node.gets_data) return "gets the data";
   return node.behind > 1000 ? `${grouped.format(node.behind)} entries behind` : "answers";
 }
 
 function signOfNode(node) {
   if (!node.is_there) return "problem";
-  return node.gets_data || node.behind > 1000 ? "warning" : "well";
+  return !node.is_known || node.gets_data || node.behind > 1000 ? "warning" : "well";
 }
 
 const nameOfNode = (node) => (node.node ? `${node.node}, ${node.address}` : node.address);
@@ -697,7 +702,7 @@ function showAges(ages) {
     shards: "shards-title",
     transactions: "transactions-title",
     holds: "past-title",
-    storage: "keyspaces-title",
+    keyspaces: "keyspaces-title",
   };
   for (const [name, id] of Object.entries(titles)) {
     const title = byId(id);
@@ -718,11 +723,11 @@ function show(report) {
   for (const id of ["map", "map-about", "map-read"]) byId(id).hidden = !isSplit;
   map.set(isSplit ? report.shards : []);
   shards.set(report.shards, "None");
-  transactions.set(report.transactions?.listed ?? null, "None");
+  transactions.set(report.transactions?.listed ?? null, "None", report.transactions?.running);
   const from = report.slow.from_ms ? ` that took ${time(1e3 * report.slow.from_ms)} or more` : "";
   write(byId("slow-about"), `The last ones of this server${from}, as in its log.`);
   slow.set(report.slow.operations, "None since the server was started");
-  keyspaces.set(report.keyspaces?.listed ?? null, "There are no keyspaces");
+  keyspaces.set(report.keyspaces?.listed ?? null, "There are no keyspaces", report.keyspaces?.count);
   backups.set(report.backups, "No place has backups of this database");
   holds.set(report.holds, "None");
   const { storage } = report;

@@ -147,6 +147,8 @@ struct Node<'k> {
     leads_cluster: bool,
     votes: bool,
     is_there: bool,
+    /// False if `is_there` is a guess: only a leader hears from all nodes.
+    is_known: bool,
     silent_s: u64,
     behind: u64,
     gets_data: bool,
@@ -262,7 +264,10 @@ pub(super) fn report(known: &Known) -> Report<'_> {
         slow: slow(known),
         can_lose: members.map_or(0, |members| members.can_lose),
         nodes,
-        shards: known.shards.as_ref().map(|shards| shards.value.iter().map(shard).collect()),
+        shards: known
+            .shards
+            .as_ref()
+            .map(|all| all.value.iter().map(|it| shard(known, it)).collect()),
         transactions: known.transactions.as_ref().map(|running| transactions(known, running)),
         backups: holds.map(|holds| backups(known, holds)),
         holds: holds.map(|holds| other_holds(known, holds)),
@@ -304,7 +309,7 @@ fn health(known: &Known) -> Health<'_> {
         }
     }
     let shards = known.shards.iter().flat_map(|shards| shards.value.iter());
-    let lost = shards.filter(|shard| shard.leader == 0).count() as u64;
+    let lost = shards.filter(|shard| known.leader_of(shard) == 0).count() as u64;
     if lost > 0 {
         let shards = text::count(lost, "shard");
         let text = format!("no node leads {shards}, whose keys cannot be read or written now");
@@ -319,10 +324,11 @@ fn health(known: &Known) -> Health<'_> {
     let is_joining = members.is_some_and(|it| it.members.is_empty());
     let worst = findings.iter().map(|found| found.state).max().unwrap_or(State::Well);
     let state = if has_all && !is_joining { worst } else { worst.max(State::Warning) };
-    let is_stopping = findings.iter().any(|found| found.about == "draining");
+    let has = |about| findings.iter().any(|found| found.about == about);
     let summary = match state {
-        _ if is_stopping => "The server is being stopped",
+        _ if has("draining") => "The server is being stopped",
         _ if is_joining => "This node waits to join a cluster",
+        _ if has("starting") => "The server is starting",
         State::Well => "All is well",
         State::Warning => "It works, but something needs attention",
         State::Problem => "Something is wrong",
@@ -404,6 +410,7 @@ fn nodes<'k>(known: &Known, members: &'k v1::MembersResponse) -> Vec<Node<'k>> {
             leads_cluster: member.node == members.leader,
             votes: member.votes,
             is_there: member.is_there,
+            is_known: members.leader != 0 || member.node == own || !member.is_there,
             silent_s: member.silent_ms / 1000,
             behind: member.behind,
             gets_data: member.gets_data,
@@ -418,7 +425,7 @@ fn nodes<'k>(known: &Known, members: &'k v1::MembersResponse) -> Vec<Node<'k>> {
                 node.shards += 1;
                 node.bytes += shard.bytes.unwrap_or_default();
             }
-            if shard.leader == member.node {
+            if known.leader_of(shard) == member.node {
                 node.shards_led += 1;
                 node.calls_per_s += shard.calls_per_s.unwrap_or_default();
             }
@@ -434,12 +441,12 @@ fn nodes<'k>(known: &Known, members: &'k v1::MembersResponse) -> Vec<Node<'k>> {
     nodes.collect()
 }
 
-fn shard(shard: &v1::Shard) -> Shard {
+fn shard(known: &Known, shard: &v1::Shard) -> Shard {
     let bucket = shard.bucket.map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
     Shard {
         shard: shard.shard,
         start: shard.start.as_ref().map(|start| format!("{}{bucket}", shown(start))),
-        leader: shard.leader,
+        leader: known.leader_of(shard),
         nodes: shard.nodes.clone(),
         bytes: shard.bytes,
         calls_per_s: shard.calls_per_s,
@@ -506,6 +513,15 @@ fn keyspaces(answer: &Answer<Vec<(String, u64)>>) -> Keyspaces<'_> {
 }
 
 impl Known {
+    /// Returns the node that leads a shard, or 0. A node that has failed does not say that it no
+    /// longer leads, and without most of its nodes a shard has no leader.
+    fn leader_of(&self, shard: &v1::Shard) -> u64 {
+        let members = self.members.as_ref().map_or(&[][..], |members| &members.value.members);
+        let is_away = |node: &u64| members.iter().any(|it| it.node == *node && !it.is_there);
+        let away = shard.nodes.iter().filter(|node| is_away(node)).count();
+        if is_away(&shard.leader) || 2 * away > shard.nodes.len() { 0 } else { shard.leader }
+    }
+
     /// Returns how long ago a timestamp was.
     fn age_s(&self, ts: u64) -> u64 {
         self.now_ms.saturating_sub(Timestamp::from_raw(ts).wall_ms()) / 1000
@@ -569,6 +585,15 @@ mod tests {
         check(|it| it.members = members(&[true, false]), State::Warning, "attention", 0);
         let lost = |it: &mut Known| it.shards = answer(vec![v1::Shard::default()]);
         check(lost, State::Problem, "wrong", 1);
+        /// Nodes 4 and 5 are away.
+        fn shard_on(known: &mut Known, leader: u64, nodes: [u64; 3]) {
+            known.members = members(&[true, true, true, false, false]);
+            let nodes = nodes.into();
+            known.shards = answer(vec![v1::Shard { leader, nodes, ..Default::default() }]);
+        }
+        check(|it| shard_on(it, 1, [1, 2, 4]), State::Warning, "attention", 0);
+        check(|it| shard_on(it, 4, [1, 2, 4]), State::Problem, "wrong", 1);
+        check(|it| shard_on(it, 1, [1, 4, 5]), State::Problem, "wrong", 1);
         check(
             |it| {
                 it.checks.push(("space", Finding::Warning("9 MiB are free".into())));

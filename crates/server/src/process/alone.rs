@@ -77,6 +77,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             "another node joins: this one is the first"
         );
         running.drain(SWITCH_TIME).await?;
+        self.health.set_starting(true);
         self.health.resume();
         Ok(Ended::Wanted(address))
     }

@@ -68,6 +68,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             });
         });
         // Clients would only wait here.
+        self.health.set_starting(true);
         self.health.set_leader(Some(false));
         let (found, mut founds) = mpsc::unbounded_channel();
         let (options, health) = (self.options.clone(), self.health.clone());
@@ -77,6 +78,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let running = Server::listen(listener, options, health, part, Some(take))?;
         self.console.show(running.calls());
         self.local.lead_to(&running, None);
+        // A script may wait for the start of the service before it runs `holm cluster init`.
+        crate::notify::tell(crate::notify::State::Ready);
         let is_over = Arc::new(AtomicBool::new(false));
         let (environment, directory) = (self.environment.clone(), self.config.db.clone());
         let (listening, asked) = (self.listening(), seeds.clone());
@@ -267,6 +270,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         }
         run_blocking(move || drop(node)).await?;
         if failure.is_some() {
+            self.health.set_starting(true);
             self.health.resume();
         }
         Ok(failure)

@@ -181,7 +181,10 @@ impl Service {
         self.count();
         let stats = self.db.stats();
         let mut status = self.host.report(&stats, self.db.path());
-        status.open_transactions = self.sessions.open() as u32;
+        status.open_transactions = match self.host.gateway() {
+            Some(gateway) => gateway.services().map(|it| it.sessions.open() as u32).sum(),
+            None => self.sessions.open() as u32,
+        };
         if let Some(observer) = &self.host.observer {
             observer.report(&mut status);
         }
