@@ -144,7 +144,7 @@ fn rows(keys: &[[u8; 16]], value_bytes: usize) -> Outcome<()> {
         measure(name, 2 * keys.len(), || {
             for step in 0..2 * keys.len() {
                 let key = &keys[step.wrapping_mul(0x9e37_79b9) % count.min(keys.len())];
-                assert!(cache.get(key_hash(key), key, Timestamp::MAX).is_some());
+                assert!(cache.get(key_hash(key), key, Timestamp::MAX).is_ok());
             }
             Ok(())
         })?;

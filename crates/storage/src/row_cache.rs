@@ -79,6 +79,13 @@ pub struct Generation {
     number: Option<u64>,
 }
 
+/// A row that the cache does not have.
+#[derive(Debug, Clone, Copy)]
+pub struct Miss {
+    /// Whether it is worth inserting.
+    pub is_wanted: bool,
+}
+
 /// The rows. Shared by all readers.
 pub struct RowCache {
     shards: Box<[Line<Mutex<Shard>>]>,
@@ -155,14 +162,19 @@ impl RowCache {
 
     /// Returns the newest version of a key in the tables if it is kept here and not newer than
     /// `ts`. `hash` is the [`key_hash`] of the key.
-    pub fn get(&self, hash: u64, key: &[u8], ts: Timestamp) -> Option<Found> {
+    ///
+    /// # Errors
+    /// It is not.
+    pub fn get(&self, hash: u64, key: &[u8], ts: Timestamp) -> Result<Found, Miss> {
         if !self.is_on.load(Ordering::Relaxed) {
-            return None;
+            return Err(Miss { is_wanted: false });
         }
-        self.shard(hash).get(hash, key, ts, |ts, value| Found {
+        let mut shard = self.shard(hash);
+        let found = shard.get(hash, key, ts, |ts, value| Found {
             ts,
             value: value.as_put().map(Bytes::copy_from_slice),
-        })
+        });
+        found.ok_or_else(|| Miss { is_wanted: shard.admits() })
     }
 
     /// Inserts the newest version of a key in all tables of a view, which must have been loaded

@@ -544,7 +544,15 @@ impl Shard {
     /// # Durability
     /// Everything acknowledged before the call survives a crash, whatever its durability.
     pub fn sync(&self) -> Result<()> {
-        self.sync_log(self.log.end())?;
+        self.sync_up_to(self.log.end())
+    }
+
+    /// As [`Shard::sync`], for the commits that end at or before a position of the log.
+    ///
+    /// # Errors
+    /// `LogFailed`.
+    pub fn sync_up_to(&self, end: Lsn) -> Result<()> {
+        self.sync_log(end)?;
         self.publish();
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use storage::Error as StorageError;
+use storage::wal::Lsn;
 use transaction::{Durability, Error, Ordered, PendingCommit, Result};
 
 use super::Inner;
@@ -79,9 +80,14 @@ impl Inner {
                 _ => most,
             };
             if unsynced > bound {
+                // If the writer waited for everything, it and the disk would take turns.
+                let left = if self.environment.has_background { bound } else { 0 };
+                if left > 0 {
+                    self.bring_to_disk();
+                }
                 // The commit asked for no disk write and has taken place. If the log fails here,
                 // the next commit reports it.
-                let _ = self.shard.sync();
+                let _ = self.shard.sync_up_to(Lsn(end.0 - left));
             } else if self.environment.has_background && unsynced > bound / UNSYNCED_SHARE {
                 self.bring_to_disk();
             } else if durability == Durability::Buffered

@@ -27,14 +27,23 @@ impl Inner {
     /// Writes commits to the disk if no thread waits for them, and prepares the log's next segment.
     pub(crate) fn log_work(&self) {
         let engine = self.shard.engine();
+        // If that fails, the next writer that needs the segment tries again and reports it.
+        let prepare = || _ = engine.prepare_segment();
+        let wants_segment = || engine.wants_segment(engine.log_next());
+        if self.environment.has_background && !self.wants_interval() && wants_segment() {
+            // A fast writer fills the segment during one write, so another thread does that.
+            if self.has_pending() {
+                self.log_signal.work();
+            }
+            prepare();
+        }
         if self.pending.swap(false, Ordering::AcqRel) | self.unsynced.swap(false, Ordering::AcqRel)
         {
             // A failure ends the log; the next commit reports it.
             let _ = self.shard.sync();
         }
-        if engine.wants_segment(engine.log_next()) {
-            // If that fails, the next writer that needs the segment tries again and reports it.
-            let _ = engine.prepare_segment();
+        if wants_segment() {
+            prepare();
         }
     }
 

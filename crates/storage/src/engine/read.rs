@@ -214,15 +214,16 @@ impl Engine {
             }
         }
         let hash = key_hash(key);
-        if let Some(row) = self.rows.get(hash, key, ts) {
-            return Ok(row.value.map(|value| (row.ts, value)));
-        }
+        let miss = match self.rows.get(hash, key, ts) {
+            Ok(row) => return Ok(row.value.map(|value| (row.ts, value))),
+            Err(miss) => miss,
+        };
         let Some(found) = view.version.get(key, hash, ts)? else { return Ok(None) };
         let found_ts = found.ts;
         let value = found.value.map(|value| unshare(&value));
         // If a memtable has newer versions of the key, the newest version in the tables may not be
         // known here.
-        if !is_in_memory && view.version.newest(key, hash, ts)?.is_none() {
+        if miss.is_wanted && !is_in_memory && view.version.newest(key, hash, ts)?.is_none() {
             let value = value.as_deref().map_or(Value::Tombstone, Value::Put);
             self.rows.insert(generation, hash, key, found_ts, value);
             self.tables.account_rows(self.rows.bytes());

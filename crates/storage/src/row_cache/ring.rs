@@ -55,6 +55,11 @@ const SLOT_BYTES: usize = size_of::<u64>();
 /// row is evicted in any case. Bounds the time that an insertion holds the lock.
 const SECOND_CHANCES_MAX: usize = 8;
 
+/// A full shard takes so many rows for each hit, which is all from a third of hits on, and besides
+/// those one of so many that were missed.
+const EARNED_BY_HIT: u8 = 2;
+const ADMITTED_ANYWAY: u64 = 17;
+
 /// Cache lines of a row that are prefetched at once.
 const PREFETCH_LINES: usize = 4;
 
@@ -127,6 +132,10 @@ pub(super) struct Shard {
     /// The number of the last invalidation applied to this shard.
     pub(super) generation: u64,
     pub(super) stats: CacheStats,
+    /// True if a row was evicted for another since the capacity last grew.
+    is_full: bool,
+    /// The number of rows that hits have earned a place for.
+    earned: u8,
 }
 
 impl Shard {
@@ -143,6 +152,8 @@ impl Shard {
             hash_of: key_hash,
             generation: 0,
             stats: CacheStats::default(),
+            is_full: false,
+            earned: 0,
         }
     }
 
@@ -161,6 +172,7 @@ impl Shard {
             return None;
         };
         self.stats.hits += 1;
+        self.earned = self.earned.saturating_add(EARNED_BY_HIT);
         let first = self.first(at);
         if !first.has(VISITED) {
             self.set_first(at, First(first.0 | VISITED));
@@ -173,6 +185,14 @@ impl Shard {
             true => Value::Tombstone,
         };
         Some(read(found_ts, value))
+    }
+
+    /// Returns whether the row that was just missed is worth inserting. In a full shard with few
+    /// hits most are not: they would be evicted unread, and that takes a tenth of a read from the
+    /// page cache. Some always are, so that new hot rows get in, whose hits let in more.
+    pub(super) fn admits(&mut self) -> bool {
+        let is_free = !self.is_full || self.stats.misses.is_multiple_of(ADMITTED_ANYWAY);
+        is_free || self.earned.checked_sub(1).inspect(|left| self.earned = *left).is_some()
     }
 
     /// Inserts a row, replacing that of the same key. Returns false if the shard is too small for
@@ -225,6 +245,7 @@ impl Shard {
 
     /// Changes the capacity. If the shard is larger than that, it evicts the oldest rows.
     pub(super) fn set_capacity(&mut self, capacity_bytes: usize) {
+        self.is_full &= capacity_bytes <= self.capacity_bytes;
         self.capacity_bytes = capacity_bytes;
         if self.bytes() > capacity_bytes {
             match capacity_bytes < SHARD_BYTES_MIN {
@@ -393,6 +414,7 @@ impl Shard {
         }
         self.forget(slot, first);
         self.stats.evictions += 1;
+        self.is_full = true;
     }
 
     fn find(&self, hash: u64, key: &[u8]) -> Option<(usize, usize)> {

@@ -7,7 +7,7 @@ fn ts(raw: u64) -> Timestamp {
 }
 
 fn get(cache: &RowCache, key: &[u8], at: u64) -> Option<(u64, Option<Vec<u8>>)> {
-    let found = cache.get(key_hash(key), key, ts(at))?;
+    let found = cache.get(key_hash(key), key, ts(at)).ok()?;
     Some((found.ts.raw(), found.value.map(Vec::from)))
 }
 
@@ -29,6 +29,27 @@ fn a_row_is_served_from_its_timestamp_on() {
     assert_eq!(get(&cache, b"", u64::MAX), Some((7, Some(Vec::new()))));
     assert_eq!(get(&cache, b"kv", u64::MAX), None);
     assert_eq!(cache.stats().entries, 3);
+}
+
+#[cfg(not(shuttle))]
+#[test]
+fn a_full_cache_takes_few_rows_that_are_read_once_and_all_of_a_loop() {
+    let cache = RowCache::new(1 << 20);
+    // Returns the misses and the insertions.
+    let read = |keys: std::ops::Range<u32>| {
+        let before = cache.stats();
+        for key in keys.map(u32::to_be_bytes) {
+            if cache.get(key_hash(&key), &key, ts(1)).is_err_and(|miss| miss.is_wanted) {
+                insert(&cache, cache.generation(), &key, 1, Value::Put(&[7; 100]));
+            }
+        }
+        (cache.stats().misses - before.misses, cache.stats().inserts - before.inserts)
+    };
+    assert_eq!(read(0..3000), (3000, 3000));
+    read(3000..20_000);
+    assert!(read(20_000..30_000).1 < 1000);
+    let misses: Vec<u64> = (0..10).map(|_| read(40_000..43_000).0).collect();
+    assert!(misses[9] < 30, "{misses:?}");
 }
 
 #[cfg(not(shuttle))]
