@@ -61,6 +61,9 @@ pub(crate) fn new_password(user: &str) -> Result<String> {
         return first_line(stdin().lock(), "standard input");
     }
     let password = ask(&format!("new password of {user}: "))?;
+    if password.is_empty() {
+        return Err(Failure::usage("no password was typed: nothing was changed"));
+    }
     match ask("the same again: ")? == password {
         true => Ok(password),
         false => Err(Failure::new("the two passwords differ: nothing was changed")),

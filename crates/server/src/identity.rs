@@ -149,10 +149,11 @@ impl Users {
         if table.is_empty() {
             let is_local = connection.get::<Peer>().is_none_or(|peer| peer.is_local)
                 || headers.contains_key(HANDED_ON);
-            return match access == Access::FirstUser && !is_local {
-                true => Err(not_local()),
-                false => Ok(Caller::Anybody),
-            };
+            if access != Access::FirstUser {
+                return Ok(Caller::Anybody);
+            }
+            let may = if is_local { Ok(()) } else { Err(not_local()) };
+            return audit(Caller::Anybody, operation, access, may);
         }
         if access == Access::Free {
             // Also with a token that has ended: this is how a client gets the next one.
@@ -161,17 +162,14 @@ impl Users {
         let caller = match connection.get::<Caller>() {
             // The user of a certificate may have been added since the stream began.
             Some(known) if !matches!(known, Caller::Anybody | Caller::Unknown) => known.clone(),
-            _ => self.identify(headers, connection)?,
+            _ => match self.identify(headers, connection) {
+                Ok(caller) => caller,
+                Err(refusal) if refusal.code() == Code::Unavailable => return Err(refusal),
+                Err(refusal) => return audit(Caller::Unknown, operation, access, Err(refusal)),
+            },
         };
         let may = table.may(&caller, message);
-        let who = caller.name();
-        if let Err(refusal) = &may {
-            let code = refusal.code();
-            tracing::warn!(event = "audit", user = who, operation = operation.name(), ?code);
-        } else if matches!(access, Access::Administer | Access::FirstUser) {
-            tracing::info!(event = "audit", user = who, operation = operation.name());
-        }
-        may.map(|()| caller)
+        audit(caller, operation, access, may)
     }
 
     /// Returns whether a caller may do something to a whole keyspace.
@@ -182,9 +180,18 @@ impl Users {
         self.table.load().may_all(caller, right, keyspace).map_err(Error::Denied)
     }
 
-    /// Returns true if this is the password of the user. Takes some ten milliseconds.
-    pub(crate) fn has_password(&self, user: &str, password: &str) -> bool {
-        check_password(&self.table.load().source, user, password)
+    /// Returns a token if this is the password of the user. Takes some ten milliseconds; a password
+    /// that is set meanwhile ends the token.
+    pub(crate) fn token_for(
+        &self,
+        user: &str,
+        password: &str,
+        lasting: Duration,
+    ) -> Option<String> {
+        let table = self.table.load();
+        let is_right = check_password(&table.source, user, password);
+        let until_ms = now_ms().saturating_add(lasting.as_millis() as u64);
+        token::sign(&table, user, until_ms).filter(|_| is_right)
     }
 
     /// Identifies a user by the password, for a while; `None` if one of them is wrong. Takes some
@@ -230,6 +237,15 @@ impl Users {
         Guard { users: self.clone(), caller: caller.clone(), message }
     }
 
+    /// The same for a scan, which may outlast the token that it began with.
+    pub(crate) fn guard_scan<M: Asks>(self: &Arc<Self>, caller: &Caller, message: M) -> Guard<M> {
+        let mut guard = self.guard(caller, message);
+        if let Caller::User { until_ms, .. } = &mut guard.caller {
+            *until_ms = None;
+        }
+        guard
+    }
+
     /// Returns a token for a user; none if there is no such user.
     pub(crate) fn token(&self, user: &str, lasting: Duration) -> Option<String> {
         let until_ms = now_ms().saturating_add(lasting.as_millis() as u64);
@@ -237,7 +253,28 @@ impl Users {
     }
 }
 
-/// The rights that a call without an end needs until it ends.
+/// Logs a call that was refused or that administers; returns its caller if it may go on.
+fn audit(
+    caller: Caller,
+    operation: Operation,
+    access: Access,
+    may: Result<(), Status>,
+) -> Result<Caller, Status> {
+    let (user, operation) = (caller.name(), operation.name());
+    if let Err(refusal) = &may {
+        tracing::warn!(event = "audit", user, operation, code = ?refusal.code());
+    } else if matches!(access, Access::Administer | Access::FirstUser) {
+        tracing::info!(event = "audit", user, operation);
+    }
+    may.map(|()| caller)
+}
+
+/// Returns the beginning of a name that a caller has given, for the log: it may be that of no user.
+pub(crate) fn logged_name(user: &str) -> &str {
+    &user[..user.floor_char_boundary(255)]
+}
+
+/// The rights that a long call needs until it ends.
 pub(crate) struct Guard<M> {
     users: Arc<Users>,
     caller: Caller,

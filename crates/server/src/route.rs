@@ -446,8 +446,13 @@ impl Leader {
         }
         let is_free = request.uri().path().ends_with("/Hello");
         let name = request.extensions().get::<Peer>().and_then(|peer| peer.name.clone());
+        // A watch ends with its token, and this client has no way to get another.
+        let lasting = match request.uri().path().ends_with("/Watch") {
+            true => Duration::from_secs(u32::MAX.into()),
+            false => LEADER_TIME + CALL_TIME,
+        };
         if let Some(name) = name.filter(|_| !request.headers().contains_key(AUTHORIZATION))
-            && let Some(token) = users.token(&name, LEADER_TIME + CALL_TIME)
+            && let Some(token) = users.token(&name, lasting)
             && let Ok(token) = HeaderValue::from_str(&format!("Bearer {token}"))
         {
             request.headers_mut().insert(AUTHORIZATION, token);

@@ -1,7 +1,7 @@
 //! Creating certificates, with a private authority.
 
 use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -9,8 +9,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::parse_x509_certificate;
 
-use crate::{Error, NODE_NAME};
+use crate::{Error, NODE_NAME, read_pem};
 
 /// The year in which certificates end. A private authority is replaced on purpose, not by date.
 const LAST_YEAR: i32 = 2099;
@@ -74,16 +77,8 @@ fn create(
     names: Vec<String>,
     usages: Vec<ExtendedKeyUsagePurpose>,
 ) -> Result<(), Error> {
-    let read = |name: &str| {
-        let path = folder.join(name);
-        let hint = "`holm cert ca` makes an authority";
-        fs::read_to_string(&path).map_err(|error| Error::new(&path, format!("{error}: {hint}")))
-    };
-    let (trusted, key) = (read("ca.crt")?, read("ca.key")?);
+    let (trusted, authority) = read_authority(folder)?;
     let wrong = |error| Error::new(folder, error);
-    let authority = KeyPair::from_pem(&key)
-        .and_then(|key| Issuer::from_ca_cert_pem(&trusted, key))
-        .map_err(wrong)?;
     let mut params = params(folder, name, names)?;
     params.extended_key_usages = usages;
     params.use_authority_key_identifier_extension = true;
@@ -98,6 +93,30 @@ fn create(
     }
 }
 
+/// Returns the content of `ca.crt`, and the one of its authorities that `ca.key` belongs to.
+fn read_authority(folder: &Path) -> Result<(Vec<u8>, Issuer<'static, KeyPair>), Error> {
+    let (trusted_path, key_path) = (folder.join("ca.crt"), folder.join("ca.key"));
+    let read = |path: &Path, hint: &str| {
+        read_pem(path).map_err(|error| Error::new(path, format!("{error}: {hint}")))
+    };
+    let trusted = read(&trusted_path, "`holm cert ca` makes an authority")?;
+    let key = read(&key_path, "bring the key of ca.crt here, or name its folder with --certs")?;
+    let key = KeyPair::from_pem(&String::from_utf8_lossy(&key)).map_err(|error| {
+        let hint = "a key in PKCS #8 is wanted, as from `openssl pkcs8 -topk8 -nocrypt`";
+        Error::new(&key_path, format!("{error}: {hint}"))
+    })?;
+    let is_of_key = |certificate: &CertificateDer<'_>| {
+        parse_x509_certificate(certificate)
+            .is_ok_and(|(_, it)| *it.public_key().subject_public_key.data == *key.public_key_raw())
+    };
+    let found = CertificateDer::pem_slice_iter(&trusted).flatten().find(is_of_key);
+    let found = found.ok_or_else(|| {
+        Error::new(&key_path, "it belongs to another authority than ca.crt: bring the right one")
+    })?;
+    let authority = Issuer::from_ca_cert_der(&found, key);
+    Ok((trusted, authority.map_err(|error| Error::new(&trusted_path, error))?))
+}
+
 fn params(folder: &Path, name: &str, names: Vec<String>) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(names).map_err(|error| Error::new(folder, error))?;
     params.distinguished_name.push(DnType::CommonName, name);
@@ -108,23 +127,22 @@ fn params(folder: &Path, name: &str, names: Vec<String>) -> Result<CertificatePa
 /// Writes a certificate and its key, which only the owner can read.
 fn write(folder: &Path, name: &str, certificate: &str, key: &KeyPair) -> Result<(), Error> {
     let flag = if name == "ca" { "--certs" } else { "--out" };
-    for (ending, text, mode) in
-        [("key", key.serialize_pem(), 0o600), ("crt", certificate.to_string(), 0o644)]
-    {
-        let path = folder.join(format!("{name}.{ending}"));
+    let files = [("key", key.serialize_pem(), 0o600), ("crt", certificate.to_string(), 0o644)];
+    let files =
+        files.map(|(ending, text, mode)| (folder.join(format!("{name}.{ending}")), text, mode));
+    // Before either is written: a new key beside an old certificate would pass for its key.
+    if let Some((path, ..)) = files.iter().find(|(path, ..)| path.exists()) {
+        let other = if *path == files[0].0 { "crt" } else { "key" };
+        let what = format!(
+            "there is one already: move it and {name}.{other} away, or name another folder with \
+             {flag}"
+        );
+        return Err(Error::new(path, what));
+    }
+    for (path, text, mode) in files {
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path);
-        file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| {
-            match error.kind() {
-                ErrorKind::AlreadyExists => Error::new(
-                    &path,
-                    format!(
-                        "there is one already: move it and {name}.crt away, or name another \
-                         folder with {flag}"
-                    ),
-                ),
-                _ => Error::new(&path, error),
-            }
-        })?;
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+        written.map_err(|error| Error::new(&path, error))?;
     }
     Ok(())
 }

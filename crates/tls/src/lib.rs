@@ -26,10 +26,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
-use rustls::client::verify_server_name;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
@@ -91,7 +92,7 @@ impl Pem {
     pub fn read(folder: &Path, role: Role) -> Result<Pem, Error> {
         let [authority, certificate, key] = files(folder, role);
         let read = |path: &Path| {
-            std::fs::read(path).map_err(|error| match (error.kind(), role) {
+            read_pem(path).map_err(|error| match (error.kind(), role) {
                 (ErrorKind::NotFound, Role::Client) if path != authority => {
                     Error::new(path, format!("{error}: `holm cert client NAME` makes it"))
                 }
@@ -100,6 +101,13 @@ impl Pem {
         };
         Ok(Pem { authority: read(&authority)?, certificate: read(&certificate)?, key: read(&key)? })
     }
+}
+
+/// Reads a file so that each block begins a line. Parsers pass over one that follows a byte-order
+/// mark, or the end of another file without a line end.
+fn read_pem(path: &Path) -> std::io::Result<Vec<u8>> {
+    let text = String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', "");
+    Ok(text.replace("----------BEGIN", "-----\n-----BEGIN").into_bytes())
 }
 
 fn files(folder: &Path, role: Role) -> [PathBuf; 3] {
@@ -124,6 +132,8 @@ struct Current {
     client: Arc<ClientConfig>,
     pem: Pem,
     ends: SystemTime,
+    /// Why the authorities do not accept the certificate now.
+    refusal: Option<rustls::Error>,
 }
 
 impl NodeCerts {
@@ -139,12 +149,18 @@ impl NodeCerts {
     /// Reads the files again if they have changed; returns whether they had.
     ///
     /// # Errors
-    /// As [`NodeCerts::open`]; the previous certificates stay in use.
+    /// As [`NodeCerts::open`], and if other nodes with these authorities would refuse the
+    /// certificate. The previous ones stay in use.
     pub fn refresh(&self) -> Result<bool, Error> {
         if self.current.load().changed == changed(&self.folder) {
             return Ok(false);
         }
-        self.current.store(Arc::new(Current::read(&self.folder)?));
+        let new = Current::read(&self.folder)?;
+        if let Some(error) = &new.refusal {
+            let what = format!("ca.crt does not accept it for a server and a client: {error}");
+            return Err(Error::new(&self.folder.join("node.crt"), what));
+        }
+        self.current.store(Arc::new(new));
         Ok(true)
     }
 
@@ -210,6 +226,12 @@ impl Current {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
         let verifier = verifier.build().map_err(|error| Error::new(&authority_path, error))?;
+        let of_servers =
+            WebPkiServerVerifier::builder_with_provider(authorities.clone(), provider.clone());
+        let of_servers = of_servers.build().map_err(|error| Error::new(&authority_path, error))?;
+        let (first, chain, now) = (&own[0], &own[1..], UnixTime::now());
+        let as_server = of_servers.verify_server_cert(first, chain, &node_name(), &[], now);
+        let refusal = as_server.err().or(verifier.verify_client_cert(first, chain, now).err());
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(wrong)?
@@ -233,7 +255,7 @@ impl Current {
             .with_client_auth_cert(own, key()?)
             .map_err(wrong)?;
         let (server, pages, client) = (Arc::new(server), Arc::new(pages), Arc::new(client));
-        Ok(Current { changed, server, pages, client, pem, ends })
+        Ok(Current { changed, server, pages, client, pem, ends, refusal })
     }
 }
 
@@ -310,6 +332,41 @@ mod tests {
         std::fs::copy(folder.join("client.crt"), folder.join("node.crt")).unwrap();
         assert!(certs.refresh().unwrap_err().to_string().contains("no certificate of a node"));
         assert!(!certs.pem().certificate.is_empty());
+        std::fs::remove_dir_all(&folder).unwrap();
+    }
+
+    #[test]
+    fn an_authority_is_replaced_in_the_right_order_only() {
+        let folder = std::env::temp_dir().join(format!("holm-authority-{}", std::process::id()));
+        let _ = std::fs::remove_dir_all(&folder);
+        let [node, new, made] = ["node", "new", "made"].map(|name| folder.join(name));
+        create_authority(&node).unwrap();
+        create_node(&node, &["a".into()]).unwrap();
+        let certs = NodeCerts::open(&node).unwrap();
+        // Its key is kept elsewhere, and no other one takes its place.
+        std::fs::remove_file(node.join("ca.key")).unwrap();
+        assert!(create_client(&node, "app").unwrap_err().to_string().contains("bring the key"));
+        assert!(create_authority(&node).is_err() && !node.join("ca.key").exists());
+        create_authority(&new).unwrap();
+        std::fs::copy(new.join("ca.key"), node.join("ca.key")).unwrap();
+        assert!(create_client(&node, "app").unwrap_err().to_string().contains("another authority"));
+        // As an editor and `cat` leave them.
+        let read = |folder: &Path| std::fs::read_to_string(folder.join("ca.crt")).unwrap();
+        let both = format!("\u{feff}{}{}", read(&node).trim_end(), read(&new));
+        std::fs::write(new.join("ca.crt"), &both).unwrap();
+        create_node_in(&made, &new, &["a".into()]).unwrap();
+        // The time of a change may be that of the file before.
+        let replace = |name: &str, from: &Path| {
+            std::fs::copy(from.join(name), node.join(name)).unwrap();
+            let file = std::fs::File::open(node.join(name)).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        };
+        replace("node.crt", &made);
+        replace("node.key", &made);
+        assert!(certs.refresh().unwrap_err().to_string().contains("does not accept it"));
+        replace("ca.crt", &new);
+        assert!(certs.refresh().unwrap());
+        assert_eq!(CertificateDer::pem_slice_iter(&certs.pem().authority).count(), 2);
         std::fs::remove_dir_all(&folder).unwrap();
     }
 }

@@ -121,6 +121,35 @@ fn rights_hold_at_every_node_and_in_every_shard() {
 }
 
 #[test]
+fn a_running_scan_ends_with_its_user() {
+    let bed = Bed::new();
+    let served = Served::start(&bed, &[]);
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let (url, root) = (served.url(), Options::new().user("root", PASSWORD));
+        let db = Options::new().open(&url).await.unwrap();
+        let keys = db.keyspace("default").await.unwrap();
+        // More than may be on its way to a client.
+        for number in 0..64 {
+            db.put(&keys, [number], vec![number; 1 << 20]).await.unwrap();
+        }
+        Admin::new(&url).unwrap().set_password("root", PASSWORD).await.unwrap();
+        let admin = Admin::with(&url, &root).unwrap();
+        admin.set_password("ada", PASSWORD).await.unwrap();
+        admin.grant("ada", Grant { right: Right::Read.into(), ..Grant::default() }).await.unwrap();
+        let db = Options::new().user("ada", PASSWORD).open(&url).await.unwrap();
+        let keys = db.keyspace("default").await.unwrap();
+        let snapshot = db.snapshot().await.unwrap();
+        let mut scan = snapshot.scan(&keys, KeyRange::all());
+        scan.try_next().await.unwrap().unwrap();
+        admin.remove_user("ada").await.unwrap();
+        while db.get(&keys, "a").await.is_ok() {}
+        let rest = scan.collect().await.map(|rows| rows.len());
+        assert!(matches!(rest, Err(Error::Denied(_))), "{rest:?}");
+    });
+}
+
+#[test]
 fn who_may_write_a_keyspace_may_import_into_it() {
     let bed = Bed::new();
     let served = Served::start(&bed, &[]);

@@ -28,11 +28,12 @@ pub(super) async fn log_in(host: &Host, request: LoginRequest) -> Result<LoginRe
     let name = user.clone();
     let checking = tokio::task::spawn_blocking(move || {
         let _pass = pass;
-        users.has_password(&name, &password)
+        users.token_for(&name, &password, LASTS)
     });
-    let is_right = checking.await.map_err(|failed| Status::internal(failed.to_string()))?;
+    let token = checking.await.map_err(|failed| Status::internal(failed.to_string()))?;
+    let (user, is_right) = (crate::identity::logged_name(&user), token.is_some());
     tracing::info!(event = "audit", user, operation = "login", is_right);
-    match host.users.token(&user, LASTS).filter(|_| is_right) {
+    match token {
         Some(token) => Ok(LoginResponse { token, lasting_ms: LASTS.as_millis() as u64 }),
         None => Err(to_status(&Error::Denied("the user or the password is wrong".into()))),
     }

@@ -26,13 +26,10 @@ use ring::hmac::{HMAC_SHA256, Key, Tag, sign, verify};
 use ring::rand::SystemRandom;
 
 use crate::http::{Page, Visit};
-use crate::identity::{Caller, Users};
+use crate::identity::{Caller, Users, logged_name};
 
 /// Time for which no password is checked after a wrong one: guesses need no certificate here.
 const PAUSE_AFTER_WRONG: Duration = Duration::from_millis(500);
-
-/// Bytes of a user's name that are logged: it may be that of no user.
-const LOGGED_BYTES_MAX: usize = 255;
 
 /// How long a right password is not checked again, as long as the user keeps it: the life of the
 /// token of a login.
@@ -127,7 +124,7 @@ impl Access {
             let _turn = turn;
             let caller = users.log_in(&user, &password, REMEMBERED_FOR);
             let is_right = caller.is_some();
-            let user = &user[..user.floor_char_boundary(LOGGED_BYTES_MAX)];
+            let user = logged_name(&user);
             tracing::info!(event = "audit", user, operation = "console", is_right);
             if !is_right {
                 std::thread::sleep(PAUSE_AFTER_WRONG);

@@ -27,6 +27,55 @@ use crate::route::{elsewhere, no_leader};
 use crate::service::{Answered, key_range};
 
 impl Gateway {
+    /// Returns the rows of a scan, from one shard or from several.
+    async fn scan_shards(
+        &self,
+        head: super::Head,
+        mut asked: ScanRequest,
+    ) -> Result<Response<Messages<ScanResponse>>, Status> {
+        if asked.since.is_some() {
+            // They have no effect then.
+            (asked.limit, asked.reverse) = (0, false);
+        }
+        let id = self.keyspace(&asked.keyspace).await?;
+        let range = range_of(asked.range.as_ref())?;
+        // Not passed on: each shard has all keys of its part.
+        let skips =
+            std::mem::take(&mut asked.skip_lost) && asked.since.is_none() && !range.is_empty();
+        let (mut keys, mut shards) = match skips {
+            true => (id.range(&range), self.left_of(&id.range(&range))?),
+            false => self.ranged(id, asked.range.as_ref(), asked.route.as_ref())?,
+        };
+        if let Some(behind) = asked.behind.as_ref().filter(|_| shards.len() > 1) {
+            keys.start = keys.start.max(successor(&id.encode(behind)));
+            shards = if keys.is_empty() {
+                shards.end - 1..shards.end
+            } else {
+                self.map.within(&keys)?
+            };
+        }
+        if shards.len() == 1 && !skips {
+            return self.ask(&self.shards()[shards.start], &head, asked).await;
+        }
+        if asked.read_ts == 0 {
+            asked.read_ts = self.now(&head).await?.raw();
+        }
+        if id.buckets().is_some() && asked.since.is_some() {
+            // Each shard knows which buckets it has.
+            let range = asked.range.clone().unwrap_or_default();
+            let parts = Box::new(shards.map(move |at| (at, range.clone())));
+            return Ok(Response::new(self.rows(head, asked, parts)));
+        }
+        // Of no shards, too, this makes an answer with the read timestamp.
+        if id.buckets().is_some() || shards.is_empty() {
+            return self.merged(&head, asked, shards).await.map(Response::new);
+        }
+        let map = self.map.clone();
+        let parts = shards.map(move |at| (at, part(&keys, &map.shards()[at].keys)));
+        let parts: Parts = if asked.reverse { Box::new(parts.rev()) } else { Box::new(parts) };
+        Ok(Response::new(self.rows(head, asked, parts)))
+    }
+
     /// Returns the shards that a transaction touches.
     pub(super) async fn touched(
         &self,
@@ -108,10 +157,14 @@ impl Database for Gateway {
         request: Request<OpenKeyspaceRequest>,
     ) -> Result<Response<Keyspace>, Status> {
         let (head, asked) = self.enter(Operation::OpenKeyspace, request)?;
-        if asked.create && self.host.users.are_there() && self.keyspace(&asked.name).await.is_err()
+        if asked.create
+            && self.host.users.are_there()
+            && let Err(refusal) = self.host.users.may(&head.caller, Right::Write, &asked.name)
+            && let Err(failure) = self.keyspace(&asked.name).await
         {
-            let may = self.host.users.may(&head.caller, Right::Write, &asked.name);
-            may.map_err(|error| to_status(&error))?;
+            // Without a leader it is not known whether there is one, and the client tries again.
+            let is_missing = failure.code() == tonic::Code::NotFound;
+            return Err(if is_missing { to_status(&refusal) } else { failure });
         }
         self.ask_first(&head, asked).await
     }
@@ -191,48 +244,10 @@ impl Database for Gateway {
         &self,
         request: Request<ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        let (head, mut asked) = self.enter(Operation::Scan, request)?;
-        if asked.since.is_some() {
-            // They have no effect then.
-            (asked.limit, asked.reverse) = (0, false);
-        }
-        let id = self.keyspace(&asked.keyspace).await?;
-        let range = range_of(asked.range.as_ref())?;
-        // Not passed on: each shard has all keys of its part.
-        let skips =
-            std::mem::take(&mut asked.skip_lost) && asked.since.is_none() && !range.is_empty();
-        let (mut keys, mut shards) = match skips {
-            true => (id.range(&range), self.left_of(&id.range(&range))?),
-            false => self.ranged(id, asked.range.as_ref(), asked.route.as_ref())?,
-        };
-        if let Some(behind) = asked.behind.as_ref().filter(|_| shards.len() > 1) {
-            keys.start = keys.start.max(successor(&id.encode(behind)));
-            shards = if keys.is_empty() {
-                shards.end - 1..shards.end
-            } else {
-                self.map.within(&keys)?
-            };
-        }
-        if shards.len() == 1 && !skips {
-            return self.ask(&self.shards()[shards.start], &head, asked).await;
-        }
-        if asked.read_ts == 0 {
-            asked.read_ts = self.now(&head).await?.raw();
-        }
-        if id.buckets().is_some() && asked.since.is_some() {
-            // Each shard knows which buckets it has.
-            let range = asked.range.clone().unwrap_or_default();
-            let parts = Box::new(shards.map(move |at| (at, range.clone())));
-            return Ok(Response::new(self.rows(head, asked, parts)));
-        }
-        // Of no shards, too, this makes an answer with the read timestamp.
-        if id.buckets().is_some() || shards.is_empty() {
-            return self.merged(&head, asked, shards).await.map(Response::new);
-        }
-        let map = self.map.clone();
-        let parts = shards.map(move |at| (at, part(&keys, &map.shards()[at].keys)));
-        let parts: Parts = if asked.reverse { Box::new(parts.rev()) } else { Box::new(parts) };
-        Ok(Response::new(self.rows(head, asked, parts)))
+        let (head, asked) = self.enter(Operation::Scan, request)?;
+        let guard = self.host.users.guard_scan(&head.caller, asked.clone());
+        let rows = self.scan_shards(head, asked).await?;
+        Ok(rows.map(|rows| rows.map(move |next| guard.check().and(next)).boxed()))
     }
 
     async fn commit(

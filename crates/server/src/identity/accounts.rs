@@ -41,7 +41,9 @@ pub(crate) fn check_password(accounts: &Accounts, user: &str, password: &str) ->
 /// `Invalid`.
 pub(crate) fn apply(accounts: &mut Accounts, user: &str, change: &Change) -> Result<()> {
     let invalid = |what: String| Err(Error::Invalid(what));
-    let is_first = accounts.is_empty();
+    let administers = |bytes: &Bytes| account(bytes).grants.contains(&whole(Right::Administer));
+    let is_way_in = |bytes: &Bytes| administers(bytes) && !account(bytes).password.is_empty();
+    let (is_first, had_way_in) = (accounts.is_empty(), accounts.values().any(is_way_in));
     let old = accounts.get(user).filter(|_| user != NODES).map(|bytes| account(bytes));
     let missing =
         || Error::Invalid(format!("there is no user {user:?}: `holm user list` has them"));
@@ -65,7 +67,6 @@ pub(crate) fn apply(accounts: &mut Accounts, user: &str, change: &Change) -> Res
             let grants = old.map_or(first, |old| old.grants);
             let account = Account { password: hash(password)?, secret: new_secret()?, grants };
             accounts.insert(user.into(), account.encode_to_vec().into());
-            return Ok(());
         }
         Change::Remove(_) => {
             old.ok_or_else(missing)?;
@@ -100,13 +101,21 @@ pub(crate) fn apply(accounts: &mut Accounts, user: &str, change: &Change) -> Res
             accounts.insert(user.into(), account.encode_to_vec().into());
         }
     }
-    let administers = |bytes: &Bytes| account(bytes).grants.contains(&whole(Right::Administer));
-    match accounts.is_empty() || accounts.values().any(administers) {
-        true => Ok(()),
-        false => invalid(format!(
-            "{user} is the last user who may administer: `holm grant` another one first"
-        )),
+    if accounts.is_empty() {
+        return Ok(());
     }
+    if !accounts.values().any(administers) {
+        return invalid(format!(
+            "{user} is the last user who may administer: `holm grant` another one first"
+        ));
+    }
+    if had_way_in && !accounts.values().any(is_way_in) {
+        return invalid(format!(
+            "{user} is the last user with a password who may administer, which is the way in if a \
+             certificate is lost: give another one a password first"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the users without what is secret.

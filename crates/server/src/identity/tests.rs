@@ -229,6 +229,11 @@ fn somebody_can_always_administer() {
         refused(&mut accounts, "bob", Change::Password("short".into())).contains("8 characters")
     );
     apply(&mut accounts, "ada", &Change::Grant(administer)).unwrap();
+    apply(&mut accounts, "ada", &Change::Password(String::new())).unwrap();
+    for change in [Change::Password(String::new()), Change::Remove(true)] {
+        assert!(refused(&mut accounts.clone(), "root", change).contains("with a password"));
+    }
+    apply(&mut accounts, "ada", &Change::Password("correct horse".into())).unwrap();
     apply(&mut accounts, "root", &Change::Remove(true)).unwrap();
     // Without users, everything is as it was before there were any.
     apply(&mut accounts, "ada", &Change::Remove(true)).unwrap();

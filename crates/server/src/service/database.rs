@@ -95,7 +95,10 @@ impl Database for Service {
             Ok(_) if call.needs == Needs::New && self.db.confirm_newest().await.is_err() => {
                 call.end_unknown()
             }
-            Ok(rows) => Ok(Response::new(rows.for_call(call))),
+            Ok(rows) => {
+                let guard = self.host.users.guard_scan(&call.caller, request);
+                Ok(Response::new(rows.for_call(call, guard)))
+            }
             Err(error) => self.end(call, Err(error)).await,
         }
     }

@@ -33,6 +33,7 @@ use super::{
 };
 use crate::admission::{Permit, Semaphore};
 use crate::host::Host;
+use crate::identity::Guard;
 use crate::idle::{IdleTimeouts, Lent};
 use crate::message::SMALL_ANSWER_BYTES;
 
@@ -154,6 +155,7 @@ impl Service {
             idle: self.host.idle.clone(),
             host: Arc::downgrade(&self.host),
             call: None,
+            guard: None,
         })
     }
 }
@@ -189,6 +191,7 @@ pub(crate) struct Rows {
     /// Is told of damage.
     host: Weak<Host>,
     call: Option<Call>,
+    guard: Option<Guard<v1::ScanRequest>>,
 }
 
 /// The snapshot that keeps the versions at the read timestamp.
@@ -268,8 +271,8 @@ fn changed_row(row: ChangedRow) -> v1::Row {
 }
 
 impl Rows {
-    pub(super) fn for_call(mut self, call: Call) -> Rows {
-        self.call = Some(call);
+    pub(super) fn for_call(mut self, call: Call, guard: Guard<v1::ScanRequest>) -> Rows {
+        (self.call, self.guard) = (Some(call), Some(guard));
         self
     }
 
@@ -312,6 +315,11 @@ impl Stream for Rows {
             rows.batches += 1;
             cx.waker().wake_by_ref();
             return Poll::Pending;
+        }
+        if let Some(Err(refusal)) = rows.guard.as_ref().map(Guard::check) {
+            (rows.plan.left, rows.batches) = (0, rows.batches.max(1));
+            rows.call.iter_mut().for_each(|call| call.code = Some(refusal.code()));
+            return Poll::Ready(Some(Err(refusal)));
         }
         let batch = rows.next_batch();
         rows.host.upgrade().inspect(|host| host.look_for_damage(&batch));
