@@ -195,6 +195,15 @@ impl Backups {
             attempt += 1;
         };
         sets.sort_by(|one, next| (one.through, &one.id).cmp(&(next.through, &next.id)));
+        // Two databases that begin on an empty place at the same time do not notice each other.
+        if let Some(other) = sets.iter().find(|set| set.database != sets[0].database) {
+            let (first, other) = (&sets[0].database, &other.database);
+            let what = format!(
+                "it has backups of two databases, {first} and {other}: give each a place of its \
+                 own, and move the files here that name one of them away"
+            );
+            return Err(Error::Damaged { place: self.place.full(SETS), what });
+        }
         Ok(sets)
     }
 

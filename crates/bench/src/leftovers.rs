@@ -25,7 +25,10 @@ fn leftovers() -> MutexGuard<'static, Leftovers> {
 }
 
 /// Has SIGINT and SIGTERM end the processes, remove the directories, and then end this program.
-pub(crate) fn remove_at_signals() -> Result<()> {
+///
+/// # Errors
+/// If the system has no thread or descriptor left.
+pub fn remove_at_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
         let mut signals = runtime.block_on(async { signal(kind) })?;
@@ -87,10 +90,14 @@ impl Drop for Scratch {
 }
 
 /// A running process, which is killed on drop.
-pub(crate) struct Started(pub(crate) Child);
+pub struct Started(pub Child);
 
 impl Started {
-    pub(crate) fn new(command: &mut Command) -> io::Result<Started> {
+    /// Starts one.
+    ///
+    /// # Errors
+    /// As [`Command::spawn`].
+    pub fn new(command: &mut Command) -> io::Result<Started> {
         let mut all = leftovers();
         let child = command.spawn()?;
         all.processes.push(child.id());

@@ -70,7 +70,7 @@ use crate::report::Sample;
 
 pub use crate::compare::Compare;
 pub use crate::lane::Lane;
-pub use crate::leftovers::keep_apart;
+pub use crate::leftovers::{Started, keep_apart, remove_at_signals};
 pub use crate::load::Load;
 pub use crate::options::{Command, Options, Output, Task};
 pub use crate::store::{

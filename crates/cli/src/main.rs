@@ -30,6 +30,7 @@ mod text_input;
 mod typed_json;
 mod usage;
 mod victim;
+mod work_directory;
 
 use std::process::ExitCode;
 

@@ -3,9 +3,11 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use bench::Started;
 use holm_client::{Admin, ClusterStatus};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -42,7 +44,7 @@ pub(crate) struct Start {
 
 /// A running node, which is killed on drop.
 pub(crate) struct NodeProcess {
-    child: Child,
+    child: Started,
     /// The address it listens on, HOST:PORT.
     pub(crate) address: String,
     /// Where it serves the API of etcd.
@@ -75,9 +77,12 @@ impl NodeProcess {
         }
         let stdin = if start.has_faults { Stdio::piped() } else { Stdio::null() };
         command.stdin(stdin).stdout(Stdio::piped()).stderr(log);
-        let mut child = command.spawn().map_err(failure)?;
+        static AT_SIGNALS: OnceLock<bool> = OnceLock::new();
+        // Otherwise the nodes would outlive this program.
+        AT_SIGNALS.get_or_init(|| bench::remove_at_signals().is_ok());
+        let mut child = Started::new(&mut command).map_err(failure)?;
         let mut line = String::new();
-        if let Some(stdout) = child.stdout.take() {
+        if let Some(stdout) = child.0.stdout.take() {
             BufReader::new(stdout).read_line(&mut line).map_err(failure)?;
         }
         let greeting: Value = serde_json::from_str(&line).unwrap_or_default();
@@ -85,17 +90,14 @@ impl NodeProcess {
         let etcd = greeting["etcd"].as_str().map(str::to_string);
         match address.map(str::to_string) {
             Some(address) => Ok(NodeProcess { child, address, etcd }),
-            None => {
-                let _ = (child.kill(), child.wait());
-                Err(Failure::new(format!("a node did not start: see {}", shown(path))))
-            }
+            None => Err(Failure::new(format!("a node did not start: see {}", shown(path)))),
         }
     }
 
     /// Switches a fault of the node's disk or clock on, or all of them off with `heal`.
     pub(crate) fn switch_faults(&mut self, line: &str) {
         // An error means that the node has ended, and the next one starts without faults.
-        if let Some(stdin) = &mut self.child.stdin {
+        if let Some(stdin) = &mut self.child.0.stdin {
             let _ = writeln!(stdin, "{line}").and_then(|()| stdin.flush());
         }
     }
@@ -103,13 +105,13 @@ impl NodeProcess {
     /// Kills the node with SIGKILL.
     pub(crate) fn kill(&mut self) {
         // An error means that the node has already ended.
-        let _ = (self.child.kill(), self.child.wait());
+        let _ = (self.child.0.kill(), self.child.0.wait());
     }
 
     /// Stops the node with SIGTERM, and waits for its end.
     pub(crate) fn stop(&mut self) {
         self.signal(Signal::TERM);
-        let _ = self.child.wait();
+        let _ = self.child.0.wait();
     }
 
     /// Suspends the node, or lets it continue.
@@ -118,15 +120,9 @@ impl NodeProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        if let Some(pid) = Pid::from_raw(self.child.id() as i32) {
+        if let Some(pid) = Pid::from_raw(self.child.0.id() as i32) {
             let _ = kill_process(pid, signal);
         }
-    }
-}
-
-impl Drop for NodeProcess {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

@@ -192,6 +192,11 @@ impl Target {
         }
         open(&directory).map_err(|error| match error.as_storage() {
             Some(storage::Error::NotADatabase { .. }) if is_empty(&directory) => self.missing(),
+            Some(storage::Error::NotADatabase { what, .. })
+                if what == storage::directory::NODE_ONLY =>
+            {
+                Failure::new(format!("{}: {what}", self.db))
+            }
             Some(storage::Error::NotADatabase { .. }) => {
                 Failure::new(format!("{error}: name another directory with --db"))
             }

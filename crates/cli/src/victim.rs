@@ -5,10 +5,13 @@
 //! standard input is closed, so none is left behind if the parent is killed.
 
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Instant;
+
+use rustix::process::Signal;
 
 use crate::exit::{Failure, Result};
 
@@ -63,11 +66,17 @@ impl Victim {
     }
 
     /// Kills the child with SIGKILL, and returns the rest of its output.
+    ///
+    /// # Errors
+    /// If the child had ended by itself.
     pub(crate) fn kill(mut self) -> Result<Vec<String>> {
         let failure = |error| Failure::of_io("the child process", "be killed", &error);
         self.child.kill().map_err(failure)?;
-        self.child.wait().map_err(failure)?;
-        Ok(self.lines.iter().collect())
+        let status = self.child.wait().map_err(failure)?;
+        match status.signal() == Some(Signal::KILL.as_raw()) {
+            true => Ok(self.lines.iter().collect()),
+            false => Err(Failure::new(format!("the child process ended by itself: {status}"))),
+        }
     }
 
     /// Lets the child exit, and returns the rest of its output.

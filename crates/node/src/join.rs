@@ -152,13 +152,17 @@ pub fn found(
 /// What a node says that has not joined a cluster itself yet.
 pub const NOT_JOINED: &str = "it has not joined a cluster itself yet";
 
+/// What such a node says once it was asked to found one.
+pub const FOUNDS: &str = "it is about to found a cluster";
+
 /// What a node says to one that had the data of another cluster.
 pub(crate) const OTHER_DATABASE: &str =
     "it has another database than this node had: name a node of its own cluster with --join";
 
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the
-/// address of a member of a cluster that has answered, if one has.
+/// address of a member of a cluster that has answered, if one has, and with whether a node was
+/// about to found one in the last round.
 ///
 /// # Errors
 /// `Refused` if asking again would not help; those of the disk.
@@ -169,14 +173,15 @@ pub fn join(
     certs: Option<&NodeCerts>,
     listening: &Listening,
     seeds: &[String],
-    goes_on: impl Fn(Option<&str>) -> bool,
+    mut goes_on: impl FnMut(Option<&str>, bool) -> bool,
 ) -> Result<Option<Identity>> {
     // A damaged node erases what it has, and must get that from its own cluster.
     let earlier = Identity::read(&**disk, directory)?.map(|identity| identity.database);
     let mut told = Instant::now();
     // The first warning is late enough for nodes that start at the same time as this one.
     let (mut ask, mut member): (Option<String>, Option<String>) = (None, None);
-    while goes_on(member.as_deref()) {
+    let mut another_founds = false;
+    while goes_on(member.as_deref(), std::mem::take(&mut another_founds)) {
         let (mut own, mut failures) = (0, Vec::new());
         let asked = ask.take();
         let redirect = asked.iter().map(|address| (address, false));
@@ -196,7 +201,9 @@ pub fn join(
                 }
                 Ok(Frame::Later { what, ask: elsewhere }) => {
                     failures.push(format!("{address}: {what}"));
-                    member = member.or_else(|| (what != NOT_JOINED).then(|| address.clone()));
+                    another_founds |= what == FOUNDS;
+                    let is_member = what != NOT_JOINED && what != FOUNDS;
+                    member = member.or_else(|| is_member.then(|| address.clone()));
                     ask = elsewhere.filter(|elsewhere| elsewhere != address);
                     if ask.is_some() {
                         break;
@@ -336,7 +343,7 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let listening = Listening { listen: "127.0.0.1:9".parse().unwrap(), advertised: None };
         let (clock, loops) = (Pauses::default(), AtomicUsize::new(0));
-        let goes_on = |member: Option<&str>| {
+        let goes_on = |member: Option<&str>, _| {
             let round = loops.fetch_add(1, Ordering::Relaxed);
             assert_eq!(member, (round > 0).then_some(&*seed));
             round < ATTEMPTS

@@ -109,7 +109,7 @@ impl Bed {
     fn join(&self, at: &Bed) -> Identity {
         let (disk, clock): (Arc<dyn Disk>, _) = (self.disk.clone(), SystemClock);
         let (listening, seeds) = (self.listening(), [at.address.clone()]);
-        let joined = join(&disk, &clock, Path::new("db"), None, &listening, &seeds, |_| true);
+        let joined = join(&disk, &clock, Path::new("db"), None, &listening, &seeds, |_, _| true);
         joined.unwrap().unwrap()
     }
 
@@ -313,7 +313,7 @@ fn a_damaged_node_joins_no_other_database() {
     until(&stranger, |status| status.leader.is_some());
     let (disk, rounds): (Arc<dyn Disk>, _) = (damaged.disk.clone(), std::cell::Cell::new(0));
     let (listening, seeds) = (damaged.listening(), [other.address.clone()]);
-    let goes_on = |_: Option<&str>| rounds.replace(rounds.get() + 1) < 3;
+    let goes_on = |_: Option<&str>, _| rounds.replace(rounds.get() + 1) < 3;
     let joined = join(&disk, &SystemClock, Path::new("db"), None, &listening, &seeds, goes_on);
     assert_eq!(joined.unwrap(), None);
     assert_eq!(Identity::read(&*disk, Path::new("db")).unwrap(), Some(before));

@@ -21,7 +21,7 @@ use node::{Node, NodeId};
 use protocol::error::to_status;
 use protocol::v1;
 use protocol::v1::cluster_server::Cluster;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
 use self::description::{alone, describe};
@@ -53,8 +53,8 @@ pub(crate) enum Part {
 /// How a server waits for a node that lets it join.
 #[derive(Clone)]
 pub(crate) struct Joining {
-    /// A message on this channel makes it found a cluster instead.
-    pub(crate) found: mpsc::UnboundedSender<()>,
+    /// A message on this channel makes it found a cluster instead. It replies whether it may.
+    pub(crate) found: mpsc::UnboundedSender<oneshot::Sender<bool>>,
     /// The address of a member of a cluster that has answered.
     pub(crate) member: Arc<OnceLock<String>>,
 }
@@ -173,8 +173,14 @@ impl Cluster for ClusterCalls {
                 );
                 return Err(to_status(&holm::Error::Invalid(what)));
             }
-            // The send fails if the server has joined a cluster meanwhile.
-            let _ = found.send(());
+            // There is no reply if the server has joined a cluster meanwhile.
+            let (reply, may) = oneshot::channel();
+            let _ = found.send(reply);
+            if may.await == Ok(false) {
+                let what = "another node has founded a cluster, or was told to: `holm cluster` \
+                            shows it soon. If it does not, run `holm cluster init` at one node";
+                return Err(to_status(&holm::Error::Invalid(what.into())));
+            }
         }
         Ok(Response::new(v1::FoundResponse {}))
     }

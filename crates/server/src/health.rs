@@ -17,7 +17,9 @@
 //! | `space` | little disk space is free (a warning) | yes | yes |
 //! | `place` | the directory was moved or replaced (a warning) | yes | yes |
 //! | `certificates` | one ends within a month (a warning) | yes | yes |
+//! | `backup`, `etcd` | these fail again and again (a warning) | yes | yes |
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,6 +83,8 @@ pub(crate) struct Health {
     is_draining: AtomicBool,
     /// Whether a node of a cluster knows the leader; `None` for a standalone server.
     has_leader: Mutex<Option<bool>>,
+    /// What fails of the work that the process does beside serving, by its name.
+    failing: Mutex<BTreeMap<&'static str, String>>,
     /// Whether the server accepts new work.
     accepts: watch::Sender<bool>,
     verdict: watch::Sender<Verdict>,
@@ -120,6 +124,7 @@ impl Health {
             is_starting: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             has_leader: Mutex::new(None),
+            failing: Mutex::default(),
             accepts: watch::Sender::new(true),
             verdict: watch::Sender::new(Verdict { is_live: true, is_ready: true }),
         }
@@ -161,6 +166,15 @@ impl Health {
         self.judge(Instant::now());
     }
 
+    /// Records why some work beside serving fails, or that it does not.
+    pub(crate) fn set_failure(&self, work: &'static str, why: Option<String>) {
+        let mut failing = self.failing.lock().unwrap_or_else(PoisonError::into_inner);
+        match why {
+            Some(why) => _ = failing.insert(work, why),
+            None => _ = failing.remove(work),
+        }
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Relaxed)
     }
@@ -189,6 +203,8 @@ impl Health {
             ("certificates", certificates),
             ("draining", draining),
         ];
+        let failing = self.failing.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        checks.extend(failing.into_iter().map(|(work, why)| (work, Finding::Warning(why))));
         if is_starting {
             let what = "the server opens its directory, or waits to join a cluster";
             checks.push(("starting", Finding::Problem(what.to_string())));

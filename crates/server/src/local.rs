@@ -29,6 +29,7 @@ use tonic::{Request, Status};
 
 use crate::calls::answer;
 use crate::connection::Phase;
+use crate::health::Health;
 use crate::host::Host;
 use crate::http_call::panicked;
 use crate::last_state::{Copies, LastState};
@@ -44,8 +45,11 @@ type Source<M> = Result<BoxStream<'static, Result<M, Status>>, Status>;
 const MESSAGES_AHEAD: usize = 4;
 
 /// The way from this process to its server, whatever that serves. Clones lead to the same one.
-#[derive(Clone, Default)]
-pub struct LocalCalls(Arc<Mutex<Option<Target>>>);
+#[derive(Clone)]
+pub struct LocalCalls {
+    target: Arc<Mutex<Option<Target>>>,
+    health: Arc<Health>,
+}
 
 /// The server, while it runs.
 struct Target {
@@ -64,14 +68,23 @@ struct Arrived {
 }
 
 impl LocalCalls {
+    pub(crate) fn new(health: Arc<Health>) -> LocalCalls {
+        LocalCalls { target: Arc::default(), health }
+    }
+
+    /// Has the status of the server warn that some work of this process fails, or no longer.
+    pub fn set_failure(&self, work: &'static str, why: Option<String>) {
+        self.health.set_failure(work, why);
+    }
+
     /// Returns the number of this node in its cluster; 0 while it is in none.
     pub fn node(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
+        self.target.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
     }
 
     /// Returns the last plan of a recovery that this node has accepted; 0 if none.
     pub fn last_recovery(&self) -> u64 {
-        let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
         let node = target.as_ref().and_then(|target| Some(target.copies.as_ref()?.node.clone()));
         drop(target);
         node.and_then(|node| node.upgrade()).map_or(0, |node| node.last_recovery())
@@ -79,7 +92,7 @@ impl LocalCalls {
 
     /// Returns true if the database is in several shards.
     pub fn has_shards(&self) -> bool {
-        let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
         let route = target.as_ref().and_then(|target| target.route.upgrade());
         route.is_some_and(|route| match &**route.now() {
             Served::Split(split) => split.gateway.shards().len() > 1,
@@ -92,7 +105,8 @@ impl LocalCalls {
     /// user.
     pub async fn last_state(&self, keyspaces: &[(String, u32)]) -> Option<LastState> {
         self.enter()?;
-        let copies = self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.copies.clone();
+        let copies =
+            self.target.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.copies.clone();
         copies?.last_state(keyspaces).await
     }
 
@@ -101,12 +115,12 @@ impl LocalCalls {
         let (host, route, phase) = (running.host(), running.route(), running.phase());
         let (node, copies) = node.unzip();
         let target = Target { host, route, phase, node: node.map_or(0, |node| node.0), copies };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
+        *self.target.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
     }
 
     /// Returns what is needed for a call, unless that has to name its user.
     fn enter(&self) -> Option<Arrived> {
-        let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
         let Target { host, route, phase, .. } = target.as_ref()?;
         let (host, route, phase) = (host.upgrade()?, route.upgrade()?, phase.clone());
         (!host.users.are_there()).then_some(Arrived { host, route, phase })
@@ -140,7 +154,7 @@ impl LocalServer for LocalCalls {
     }
 
     fn leads(&self, address: &str) -> bool {
-        let target = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
         let route = target.as_ref().and_then(|target| target.route.upgrade());
         route.is_none_or(|route| route.now().is_led_at(address))
     }

@@ -233,12 +233,12 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
         listener: ports.listen,
         addresses,
         options,
+        local: LocalCalls::new(health.clone()),
         health,
         telemetry,
         figures,
         console,
         signals,
-        local: LocalCalls::default(),
         announce: Some(announce),
     };
     process.serve().await?;

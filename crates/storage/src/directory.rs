@@ -209,7 +209,7 @@ pub struct NewFile {
 }
 
 /// The reason why a program cannot open the directory of a node.
-pub(crate) const NODE_ONLY: &str =
+pub const NODE_ONLY: &str =
     "it belongs to a node of a cluster: `holm start` serves it, and holm://HOST:PORT reaches it";
 
 /// Returns the file name of a table.

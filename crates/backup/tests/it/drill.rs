@@ -415,6 +415,21 @@ async fn a_backup_that_was_interrupted_goes_on_with_its_database_and_not_with_a_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backups_of_two_databases_in_one_place_are_not_restored_as_one() {
+    let (mut first, mut second) = (World::new(1).await, World::new(2).await);
+    let mut made = Vec::new();
+    for world in [&mut first, &mut second] {
+        world.work(5).await;
+        let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+        let set = backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+        made.push((backups, format!("b/sets/{}.json", set.id)));
+    }
+    std::fs::copy(second.target(&made[1].1), first.target("b/sets/other.json")).unwrap();
+    let refused = restored(&made[0].0, None).await.unwrap_err().to_string();
+    assert!(refused.contains("two databases"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_what_no_moment_needs_is_pruned() {
     let mut world = World::new(7).await;
     let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();

@@ -97,13 +97,13 @@ const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
 const WHOLE_TIME: Duration = Duration::from_secs(90);
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
-    let directory = args.dir.clone();
-    let directory = directory
-        .unwrap_or_else(|| PathBuf::from(format!("holm-cluster-test-{}", std::process::id())));
-    if directory.exists() {
-        return Err(Failure::new(format!("{}: it exists already", shown(&directory))));
+    if !(0.0..=1e6).contains(&args.minutes) {
+        return Err(Failure::usage("--minutes: 0 to a million are wanted"));
     }
-    std::fs::create_dir_all(&directory).map_err(Failure::io(&directory, "create"))?;
+    if args.replicas.is_some_and(|replicas| replicas > args.nodes) {
+        return Err(Failure::usage("--replicas: there are not so many --nodes"));
+    }
+    let directory = crate::work_directory::create(args.dir.as_deref(), "cluster-test")?;
     let runtime = store::runtime()?;
     let began = Instant::now();
     let failed = |_: &Failure| {
@@ -112,7 +112,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if let Some(size) = args.fill {
         let filled = runtime.block_on(async {
             let (mut cluster, db) = start(&args, &directory).await?;
-            fill::fill(&mut cluster, &db, size.0 as u64, args.seed).await
+            let lines = fill::fill(&mut cluster, &db, size.0 as u64, args.seed).await?;
+            cluster.look_at_logs().map(|()| lines)
         });
         let lines = filled.inspect_err(failed)?;
         context.output.line(&pairs(lines))?;
@@ -120,7 +121,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let counts = runtime.block_on(test(&args, &directory)).inspect_err(failed)?;
     let seconds = began.elapsed().as_secs();
-    let Counts { rounds, faults, committed, across, aborted, unknown, watched } = counts;
+    let Counts { rounds, faults, committed, across, aborted, unknown, watched, .. } = counts;
     if context.output.is_json() {
         context.output.json(&json!({
             "rounds": rounds, "faults": faults, "committed": committed, "aborted": aborted,
@@ -194,7 +195,10 @@ async fn test(args: &Args, directory: &Path) -> Result<Counts> {
     while counts.rounds == 0 || Instant::now() < until {
         cluster.round(&db, &mut counts).await?;
     }
-    Ok(counts)
+    match counts.has_written {
+        true => Ok(counts),
+        false => Err(Failure::new("no write was acknowledged, so nothing was tested")),
+    }
 }
 
 impl Cluster {
@@ -282,11 +286,11 @@ impl Cluster {
         self.nodes.iter_mut().for_each(|node| node.switch_faults("heal"));
         self.whole().await?;
         workload.end(counts).await?;
-        self.look_for_differences()
+        self.look_at_logs()
     }
 
-    /// Fails if nodes have had different data: no fault explains that.
-    fn look_for_differences(&self) -> Result {
+    /// Fails if nodes have had different data, or one has panicked: no fault explains that.
+    fn look_at_logs(&self) -> Result {
         let logs = std::fs::read_dir(&self.directory);
         let logs = logs.map_err(Failure::io(&self.directory, "read"))?;
         for path in logs.flatten().map(|log| log.path()) {
@@ -295,10 +299,9 @@ impl Cluster {
             }
             let log = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
             let log = String::from_utf8_lossy(&log);
-            let differs = ["replica_differs", "replicas_differ"];
-            if let Some(line) = log.lines().find(|line| differs.iter().any(|it| line.contains(it)))
-            {
-                return Err(Failure::new(format!("{}: nodes differ: {line}", shown(&path))));
+            let bugs = ["replica_differs", "replicas_differ", "\"panicked\""];
+            if let Some(line) = log.lines().find(|line| bugs.iter().any(|it| line.contains(it))) {
+                return Err(Failure::new(format!("{}: {line}", shown(&path))));
             }
         }
         Ok(())

@@ -19,7 +19,7 @@ mod ledger;
 mod nodes;
 mod result;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use env::SeededRandom;
@@ -56,7 +56,7 @@ pub(crate) struct Args {
     seconds: f64,
 
     /// How often the process is killed.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(..1 << 30))]
     kills: u32,
 
     /// Threads that move money.
@@ -88,7 +88,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if !(args.seconds > 0.0 && args.seconds <= 86_400.0) {
         return Err(Failure::usage("--seconds: more than 0 and at most 86400 are wanted"));
     }
-    let directory = fresh_directory(args.dir.as_deref())?;
+    let directory = crate::work_directory::create(args.dir.as_deref(), "demo")?;
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()) ^ ledger::wall_ms());
     if !context.output.is_json() {
         context.output.line(&format!(
@@ -115,21 +115,6 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     demo.bar.finish_and_clear();
     demo.outcome.show(&mut context.output)?;
     demo.close()
-}
-
-/// Returns a directory that does not exist yet.
-fn fresh_directory(asked: Option<&Path>) -> Result<PathBuf> {
-    let path = asked.map_or_else(
-        || PathBuf::from(format!("holm-demo-{}", std::process::id())),
-        Path::to_path_buf,
-    );
-    if path.exists() {
-        return Err(Failure::new(format!(
-            "{}: it exists already: name another directory with --dir",
-            shown(&path)
-        )));
-    }
-    Ok(path)
 }
 
 struct Demo {

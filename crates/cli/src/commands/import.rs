@@ -132,6 +132,9 @@ const SORT_MEMORY_DIVISOR: usize = 4;
 /// Number of records after which the progress bar is updated.
 const BAR_RECORDS: u64 = 4096;
 
+/// Number of invalid lines before the first record that are named: the input may have no record.
+const BAD_FIRST_MAX: u64 = 1000;
+
 /// The parser of the records.
 enum Records {
     Json(Objects),
@@ -278,7 +281,9 @@ impl Import<'_> {
                 }
                 Err(Fault::Record(what) | Fault::Cut(what)) if self.skip_bad => {
                     self.note.bad += 1;
-                    self.bar.suspend(|| say(&self.bad_line(item.line, &what)));
+                    if self.note.records > 0 || self.note.bad <= BAD_FIRST_MAX {
+                        self.bar.suspend(|| say(&self.bad_line(item.line, &what)));
+                    }
                 }
                 Err(fault) => {
                     // The records before the line are committed if possible, so that it is enough

@@ -86,11 +86,7 @@ struct Counts {
 }
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
-    let directory =
-        args.dir.unwrap_or_else(|| PathBuf::from(format!("holm-kill-test-{}", std::process::id())));
-    if directory.exists() {
-        return Err(Failure::new(format!("{}: it exists already", shown(&directory))));
-    }
+    let directory = crate::work_directory::create(args.dir.as_deref(), "kill-test")?;
     let mut random = SeededRandom::new(args.seed);
     let mut model = Model::new(args.seed, args.threads);
     let mut counts = Counts::default();

@@ -29,7 +29,7 @@ pub(crate) struct Args {
     seeds: Option<(u64, u64)>,
 
     /// Run seed after seed for so many minutes.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..1 << 32))]
     minutes: Option<u64>,
 
     /// How many nodes found the group; drawn from the seed otherwise.
@@ -127,9 +127,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     if let Some(setup) = args.replay {
         let outcome = worlds.run(&Setup { keeps_trace: true, ..setup });
-        context.output.line(LEGEND)?;
-        context.output.bytes(outcome.trace.as_bytes())?;
-        return finish(context, worlds, &outcome);
+        let output = &mut context.output;
+        let shown = output.line(LEGEND).and_then(|()| output.bytes(outcome.trace.as_bytes()));
+        return finish(context, worlds, &outcome).and(shown);
     }
     let (first, end) = match (args.seeds, args.minutes) {
         (Some((first, end)), _) => (first, end),
@@ -171,29 +171,26 @@ fn failed(context: &mut Context, worlds: Worlds, seed: u64, small: &Outcome) -> 
     let lines: Vec<&str> = small.trace.lines().collect();
     let shown = lines.len().saturating_sub(SHOWN_LINES_MAX);
     if !context.output.is_json() {
-        context.output.line(LEGEND)?;
-        if shown > 0 {
-            context.output.line(&format!("... {shown} lines before"))?;
-        }
-        for line in &lines[shown..] {
-            context.output.line(line)?;
-        }
+        let before = (shown > 0).then(|| format!("... {shown} lines before"));
+        let mut all = [LEGEND].into_iter().chain(before.as_deref()).chain(lines[shown..].to_vec());
+        let _ = all.try_for_each(|line| context.output.line(line));
     }
     finish(context, worlds, small).map_err(|failure| failure.at(format!("seed {seed}")))
 }
 
+/// Fails if there is a violation, also if the output is closed.
 fn finish(context: &mut Context, worlds: Worlds, outcome: &Outcome) -> Result {
     let Some(violation) = &outcome.violation else { return Ok(()) };
     if context.output.is_json() {
-        context.output.json(&json!({
+        let _ = context.output.json(&json!({
             "seed": outcome.setup.seed,
             "seed_text": outcome.setup.seed.to_string(),
             "replay": outcome.setup.to_string(),
             "invariant": violation.name,
             "detail": violation.detail,
-        }))?;
+        }));
     }
-    context.output.flush()?;
+    let _ = context.output.flush();
     let (flag, replay) = (worlds.flag(), &outcome.setup);
     Err(Failure::new(format!("{violation}; holm sim {flag}--replay {replay} shows how")))
 }

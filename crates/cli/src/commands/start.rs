@@ -196,7 +196,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let environment = if args.faults { faults::environment() } else { holm::Environment::system() };
     let mut port = etcd::bind(&config)?;
     process::run_with_calls(&config, environment, |addresses, calls| {
-        backups::schedule(&config, addresses.listen);
+        backups::schedule(&config, addresses.listen, calls.clone());
         let etcd = port.as_ref().and_then(|port| port.local_addr().ok());
         if let Some(port) = port.take() {
             etcd::serve(port, &config, addresses.listen, calls);

@@ -239,6 +239,10 @@ fn nodes_of_one_template_wait_until_one_is_made_the_first() {
     let url = format!("holm://{}", ports[1]);
     let ask = |arguments: &[&str]| bed.holm(&[&["--db", &url], arguments].concat(), b"");
     until_true("a node that answers", || ask(&["cluster", "init"]).code == 0);
+    // A script that goes over all hosts founds no second cluster.
+    for port in &ports {
+        bed.holm(&["--db", &format!("holm://{port}"), "cluster", "init"], b"");
+    }
     let is_whole = || String::from_utf8(ask(&["cluster"]).out).unwrap().contains("1 can be lost");
     until_true("a whole cluster", is_whole);
     assert_eq!(ask(&["cluster", "init"]).code, 0, "it is safe to repeat");

@@ -82,3 +82,14 @@ fn a_few_kills_tear_nothing() {
     let result = bed.ok(&["kill-test", "--kills", "6", "--seed", "3", "-o", "json"]);
     assert!(result.contains("\"kills\":6"), "{result}");
 }
+
+#[test]
+fn a_directory_that_is_there_is_not_taken_for_a_test_by_any_path() {
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    for command in ["demo", "kill-test", "cluster-test"] {
+        let said = bed.holm(&[command, "--dir", &format!("{command}/../holm-data")], b"");
+        assert!(said.code != 0 && said.err.contains("exists already"), "{said:?}");
+    }
+    assert_eq!(bed.ok(&["get", "a"]).trim(), "1");
+}

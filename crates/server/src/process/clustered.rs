@@ -13,8 +13,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use holm::{Db, account_keys, accounts_in};
-use node::{Cause, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later};
-use tokio::sync::{mpsc, watch};
+use node::{
+    Cause, FOUNDS, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later,
+};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::alone::{ATTEMPTS, PAUSE};
 use super::opening::Opening;
@@ -62,15 +64,21 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         seeds: Vec<String>,
         can_found: CanFound,
     ) -> Result<Option<Identity>, ProcessError> {
-        let take: TakeNode = Arc::new(|mut link: Link| {
-            tokio::task::spawn_blocking(move || {
-                answer_later(&mut link, NOT_JOINED);
-            });
+        let is_founding = Arc::new(AtomicBool::new(false));
+        let take: TakeNode = Arc::new({
+            let is_founding = is_founding.clone();
+            move |mut link: Link| {
+                let what = if is_founding.load(Ordering::SeqCst) { FOUNDS } else { NOT_JOINED };
+                tokio::task::spawn_blocking(move || answer_later(&mut link, what));
+            }
         });
         // Clients would only wait here.
         self.health.set_starting(true);
         self.health.set_leader(Some(false));
         let (found, mut founds) = mpsc::unbounded_channel();
+        if can_found == CanFound::No {
+            founds.close();
+        }
         let (options, health) = (self.options.clone(), self.health.clone());
         let member = Arc::new(OnceLock::new());
         let part = Part::Joining(Joining { found, member: member.clone() });
@@ -92,8 +100,20 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let mut joining = tokio::task::spawn_blocking({
             let is_over = is_over.clone();
             move || {
-                let goes_on = |answered: Option<&str>| {
+                // A node says that it founds, and then asks all others once more. So of two that
+                // are told to found, one at least hears of the other.
+                let mut told: Option<oneshot::Sender<bool>> = None;
+                let goes_on = |answered: Option<&str>, another_founds: bool| {
                     answered.into_iter().for_each(|it| _ = member.set(it.to_string()));
+                    if let Some(reply) = told.take() {
+                        let may = answered.is_none() && !another_founds;
+                        let _ = reply.send(may);
+                        if may {
+                            return false;
+                        }
+                    }
+                    told = founds.try_recv().ok();
+                    is_founding.store(told.is_some(), Ordering::SeqCst);
                     !is_over.load(Ordering::Acquire)
                 };
                 let certs = certs.as_deref();
@@ -108,11 +128,6 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 is_stopped = true;
                 is_over.store(true, Ordering::Release);
                 tracing::info!(event = "stopping", signal, "the node does not wait any longer");
-                joining.await
-            }
-            // The server holds the sender, so the channel stays open.
-            _ = founds.recv(), if can_found == CanFound::Yes => {
-                is_over.store(true, Ordering::Release);
                 joining.await
             }
         };

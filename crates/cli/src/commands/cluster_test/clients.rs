@@ -35,6 +35,7 @@ pub(super) struct Counts {
     pub(super) unknown: u64,
     /// Commits that watches have told of.
     pub(super) watched: u64,
+    pub(super) has_written: bool,
 }
 
 /// What the faults and the clients of a round share about the border between its keyspaces.
@@ -123,7 +124,10 @@ impl Workload {
         let history = self.recorder.history();
         for txn in &history.transactions {
             match txn.outcome {
-                Outcome::Committed => counts.committed += 1,
+                Outcome::Committed => {
+                    counts.committed += 1;
+                    counts.has_written |= txn.ops.iter().any(|op| matches!(op, Op::Append { .. }));
+                }
                 Outcome::Aborted => counts.aborted += 1,
                 _ => counts.unknown += 1,
             }

@@ -37,9 +37,15 @@ impl Cluster {
             false => (&keyspaces[1], String::new()),
             true => (&keyspaces[self.random.below(2) as usize], any_key(&mut self.random)),
         };
+        let at = format!("{keyspace}/{key}");
+        // Through the API of etcd, all lists are in one keyspace, under typed keys.
+        let (keyspace, key) = match self.etcd {
+            Some(_) => ("etcd", typed::encode(&at.as_bytes())),
+            None => (&keyspace[..], key.into_bytes()),
+        };
         for address in &self.network.addresses {
             let split = Admin::new(&format!("holm://{address}"))?.split_shard(keyspace, &key).await;
-            tracing_line(&format!("split at {keyspace}/{key}: {split:?}"));
+            tracing_line(&format!("split at {at}: {split:?}"));
             match split {
                 Ok(_) => border.is_split.store(true, Ordering::Relaxed),
                 Err(Error::Unreachable { .. }) => continue,

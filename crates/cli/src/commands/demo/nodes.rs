@@ -58,7 +58,6 @@ struct Seen {
 }
 
 pub(super) fn run(context: &mut Context, args: &Args, nodes: u32, directory: &Path) -> Result {
-    std::fs::create_dir_all(directory).map_err(Failure::io(directory, "create"))?;
     let runtime = store::runtime()?;
     let seen = Rc::<Seen>::default();
     let local = LocalSet::new();

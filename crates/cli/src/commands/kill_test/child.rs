@@ -1,13 +1,14 @@
 //! The process that is killed. Its threads commit with every kind of durability.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use holm::{Db, Durability, Keyspace, PendingCommit, Transaction};
 
 use super::model::{self, COUNTER, PROGRESS, Planned, SHARED, VALUES, WINDOW};
 use crate::commands::Context;
-use crate::exit::{Failure, Result};
+use crate::exit::Result;
 use crate::victim::{tell, wait_for_end};
 
 /// The process that `kill-test` kills.
@@ -33,18 +34,22 @@ pub(crate) fn run(context: &Context, args: ChildArgs) -> Result {
     };
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..args.threads)
-            .map(|thread| {
-                let (bench, stop) = (&bench, &stop);
-                scope.spawn(move || bench.work(thread, stop))
-            })
-            .collect();
+        for thread in 0..args.threads {
+            let (bench, stop) = (&bench, &stop);
+            scope.spawn(move || {
+                // The process ends at once, because the kill would hide the failure.
+                match catch_unwind(AssertUnwindSafe(|| bench.work(thread, stop))) {
+                    Ok(Ok(())) => return,
+                    Ok(failure) => _ = crate::exit::code_of(failure),
+                    Err(_) => {}
+                }
+                std::process::exit(1);
+            });
+        }
         wait_for_end();
         stop.store(true, Ordering::Relaxed);
-        threads.into_iter().try_for_each(|thread| {
-            thread.join().map_err(|_| Failure::new("a thread of the test panicked"))?
-        })
-    })
+    });
+    Ok(())
 }
 
 struct Bench {

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use holm_backup::{Backups, Key, Kind, Pruned, SaveOptions, Set, time};
 use holm_client::{Admin, Database};
+use server::LocalCalls;
 use server::config::Config;
 use tracing::{info, warn};
 
-use super::own;
+use super::own::{self, Failing};
 use crate::store::runtime;
 
 /// The longest interval at which every change is kept, and not only what has changed altogether.
@@ -24,8 +25,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// How often old backups are deleted.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
+/// What the status says. The reason may have the address of the place, with a password.
+const NOT_MADE: &str = "no backups are made: the log says why (`backup_failed`, `backup_waits`)";
+
 /// Makes backups from now on, in a thread of its own, if the settings say where.
-pub(super) fn schedule(config: &Config, listen: SocketAddr) {
+pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
     if config.backup.is_empty() {
         return;
     }
@@ -33,14 +37,15 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr) {
     let run = move || {
         let Ok(runtime) = runtime() else { return };
         runtime.block_on(async {
+            let mut failing = Failing::new(calls, "backup");
             loop {
-                if let Err(error) = make(&config, listen, &url).await {
-                    warn!(
-                        event = "backup_failed",
-                        target = config.backup,
-                        error,
-                        "no backup was made"
-                    );
+                match make(&config, listen, &url, &mut failing).await {
+                    Ok(()) => failing.works(),
+                    Err(error) => {
+                        let target = &config.backup;
+                        warn!(event = "backup_failed", target, error, "no backup was made");
+                        failing.failed(NOT_MADE.into());
+                    }
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
@@ -53,7 +58,12 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr) {
 }
 
 /// Makes backups as long as this node leads.
-async fn make(config: &Config, listen: SocketAddr, url: &str) -> Result<(), String> {
+async fn make(
+    config: &Config,
+    listen: SocketAddr,
+    url: &str,
+    failing: &mut Failing,
+) -> Result<(), String> {
     let options = own::options(config)?;
     let admin = Admin::with(url, &options).map_err(|error| error.to_string())?;
     if !leads(config, listen, &admin).await.map_err(|error| error.to_string())? {
@@ -64,7 +74,7 @@ async fn make(config: &Config, listen: SocketAddr, url: &str) -> Result<(), Stri
     let key = key.map_err(|error| error.to_string())?;
     let backups = Backups::open_or_create(&config.backup, key).await;
     let backups = backups.map_err(|error| error.to_string())?;
-    let made = keep_on(config, listen, &admin, &db, &backups).await;
+    let made = keep_on(config, listen, &admin, &db, &backups, failing).await;
     made.map_err(|error| error.to_string())
 }
 
@@ -90,6 +100,7 @@ async fn keep_on(
     admin: &Admin,
     db: &Database,
     backups: &Backups,
+    failing: &mut Failing,
 ) -> holm_backup::Result<()> {
     let options = SaveOptions { rate: config.backup_rate, ..SaveOptions::default() };
     let no_more = async {
@@ -100,8 +111,12 @@ async fn keep_on(
     };
     if config.backup_every <= FOLLOWED_MAX {
         let told = |set: Result<&Set, &holm_backup::Error>| match set {
-            Ok(set) => tell(set),
+            Ok(set) => {
+                failing.works();
+                tell(set);
+            }
             Err(error) => {
+                failing.failed(NOT_MADE.into());
                 warn!(
                     event = "backup_waits",
                     error = error.to_string(),
@@ -119,6 +134,7 @@ async fn keep_on(
         loop {
             let begun = Instant::now();
             tell(&backups.save(db, &options).await?);
+            failing.works();
             tokio::time::sleep(config.backup_every.saturating_sub(begun.elapsed())).await;
         }
     };

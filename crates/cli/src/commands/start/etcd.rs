@@ -22,6 +22,9 @@ use crate::exit::{Failure, Result};
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+/// Time without a failure after which the API counts as served.
+const STARTED_AFTER: Duration = Duration::from_secs(2);
+
 /// How often certificate files are looked at.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
@@ -61,13 +64,15 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
 
 /// Serves, and tries again after each failure.
 async fn serve_on(port: &TcpListener, config: &Config, listen: SocketAddr, calls: &LocalCalls) {
+    let mut failing = own::Failing::new(calls.clone(), "etcd");
     loop {
         let served = match port.try_clone() {
-            Ok(port) => attempt(port, config, listen, calls).await,
+            Ok(port) => attempt(port, config, listen, calls, &mut failing).await,
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = served {
             warn!(event = "etcd_waits", error, "the etcd API is tried again");
+            failing.failed(format!("the API of etcd is not served: {error}"));
         }
         tokio::time::sleep(AGAIN_AFTER).await;
     }
@@ -90,6 +95,7 @@ async fn attempt(
     config: &Config,
     listen: SocketAddr,
     calls: &LocalCalls,
+    failing: &mut own::Failing,
 ) -> std::result::Result<(), String> {
     let address = port.local_addr().map_err(|error| error.to_string())?;
     port.set_nonblocking(true).map_err(|error| error.to_string())?;
@@ -138,7 +144,15 @@ async fn attempt(
         has_shards: Arc::new(move || shards.has_shards()),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
-    let served = etcd::serve(port, db, member, certs, Some(server), limits).await;
+    let mut serving = std::pin::pin!(etcd::serve(port, db, member, certs, Some(server), limits));
+    // It fails before the first client is served, or never.
+    let served = match tokio::time::timeout(STARTED_AFTER, &mut serving).await {
+        Ok(served) => served,
+        Err(_) => {
+            failing.works();
+            serving.await
+        }
+    };
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
 }

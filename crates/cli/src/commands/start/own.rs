@@ -1,8 +1,10 @@
 //! How a server reaches itself, for what it does as its own client.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
 
 use holm_client::Options;
+use server::LocalCalls;
 use server::config::Config;
 
 use crate::login::log_in;
@@ -30,4 +32,31 @@ pub(super) fn options(config: &Config) -> Result<Options, String> {
         None => Options::new(),
     };
     log_in(options, None).map_err(|failure| failure.message().to_string())
+}
+
+/// Time for which work has to fail before the status warns: longer than a start or an election.
+const FAILING_MIN: Duration = Duration::from_secs(15);
+
+/// Tells the status of the server of work that keeps failing.
+pub(super) struct Failing {
+    calls: LocalCalls,
+    work: &'static str,
+    since: Option<Instant>,
+}
+
+impl Failing {
+    pub(super) fn new(calls: LocalCalls, work: &'static str) -> Failing {
+        Failing { calls, work, since: None }
+    }
+
+    pub(super) fn failed(&mut self, why: String) {
+        if self.since.get_or_insert_with(Instant::now).elapsed() >= FAILING_MIN {
+            self.calls.set_failure(self.work, Some(why));
+        }
+    }
+
+    pub(super) fn works(&mut self) {
+        self.since = None;
+        self.calls.set_failure(self.work, None);
+    }
 }
