@@ -31,7 +31,8 @@ fn leftovers() -> MutexGuard<'static, Leftovers> {
 pub fn remove_at_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let mut signals = runtime.block_on(async { signal(kind) })?;
+        let _entered = runtime.enter();
+        let mut signals = signal(kind)?;
         runtime.spawn(async move {
             signals.recv().await;
             // Held to the end, so that nothing new is started.
