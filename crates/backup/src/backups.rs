@@ -177,7 +177,7 @@ impl Backups {
     /// `Damaged`, `Invalid` for a set of a newer program; errors of the place.
     pub async fn sets(&self) -> Result<Vec<Set>> {
         let mut attempt = 1;
-        let mut sets: Vec<Set> = loop {
+        let named: Vec<(String, Set)> = loop {
             let found = self.place.list(SETS).await?;
             let read = found.into_iter().map(|file| async move {
                 let name = format!("{SETS}/{}", file.name);
@@ -185,25 +185,28 @@ impl Backups {
                 if let Some(set) = &set {
                     check_format(&self.place.full(&name), set.format)?;
                 }
-                Ok::<_, Error>(set)
+                Ok::<_, Error>(set.map(|set| (file.name, set)))
             });
-            let read: Vec<Option<Set>> = stream::iter(read).buffered(AT_ONCE).try_collect().await?;
+            let read: Vec<Option<_>> = stream::iter(read).buffered(AT_ONCE).try_collect().await?;
             // The newest log is written anew every few seconds, so it may have been replaced.
             if read.iter().all(Option::is_some) || attempt == ATTEMPTS {
                 break read.into_iter().flatten().collect();
             }
             attempt += 1;
         };
-        sets.sort_by(|one, next| (one.through, &one.id).cmp(&(next.through, &next.id)));
         // Two databases that begin on an empty place at the same time do not notice each other.
-        if let Some(other) = sets.iter().find(|set| set.database != sets[0].database) {
-            let (first, other) = (&sets[0].database, &other.database);
+        let others = named.iter().filter(|(_, set)| set.database != named[0].1.database);
+        let others: Vec<&str> = others.map(|(name, _)| &name[..]).collect();
+        if !others.is_empty() {
             let what = format!(
-                "it has backups of two databases, {first} and {other}: give each a place of its \
-                 own, and move the files here that name one of them away"
+                "it has backups of two databases: give each a place of its own. To restore one, \
+                 move these files away, or all others: {}",
+                others.join(" ")
             );
             return Err(Error::Damaged { place: self.place.full(SETS), what });
         }
+        let mut sets: Vec<Set> = named.into_iter().map(|(_, set)| set).collect();
+        sets.sort_by(|one, next| (one.through, &one.id).cmp(&(next.through, &next.id)));
         Ok(sets)
     }
 

@@ -16,9 +16,10 @@
 //! leader by then, it knows that address from the one before.
 
 use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use base::Timestamp;
@@ -153,7 +154,14 @@ pub fn found(
 pub const NOT_JOINED: &str = "it has not joined a cluster itself yet";
 
 /// What such a node says once it was asked to found one.
-pub const FOUNDS: &str = "it is about to found a cluster";
+const FOUNDS: &str = "it is about to found a cluster";
+
+/// Returns [`FOUNDS`] with a number of this process, which may reach itself by another address.
+pub fn founds() -> &'static str {
+    static OWN: LazyLock<String> =
+        LazyLock::new(|| format!("{FOUNDS} ({:016x})", RandomState::new().hash_one(0)));
+    &OWN
+}
 
 /// What a node says to one that had the data of another cluster.
 pub(crate) const OTHER_DATABASE: &str =
@@ -201,8 +209,8 @@ pub fn join(
                 }
                 Ok(Frame::Later { what, ask: elsewhere }) => {
                     failures.push(format!("{address}: {what}"));
-                    another_founds |= what == FOUNDS;
-                    let is_member = what != NOT_JOINED && what != FOUNDS;
+                    another_founds |= what.starts_with(FOUNDS) && what != founds();
+                    let is_member = what != NOT_JOINED && !what.starts_with(FOUNDS);
                     member = member.or_else(|| is_member.then(|| address.clone()));
                     ask = elsewhere.filter(|elsewhere| elsewhere != address);
                     if ask.is_some() {

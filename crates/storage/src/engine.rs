@@ -388,7 +388,11 @@ impl Engine {
     /// # Errors
     /// As [`Wal::prepare_segment`].
     pub fn prepare_segment(&self) -> Result<()> {
-        let _files = lock(&self.files);
+        // A reader of all segments takes long, and this thread may have commits to write.
+        let _files = match self.files.try_lock() {
+            Err(std::sync::TryLockError::WouldBlock) => return Ok(()),
+            locked => locked,
+        };
         self.wal.prepare_segment()
     }
 

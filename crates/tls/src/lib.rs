@@ -156,7 +156,8 @@ impl NodeCerts {
             return Ok(false);
         }
         let new = Current::read(&self.folder)?;
-        if let Some(error) = &new.refusal {
+        // A server by itself may never have had one that other nodes would accept.
+        if let (None, Some(error)) = (&self.current.load().refusal, &new.refusal) {
             let what = format!("ca.crt does not accept it for a server and a client: {error}");
             return Err(Error::new(&self.folder.join("node.crt"), what));
         }

@@ -29,7 +29,7 @@ pub(crate) struct Args {
     seeds: Option<(u64, u64)>,
 
     /// Run seed after seed for so many minutes.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..1 << 32))]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(..1 << 32))]
     minutes: Option<u64>,
 
     /// How many nodes found the group; drawn from the seed otherwise.
@@ -140,7 +140,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let (begun, mut totals, mut runs) = (Instant::now(), Totals::default(), 0);
     let bar = progress::message();
     for seed in first..end {
-        if until.is_some_and(|until| begun.elapsed() >= until) {
+        if runs > 0 && until.is_some_and(|until| begun.elapsed() >= until) {
             break;
         }
         let mut setup = Setup::new(seed);

@@ -13,9 +13,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use holm::{Db, account_keys, accounts_in};
-use node::{
-    Cause, FOUNDS, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later,
-};
+use node::{Cause, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::alone::{ATTEMPTS, PAUSE};
@@ -68,7 +66,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let take: TakeNode = Arc::new({
             let is_founding = is_founding.clone();
             move |mut link: Link| {
-                let what = if is_founding.load(Ordering::SeqCst) { FOUNDS } else { NOT_JOINED };
+                let what =
+                    if is_founding.load(Ordering::SeqCst) { node::founds() } else { NOT_JOINED };
                 tokio::task::spawn_blocking(move || answer_later(&mut link, what));
             }
         });
@@ -100,19 +99,23 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let mut joining = tokio::task::spawn_blocking({
             let is_over = is_over.clone();
             move || {
-                // A node says that it founds, and then asks all others once more. So of two that
-                // are told to found, one at least hears of the other.
-                let mut told: Option<oneshot::Sender<bool>> = None;
+                // A node says that it founds, and then asks all others. So of two that are told to
+                // found, one at least hears of the other. It asks twice, because the other one
+                // cuts its connections once as it becomes a node.
+                let (mut told, mut rounds) = (None::<oneshot::Sender<bool>>, 0);
                 let goes_on = |answered: Option<&str>, another_founds: bool| {
                     answered.into_iter().for_each(|it| _ = member.set(it.to_string()));
-                    if let Some(reply) = told.take() {
-                        let may = answered.is_none() && !another_founds;
+                    let may = answered.is_none() && !another_founds;
+                    rounds += 1;
+                    if let Some(reply) = told.take_if(|_| !may || rounds == 2) {
                         let _ = reply.send(may);
                         if may {
                             return false;
                         }
                     }
-                    told = founds.try_recv().ok();
+                    if told.is_none() {
+                        (told, rounds) = (founds.try_recv().ok(), 0_u32);
+                    }
                     is_founding.store(told.is_some(), Ordering::SeqCst);
                     !is_over.load(Ordering::Acquire)
                 };
@@ -132,7 +135,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             }
         };
         let joined = joined.map_err(std::io::Error::other)??;
-        running.shutdown().await?;
+        // The answer to `holm cluster init` may still be on its way out.
+        running.drain(Duration::from_secs(1)).await?;
         self.health.resume();
         if is_stopped || joined.is_some() {
             // The directory records the joined cluster, so the next start continues with it.

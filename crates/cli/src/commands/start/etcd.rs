@@ -22,8 +22,8 @@ use crate::exit::{Failure, Result};
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Time without a failure after which the API counts as served.
-const STARTED_AFTER: Duration = Duration::from_secs(2);
+/// Time without a failure after which the API counts as served: longer than a call is tried.
+const STARTED_AFTER: Duration = Duration::from_secs(40);
 
 /// How often certificate files are looked at.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
