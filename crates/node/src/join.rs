@@ -153,10 +153,11 @@ pub fn found(
 /// What a node says that has not joined a cluster itself yet.
 pub const NOT_JOINED: &str = "it has not joined a cluster itself yet";
 
-/// What such a node says once it was asked to found one.
+/// The beginning of [`founds`].
 const FOUNDS: &str = "it is about to found a cluster";
 
-/// Returns [`FOUNDS`] with a number of this process, which may reach itself by another address.
+/// Returns what this node says once it was asked to found a cluster. It has a number of this
+/// process, which may reach itself by another address.
 pub fn founds() -> &'static str {
     static OWN: LazyLock<String> =
         LazyLock::new(|| format!("{FOUNDS} ({:016x})", RandomState::new().hash_one(0)));
