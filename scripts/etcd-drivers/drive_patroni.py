@@ -68,6 +68,9 @@ class Member:
 
     def wait_to_be(self, role):
         until(f"{self.name} to be {role}", lambda: self.call(role))
+        if role == "primary":
+            # Patroni says so once it has the lock, before PostgreSQL is promoted.
+            until("the promotion", lambda: self.sql("select pg_is_in_recovery()") == [(False,)])
 
     def sql(self, statement):
         address = {"host": "127.0.0.1", "port": self.port, "dbname": "postgres"}
