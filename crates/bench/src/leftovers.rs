@@ -10,6 +10,7 @@ use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::remark;
 use crate::store::Result;
 
 /// What a signal has to end.
@@ -50,7 +51,7 @@ pub fn remove_at_signals() -> io::Result<()> {
 
 fn remove(directory: &Path) {
     if let Err(error) = fs::remove_dir_all(directory) {
-        eprintln!("cannot remove {}: {error}", directory.display());
+        remark(format_args!("cannot remove {}: {error}\n", directory.display()));
     }
 }
 
@@ -118,7 +119,7 @@ impl Drop for Started {
 /// Keeps a server that is started for a trial apart from the real ones of this machine: with their
 /// settings it would join their cluster, or write to their backups.
 pub fn keep_apart(server: &mut Command) {
-    for setting in ["CONFIG", "JOIN", "ADVERTISE", "CERTS", "BACKUP", "ETCD", "DURABILITY"] {
+    for setting in ["CONFIG", "JOIN", "ADVERTISE", "CERTS", "BACKUP", "ETCD"] {
         server.env_remove(format!("HOLM_{setting}"));
     }
 }

@@ -28,6 +28,9 @@
 //! The cells are described in the header of `cell.rs`, the figures in that of `figures.rs`, and how
 //! to run and read them in `docs/book/src/measuring.md`.
 
+// It panics if standard error is closed or full.
+#![deny(clippy::print_stderr)]
+
 mod cell;
 mod child;
 mod compare;
@@ -88,7 +91,7 @@ pub fn main_with_args(prefix: &[&str], args: impl IntoIterator<Item = OsString>)
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::FAILURE,
             Err(error) => {
-                eprintln!("error: {error}");
+                remark(format_args!("error: {error}\n"));
                 ExitCode::FAILURE
             }
         },
@@ -203,11 +206,11 @@ impl Report<'_> {
                         Ok(None) => {}
                         Ok(Some(figures)) => {
                             let rate = table::rate(figures.rate());
-                            eprintln!("{place} {}: {rate}/s", store.name);
+                            remark(format_args!("{place} {}: {rate}/s\n", store.name));
                             samples.push(Sample { cell, store: store.name, run, figures });
                         }
                         Err(error) => {
-                            eprintln!("{place} {}: failed: {error}", store.name);
+                            remark(format_args!("{place} {}: failed: {error}\n", store.name));
                             failures.push(format!("{place} {}: {error}", store.name));
                         }
                     }
@@ -278,4 +281,9 @@ fn describe(options: &Options) -> Json {
 
 fn say(text: &str) -> Result<()> {
     Ok(writeln!(io::stdout().lock(), "{text}")?)
+}
+
+/// Writes to standard error, if that can be written.
+fn remark(text: std::fmt::Arguments) {
+    let _ = std::io::Write::write_fmt(&mut std::io::stderr(), text);
 }

@@ -36,8 +36,6 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use ::holm::limits::VALUE_BYTES_MAX;
-
 use crate::figures::{Figures, median};
 use crate::json::Json;
 use crate::load::adaptor::Address;
@@ -46,6 +44,7 @@ use crate::load::drive::Plan;
 use crate::load::etcd::Watches;
 use crate::load::servers::{Api, Server, Start};
 use crate::options::seconds;
+use crate::remark;
 use crate::store::Result;
 use crate::table::{Table, rate, ratio, time};
 
@@ -109,7 +108,7 @@ pub struct Load {
     warm_up: f64,
 
     /// Number of repetitions of everything; the table shows medians.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 3)]
     runs: u32,
 
     /// Directory for the data of the started servers.
@@ -127,6 +126,9 @@ pub struct Load {
 
 /// Maximum number of clients: each is a task, and all of them share one thread.
 const CLIENTS_MAX: u32 = 1024;
+
+/// Maximum length of a value, which each client holds in memory. Servers have limits of their own.
+const VALUE_BYTES_MAX: usize = 1 << 30;
 
 /// Rates of an open loop: from an operation in a quarter of an hour to more than one thread can
 /// send.
@@ -262,13 +264,13 @@ impl Load {
                         let name = format!("run {} {work}/{clients} {}", run + 1, server.name());
                         match runtime.block_on(measure(server, &plan, &name)) {
                             Ok(figures) => {
-                                eprintln!("{name}: {}/s", rate(figures.rate()));
+                                remark(format_args!("{name}: {}/s\n", rate(figures.rate())));
                                 let cell = ((*work, clients), number);
                                 samples.entry(cell).or_default().push(figures);
                             }
                             Err(error) => {
                                 is_whole = false;
-                                eprintln!("{name}: failed: {error}");
+                                remark(format_args!("{name}: failed: {error}\n"));
                             }
                         }
                     }
@@ -366,15 +368,15 @@ async fn measure(server: &Server, plan: &Plan, name: &str) -> Result<Figures> {
     let tell = move |line: &str| {
         if is_terminal {
             // Without line wrapping, so that the next line can replace this one.
-            eprint!("{CLEAR_LINE}\x1b[?7l{place}: {line}\x1b[?7h");
+            remark(format_args!("{CLEAR_LINE}\x1b[?7l{place}: {line}\x1b[?7h"));
         }
     };
     let figures = drive::measure(clients, plan, || server.usage(), tell).await;
     if is_terminal {
-        eprint!("{CLEAR_LINE}");
+        remark(format_args!("{CLEAR_LINE}"));
     }
     if let Some(events) = watches.events() {
-        eprintln!("{name}: {events} events for {} watches", plan.watches);
+        remark(format_args!("{name}: {events} events for {} watches\n", plan.watches));
     }
     figures
 }

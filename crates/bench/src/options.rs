@@ -146,11 +146,12 @@ pub enum Output {
     Json,
 }
 
-/// Parses a time in seconds.
+/// Parses a time in seconds. One below zero counts as zero, and one above a year as a year.
 pub(crate) fn seconds(text: &str) -> Result<f64, String> {
-    const WEEK: f64 = 7.0 * 86_400.0;
-    let seconds = text.parse().ok().filter(|seconds| (0.0..=WEEK).contains(seconds));
-    seconds.ok_or_else(|| format!("it takes 0 to {WEEK} seconds"))
+    const YEAR: f64 = 365.0 * 86_400.0;
+    let seconds = text.parse::<f64>().ok().filter(|seconds| !seconds.is_nan());
+    let seconds = seconds.ok_or("a number of seconds is wanted")?;
+    Ok(seconds.clamp(0.0, YEAR))
 }
 
 impl Options {
@@ -215,5 +216,18 @@ impl Options {
             arguments.into_iter().flat_map(|(name, value)| [name.into(), value.into()]).collect();
         words.extend(["--dir".into(), dir.into()]);
         words
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_number_of_seconds_is_a_time() {
+        assert_eq!(seconds("0.5"), Ok(0.5));
+        assert_eq!(seconds("-1"), Ok(0.0));
+        assert_eq!(seconds("1e9"), seconds("inf"));
+        assert!(seconds("1e9").is_ok() && seconds("nan").is_err() && seconds("5s").is_err());
     }
 }

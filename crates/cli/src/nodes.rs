@@ -60,6 +60,8 @@ impl NodeProcess {
         let own = || std::env::current_exe().map_err(failure);
         let mut command = Command::new(start.program.clone().map_or_else(own, Ok)?);
         bench::keep_apart(&mut command);
+        // These nodes are killed, and must have all that they have acknowledged.
+        command.env_remove("HOLM_DURABILITY");
         command.arg("--db").arg(&start.directory);
         command.args(["start", "--admin", "127.0.0.1:0", "-o", "json", "--log", "json"]);
         command.args(["--listen", &start.listen, "--replicas", &start.replicas.to_string()]);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Command, CommandFactory, FromArgMatches};
 
 use super::Context;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::paths;
 use crate::usage::usage_line;
 
@@ -49,7 +49,7 @@ pub(crate) fn run(context: &Context, args: Args, has_memory: bool) -> Result {
     };
     if has_memory {
         if options.command.is_some() {
-            return Err(Failure::usage("--memory is for stores: servers take HOLM_MEMORY"));
+            say("--memory is for stores, and has no effect here: servers take HOLM_MEMORY");
         }
         options.memory = context.target.memory_bytes >> 20;
     }
