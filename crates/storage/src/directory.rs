@@ -43,36 +43,30 @@
 //! # Not here
 //! The wal's file names ([`crate::wal`]); what a manifest means ([`crate::manifest`]).
 
+mod files;
+mod format;
+mod names;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use base::checksum;
 use env::{Disk, File, LockGuard, OpenMode};
 use types::storage::THIS_PROCESS;
 
-use crate::history::HISTORY_NAME;
-use crate::manifest::{MANIFEST_NAME, Manifest, ManifestState, TableMeta};
-use crate::reserve::RESERVE_NAME;
+pub(crate) use self::files::{Replacement, copy_file, link_or_copy};
+pub use self::format::FORMAT_VERSION;
+#[cfg(any(test, fuzzing))]
+pub use self::format::fuzz_format;
+use self::format::{BadFormat, format_text, parse_format};
+use self::names::LOCK_NAME;
+pub(crate) use self::names::{FORMAT_NAME, TABLES_FOLDER, WAL_FOLDER};
+pub use self::names::{FileId, FileKind, FileName, NODE_NAME, table_name, values_name};
+use crate::manifest::{Manifest, ManifestState, TableMeta};
 use crate::table::Table;
 use crate::{Error, Result};
-
-/// The format version of new directories, and the newest that can be read.
-pub const FORMAT_VERSION: u32 = 1;
-
-pub(crate) const FORMAT_NAME: &str = "FORMAT";
-
-/// The name of the file that marks the directory of a cluster node.
-pub const NODE_NAME: &str = "NODE";
-
-const LOCK_NAME: &str = "LOCK";
-pub(crate) const WAL_FOLDER: &str = "wal";
-pub(crate) const TABLES_FOLDER: &str = "tables";
-const TEMPORARY_SUFFIX: &str = ".tmp";
-const TABLE_SUFFIX: &str = ".table";
-const VALUES_SUFFIX: &str = ".values";
 
 /// The random id that a database gets when it is created, so that files of two databases are not
 /// mixed.
@@ -100,104 +94,6 @@ pub enum CreateMode {
     MustBeNew,
 }
 
-/// The meaning of a file name in a database directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FileName {
-    /// `FORMAT`.
-    Format,
-    /// `LOCK`.
-    Lock,
-    /// `MANIFEST`.
-    Manifest,
-    /// `wal`, a folder.
-    WalFolder,
-    /// `tables`, a folder.
-    TablesFolder,
-    /// `HISTORY`.
-    History,
-    /// `RESERVE`.
-    Reserve,
-    /// `NODE`.
-    Node,
-    /// `0000000012.table`, in the folder of tables.
-    Table(u64),
-    /// `0000000013.values`, in the folder of tables.
-    Values(u64),
-    /// An unfinished file.
-    Temporary,
-}
-
-impl FileName {
-    /// Parses a file name; `None` if no database file has such a name.
-    pub fn parse(name: &str) -> Option<FileName> {
-        match name {
-            FORMAT_NAME => Some(FileName::Format),
-            LOCK_NAME => Some(FileName::Lock),
-            MANIFEST_NAME => Some(FileName::Manifest),
-            WAL_FOLDER => Some(FileName::WalFolder),
-            TABLES_FOLDER => Some(FileName::TablesFolder),
-            HISTORY_NAME => Some(FileName::History),
-            RESERVE_NAME => Some(FileName::Reserve),
-            NODE_NAME => Some(FileName::Node),
-            _ => match name.strip_suffix(TEMPORARY_SUFFIX) {
-                Some(target) => FileName::parse(target).map(|_| FileName::Temporary),
-                None => [FileKind::Table, FileKind::Values].into_iter().find_map(|kind| {
-                    let number = name.strip_suffix(kind.suffix())?.parse().ok()?;
-                    // "+7" and "7" also parse as numbers, but are not valid names.
-                    (FileId { kind, number }.name() == name).then_some(match kind {
-                        FileKind::Table => FileName::Table(number),
-                        FileKind::Values => FileName::Values(number),
-                    })
-                }),
-            },
-        }
-    }
-}
-
-/// The kinds of files in the folder of tables, which share one numbering.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FileKind {
-    /// Sorted entries.
-    Table,
-    /// Large values.
-    Values,
-}
-
-impl FileKind {
-    fn suffix(self) -> &'static str {
-        match self {
-            FileKind::Table => TABLE_SUFFIX,
-            FileKind::Values => VALUES_SUFFIX,
-        }
-    }
-}
-
-/// One of the files in the folder of tables.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FileId {
-    /// Its kind.
-    pub kind: FileKind,
-    /// The number in its name.
-    pub number: u64,
-}
-
-impl FileId {
-    /// Returns the id of a table.
-    pub fn table(number: u64) -> FileId {
-        FileId { kind: FileKind::Table, number }
-    }
-
-    /// Returns the id of a value file.
-    pub fn values(number: u64) -> FileId {
-        FileId { kind: FileKind::Values, number }
-    }
-
-    /// Returns the name of the file.
-    pub fn name(self) -> String {
-        format!("{:010}{}", self.number, self.kind.suffix())
-    }
-}
-
 /// A new, empty file in the folder of tables.
 pub struct NewFile {
     /// The number in its name.
@@ -211,16 +107,6 @@ pub struct NewFile {
 /// The reason why a program cannot open the directory of a node.
 pub const NODE_ONLY: &str =
     "it belongs to a node of a cluster: `holm start` serves it, and holm://HOST:PORT reaches it";
-
-/// Returns the file name of a table.
-pub fn table_name(number: u64) -> String {
-    FileId::table(number).name()
-}
-
-/// Returns the file name of a value file.
-pub fn values_name(number: u64) -> String {
-    FileId::values(number).name()
-}
 
 /// A database directory that this process has locked.
 pub struct Directory {
@@ -556,24 +442,6 @@ fn create_folders(disk: &dyn Disk, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Copies a file to a new one. The content is durable, the name is not.
-pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> Result<()> {
-    /// Bytes per read and write.
-    const CHUNK_BYTES: usize = 1 << 20;
-    let source = disk.open(from, OpenMode::Read).map_err(Error::io(from, "open"))?;
-    let target = disk.open(to, OpenMode::CreateNew).map_err(Error::io(to, "create"))?;
-    let mut chunk = vec![0; CHUNK_BYTES];
-    let mut offset = 0;
-    loop {
-        let read = source.read_at(&mut chunk, offset).map_err(Error::io(from, "read"))?;
-        if read == 0 {
-            return target.sync().map_err(Error::io(to, "sync"));
-        }
-        target.write_at(&chunk[..read], offset).map_err(Error::io(to, "write"))?;
-        offset += read as u64;
-    }
-}
-
 /// Creates a database in a free, locked directory.
 fn create(disk: &Arc<dyn Disk>, path: &Path, id: DatabaseId) -> Result<()> {
     create_folders(&**disk, path)?;
@@ -615,24 +483,6 @@ pub(crate) fn lock(disk: &dyn Disk, path: &Path, owner: &str) -> Result<Box<dyn 
             Err(Error::Locked { path, owner: owner.unwrap_or_else(|| "unknown".to_owned()) })
         }
         locked => locked.map_err(Error::io(&path, "lock")),
-    }
-}
-
-/// Creates a hard link to a file that never changes, or copies it where links are not possible.
-pub(crate) fn link_or_copy(disk: &dyn Disk, from: &Path, to: &Path) -> Result<()> {
-    match disk.hard_link(from, to) {
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::CrossesDevices
-                    | io::ErrorKind::Unsupported
-                    | io::ErrorKind::PermissionDenied
-                    | io::ErrorKind::TooManyLinks
-            ) =>
-        {
-            copy_file(disk, from, to)
-        }
-        linked => linked.map_err(Error::io(to, "link")),
     }
 }
 
@@ -716,130 +566,6 @@ pub(crate) fn list_tables(disk: &dyn Disk, folder: &Path) -> Result<Vec<String>>
 
 fn not_a_database(path: &Path, what: impl Into<String>) -> Error {
     Error::NotADatabase { path: path.to_path_buf(), what: what.into() }
-}
-
-/// Returns the text of FORMAT.
-fn format_text(id: DatabaseId) -> String {
-    let head = head_of(id);
-    format!("{head}crc32c {:08x}\n", checksum::of(&[head.as_bytes()]))
-}
-
-fn head_of(id: DatabaseId) -> String {
-    format!("holm format {FORMAT_VERSION}\nid {id}\n")
-}
-
-/// The reason why a FORMAT file cannot be used.
-#[derive(Debug, PartialEq, Eq)]
-enum BadFormat {
-    Foreign,
-    Damaged(usize, &'static str),
-    Newer(u32),
-}
-
-fn parse_format(bytes: &[u8]) -> std::result::Result<DatabaseId, BadFormat> {
-    const BEGINNING: &str = "holm format ";
-    /// `crc32c `, eight digits, line feed.
-    const LAST_LINE_BYTES: usize = 16;
-    if !bytes.starts_with(BEGINNING.as_bytes()) {
-        let is_torn = bytes.is_empty() || BEGINNING.as_bytes().starts_with(bytes);
-        return Err(if is_torn {
-            BadFormat::Damaged(0, "it is cut short")
-        } else {
-            BadFormat::Foreign
-        });
-    }
-    let head_len = bytes.len().saturating_sub(LAST_LINE_BYTES);
-    let (head, last_line) = bytes.split_at(head_len);
-    if last_line != format!("crc32c {:08x}\n", checksum::of(&[head])).as_bytes() {
-        return Err(BadFormat::Damaged(head_len, "its checksum does not match"));
-    }
-    let damaged = |what| BadFormat::Damaged(0, what);
-    let head = std::str::from_utf8(head).map_err(|_| damaged("it is not text"))?;
-    let mut lines = head.lines();
-    let version = lines.next().and_then(|line| line.strip_prefix(BEGINNING));
-    match version.and_then(|version| version.parse::<u32>().ok()) {
-        Some(FORMAT_VERSION) => {}
-        Some(newer) if newer > FORMAT_VERSION => return Err(BadFormat::Newer(newer)),
-        _ => return Err(damaged("it has no format version")),
-    }
-    let digits = lines.next().and_then(|line| line.strip_prefix("id "));
-    // This also accepts signs, capitals and too few digits; the comparison below does not.
-    let id = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
-    let id = id.map(|id| DatabaseId(id.to_be_bytes())).ok_or(damaged("it has no database id"))?;
-    if head != head_of(id) {
-        return Err(damaged("it has more in it than a format and an id"));
-    }
-    Ok(id)
-}
-
-/// Fuzz target: decodes the bytes as FORMAT.
-#[cfg(any(test, fuzzing))]
-pub fn fuzz_format(bytes: &[u8]) {
-    if let Ok(id) = parse_format(bytes) {
-        assert_eq!(bytes, format_text(id).as_bytes(), "there is one text for each database");
-    }
-}
-
-/// A new file that is ready to replace another.
-pub(crate) struct Replacement<'a> {
-    disk: &'a dyn Disk,
-    folder: &'a Path,
-    temporary: PathBuf,
-    path: PathBuf,
-}
-
-impl<'a> Replacement<'a> {
-    /// Writes the new content to a temporary file next to `name`, and syncs it.
-    ///
-    /// # Errors
-    /// [`Error::DiskFull`] and [`Error::Io`]; the old file is unchanged.
-    pub(crate) fn write(
-        disk: &'a dyn Disk,
-        folder: &'a Path,
-        name: &str,
-        bytes: &[u8],
-    ) -> Result<Replacement<'a>> {
-        Replacement::write_as(disk, folder, name, |_| Ok(bytes.to_vec()))
-    }
-
-    /// As [`Replacement::write`], with a content that depends on the new file.
-    pub(crate) fn write_as(
-        disk: &'a dyn Disk,
-        folder: &'a Path,
-        name: &str,
-        content: impl FnOnce(&dyn File) -> io::Result<Vec<u8>>,
-    ) -> Result<Replacement<'a>> {
-        let path = folder.join(name);
-        let temporary = folder.join(format!("{name}{TEMPORARY_SUFFIX}"));
-        // A crash may have left an unfinished one.
-        if disk.exists(&temporary).map_err(Error::io(&temporary, "look for"))? {
-            disk.remove(&temporary).map_err(Error::io(&temporary, "remove"))?;
-        }
-        let opened = disk.open(&temporary, OpenMode::CreateNew);
-        let file = opened.map_err(Error::io(&temporary, "create"))?;
-        let written = content(&*file).and_then(|bytes| file.write_at(&bytes, 0));
-        let written = written.map_err(Error::io(&temporary, "write"));
-        let synced = written.and_then(|()| file.sync().map_err(Error::io(&temporary, "sync")));
-        if let Err(error) = synced {
-            // Removed because on a full disk its space is needed.
-            let _ = disk.remove(&temporary);
-            return Err(error);
-        }
-        Ok(Replacement { disk, folder, temporary, path })
-    }
-
-    /// Replaces the old file by the new one.
-    ///
-    /// # Durability
-    /// The new content is durable under its name once this returns.
-    ///
-    /// # Errors
-    /// [`Error::Io`]; a crash may then leave either file.
-    pub(crate) fn switch(self) -> Result<()> {
-        let renamed = self.disk.rename(&self.temporary, &self.path);
-        renamed.map_err(Error::io(&self.path, "rename"))?;
-        self.disk.sync_dir(self.folder).map_err(Error::io(self.folder, "sync"))
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! New, existing, foreign, shared, half-created and damaged directories.
 
-use base::Timestamp;
+use base::{Timestamp, checksum};
 use env::{CrashMode, SimDisk};
 
 use super::*;
