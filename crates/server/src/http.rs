@@ -6,12 +6,13 @@
 //!
 //! | a client that | is stopped by |
 //! |---|---|
-//! | opens too many connections | [`CONNECTIONS_MAX`]: further ones are closed at once |
+//! | opens too many connections | [`CONNECTIONS_MAX`]: a further one closes the oldest |
 //! | sends a head slowly, or never | [`HEAD_TIME_MAX`] |
 //! | sends an endless head | [`HEAD_BYTES_MAX`] |
 //! | sends a body | the server does not read it |
 //! | reads slowly, or never | [`CONNECTION_TIME_MAX`] |
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tls::NodeCerts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -120,7 +121,7 @@ pub(crate) async fn serve(
     certs: Option<Arc<NodeCerts>>,
     connections_max: usize,
 ) {
-    let places = Arc::new(Semaphore::new(connections_max));
+    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -132,9 +133,17 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else { continue };
+        open.retain(|task| !task.is_finished());
+        // Not the new one: idle clients would keep a probe out, and have the server restarted.
+        if open.len() >= connections_max
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+            // Until its descriptor is free.
+            let _ = oldest.await;
+        }
         let (pages, certs) = (pages.clone(), certs.clone());
-        tokio::spawn(async move {
+        open.push_back(tokio::spawn(async move {
             let greeted = timeout(HEAD_TIME_MAX, greet(stream, certs.as_deref())).await;
             let Ok(Ok((stream, origin))) = greeted else { return };
             let answer = service_fn(|request| answer(&*pages, request, origin));
@@ -145,8 +154,7 @@ pub(crate) async fn serve(
                 .serve_connection(TokioIo::new(stream), answer);
             // All errors here are caused by the client, which notices them itself.
             let _ = timeout(CONNECTION_TIME_MAX, connection).await;
-            drop(place);
-        });
+        }));
     }
 }
 

@@ -73,7 +73,7 @@ async fn whoever_says_nothing_has_to_go() {
 }
 
 #[tokio::test]
-async fn those_who_are_too_many_are_turned_away_and_others_served_after_them() {
+async fn idle_connections_keep_no_probe_out() {
     let address = start().await;
     let mut idle = Vec::new();
     for _ in 0..CONNECTIONS_MAX {
@@ -83,10 +83,11 @@ async fn those_who_are_too_many_are_turned_away_and_others_served_after_them() {
         stream.read_exact(&mut [0; 12]).await.unwrap();
         idle.push(stream);
     }
-    assert_eq!(exchange(address, GET).await, "");
-    drop(idle);
-    while exchange(address, GET).await.is_empty() {
-        tokio::task::yield_now().await;
+    assert!(exchange(address, GET).await.ends_with("hello x"));
+    for (stream, is_open) in idle.iter_mut().zip([false, true]) {
+        let (_, mut rest) = (stream.write_all(GET).await, Vec::new());
+        let _ = stream.read_to_end(&mut rest).await;
+        assert_eq!(String::from_utf8_lossy(&rest).contains("HTTP/1.1 200"), is_open);
     }
 }
 
