@@ -33,7 +33,7 @@ use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::incoming::{answer, read_hello};
 use crate::link::Link;
-use crate::outgoing::introduce;
+use crate::outgoing::{SILENT, introduce};
 use crate::wire::{Frame, Hello, VERSION};
 
 /// The number of a node that founds a cluster.
@@ -170,8 +170,8 @@ pub(crate) const OTHER_DATABASE: &str =
 
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the
-/// address of a member of a cluster that has answered, if one has, and with whether a node was
-/// about to found one in the last round.
+/// address of a member of a cluster that has answered, if one has, and with whether a node may
+/// have been about to found one in the last round.
 ///
 /// # Errors
 /// `Refused` if asking again would not help; those of the disk.
@@ -221,7 +221,11 @@ pub fn join(
                 Ok(_) => failures.push(format!("{address}: what answers there is no node")),
                 // The others may still take this node's earlier life for their leader.
                 Err(None) => own += usize::from(is_seed),
-                Err(Some(what)) => failures.push(what),
+                Err(Some(what)) => {
+                    // A node answers nothing while it founds, which takes long on a slow disk.
+                    another_founds |= what.ends_with(SILENT);
+                    failures.push(what);
+                }
             }
         }
         if own == seeds.len() {

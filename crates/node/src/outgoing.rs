@@ -10,7 +10,7 @@
 //! the protocol between replicas allows for.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -33,6 +33,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Pause before bytes are sent again that did not fit into the queue of their connection.
 const FULL_TICKS: u64 = 1;
+
+/// The end of the failure of an [`introduce`] that has got no answer in time.
+pub(crate) const SILENT: &str = "it takes the connection, and does not answer";
 
 /// The connections to the other nodes, as the replica's thread keeps them.
 pub(crate) struct Outgoing {
@@ -294,7 +297,10 @@ pub(crate) fn introduce(
             .and_then(|()| link.wait_at_most(patience))
             .and_then(|()| Frame::read(&mut link))
             .and_then(|answer| link.is_begun().map(|()| answer))
-            .map_err(at)?;
+            .map_err(|error| match error.kind() {
+                ErrorKind::WouldBlock | ErrorKind::TimedOut => format!("{address}: {SILENT}"),
+                _ => at(error),
+            })?;
         let none = || format!("{address}: what answers there is no node of a cluster");
         return answer.map(|answer| Some((link, answer))).ok_or_else(none);
     }

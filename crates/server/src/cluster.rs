@@ -173,12 +173,18 @@ impl Cluster for ClusterCalls {
                 );
                 return Err(to_status(&holm::Error::Invalid(what)));
             }
-            // There is no reply if the server has joined a cluster meanwhile.
             let (reply, may) = oneshot::channel();
-            let _ = found.send(reply);
-            if may.await == Ok(false) {
-                let what = "another node has founded a cluster, or was told to: `holm cluster` \
-                            shows it soon. If it does not, run `holm cluster init` at one node";
+            // It fails if the server belongs to a cluster already.
+            if found.send(reply).is_ok() {
+                let what = match may.await {
+                    Ok(true) => return Ok(Response::new(v1::FoundResponse {})),
+                    Ok(false) => {
+                        "another node has founded a cluster, was told to, or takes connections \
+                         and does not answer: `holm cluster` shows a cluster soon. If it does not, \
+                         run `holm cluster init` again"
+                    }
+                    Err(_) => "the node has ended before it founded a cluster: its log says why",
+                };
                 return Err(to_status(&holm::Error::Invalid(what.into())));
             }
         }

@@ -254,6 +254,23 @@ fn nodes_of_one_template_wait_until_one_is_made_the_first() {
     }
 }
 
+/// A node answers nothing while it founds one.
+#[test]
+fn no_cluster_begins_beside_a_node_that_does_not_answer() {
+    let bed = Bed::new();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (port, seed) = (bed.address(), silent.local_addr().unwrap().to_string());
+    let mut command = bed.command(crate::bed::HOLM);
+    command.args(["start", "--admin", "127.0.0.1:0", "--listen", &port, "--join", &seed]);
+    let null = std::process::Stdio::null;
+    let mut node = command.stdout(null()).stderr(null()).spawn().unwrap();
+    drop(silent.accept().unwrap());
+    let said = bed.holm(&["--db", &format!("holm://{port}"), "cluster", "init"], b"");
+    node.kill().unwrap();
+    node.wait().unwrap();
+    assert!(said.code != 0 && said.err.contains("does not answer"), "{said:?}");
+}
+
 /// Its clients would find an empty database there.
 #[test]
 fn no_second_cluster_begins_beside_one_that_lacks_a_majority() {

@@ -8,6 +8,7 @@
 //!   shutdown        the leadership is transferred first, then the server drains
 //! ```
 
+use std::iter;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -121,7 +122,14 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 };
                 let certs = certs.as_deref();
                 let (disk, clock) = (&environment.disk, &*environment.clock);
-                node::join(disk, clock, &directory, certs, &listening, &asked, goes_on)
+                let joined =
+                    node::join(disk, clock, &directory, certs, &listening, &asked, goes_on);
+                founds.close();
+                if joined.is_ok() && !is_over.load(Ordering::Acquire) {
+                    let waiting = told.into_iter().chain(iter::from_fn(|| founds.try_recv().ok()));
+                    waiting.for_each(|reply| _ = reply.send(true));
+                }
+                joined
             }
         });
         let mut is_stopped = false;
