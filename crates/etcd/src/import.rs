@@ -83,6 +83,22 @@ pub enum ImportError {
         /// Its newest revision.
         revision: i64,
     },
+    /// The source has gone back, and lost most keys of the last import.
+    #[error(
+        "this etcd has {keys} keys at revision {revision}, and had {keys_before} at the later \
+         revision {revision_before}: it seems to have lost its data, and this database may have \
+         the only copy. Nothing was changed. If etcd is right, import into a new database"
+    )]
+    SourceLost {
+        /// Its number of keys now.
+        keys: i64,
+        /// Its revision now.
+        revision: i64,
+        /// Its number of keys at the last import.
+        keys_before: i64,
+        /// The revision of the last import.
+        revision_before: i64,
+    },
 }
 
 type Result<T> = std::result::Result<T, ImportError>;
@@ -90,8 +106,10 @@ type Result<T> = std::result::Result<T, ImportError>;
 /// What an import has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Imported {
-    /// Keys that were written or deleted.
+    /// Keys that were written.
     pub keys: u64,
+    /// Keys that were deleted, because the source does not have them.
+    pub deleted: u64,
     /// Leases that there are.
     pub leases: u64,
     /// The revision of the source.
@@ -119,8 +137,8 @@ type Newest = BTreeSet<(i64, Vec<u8>)>;
 /// Imports data. The database may be served meanwhile, but nothing may write through this API.
 ///
 /// # Errors
-/// `HasData`, and those of the source and the database. What an earlier import has left may then be
-/// of several revisions, until the next one has succeeded.
+/// `HasData`, `SourceLost`, and those of the source and the database. After the last two, what an
+/// earlier import has left may be of several revisions, until the next one has succeeded.
 pub async fn import(
     db: &Database,
     source: &Source,
@@ -134,6 +152,7 @@ pub async fn import(
         store,
         head,
         keys: 0,
+        deleted: 0,
         progress,
         is_continued: false,
         attached: HashMap::new(),
@@ -159,6 +178,7 @@ struct Target<'p> {
     store: Store,
     head: Head,
     keys: u64,
+    deleted: u64,
     progress: &'p mut (dyn FnMut(u64) + Send),
     is_continued: bool,
     /// The leases of the keys that an earlier import has left, whole or not.
@@ -232,11 +252,13 @@ impl Target<'_> {
         }
         while !parts.is_empty() {
             let some = parts.split_off(parts.len().saturating_sub(CALLS));
-            self.keys += some.iter().map(|part| part.len() as u64).sum::<u64>();
+            for (_, row) in some.iter().flatten() {
+                *(if row.is_some() { &mut self.keys } else { &mut self.deleted }) += 1;
+            }
             for written in join_all(some.into_iter().map(|part| self.write(part))).await {
                 written?;
             }
-            (self.progress)(self.keys);
+            (self.progress)(self.keys + self.deleted);
         }
         Ok(())
     }
@@ -361,7 +383,7 @@ impl Target<'_> {
         };
         store.keep_from(done.timestamp).await?;
         let (keys, leases, is_continued) = (self.keys, leases.len() as u64, self.is_continued);
-        Ok(Imported { keys, leases, revision, is_continued })
+        Ok(Imported { keys, deleted: self.deleted, leases, revision, is_continued })
     }
 }
 

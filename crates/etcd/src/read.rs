@@ -8,8 +8,8 @@ use crate::pages::Pages;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::proto::mvccpb::KeyValue;
+use crate::refusal::foreign;
 use crate::row::Record;
-use crate::store::read;
 
 /// Gathers the rows of an answer.
 pub(crate) struct Selection<'r> {
@@ -125,7 +125,7 @@ impl<'r> Selection<'r> {
             None => rows,
         };
         while let Some(row) = rows.try_next().await? {
-            self.add(|| user_key(row.key()), || read(row.value()))?;
+            self.add(|| user_key(row.key()), || record_of(row.key(), row.value()))?;
         }
         Ok(())
     }
@@ -168,9 +168,17 @@ fn compare(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
 
 /// Returns the key of a row as the user has written it.
 pub(crate) fn user_key(row_key: &[u8]) -> Result<Vec<u8>> {
-    typed::decode::<Vec<u8>>(row_key).map_err(|error| {
-        holm_client::Error::Invalid(format!("a key that this API has not written: {error}"))
-    })
+    typed::decode::<Vec<u8>>(row_key).map_err(|error| foreign_row(row_key, &error))
+}
+
+/// Returns the value of a row.
+pub(crate) fn record_of(row_key: &[u8], value: &[u8]) -> Result<Record> {
+    typed::value::decode(value).map_err(|error| foreign_row(row_key, &error))
+}
+
+fn foreign_row(row_key: &[u8], error: &typed::TypeError) -> holm_client::Error {
+    let key = base::text::escape_short(row_key, 80);
+    foreign(&format!("delete the key {key} in Holm's keyspace etcd ({error})"))
 }
 
 #[cfg(test)]

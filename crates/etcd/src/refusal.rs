@@ -54,6 +54,14 @@ refusals! {
     STOPPED Unavailable "server stopped"
 }
 
+/// The beginning of the errors of [`foreign`].
+const FOREIGN: &str = "there is a row that the etcd API has not written";
+
+/// Returns the error for a row that was written past this API.
+pub(crate) fn foreign(what: &str) -> Error {
+    Error::Invalid(format!("{FOREIGN}: {what}"))
+}
+
 /// Returns what a failure of the database is for a client.
 pub(crate) fn failed(error: &Error) -> Status {
     match error {
@@ -63,6 +71,10 @@ pub(crate) fn failed(error: &Error) -> Status {
             "etcdserver: Holm refuses the user of this API: {error}; restart the server with \
              HOLM_USER and HOLM_PASSWORD_FILE"
         )),
+        // Clients repeat a call that is unavailable, at once and for ever.
+        Error::Invalid(what) if what.starts_with(FOREIGN) => {
+            Status::failed_precondition(format!("etcdserver: {what}"))
+        }
         error => Status::unavailable(format!("etcdserver: {error}")),
     }
 }

@@ -15,11 +15,10 @@ use tonic::Status;
 use crate::bolt::write::{Bucket, Item, Part, Plan};
 use crate::proto::etcdserverpb::SnapshotResponse;
 use crate::proto::mvccpb::KeyValue;
-use crate::read::user_key;
+use crate::read::{record_of, user_key};
 use crate::refusal::failed;
-use crate::row::Record;
 use crate::services::Api;
-use crate::store::read;
+use crate::span::Span;
 
 /// Bytes of a message, at least, apart from the last ones.
 const MESSAGE_BYTES: usize = 256 << 10;
@@ -66,9 +65,11 @@ async fn send_all(api: &Api, out: &Sender) -> Result<bool> {
     let store = &api.store;
     let now = store.db.snapshot().await?;
     let revision = store.head(&now).await?.revision;
-    let (mut found, mut rows) = (Vec::new(), now.scan(&store.rows, ..));
+    // As for a range of all keys: other programs may have written beside them.
+    let all = Span::new(&[0], &[0]).rows();
+    let (mut found, mut rows) = (Vec::new(), now.scan(&store.rows, all));
     while let Some(row) = rows.try_next().await? {
-        let (key, record): (_, Record) = (user_key(row.key())?, read(row.value())?);
+        let (key, record) = (user_key(row.key())?, record_of(row.key(), row.value())?);
         let (modified, order) = (record.modified, record.order);
         let value_bytes = record.into_key_value(key.clone()).encoded_len();
         found.push(Found { modified, order, key, value_bytes });

@@ -11,6 +11,7 @@ use crate::Member;
 use crate::accounts::Accounts;
 use crate::pages::Pages;
 use crate::recovery::Recoveries;
+use crate::refusal::foreign;
 use crate::row::{Head, Lease, Node, Record, Revisions};
 use crate::span::{is_too_long, row_key};
 
@@ -305,5 +306,5 @@ pub(crate) fn before(commit: Timestamp) -> Timestamp {
 }
 
 pub(crate) fn wrong(error: typed::TypeError) -> holm_client::Error {
-    holm_client::Error::Invalid(format!("a row of the etcd API: {error}"))
+    foreign(&error.to_string())
 }

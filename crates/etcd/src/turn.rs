@@ -30,7 +30,7 @@ use crate::proto::etcdserverpb::{
     RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op,
     response_op,
 };
-use crate::read::{Selection, user_key};
+use crate::read::{Selection, record_of, user_key};
 use crate::refusal;
 use crate::row::{Deleted, Head, Lease, Record, Revisions};
 use crate::span::{Span, is_too_long, row_key};
@@ -405,7 +405,7 @@ impl<'t, A: Access> Turn<'t, A> {
         let mut found = Vec::new();
         if !span.is_empty() {
             for (key, value) in self.rows.scan((Place::Rows, span.rows(), values)).await? {
-                found.push((user_key(&key)?, read(&value)?));
+                found.push((user_key(&key)?, record_of(&key, &value)?));
             }
         }
         Ok(found)

@@ -188,6 +188,14 @@ pub(super) async fn import(
     let known = origin
         .filter(|origin| origin.cluster == cluster && origin.revision == target.head.revision);
     target.look(known.is_some()).await?;
+    // An etcd that starts on an empty directory has the same id.
+    if let Some(origin) = &known
+        && revision < origin.revision
+        && first.count * 2 < origin.keys
+    {
+        let (keys, keys_before, revision_before) = (first.count, origin.keys, origin.revision);
+        return Err(ImportError::SourceLost { keys, revision, keys_before, revision_before });
+    }
     if let Some(origin) = known.as_ref().filter(|origin| origin.revision <= revision)
         && is_same_history(&etcd, target, origin).await?
     {

@@ -67,18 +67,27 @@ async fn a_running_etcd_is_taken_over_in_two_steps() {
     fill(&server).await;
     let source = from(&server);
     let first = target.import(&source).await.unwrap();
-    assert_eq!(first, Imported { keys: 25, leases: 1, revision: 43, is_continued: false });
+    assert_eq!(
+        first,
+        Imported { keys: 25, deleted: 0, leases: 1, revision: 43, is_continued: false }
+    );
     put(&server, "k1", "new", 0).await;
     delete(&server, "leased").await;
     put(&server, "k2", "leased", 7).await;
     let second = target.import(&source).await.unwrap();
-    assert_eq!(second, Imported { keys: 3, leases: 1, revision: 46, is_continued: true });
+    assert_eq!(
+        second,
+        Imported { keys: 2, deleted: 1, leases: 1, revision: 46, is_continued: true }
+    );
     // What has changed since then is not kept any more.
     put(&server, "k1", "newer", 0).await;
     delete(&server, "k4").await;
     server.call("kv/compaction", None, json!({ "revision": "48" })).await;
     let third = target.import(&source).await.unwrap();
-    assert_eq!(third, Imported { keys: 24, leases: 1, revision: 48, is_continued: false });
+    assert_eq!(
+        third,
+        Imported { keys: 23, deleted: 1, leases: 1, revision: 48, is_continued: false }
+    );
     let expected = all(&server).await;
     let imported = target.serve().await;
     assert_eq!(in_order(&all(&imported).await), in_order(&expected));
@@ -110,26 +119,63 @@ async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {
     assert!(!target.import(&from(&server)).await.unwrap().is_continued);
 }
 
-/// Returns a source, and a target with the rows of another one that had the same id, as an etcd has
-/// before it is restored. Each has so many puts that the other one lacks.
+/// Imports from a server, and makes the target take another one for it: an etcd keeps its id when it
+/// is restored or emptied.
+async fn imported_as(imported: &Server, other: &Server) -> Target {
+    let import_of = async |server| {
+        let target = Target::new().await;
+        target.import(&from(server)).await.unwrap();
+        let revisions = target.db.keyspace("etcd-revisions").await.unwrap();
+        let row = target.db.get(&revisions, typed::encode(&u64::MAX)).await.unwrap().unwrap();
+        (target, revisions, typed::value::decode::<Value>(&row).unwrap())
+    };
+    let (target, revisions, mut origin) = import_of(imported).await;
+    origin["cluster"] = import_of(other).await.2["cluster"].take();
+    let origin = typed::value::encode(&origin).unwrap();
+    target.db.put(&revisions, typed::encode(&u64::MAX), origin).await.unwrap();
+    target
+}
+
+/// Returns a source, and a target with the rows that it had before it was restored. Each has so
+/// many puts that the other one lacks.
 async fn restored(lost: usize, new: usize) -> (Server, Target) {
-    let import_of = async |value, puts| {
-        let (server, target) = (Server::start().await, Target::new().await);
+    let filled = async |value, puts| {
+        let server = Server::start().await;
         fill(&server).await;
         for _ in 0..puts {
             put(&server, "k1", value, 0).await;
         }
-        target.import(&from(&server)).await.unwrap();
-        let revisions = target.db.keyspace("etcd-revisions").await.unwrap();
-        let row = target.db.get(&revisions, typed::encode(&u64::MAX)).await.unwrap().unwrap();
-        (server, target, revisions, typed::value::decode::<Value>(&row).unwrap())
+        server
     };
-    let (_, target, revisions, mut origin) = import_of("lost", lost).await;
-    let (source, .., mut other) = import_of("new", new).await;
-    origin["cluster"] = other["cluster"].take();
-    let origin = typed::value::encode(&origin).unwrap();
-    target.db.put(&revisions, typed::encode(&u64::MAX), origin).await.unwrap();
+    let (before, source) = (filled("lost", lost).await, filled("new", new).await);
+    let target = imported_as(&before, &source).await;
     (source, target)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_etcd_that_has_lost_its_data_does_not_empty_the_copy() {
+    let (before, emptied) = (Server::start().await, Server::start().await);
+    fill(&before).await;
+    put(&emptied, "k1", "written by a client that starts anew", 0).await;
+    let target = imported_as(&before, &emptied).await;
+    let refused = target.import(&from(&emptied)).await;
+    assert!(matches!(refused, Err(ImportError::SourceLost { keys: 1, keys_before: 25, .. })));
+    assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&before).await));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_the_api_has_not_written_is_passed_over_or_named() {
+    let with_key = async |key: &[u8]| {
+        let target = Target::new().await;
+        target.db.put(&target.db.keyspace("etcd").await.unwrap(), key, "1").await.unwrap();
+        target.serve().await
+    };
+    assert!(!with_key(b"zoo").await.snapshot().await.is_empty());
+    // It begins as the keys of the API do.
+    let all = json!({ "key": "\0", "range_end": "\0" });
+    let said = with_key(b"\x01zoo").await.call("kv/range", None, all).await;
+    assert_eq!(said["code"], 9, "clients would repeat what is unavailable: {said}");
+    assert!(said["message"].as_str().unwrap().contains("zoo"), "{said}");
 }
 
 /// Only the changes after the last import were taken, and the rows were of two histories.
@@ -248,7 +294,10 @@ async fn a_snapshot_has_everything() {
     let source = Source::File(file.path().to_path_buf());
     source.check().await.unwrap();
     let done = target.import(&source).await.unwrap();
-    assert_eq!(done, Imported { keys: 25, leases: 1, revision: 43, is_continued: false });
+    assert_eq!(
+        done,
+        Imported { keys: 25, deleted: 0, leases: 1, revision: 43, is_continued: false }
+    );
     let expected = all(&server).await;
     assert_eq!(in_order(&all(&target.serve().await).await), in_order(&expected));
     // The checksum covers all of it.

@@ -17,7 +17,7 @@ const SCHEME: &str = "etcd://";
 pub(super) fn run(context: &mut Context, from: &str) -> Result {
     let source = match from.strip_prefix(SCHEME) {
         Some(address) => Source::Server(remote(address.trim_end_matches('/'))?),
-        None => Source::File(PathBuf::from(from)),
+        None => Source::File(snapshot(from)?),
     };
     // A source that cannot be read leaves no new database behind.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -32,6 +32,19 @@ pub(super) fn run(context: &mut Context, from: &str) -> Result {
     // What was imported is to be there when this ends.
     db.close()?;
     tell(context, imported, matches!(source, Source::Server(_)))
+}
+
+/// Returns the path of a snapshot, unless it is an address in the form that `etcdctl` takes.
+fn snapshot(from: &str) -> Result<PathBuf> {
+    let path = server::paths::given(from.as_ref()).map_err(Failure::usage)?;
+    let url = from.strip_prefix("http://").or_else(|| from.strip_prefix("https://"));
+    let has_port = from.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    match url.or(has_port.then_some(from)).filter(|_| !path.exists()) {
+        Some(address) => Err(Failure::usage(format!(
+            "--from {from}: there is no such file; a running etcd is {SCHEME}{address}"
+        ))),
+        None => Ok(path),
+    }
 }
 
 fn failed(error: ImportError) -> Failure {
@@ -60,22 +73,26 @@ fn remote(address: &str) -> Result<Remote> {
 }
 
 fn tell(context: &mut Context, imported: Imported, is_running: bool) -> Result {
-    let Imported { keys, leases, revision, is_continued } = imported;
+    let Imported { keys, deleted, leases, revision, is_continued } = imported;
     if context.output.is_json() {
         return context.output.json(&json!({
             "keys": keys,
+            "deleted": deleted,
             "leases": leases,
             "revision": revision,
             "continued": is_continued,
         }));
     }
     let what = if is_continued { "changed key" } else { "key" };
-    let line = format!(
+    let mut line = format!(
         "imported {} and {} at revision {}",
         count(keys, what),
         count(leases, "lease"),
         grouped(revision.unsigned_abs()),
     );
+    if deleted > 0 {
+        line.push_str(&format!(", and deleted {} that etcd does not have", count(deleted, "key")));
+    }
     context.output.line(&line)?;
     if is_running {
         let more = "run this again for what changes meanwhile; the last time while nothing writes \
