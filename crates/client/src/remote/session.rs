@@ -13,12 +13,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use protocol::error::to_status;
-use protocol::v1::LoginRequest;
 use protocol::v1::cluster_client::ClusterClient;
+use protocol::v1::{LoginRequest, LoginResponse};
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderValue;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 use types::Error;
 
 /// The part of a token's life after which there is a new login, as a divisor.
@@ -28,8 +28,8 @@ const RENEWED_AFTER: u32 = 2;
 pub(crate) struct Session {
     proof: Proof,
     token: Mutex<Option<Token>>,
-    /// Held during a login, so that there is one at a time.
-    logging_in: tokio::sync::Mutex<()>,
+    /// Held during a login, so that there is one at a time. Has the last one that was refused.
+    logging_in: tokio::sync::Mutex<Option<Refused>>,
 }
 
 enum Proof {
@@ -43,6 +43,16 @@ struct Token {
     /// When there is to be another one, and when this one ends; none if it is the only one.
     until: Option<(Instant, Instant)>,
 }
+
+/// A login with a wrong user or password.
+struct Refused {
+    begun: Instant,
+    status: Status,
+}
+
+/// Time from a login that is refused to the next one: each costs the server a hash and a line of
+/// its audit log.
+const REFUSED_PAUSE: Duration = Duration::from_millis(500);
 
 /// Pause before the next login, if one has failed while the last token can still be used.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -106,8 +116,17 @@ impl Session {
     /// # Errors
     /// `Denied`; network errors.
     pub(crate) async fn log_in(&self, channel: Channel) -> Result<HeaderValue, Status> {
+        let ask = |request| async move { ClusterClient::new(channel).login(request).await };
+        self.log_in_by(ask).await
+    }
+
+    async fn log_in_by<F: Future<Output = Result<Response<LoginResponse>, Status>>>(
+        &self,
+        ask: impl FnOnce(LoginRequest) -> F,
+    ) -> Result<HeaderValue, Status> {
+        let arrived = Instant::now();
         // The other one may be in a scan or a watch that is not polled any more.
-        let _one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()).await;
+        let mut one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()).await;
         if let Some(header) = self.header() {
             return Ok(header);
         }
@@ -116,10 +135,21 @@ impl Session {
             // It has characters that none has.
             Proof::Token(token) => return header(token),
         };
-        let answer = ClusterClient::new(channel).login(LoginRequest { user, password }).await;
-        let login = match answer {
+        match one.as_deref() {
+            // An earlier refusal may be outdated: the user may have been added since.
+            Ok(Some(refused)) if refused.begun > arrived => return Err(refused.status.clone()),
+            Ok(Some(refused)) => tokio::time::sleep_until(refused.begun + REFUSED_PAUSE).await,
+            _ => {}
+        }
+        let begun = Instant::now();
+        let login = match ask(LoginRequest { user, password }).await {
             Ok(login) => login.into_inner(),
-            Err(status) if status.code() == Code::PermissionDenied => return Err(status),
+            Err(status) if status.code() == Code::PermissionDenied => {
+                if let Ok(last) = one.as_deref_mut() {
+                    *last = Some(Refused { begun, status: status.clone() });
+                }
+                return Err(status);
+            }
             Err(status) => return self.last().ok_or(status),
         };
         let header = header(&login.token)?;
@@ -139,4 +169,35 @@ fn header(token: &str) -> Result<HeaderValue, Status> {
 
 fn denied(what: &str) -> Status {
     to_status(&Error::Denied(what.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_with_a_wrong_password_share_few_logins_and_none_gets_an_old_refusal() {
+        let session = Session::with_password("ada".into(), "wrong".into());
+        let (logins, is_right) = (Cell::new(0), Cell::new(false));
+        let ask = |_| async {
+            logins.set(logins.get() + 1);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            let login = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
+            if is_right.get() { Ok(Response::new(login)) } else { Err(denied("wrong")) }
+        };
+        let begun = Instant::now();
+        let calling = || async {
+            while begun.elapsed() < 10 * REFUSED_PAUSE {
+                assert!(session.log_in_by(ask).await.is_err());
+            }
+        };
+        join_all((0..100).map(|_| calling())).await;
+        assert!((10..=12).contains(&logins.get()), "{}", logins.get());
+        is_right.set(true);
+        assert_eq!(session.log_in_by(ask).await.unwrap(), "Bearer t");
+    }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd::Member;
-use holm_client::Admin;
+use holm_client::{Admin, Database, Error};
 use server::LocalCalls;
 use server::config::Config;
 use tls::NodeCerts;
@@ -24,6 +24,9 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Time without a failure after which the API counts as served: longer than a call is tried.
 const STARTED_AFTER: Duration = Duration::from_secs(40);
+
+/// How often it looks whether the server takes its user.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// How often certificate files are looked at.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
@@ -144,17 +147,28 @@ async fn attempt(
         has_shards: Arc::new(move || shards.has_shards()),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
-    let mut serving = std::pin::pin!(etcd::serve(port, db, member, certs, Some(server), limits));
-    // It fails before the first client is served, or never.
-    let served = match tokio::time::timeout(STARTED_AFTER, &mut serving).await {
-        Ok(served) => served,
-        Err(_) => {
-            failing.works();
-            serving.await
-        }
+    let served = tokio::select! {
+        // It fails before the first client is served, or never.
+        served = etcd::serve(port, db.clone(), member, certs, Some(server), limits) => served,
+        never = watch_login(&db, failing) => never,
     };
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
+}
+
+/// Has the status warn while the server refuses the user of this API.
+async fn watch_login<T>(db: &Database, failing: &mut own::Failing) -> T {
+    tokio::time::sleep(STARTED_AFTER).await;
+    loop {
+        match db.snapshot().await {
+            Err(error @ Error::Denied(_)) => failing.failed(format!(
+                "the API of etcd is not served: {error}; restart the server with HOLM_USER and \
+                 HOLM_PASSWORD_FILE"
+            )),
+            _ => failing.works(),
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
 }
 
 async fn last_state(calls: LocalCalls, keyspaces: Vec<(String, u32)>) -> Option<etcd::LastState> {
