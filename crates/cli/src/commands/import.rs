@@ -46,6 +46,7 @@ use self::keys::Met;
 use self::note::{Note, Notes};
 use self::objects::Objects;
 use self::record::{Fault, Item, Shape};
+use self::rows::Quotes;
 use self::sink::{Bulk, Distinct, Sink};
 use self::source::Source;
 use super::Context;
@@ -98,6 +99,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FIELD", requires = "key")]
     value: Option<String>,
 
+    /// What quotes mean in CSV; otherwise `csv`, and a file with tabs is refused where `text` seems
+    /// to be meant.
+    #[arg(long, value_enum)]
+    quotes: Option<Quotes>,
+
     /// Passes over lines that hold no record, after saying which; otherwise the first one ends it.
     /// What is wrong with the whole file ends it all the same.
     #[arg(long)]
@@ -122,8 +128,18 @@ pub(crate) struct Args {
 }
 
 /// Flags that are about a file of records.
-const FILE_FLAGS: [&str; 9] =
-    ["file", "format", "key", "value", "skip_bad", "batches", "continues", "tmp", "sort_memory"];
+const FILE_FLAGS: [&str; 10] = [
+    "file",
+    "format",
+    "key",
+    "value",
+    "quotes",
+    "skip_bad",
+    "batches",
+    "continues",
+    "tmp",
+    "sort_memory",
+];
 
 /// Share of the memory budget used for sorting, as a divisor. The caches of the database are empty
 /// during that time.
@@ -161,7 +177,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let (format, delimiter) = FileFormat::of_input(args.format, &file)?;
     let db = context.target.open_or_create()?;
     let keyspace = context.target.keyspace_to_write(&db)?;
-    let shape = Shape { key: args.key, value: args.value };
+    let shape = Shape { key: args.key, value: args.value, quotes: args.quotes };
     let notes = Notes::new(&db, &context.target.keyspace, &file)?;
     if !notes.are_kept() {
         say(

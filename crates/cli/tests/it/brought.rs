@@ -459,3 +459,21 @@ fn a_script_is_not_run_by_halves() {
     shell.stdin.take().unwrap().write_all(b"put a 1\nput b 2\n").unwrap();
     assert_eq!(shell.wait().unwrap().code(), Some(1));
 }
+
+#[test]
+fn quotes_in_a_file_with_tabs_never_swallow_rows() {
+    let check = |content: &str, quotes: &[&str], rows: &[(&str, &str)], said: &str| {
+        let options = [&["--key", "id", "--value", "n"], quotes].concat();
+        check_import("t.tsv", content, &options, rows, said);
+    };
+    let inches = "id\tn\n1\t\"open\n2\tx\n3\tdisk 5\"\n";
+    check(inches, &[], &[], "line 2: a field in quotes goes over lines that are rows");
+    let rows = [("1", "\"open"), ("2", "x"), ("3", "disk 5\"")];
+    check(inches, &["--quotes", "text"], &rows, "imported 3 records");
+    check(inches, &["--quotes", "csv"], &[("1", "open\n2\tx\n3\tdisk 5")], "imported 1 record");
+    // As a spreadsheet writes a cell of two lines.
+    check("id\tn\r\n1\t\"a\nb\"\r\n", &[], &[("1", "a\nb")], "imported 1 record");
+    let name = "id\tn\n1\t\"Al\" sings\n";
+    check(name, &[], &[], "(--quotes text takes all quotes as they are)");
+    check(name, &["--quotes", "text"], &[("1", "\"Al\" sings")], "imported 1 record");
+}

@@ -5,7 +5,7 @@ use super::keys::{self, Met};
 use super::record::{
     Fault, Item, RECORD_BYTES_MAX, Record, Shape, either, one_more, within_limits,
 };
-use super::rows::{End, Row};
+use super::rows::{self, End, Row};
 use super::source::{Source, line_ends};
 use crate::exit::Result;
 use crate::file_format::CSV_COLUMNS;
@@ -16,6 +16,8 @@ pub(super) struct Delimited {
     header: Header,
     roles: Roles,
     row: Row,
+    /// Whether the file may have been written without regard to quotes.
+    doubts_quotes: bool,
     /// Rows that repeat the header, as in concatenated files.
     pub(super) headers: Met,
 }
@@ -27,7 +29,8 @@ impl Delimited {
         let roles = header
             .roles(shape)
             .map_err(|missing| source.refuse(1, &format!("there is no column {missing:?}")))?;
-        Ok(Delimited { header, roles, row: Row::default(), headers: Met::default() })
+        let doubts_quotes = header.dialect.delimiter == b'\t' && shape.quotes.is_none();
+        Ok(Delimited { header, roles, row: Row::default(), doubts_quotes, headers: Met::default() })
     }
 
     pub(super) fn next(&mut self, source: &mut Source) -> Result<Option<Item>> {
@@ -51,8 +54,17 @@ impl Delimited {
             let line = source.place().line;
             let (line, record) = match fault {
                 Err(fault) => {
-                    let (at, fault) = fault.told(text, source.is_utf8());
+                    let is_of_quotes = !matches!(fault, rows::Fault::Encoding(_));
+                    let (at, mut fault) = fault.told(text, source.is_utf8());
+                    if is_of_quotes && self.doubts_quotes {
+                        fault = fault.and(" (--quotes text takes all quotes as they are)");
+                    }
                     (line + line_ends(&text[..at]), Err(fault))
+                }
+                Ok(()) if self.doubts_quotes && self.are_rows(&text[..end]) => {
+                    let what = "a field in quotes goes over lines that are rows by their tabs: say \
+                                --quotes text if they are, or else --quotes csv";
+                    (line, Err(Fault::File(what.to_string())))
                 }
                 Ok(()) if end > RECORD_BYTES_MAX => {
                     let what = format!("it has more than {RECORD_BYTES_MAX} bytes");
@@ -75,6 +87,14 @@ impl Delimited {
             source.advance(end);
             return Ok(Some(Item { line, record }));
         }
+    }
+
+    /// Returns true if the text of a row has several lines, each with the tabs of a whole row.
+    fn are_rows(&self, text: &[u8]) -> bool {
+        let tabs = self.header.columns.len() - 1;
+        let is_row = |line: &[u8]| line.iter().filter(|byte| **byte == b'\t').count() == tabs;
+        let lines = || text.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|it| !it.is_empty());
+        tabs > 0 && lines().nth(1).is_some() && lines().all(is_row)
     }
 
     fn is_export(&self) -> bool {

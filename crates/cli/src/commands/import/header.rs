@@ -60,7 +60,7 @@ impl Header {
         while source.ahead().len() < HEAD_BYTES && source.read_more()? {}
         loop {
             let is_last = source.is_ended() || source.ahead().len() > HEADER_BYTES_MAX;
-            let head = Head { text: source.ahead(), is_last };
+            let head = Head { text: source.ahead(), is_last, has_quotes: shape.has_quotes() };
             match head.find(shape, delimiter) {
                 Ok((header, end)) => {
                     source.advance(end);
@@ -133,6 +133,7 @@ fn cleaned(heading: &str) -> impl Iterator<Item = char> {
 struct Head<'a> {
     text: &'a [u8],
     is_last: bool,
+    has_quotes: bool,
 }
 
 /// A row of the beginning, as split by one delimiter.
@@ -190,7 +191,7 @@ impl Head<'_> {
                 Some(end) if is_comment => (&rest[..=end], true),
                 _ => (rest, self.is_last),
             };
-            let mut dialect = Dialect::of(delimiter);
+            let mut dialect = Dialect { has_quotes: self.has_quotes, ..Dialect::of(delimiter) };
             let (mut end, mut fault) = dialect.split(text, is_last, &mut row);
             if is_spaced(&row) {
                 dialect.is_spaced = true;

@@ -3,13 +3,14 @@
 use std::fs;
 use std::path::Path;
 
+use clap::ValueEnum;
 use holm::{Durability, Error};
 use serde_json::{Value, json};
 
 use super::header::Header;
 use super::objects::Around;
 use super::record::Shape;
-use super::rows::Dialect;
+use super::rows::{Dialect, Quotes};
 use super::source::Place;
 use crate::exit::{Failure, Result};
 use crate::file_format::{FileFormat, is_standard};
@@ -63,6 +64,7 @@ impl Note {
         for (name, field) in [(" --key ", &self.shape.key), (" --value ", &self.shape.value)] {
             options.extend(field.iter().flat_map(|field| [name, field]));
         }
+        options.extend(self.shape.quotes.iter().flat_map(|quotes| [" --quotes ", quotes.name()]));
         Err(Failure::usage(format!(
             "{}: its import was begun with {options}: continue it with the same",
             shown(path)
@@ -90,6 +92,7 @@ impl Note {
             "format": self.format,
             "key": self.shape.key,
             "value": self.shape.value,
+            "quotes": self.shape.quotes.map(Quotes::name),
         })
         .to_string()
     }
@@ -104,7 +107,9 @@ impl Note {
         // Notes of older versions have no delimiter, since all fields were separated by commas.
         let delimiter = text("delimiter").and_then(|it| it.bytes().next()).unwrap_or(b',');
         let is_spaced = note.get("spaced").and_then(Value::as_bool).unwrap_or(false);
-        let dialect = Dialect { delimiter, is_spaced };
+        let quotes = text("quotes").and_then(|it| Quotes::from_str(&it, false).ok());
+        let shape = Shape { key: text("key"), value: text("value"), quotes };
+        let dialect = Dialect { delimiter, is_spaced, has_quotes: shape.has_quotes() };
         let place = Place {
             offset: number("offset")?,
             crc: u32::try_from(number("crc32c")?).ok()?,
@@ -118,7 +123,7 @@ impl Note {
             bad: number("bad")?,
             header: (!columns.is_empty()).then_some(Header { dialect, columns }),
             format: text("format")?,
-            shape: Shape { key: text("key"), value: text("value") },
+            shape,
         })
     }
 }
@@ -201,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_note_can_be_read_back() {
-        let shape = Shape { key: Some("id".to_string()), value: None };
+        let shape = Shape { key: Some("id".to_string()), value: None, quotes: Some(Quotes::Csv) };
         let mut note = Note::new(FileFormat::Csv, &shape);
         let columns = vec!["id".to_string(), "name".to_string()];
         note.header = Some(Header { dialect: Dialect::of(b';'), columns });
@@ -214,8 +219,8 @@ mod tests {
         let found = Note::decode(released).unwrap().header.unwrap();
         assert_eq!((found.dialect, &found.columns[..]), (Dialect::COMMAS, &["id".to_string()][..]));
 
-        let other = Note::new(FileFormat::Jsonl, &Shape { key: None, value: None });
+        let other = Note::new(FileFormat::Jsonl, &Shape { key: None, value: None, quotes: None });
         let failure = note.continued(&other, Path::new("a")).unwrap_err();
-        assert!(failure.message().contains("--format csv --key id:"), "{failure:?}");
+        assert!(failure.message().contains("--format csv --key id --quotes csv:"), "{failure:?}");
     }
 }

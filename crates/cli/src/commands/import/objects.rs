@@ -448,7 +448,8 @@ mod tests {
         value: Option<&str>,
         expected: std::result::Result<(&str, &str), &str>,
     ) {
-        let shape = Shape { key: key.map(str::to_string), value: value.map(str::to_string) };
+        let shape =
+            Shape { key: key.map(str::to_string), value: value.map(str::to_string), quotes: None };
         let found = match read(line.as_bytes(), &shape) {
             Read::Object(_, record) => record,
             Read::Other(_, column, what) => Err(Fault::Record(format!("column {column}: {what}"))),

@@ -3,6 +3,7 @@
 use base::text::escape_short;
 use holm::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
+use super::rows::Quotes;
 use crate::form::from_base64;
 use crate::text_input::encoding::NotUtf8;
 
@@ -53,6 +54,14 @@ impl Fault {
         let (Fault::Record(what) | Fault::Cut(what) | Fault::Rest(what) | Fault::File(what)) = self;
         what
     }
+
+    /// Adds words to its sentence.
+    pub(super) fn and(mut self, more: &str) -> Fault {
+        let (Fault::Record(what) | Fault::Cut(what) | Fault::Rest(what) | Fault::File(what)) =
+            &mut self;
+        what.push_str(more);
+        self
+    }
 }
 
 /// A damaged character only affects its record.
@@ -74,6 +83,15 @@ impl From<String> for Fault {
 pub(super) struct Shape {
     pub(super) key: Option<String>,
     pub(super) value: Option<String>,
+    /// What quotes mean in CSV, if the user has said so.
+    pub(super) quotes: Option<Quotes>,
+}
+
+impl Shape {
+    /// Returns true unless quotes in CSV are text.
+    pub(super) fn has_quotes(&self) -> bool {
+        self.quotes != Some(Quotes::Text)
+    }
 }
 
 /// Rejects records that the database would reject, so that they count as invalid lines.

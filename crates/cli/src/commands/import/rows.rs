@@ -14,6 +14,26 @@ pub(super) struct Dialect {
     pub(super) delimiter: u8,
     /// Whether spaces after a delimiter are part of it.
     pub(super) is_spaced: bool,
+    /// Whether a quote at the beginning of a field opens it, or is text.
+    pub(super) has_quotes: bool,
+}
+
+/// What quotes mean. Spreadsheets write them as in CSV, and most other writers of tabs as text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Quotes {
+    /// They enclose fields, which may then have delimiters and line breaks.
+    Csv,
+    /// They are characters like any other.
+    Text,
+}
+
+impl Quotes {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Quotes::Csv => "csv",
+            Quotes::Text => "text",
+        }
+    }
 }
 
 /// The fields of a row.
@@ -58,10 +78,10 @@ enum Place {
 }
 
 impl Dialect {
-    pub(super) const COMMAS: Dialect = Dialect { delimiter: b',', is_spaced: false };
+    pub(super) const COMMAS: Dialect = Dialect::of(b',');
 
-    pub(super) fn of(delimiter: u8) -> Dialect {
-        Dialect { delimiter, is_spaced: false }
+    pub(super) const fn of(delimiter: u8) -> Dialect {
+        Dialect { delimiter, is_spaced: false, has_quotes: true }
     }
 
     /// Splits the first row of a text. If the text is the last part of the input, its end also ends
@@ -87,7 +107,9 @@ impl Dialect {
                 break at;
             };
             match (&place, byte) {
-                (Place::FieldStart, b'"') => (place, opened) = (Place::Quoted, at),
+                (Place::FieldStart, b'"') if self.has_quotes => {
+                    (place, opened) = (Place::Quoted, at)
+                }
                 (Place::FieldStart, b' ') if self.is_spaced && !row.ends.is_empty() => {}
                 (Place::Quoted, b'"') => place = Place::Closed,
                 (Place::Closed, b'"') => {
@@ -222,7 +244,7 @@ mod tests {
 
     #[test]
     fn spaces_behind_a_delimiter_can_belong_to_it() {
-        let spaced = Dialect { delimiter: b';', is_spaced: true };
+        let spaced = Dialect { is_spaced: true, ..Dialect::of(b';') };
         let (found, ..) = split(spaced, " 1; \"a; b\";  c ;");
         assert_eq!(found, [" 1", "a; b", "c ", ""]);
     }
