@@ -7,6 +7,8 @@
 //! ```
 
 #![forbid(unsafe_code)]
+// They panic if their output is closed or full.
+#![deny(clippy::print_stderr, clippy::print_stdout)]
 
 mod args;
 mod commands;

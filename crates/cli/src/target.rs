@@ -249,7 +249,9 @@ impl Target {
 /// does not say whether it is.
 fn or_server(failure: Failure) -> Failure {
     match failure.is_code(Code::Locked) {
-        true => failure.and(&format!(", or if it is a server, use --db {HERE}")),
+        true => {
+            failure.and(&format!(", or if it is a server, use its address, by default --db {HERE}"))
+        }
         false => failure,
     }
 }

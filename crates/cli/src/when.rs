@@ -1,5 +1,6 @@
 //! Points in time on the command line: a date, an age, or a commit timestamp.
 
+use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -36,6 +37,9 @@ impl FromStr for When {
         })
     }
 }
+
+/// Unix times of this century, in seconds or milliseconds. No commit has so low a timestamp.
+const UNIX_TIMES: Range<u64> = 1_000_000_000..4_000_000_000_000;
 
 /// Maximum duration of a hold: a century. Its end still fits into a timestamp, and a longer hold is
 /// better made without an end.
@@ -106,6 +110,9 @@ pub(crate) fn explain_nothing(
         say(&format!(
             "nothing had been written by then: the keyspace was created later, at @{created}"
         ));
+        if matches!(at, Some(When::Exactly(given)) if UNIX_TIMES.contains(&given.raw())) {
+            say("that number is read as a commit timestamp, not as Unix time: write a date");
+        }
         return Ok(true);
     }
     if let Some(key) = key

@@ -43,6 +43,10 @@ fn with_home(path: &Path, home: Option<&Path>) -> Result<PathBuf, String> {
         return Ok(path.to_path_buf());
     };
     let Ok(rest) = path.strip_prefix("~") else {
+        // A name alone is that of a file.
+        if first == path.as_os_str() {
+            return Ok(path.to_path_buf());
+        }
         let first = first.display();
         return Err(format!(
             "{first} as the home directory of another user is not known here: write the whole \
@@ -73,6 +77,7 @@ mod tests {
         check("./~/a", "./~/a");
         check("a/~/b", "a/~/b");
         check("a~", "a~");
+        check("~out.jsonl", "~out.jsonl");
         check("", "");
         check("/", "/");
     }

@@ -19,6 +19,7 @@ mod network;
 mod shards;
 mod watches;
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -370,7 +371,7 @@ impl Cluster {
 /// Writes a line with the time to standard error, to compare with the logs of the nodes.
 fn tracing_line(line: &str) {
     if std::env::var_os("HOLM_TRACE").is_some() {
-        eprintln!("{} {line}", humantime());
+        let _ = writeln!(std::io::stderr(), "{} {line}", humantime());
     }
 }
 

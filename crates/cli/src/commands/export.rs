@@ -22,7 +22,8 @@ use crate::when::{self, When};
 /// Writes the rows of a keyspace to a file, all as of one moment, which it tells on standard error.
 ///
 /// JSON Lines: {"key":"…","value":"…"}, with key_b64 and value_b64 for bytes that are not UTF-8.
-/// CSV: the columns key, value, key_b64, value_b64. `holm import` takes both as they are.
+/// CSV: the columns key, value, key_b64, value_b64. `holm import` takes both as they are. Lifetimes of
+/// keys are not in them.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The file; `-` is standard output. It appears under its name when it is whole, and a new one
@@ -59,6 +60,9 @@ pub(crate) struct Args {
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let format = FileFormat::choose(args.format, &args.file)?;
+    if args.file.extension().is_some_and(|it| it.eq_ignore_ascii_case("gz")) {
+        say("this file is not packed, whatever its name: `holm export - | gzip` packs one");
+    }
     let db = context.target.open_to_read()?;
     let snapshot = when::snapshot(&db, args.at)?;
     let range = range_of(args.prefix.as_ref(), args.start.as_ref(), args.end.as_ref());
@@ -83,7 +87,7 @@ fn tell(context: &Context, rows: u64, timestamp: Timestamp) {
             "timestamp": timestamp.raw(),
             "timestamp_text": timestamp.to_string(),
         });
-        eprintln!("{told}");
+        let _ = writeln!(io::stderr(), "{told}");
     } else {
         let keyspace = &context.target.keyspace;
         say(&format!("exported {} of {keyspace} as of @{timestamp}", count(rows, "row")));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holm::{Hold, Timestamp};
+use holm_backup::time;
 use serde_json::{Value, json};
 
 use super::Context;
@@ -91,7 +92,10 @@ fn list(context: &mut Context, holds: &[Hold]) -> Result {
     let row = |hold: &Hold| {
         let state = match (hold.is_kept, hold.until_ms) {
             (false, _) => "has ended".to_string(),
-            (true, Some(until_ms)) => format!("until @{}", Timestamp::from_parts(until_ms, 0)),
+            (true, Some(until_ms)) => {
+                let until = Timestamp::from_parts(until_ms, 0);
+                format!("until @{until} ({})", time::show(until))
+            }
             (true, None) => "until released".to_string(),
         };
         vec![hold.name.to_string(), format!("@{}", hold.from), state]

@@ -19,7 +19,11 @@ fn a_database_that_is_open_elsewhere_is_locked() {
     let said = bed.holm(&["get", "a"], b"");
     assert_eq!(said.code, 3, "{said:?}");
     assert!(said.err.contains(&format!("pid {}", shell.id())), "{said:?}");
-    assert!(said.err.contains("if it is a server, use --db holm://127.0.0.1:4656"), "{said:?}");
+    assert!(
+        said.err
+            .contains("if it is a server, use its address, by default --db holm://127.0.0.1:4656"),
+        "{said:?}"
+    );
     // `inspect` needs no lock.
     assert!(bed.ok(&["inspect", "wal"]).contains("transaction"));
 
