@@ -515,6 +515,11 @@ impl Replica {
     }
 
     fn raft_step(&mut self, input: raft::Input) {
+        // Other threads bring reads and timestamps during a step, which may have stalled for longer
+        // than the lease.
+        if let (raft::Input::Read { .. }, Some(clock)) = (&input, &self.clock) {
+            self.now = self.now.max(clock());
+        }
         self.raft.step(self.now, input, &mut self.raft_out);
     }
 

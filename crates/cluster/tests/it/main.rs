@@ -11,6 +11,7 @@ mod crashes;
 mod recovery;
 
 mod ends;
+mod leases;
 mod memory;
 mod merges;
 mod neighbours;
