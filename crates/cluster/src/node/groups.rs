@@ -182,7 +182,12 @@ impl Node {
                 let mut child = self.open_replica(id, group, state, log)?;
                 child.mark_unsaved();
                 if is_new {
-                    child.frees_votes();
+                    // An earlier process may have made it, and answered a heartbeat before its
+                    // first record was durable.
+                    let timeout = self.options.raft.election_timeout_ticks;
+                    if self.now >= self.opened_at.after(timeout) {
+                        child.frees_votes();
+                    }
                     child.append_hard_state().map_err(|error| self.blame_disk(&error))?;
                 }
                 self.replicas.insert(group, child);

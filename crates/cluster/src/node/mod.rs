@@ -139,6 +139,7 @@ pub struct Node {
     suspects: Suspects,
     waker: Waker,
     clock: Option<LeaseClock>,
+    opened_at: Ticks,
     now: Ticks,
     wall_ms: u64,
     /// The groups with replicas that had an input during this step.

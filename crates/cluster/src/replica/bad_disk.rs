@@ -83,12 +83,8 @@ impl Replica {
         if !std::mem::take(&mut self.is_unreadable) || self.has_just_left(self.was_unreadable_at) {
             return;
         }
-        let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
-        let is_ready = |other: &Other| {
-            !other.gets_snapshot
-                && other.matched >= self.raft.base().index
-                && self.raft.hears(other.id, silent_ticks, self.now)
-        };
+        let is_ready =
+            |other: &Other| !other.gets_snapshot && other.matched >= self.raft.base().index;
         if let Some(heir) = self.heir_among(is_ready) {
             self.was_unreadable_at = Some(self.now);
             self.raft_step(raft::Input::Transfer(heir));
@@ -112,7 +108,7 @@ impl Replica {
         }
     }
 
-    /// Returns the other voter with the longest log.
+    /// Returns the voter with the longest log of those that answer.
     fn heir(&self) -> Option<ReplicaId> {
         self.heir_among(|_| true)
     }
@@ -120,6 +116,8 @@ impl Replica {
     fn heir_among(&self, is_fit: impl Fn(&Other) -> bool) -> Option<ReplicaId> {
         let config = self.raft.current_config().1;
         let voters = self.raft.others().filter(|other| config.is_voter(other.id) && is_fit(other));
+        let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
+        let voters = voters.filter(|other| self.raft.hears(other.id, silent_ticks, self.now));
         voters.max_by_key(|other| other.matched).map(|other| other.id)
     }
 

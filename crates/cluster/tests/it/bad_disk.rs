@@ -84,3 +84,19 @@ fn a_leader_hands_on_if_its_disk_is_full() {
     let led = leaders(&mut group, 0..80);
     assert!(led.len() <= 4, "{led:?}");
 }
+
+#[test]
+fn a_full_leader_hands_on_to_a_replica_that_answers() {
+    let mut group = Group::new(5, 5, options());
+    let first = leaders(&mut group, 0..10)[0];
+    group.run(5 * ELECTION_TICKS);
+    // Its log is as long as any.
+    group.crash(*group.others(first).last().unwrap(), None);
+    group.run(3 * ELECTION_TICKS);
+    let disk = group.stage.disk(first);
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    group.flush(first);
+    assert!(group.stage.node(first).unwrap().node().engine().is_short_of_space());
+    group.run(5 * ELECTION_TICKS);
+    assert_ne!(group.elect(), first);
+}
