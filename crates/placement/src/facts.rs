@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
-//!   | is damaged | stops | copies | settings
+//!   | is damaged | stops | copies | settings | is cut off
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
@@ -43,6 +43,8 @@ pub(crate) struct Facts {
     pub(crate) copies: u8,
     /// The other settings that all nodes should have alike, as they are encoded.
     pub(crate) settings: String,
+    /// It does not reach the leader of the first shard, and so gets no time.
+    pub(crate) is_cut_off: bool,
 }
 
 impl Reason {
@@ -82,6 +84,7 @@ impl Facts {
             usage.encode(&mut out);
             out.extend([self.is_damaged.into(), self.is_stopping.into(), self.copies]);
             put_bytes(&mut out, self.settings.as_bytes());
+            out.push(self.is_cut_off.into());
         }
         Bytes::from(out)
     }
@@ -116,9 +119,21 @@ impl Facts {
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
         let [is_damaged, is_stopping] = [0, 1].map(|at| reader.rest().get(at) == Some(&1));
         let copies = reader.rest().get(2).copied().unwrap_or_default();
-        let settings = reader.take(3).and_then(|_| reader.bytes()).unwrap_or_default();
-        let settings = String::from_utf8_lossy(settings).into_owned();
-        Ok(Facts { zone, room, drained, plans, usage, is_damaged, is_stopping, copies, settings })
+        let settings = reader.take(3).and_then(|_| reader.bytes());
+        let is_cut_off = settings.is_ok() && reader.rest().first() == Some(&1);
+        let settings = String::from_utf8_lossy(settings.unwrap_or_default()).into_owned();
+        Ok(Facts {
+            zone,
+            room,
+            drained,
+            plans,
+            usage,
+            is_damaged,
+            is_stopping,
+            copies,
+            settings,
+            is_cut_off,
+        })
     }
 }
 
@@ -148,11 +163,13 @@ mod tests {
         cut.dedup();
         assert_eq!(
             cut,
-            [older, measured, counted],
+            [older, measured, counted, facts.clone()],
             "only where the message of an older program ends"
         );
         let damaged = Facts { is_damaged: true, ..facts.clone() };
         assert_eq!(Facts::decode(&damaged.encode()), Some(damaged));
+        let cut_off = Facts { is_cut_off: true, ..facts.clone() };
+        assert_eq!(Facts::decode(&cut_off.encode()), Some(cut_off));
         let stopping = Facts { is_stopping: true, ..facts.clone() };
         assert_eq!(Facts::decode(&stopping.encode()), Some(stopping));
         assert_eq!(Facts::decode(&[&bytes[..], b"more"].concat()), Some(facts));

@@ -172,13 +172,21 @@ impl Placement {
 
     /// Returns true if others are to lead the shards of a node.
     pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
-        let is_unfit = |facts: &Facts| facts.is_damaged || facts.is_stopping;
+        // Whether this node is cut off for long enough to give its own away, the caller knows.
+        let is_unfit = |facts: &Facts| {
+            facts.is_damaged || facts.is_stopping || facts.is_cut_off && node != self.own
+        };
         self.is_drained(node) || self.facts_of(node).is_some_and(is_unfit)
     }
 
     /// Records that this node is about to stop, so that the others give it no shards to lead.
     pub fn set_stopping(&mut self) {
         (self.facts.is_stopping, self.is_new) = (true, true);
+    }
+
+    /// Sets whether this node gets no time, so that the others give it no shards to lead.
+    pub(crate) fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.is_new |= std::mem::replace(&mut self.facts.is_cut_off, is_cut_off) != is_cut_off;
     }
 
     /// Records that this node has a damaged file. Its copies stay, and so does its vote.

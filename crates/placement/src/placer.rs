@@ -10,8 +10,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::{FIRST_GROUP, Node, Request};
-use raft::{Config, ReplicaId, Ticks};
+use cluster::{FIRST_GROUP, Node, Replica, Request};
+use raft::{Config, ReplicaId, Role, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
 use crate::announced::{self, Announced};
@@ -35,6 +35,10 @@ const ASK_REMOVED_MS: u64 = 10_000;
 
 /// Time without a leader after which a shard counts as stopped: an election, and two announcements.
 const UNLED_MS: u64 = 3000;
+
+/// Election timeouts without the time of the cluster after which a node says so, and after which it
+/// gives its shards to others. If the first shard has stopped, they have said the same by then.
+const CUT_OFF_TIMEOUTS: [u64; 2] = [8, 12];
 
 /// With more shards the regular work for them is done less often, so that it takes no larger part
 /// of the time: with a thousand, twice a second.
@@ -67,6 +71,9 @@ pub enum Action {
 pub struct Placer {
     /// A replica that was not heard for so long cannot take over.
     silent_ticks: u64,
+    cut_off_ticks: [u64; 2],
+    /// Since when this node has known no leader of the first shard.
+    leaderless_since: Option<Ticks>,
     /// The shards of this node's replicas, as they were last told; empty while there is one.
     own: Vec<ShardView>,
     announced: Announced,
@@ -85,6 +92,8 @@ impl Placer {
     pub fn new(options: &raft::Options) -> Placer {
         Placer {
             silent_ticks: 2 * options.election_timeout_ticks,
+            cut_off_ticks: CUT_OFF_TIMEOUTS.map(|count| count * options.election_timeout_ticks),
+            leaderless_since: None,
             own: Vec::new(),
             announced: Announced::default(),
             all: Arc::default(),
@@ -191,6 +200,8 @@ impl Placer {
             let is_up = |node| placement.layout().nodes.get(&node).is_some_and(|it| it.is_up);
             placement.needs(NodeId(suspect.0), is_up, |node| !is_up(node)).is_some()
         });
+        let [is_cut_off, gives_up] = self.look_at_time(node, now);
+        placement.set_cut_off(is_cut_off);
         let is_new = placement.take_news();
         if has_changed || is_new || now >= self.announced_at.after(placement.ticks(ANNOUNCE_MS)) {
             self.announce(node, placement, now, out);
@@ -199,18 +210,30 @@ impl Placer {
         if now < self.balanced_at.after(placement.ticks(BALANCE_MS)) {
             return;
         }
-        let (own, is_unfit) = (NodeId(node.id().0), |node| placement.is_unfit(node));
+        let own = NodeId(node.id().0);
+        let is_unfit = |node| placement.is_unfit(node) || node == own && gives_up;
         let counts = leaders::led(&self.all);
         let mut nodes = placement.layout().nodes.keys();
         if !is_unfit(own) && !nodes.any(|other| leads_more(&counts, own, *other)) {
             return;
         }
-        let led = node.replicas().filter(|(_, replica)| replica.is_ready());
+        // Without the time, a new leader never gets ready.
+        let leads = |it: &Replica| it.is_ready() || gives_up && it.role() == Role::Leader;
+        let led = node.replicas().filter(|(_, replica)| leads(replica));
         let offers = offers(own, led, self.ready(now), placement.layout(), is_unfit);
         for (group, to) in leaders_to_move(own, counts, offers, is_unfit(own)) {
             self.balanced_at = now;
             out.push(Action::Ask { group, request: Request::Transfer(ReplicaId(to.0)) });
         }
+    }
+
+    /// Returns whether this node has been without the time for each of [`CUT_OFF_TIMEOUTS`]. If
+    /// only its link to the first leader is broken, its shards keep their majorities and stand still.
+    fn look_at_time(&mut self, node: &Node, now: Ticks) -> [bool; 2] {
+        let is_leaderless = node.replica(FIRST_GROUP).is_some_and(|it| it.leader().is_none());
+        self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(now));
+        let since = self.leaderless_since.into_iter().chain(node.lacks_time_since()).min();
+        self.cut_off_ticks.map(|ticks| since.is_some_and(|since| now >= since.after(ticks)))
     }
 
     /// Has other nodes lead some shards, as far as they are ready.

@@ -47,6 +47,8 @@ pub(super) struct Questions {
     wanting: BTreeSet<u64>,
     /// The question that is under way.
     open: Option<Open>,
+    /// When the first question was sent of those that have had no answer.
+    unanswered_since: Option<Ticks>,
     /// Begins at a random number, so that no answer to an earlier process is taken for one to this.
     next: u64,
     /// The time that the cluster has reached, and until when that is relied on. Not for long,
@@ -67,6 +69,7 @@ impl Questions {
         Questions {
             wanting: BTreeSet::new(),
             open: None,
+            unanswered_since: None,
             next: seed >> 1,
             reached: Timestamp::ZERO,
             reached_until: Ticks(0),
@@ -125,6 +128,7 @@ impl Node {
         }
         let until = self.now.after(2 * self.options.raft.heartbeat_ticks.max(1));
         self.time.open = Some(Open { id, groups, until });
+        self.time.unanswered_since.get_or_insert(self.now);
         let first = self.replica(FIRST_GROUP);
         let told = first.and_then(Replica::teller).and_then(|it| it.tell(at_least, self.wall_ms));
         let (own, leader) = (self.options.id, first.and_then(Replica::leader));
@@ -165,12 +169,18 @@ impl Node {
 
     fn time_came(&mut self, id: u64, time: ToldTime, out: &mut Vec<Output>) {
         let Some(open) = self.time.open.take_if(|open| open.id == id) else { return };
+        self.time.unanswered_since = None;
         self.learn_time(time.reached);
         for group in open.groups {
             if let Some(replica) = self.touch(group) {
                 replica.time_came(time.ts, out);
             }
         }
+    }
+
+    /// Returns since when this node has asked for the time in vain. It asks until it is answered.
+    pub fn lacks_time_since(&self) -> Option<Ticks> {
+        self.time.unanswered_since
     }
 
     /// Returns when a question is sent again.

@@ -2,6 +2,7 @@
 
 use base::Timestamp;
 use cluster::{Request, Response};
+use holm_sim::world::{Node, Order};
 
 use crate::several::{SECOND, both, leader_of, two_groups};
 use crate::stage::ELECTION_TICKS;
@@ -15,6 +16,33 @@ fn a_commit_needs_no_question_for_a_time_that_was_just_heard() {
 #[test]
 fn a_time_that_was_heard_long_ago_confirms_nothing() {
     assert!(!is_acknowledged_after(2 * ELECTION_TICKS));
+}
+
+/// Both keep a majority in all their groups, so no election helps.
+#[test]
+fn a_node_that_cannot_ask_for_the_time_gives_its_groups_to_one_that_can() {
+    for is_heard in [false, true] {
+        let mut nodes = two_groups(3);
+        let first = nodes.elect();
+        for id in nodes.ids() {
+            let now = nodes.stage.now();
+            nodes.stage.node_mut(id).unwrap().order(now, Order::Place { started: now });
+        }
+        nodes.run(5 * ELECTION_TICKS);
+        let cut_off = leader_of(&mut nodes, SECOND);
+        assert_ne!(cut_off, first, "each leads one");
+        nodes.stage.cut(cut_off, first);
+        if !is_heard {
+            nodes.stage.cut(first, cut_off);
+        }
+        assert_eq!(nodes.call_group(cut_off, SECOND, &Request::Begin), None);
+        nodes.run(5 * ELECTION_TICKS);
+        let next = leader_of(&mut nodes, SECOND);
+        assert!(next != cut_off && next != first, "{next}");
+        let begun = nodes.call_group(next, SECOND, &Request::Begin);
+        assert!(matches!(begun, Some(Response::Begun { .. })), "{begun:?}");
+        assert_eq!(nodes.elect(), first);
+    }
 }
 
 /// Has a leader commit that cannot ask for the time, some ticks after it has heard it.
