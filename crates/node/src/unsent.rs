@@ -20,9 +20,14 @@ use cluster::CALLS;
 use crate::link::Link;
 use crate::wire::Frame;
 
-/// Maximum number of unsent bytes for a node, of short and of long messages: some more than its
-/// replica is ever sent without an answer.
+/// Maximum number of unsent bytes for a node, of short and of long messages: as much as four of its
+/// replicas are sent without an answer.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
+
+/// Further room for messages of at most so many bytes, so that replicas which catch up cost the
+/// others no heartbeats and votes.
+const SPARE_BYTES: usize = 4 << 20;
+const TINY_BYTES_MAX: usize = 128;
 
 /// Bytes of other messages after which a part has its turn, however many more there are.
 const BETWEEN_PARTS_BYTES: usize = 1 << 20;
@@ -53,12 +58,13 @@ impl Unsent {
     pub(crate) fn add(&mut self, group: u64, bytes: Bytes) {
         // Calls stay in order among themselves: the end of a promise must not overtake the promise.
         let is_long = bytes.len() > PART_BYTES || !self.long.is_empty();
+        let spare = if bytes.len() <= TINY_BYTES_MAX { SPARE_BYTES } else { 0 };
         if self.takes_parts && group == CALLS && is_long {
             let waiting: usize = self.long.iter().map(|(_, bytes)| bytes.len()).sum();
             if waiting < UNSENT_BYTES_MAX {
                 self.long.push_back((group, bytes));
             }
-        } else if self.frames.len() - self.sent < UNSENT_BYTES_MAX {
+        } else if self.frames.len() - self.sent < UNSENT_BYTES_MAX + spare {
             self.since_part += bytes.len();
             Frame::Message { group, bytes }.encode(&mut self.frames);
             // Otherwise a long call would wait for ever while there is always something else.
@@ -165,7 +171,8 @@ mod tests {
             unsent.add(CALLS, Bytes::from(vec![7; 1 << 20]));
             unsent.add(2, Bytes::from(vec![7; 1 << 20]));
         }
+        unsent.add(3, Bytes::from_static(b"a heartbeat"));
         let count = arrived(&mut unsent, usize::MAX, &[]).len();
-        assert_eq!(count, 32, "16 MiB of each kind");
+        assert_eq!(count, 33, "16 MiB of each kind, and the heartbeat");
     }
 }
