@@ -122,7 +122,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
     /// Writes a row.
     ///
     /// # Errors
-    /// `Invalid` if serde cannot encode the value; as [`Transaction::put`].
+    /// `Invalid` if serde cannot encode and decode the value; as [`Transaction::put`].
     pub fn put(&self, txn: &mut Transaction, key: &K, value: &V) -> Result<()> {
         let value = row::encode_value(self.keyspace.name(), value)?;
         txn.put(&self.keyspace, ::typed::encode(key), value)

@@ -295,18 +295,17 @@ impl<E: Element> Element for Option<E> {
     }
 }
 
-/// An integer: the microseconds since 1970, rounded down.
+/// An integer: the microseconds since 1970, rounded down, and 64 bits of them at most.
 impl Element for SystemTime {
     type Owned = SystemTime;
 
     fn write(&self, out: &mut Vec<u8>) {
-        write_integer(
-            match self.duration_since(UNIX_EPOCH) {
-                Ok(since) => since.as_micros() as i128,
-                Err(before) => -(before.duration().as_nanos().div_ceil(1000) as i128),
-            },
-            out,
-        );
+        let micros = match self.duration_since(UNIX_EPOCH) {
+            Ok(since) => since.as_micros() as i128,
+            Err(before) => -(before.duration().as_nanos().div_ceil(1000) as i128),
+        };
+        let most = i128::from(u64::MAX);
+        write_integer(micros.clamp(-most, most), out);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<SystemTime, TypeError> {

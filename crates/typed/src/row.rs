@@ -41,9 +41,17 @@ pub fn decode_value<V: DeserializeOwned>(keyspace: &str, bytes: &[u8]) -> Result
 /// Encodes a value.
 ///
 /// # Errors
-/// `Invalid` if serde cannot encode it.
-pub fn encode_value<V: Serialize>(keyspace: &str, value: &V) -> Result<Vec<u8>> {
-    value::encode(value).map_err(|error| invalid(keyspace, &error))
+/// `Invalid` if serde cannot encode it, or not decode it again.
+pub fn encode_value<V: Serialize + DeserializeOwned>(keyspace: &str, value: &V) -> Result<Vec<u8>> {
+    let bytes = value::encode(value).map_err(|error| invalid(keyspace, &error))?;
+    match value::decode::<V>(&bytes) {
+        Ok(_) => Ok(bytes),
+        Err(error) => Err(Error::Invalid(format!(
+            "a row of the keyspace {keyspace:?} could not be read again, and is not written \
+             ({error}): under serde's `tag`, `untagged` and `flatten`, store addresses, UUIDs and \
+             numbers of 128 bits as text"
+        ))),
+    }
 }
 
 fn decode_key<K: Key>(keyspace: &str, bytes: &[u8]) -> Result<K::Owned> {

@@ -92,3 +92,23 @@ fn a_row_of_another_type_is_an_error_that_names_the_keyspace() {
     let Some(Err(Error::Invalid(message))) = orders.scan(&db.snapshot()).next() else { panic!() };
     assert!(message.contains("\"orders\"") && message.contains("u32"), "{message}");
 }
+
+#[test]
+fn no_row_is_written_that_cannot_be_read() {
+    // serde reads the fields of such a type in their form for people, and writes the short one.
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Event {
+        Login { from: std::net::IpAddr },
+    }
+    let db = open();
+    let events = db.typed::<u32, Event>("events").unwrap();
+    let login = Event::Login { from: [10, 0, 0, 1].into() };
+    let refused = db.transact(|txn| events.put(txn, &1, &login)).unwrap_err().to_string();
+    assert!(refused.contains("could not be read again"), "{refused}");
+
+    let ends = db.typed::<SystemTime, ()>("ends").unwrap();
+    let never = SystemTime::UNIX_EPOCH + Duration::from_secs(i64::MAX as u64);
+    db.transact(|txn| ends.put(txn, &never, &())).unwrap();
+    assert!(ends.scan(&db.snapshot()).next().unwrap().unwrap().0 > SystemTime::now());
+}
