@@ -69,6 +69,7 @@ impl BulkLoad {
                 shown(&self.last[PREFIX_BYTES..])
             )));
         }
+        self.db.inner().check_is_own(&self.keyspace)?;
         let shard = &self.db.inner().shard;
         let all = || self.keyspace.id.range(&KeyRange::all());
         if self.writer.rows() == 0 && shard.engine().has_in_memory(&all()) {

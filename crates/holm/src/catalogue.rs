@@ -51,7 +51,7 @@ impl Db {
         committed.inspect_err(|_| self.inner().names_mut().doubt(id))?;
         let name: Arc<str> = name.into();
         self.inner().names_mut().insert(id, name.clone());
-        Ok(Keyspace { id, name })
+        Ok(Keyspace { id, name, opening: self.inner().opening })
     }
 
     /// Names the keyspaces that have rows and no name, as after a repair, and returns them. The
@@ -74,7 +74,7 @@ impl Db {
                 }
                 self.put(&catalogue(), &name, id.entry())?;
                 self.inner().names_mut().insert(id, name.as_str().into());
-                named.push(Keyspace { id, name: name.into() });
+                named.push(Keyspace { id, name: name.into(), opening: self.inner().opening });
             }
             let Some(end) = prefix_end(&id.prefix()) else { break };
             left.start = end.into();
@@ -116,7 +116,7 @@ impl Db {
 }
 
 pub(crate) fn catalogue() -> Keyspace {
-    Keyspace { id: KeyspaceId::CATALOGUE, name: "catalogue".into() }
+    Keyspace { id: KeyspaceId::CATALOGUE, name: "catalogue".into(), opening: 0 }
 }
 
 fn read_id(name: &str, entry: &[u8]) -> Result<KeyspaceId> {

@@ -56,6 +56,8 @@ pub(crate) struct Inner {
     pub(crate) owns_engine: bool,
     recovery: Recovery,
     names: RwLock<Names>,
+    /// That of the names, without their lock.
+    pub(crate) opening: u64,
     seeds: AtomicU64,
     pub(crate) log_signal: Arc<Signal>,
     pub(crate) flush_signal: Arc<Signal>,
@@ -68,7 +70,7 @@ pub(crate) struct Inner {
     /// When the next check of tables begins, in milliseconds of `Clock::passed_ms`.
     scrub_from_ms: AtomicU64,
     /// Recent commits, and when each was the newest.
-    past: Mutex<Past>,
+    pub(crate) past: Mutex<Past>,
     /// Held while a keyspace is created.
     pub(crate) creating: Mutex<()>,
     pub(crate) holds: Holds,
@@ -169,6 +171,7 @@ impl Db {
         db.inner.holds.load(&db)?;
         db.inner.clock.load(&db.inner.shard, !db.inner.owns_engine)?;
         db.inner.save_clock();
+        db.inner.recall_pauses();
         db.inner.keep_from();
         if db.inner.names().find(lifetimes::NAME).is_some() {
             db.inner.lifetimes.note(0);
@@ -239,7 +242,8 @@ impl Db {
 
     /// Runs a closure in a transaction and commits it. After a conflict or deadlock, runs it again
     /// on a new snapshot. Because the closure may run several times, it should only read and write
-    /// through the transaction.
+    /// through the transaction. After two conflicts the keys are locked first: a closure that
+    /// writes one of them through the database would wait for itself.
     ///
     /// To roll back for a reason of your own, return [`Error::abort`]: `.map_err(Error::abort)?`
     /// converts any error. [`Db::try_transact`] takes a closure with its own error type.
@@ -335,6 +339,8 @@ impl Db {
             WatchFrom::Now => None,
             WatchFrom::After(ts) => Some(ts),
         };
+        // A crash may have taken back the deletions that the position is of.
+        self.inner.end_lifetimes();
         let (shard, range) = (&self.inner.shard, range.into());
         let all = keyspace.id.range(&range);
         let core = match keyspace.buckets() {
@@ -530,6 +536,7 @@ impl Db {
 
     /// Does the work of the background threads, for a database opened without them.
     pub fn maintain(&self) {
+        self.inner.end_lifetimes();
         self.inner.log_work();
         self.inner.flush_work();
         // The error is shown by `stats`.
@@ -648,12 +655,14 @@ impl Inner {
         };
         // A replica's engine is compacted by its node.
         let compactions = if recovery.is_some() { compaction_threads() } else { 0 };
+        let names = Names::new();
         Inner {
             shard,
             options,
             owns_engine: recovery.is_some(),
             recovery: recovery.unwrap_or_default(),
-            names: RwLock::default(),
+            opening: names.opening,
+            names: RwLock::new(names),
             seeds: AtomicU64::new(environment.seed),
             log_signal: Arc::default(),
             flush_signal: Arc::default(),

@@ -3,16 +3,33 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use base::{KeyRange, KeyspaceId};
 use bytes::Bytes;
+use types::{Error, Result};
+
+use crate::db::Inner;
 
 /// A keyspace of an open database. Cheap to clone.
-#[derive(Clone, PartialEq, Eq)]
+///
+/// It stands for a number in that database, so each database needs its own. Where the number is
+/// that of another keyspace, writes are refused, and reads return the rows of that one.
+#[derive(Clone)]
 pub struct Keyspace {
     pub(crate) id: KeyspaceId,
     pub(crate) name: Arc<str>,
+    /// The opening of a database that it is from; 0 if it is the same in all.
+    pub(crate) opening: u64,
 }
+
+impl PartialEq for Keyspace {
+    fn eq(&self, other: &Keyspace) -> bool {
+        self.id == other.id && self.name == other.name
+    }
+}
+
+impl Eq for Keyspace {}
 
 impl Keyspace {
     /// Returns the keyspace's name.
@@ -40,9 +57,34 @@ impl Keyspace {
     }
 }
 
+impl Inner {
+    /// Refuses a keyspace of another database, unless its number has the same name here.
+    #[inline]
+    pub(crate) fn check_is_own(&self, keyspace: &Keyspace) -> Result<()> {
+        // The shards of a cluster share their keyspaces.
+        match keyspace.opening == self.opening || keyspace.opening == 0 || !self.owns_engine {
+            true => Ok(()),
+            false => self.check_name(keyspace),
+        }
+    }
+
+    #[cold]
+    fn check_name(&self, keyspace: &Keyspace) -> Result<()> {
+        if self.names().name_of(keyspace.id) == Some(&keyspace.name) {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "the keyspace {:?} is of another database: get it from this one, with `Db::keyspace`",
+            keyspace.name
+        )))
+    }
+}
+
 /// The keyspaces of an open database, by number and by name.
 #[derive(Default)]
 pub(crate) struct Names {
+    /// Tells this opening from the others of the process.
+    pub(crate) opening: u64,
     by_id: BTreeMap<KeyspaceId, Arc<str>>,
     by_name: BTreeMap<Arc<str>, KeyspaceId>,
     /// The highest number of a keyspace whose commit has failed, and may still take place.
@@ -50,6 +92,11 @@ pub(crate) struct Names {
 }
 
 impl Names {
+    pub(crate) fn new() -> Names {
+        static OPENINGS: AtomicU64 = AtomicU64::new(1);
+        Names { opening: OPENINGS.fetch_add(1, Ordering::Relaxed), ..Names::default() }
+    }
+
     pub(crate) fn insert(&mut self, id: KeyspaceId, name: Arc<str>) {
         self.by_name.insert(name.clone(), id);
         self.by_id.insert(id, name);
@@ -66,12 +113,16 @@ impl Names {
 
     pub(crate) fn find(&self, name: &str) -> Option<Keyspace> {
         let (name, &id) = self.by_name.get_key_value(name)?;
-        Some(Keyspace { id, name: name.clone() })
+        Some(Keyspace { id, name: name.clone(), opening: self.opening })
     }
 
     /// Returns all keyspaces, sorted by name.
     pub(crate) fn all(&self) -> impl Iterator<Item = Keyspace> {
-        self.by_name.iter().map(|(name, &id)| Keyspace { id, name: name.clone() })
+        self.by_name.iter().map(|(name, &id)| Keyspace {
+            id,
+            name: name.clone(),
+            opening: self.opening,
+        })
     }
 
     /// Returns the number after the highest one in use; `None` if there is none left.

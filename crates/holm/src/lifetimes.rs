@@ -149,24 +149,41 @@ impl Transaction {
         parts::check_key(key)?;
         let Some(value) = self.get(keyspace, key)? else { return Ok(false) };
         let rows = Db::of_open(self.db.clone()).lifetimes()?;
+        // A part of its rows would be a lifetime that never ends.
+        let before = self.core.savepoint();
+        let written = self.write_lifetime(&rows, (keyspace, key), value, lifetime);
+        if written.is_err() {
+            self.core.rollback_to(before)?;
+        }
+        self.core.release(before);
+        written.map(|()| true)
+    }
+
+    fn write_lifetime(
+        &mut self,
+        rows: &Keyspace,
+        (keyspace, key): (&Keyspace, &[u8]),
+        value: Bytes,
+        lifetime: Duration,
+    ) -> Result<()> {
         // Written with the lifetime, so that both have one timestamp.
         self.put(keyspace, key, value)?;
         let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
         let due_ms = self.db.clock.hold_ms().saturating_add(lifetime_ms);
         let until_ms = due_ms.saturating_add(self.db.ahead_ms());
         let key = keyspace.key(key);
-        let by_key = by_key(&rows, &key);
+        let by_key = by_key(rows, &key);
         if let Some(old) = self.core.get(by_key.clone())? {
-            self.delete_times(&rows, until_of(&old), &key)?;
+            self.delete_times(rows, until_of(&old), &key)?;
         }
         self.core.put(by_key, Bytes::copy_from_slice(&until_ms.to_be_bytes()))?;
-        self.core.put(by_time(&rows, until_ms, &key), Bytes::new())?;
+        self.core.put(by_time(rows, until_ms, &key), Bytes::new())?;
         if due_ms < until_ms {
             let offset = self.db.clock.hold_offset_ms().to_be_bytes();
-            self.core.put(by_time(&rows, due_ms, &key), Bytes::copy_from_slice(&offset))?;
+            self.core.put(by_time(rows, due_ms, &key), Bytes::copy_from_slice(&offset))?;
         }
         self.due_ms = Some(self.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
-        Ok(true)
+        Ok(())
     }
 
     /// Deletes the rows of a lifetime in order of time.

@@ -14,12 +14,14 @@
 //! ```
 
 use std::collections::VecDeque;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use base::Timestamp;
 use transaction::Result;
 
 use crate::catalogue::catalogue;
+use crate::db::Inner;
 use crate::{Db, Keyspace, Snapshot};
 
 /// Number of moments of the retention that are distinguished, at 16 bytes each.
@@ -86,6 +88,21 @@ impl Past {
             }
             _ => from,
         }
+    }
+}
+
+impl Inner {
+    /// Learns from the log until when commits were the newest in the last process. A transaction
+    /// whose outcome was lost with it has one of them in its id.
+    pub(crate) fn recall_pauses(&self) {
+        let clock = &self.environment.clock;
+        let (wall_ms, passed_ms) = (clock.wall_ms(), clock.passed_ms());
+        let retention_ms = u64::try_from(self.options.retention.as_millis()).unwrap_or(u64::MAX);
+        let seen = self.shard.engine().replayed_pauses().iter().filter_map(|pause| {
+            let left_ms = retention_ms.checked_sub(wall_ms.saturating_sub(pause.end.wall_ms()))?;
+            Some((pause.start, passed_ms.saturating_add(left_ms)))
+        });
+        self.past.lock().unwrap_or_else(PoisonError::into_inner).seen.extend(seen);
     }
 }
 

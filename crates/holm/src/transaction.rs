@@ -401,7 +401,8 @@ impl Transaction {
     /// Writes a value.
     ///
     /// # Errors
-    /// `ReadOnly`, `TooLarge`, `Finished`; nothing was written then.
+    /// `ReadOnly`, `TooLarge`, `Finished`, and `Invalid` for a keyspace of another database;
+    /// nothing was written then.
     pub fn put(
         &mut self,
         keyspace: &Keyspace,
@@ -409,6 +410,7 @@ impl Transaction {
         value: impl AsRef<[u8]>,
     ) -> Result<()> {
         self.check_early()?;
+        self.db.check_is_own(keyspace)?;
         let key = key.as_ref();
         self.core.put_copy(&keyspace.id.prefix_of(key), key, value.as_ref())?;
         if self.due_ms.is_some() {
@@ -423,6 +425,7 @@ impl Transaction {
     /// As [`Transaction::put`].
     pub fn delete(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<()> {
         self.check_early()?;
+        self.db.check_is_own(keyspace)?;
         self.core.delete(keyspace.key(key.as_ref()))
     }
 
@@ -432,6 +435,7 @@ impl Transaction {
     /// As [`Transaction::put`]; none of the deletions is kept then.
     pub fn delete_range(&mut self, keyspace: &Keyspace, range: impl Into<KeyRange>) -> Result<u64> {
         self.check_early()?;
+        self.db.check_is_own(keyspace)?;
         self.core.delete_ranges(keyspace.ranges(&range.into()))
     }
 

@@ -175,6 +175,7 @@ pub struct Engine {
     active_start: AtomicU64,
     log_start: AtomicU64,
     recovered_ts: Timestamp,
+    replayed_pauses: Vec<std::ops::Range<Timestamp>>,
     /// Held while log segments are created or released, and while all of them are read.
     files: Mutex<()>,
     flushing: Mutex<()>,
@@ -247,6 +248,12 @@ impl Engine {
     /// Returns the newest timestamp found at opening, or the first timestamp after a copy.
     pub fn recovered_timestamp(&self) -> Timestamp {
         self.recovered_ts
+    }
+
+    /// Returns the last pauses in the log that the opening has replayed, each from one commit to the
+    /// next, the oldest first.
+    pub fn replayed_pauses(&self) -> &[std::ops::Range<Timestamp>] {
+        &self.replayed_pauses
     }
 
     /// Detects whether the directory was copied since it was last opened. If so, new timestamps

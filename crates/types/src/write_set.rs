@@ -191,10 +191,16 @@ impl WriteSet {
 
     /// Releases a savepoint, and keeps the writes since.
     pub fn release(&mut self, savepoint: Savepoint) {
-        self.live.retain(|(serial, _)| *serial != savepoint.0);
+        if let Some(position) = self.position(savepoint) {
+            self.live.remove(position);
+        }
         if self.live.is_empty() {
             self.undo.clear();
         }
+    }
+
+    fn position(&self, savepoint: Savepoint) -> Option<usize> {
+        self.live.binary_search_by_key(&savepoint.0, |(serial, _)| *serial).ok()
     }
 
     /// Returns true if overwritten values are kept.
@@ -207,8 +213,7 @@ impl WriteSet {
     /// # Errors
     /// `NoSuchSavepoint` if it was rolled back over.
     pub fn rollback_to(&mut self, savepoint: Savepoint) -> Result<()> {
-        let found = self.live.iter().position(|(serial, _)| *serial == savepoint.0);
-        let position = found.ok_or(Error::NoSuchSavepoint)?;
+        let position = self.position(savepoint).ok_or(Error::NoSuchSavepoint)?;
         let (_, undo_len) = self.live[position];
         self.live.truncate(position + 1);
         let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);

@@ -58,3 +58,19 @@ fn shards_that_may_be_merged_are_known_after_a_restart_and_are_no_keyspaces() {
     assert_eq!(db.mergeable_shards().unwrap(), BTreeSet::from([3, 6]));
     assert!(db.keyspaces().is_empty() && db.holds().is_empty());
 }
+
+#[test]
+fn a_keyspace_of_another_database_changes_nothing_unless_it_is_the_same_here() {
+    let (from, to) = (Place::simulated().open(options()), Place::simulated().open(options()));
+    let (both, users) = (from.keyspace("both").unwrap(), from.keyspace("users").unwrap());
+    assert_eq!(to.keyspace("both").unwrap(), both);
+    let orders = to.keyspace("orders").unwrap();
+    to.put(&orders, "a", "order").unwrap();
+    let refused = to.put(&users, "a", "user").unwrap_err().to_string();
+    assert!(refused.contains("\"users\" is of another database"), "{refused}");
+    assert!(to.delete(&users, "a").is_err());
+    assert!(to.begin().delete_range(&users, ..).is_err());
+    assert!(to.bulk_load(&users).add("b", "user").is_err());
+    assert_eq!(to.get(&orders, "a").unwrap().unwrap(), "order");
+    to.put(&both, "a", "1").unwrap();
+}

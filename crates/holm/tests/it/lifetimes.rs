@@ -114,6 +114,23 @@ fn keys_end_while_the_database_is_closed() {
     assert_eq!(db.get(&keys, "a").unwrap(), None);
 }
 
+#[test]
+fn a_watch_goes_on_after_a_crash_has_taken_the_end_of_a_lifetime_back() {
+    let mut world = World::new();
+    let (db, keys) = world.open();
+    put(&db, &keys, "a", SECOND);
+    let mut watch = db.watch(&keys, .., WatchFrom::Now).unwrap();
+    world.clock.advance(5000);
+    db.maintain();
+    assert!(watch.try_next().unwrap().is_some(), "nothing has read the key");
+    let position = watch.position();
+    world.disk = Arc::new(world.disk.crash(env::CrashMode::LoseUnsynced));
+    drop((watch, keys, db));
+    world.clock.advance(5000);
+    let (db, keys) = world.open();
+    db.watch(&keys, .., WatchFrom::After(position)).unwrap();
+}
+
 const HOUR: Duration = Duration::from_secs(3600);
 const HOUR_MS: u64 = 3_600_000;
 

@@ -136,6 +136,38 @@ fn an_outcome_is_known_after_a_crash_and_until_the_past_is_forgotten() {
     assert_eq!(rows, 3);
 }
 
+/// The id begins at the newest commit, which is far older than the retention.
+#[test]
+fn the_first_outcome_after_a_quiet_hour_is_known_after_a_crash() {
+    for is_flushed in [false, true] {
+        let mut world = World::new();
+        let db = world.open();
+        let keys = db.keyspace("k").unwrap();
+        if is_flushed {
+            db.flush().unwrap();
+        }
+        world.clock.advance(3_600_000);
+        let id = id(&db, 1);
+        let mut txn = db.transaction().id(id).begin();
+        txn.put(&keys, "a", "1").unwrap();
+        let ts = txn.commit().unwrap();
+        world.clock.advance(5000);
+        db.put(&keys, "b", "1").unwrap();
+        world.disk = world.disk.crash(CrashMode::LoseUnsynced);
+        drop((keys, db));
+
+        let db = world.open();
+        for _ in 0..9 {
+            world.clock.advance(60_000);
+            db.maintain();
+            assert_eq!(db.outcome(id).unwrap(), Some(Outcome::Committed(ts)));
+        }
+        world.clock.advance(60_000);
+        db.maintain();
+        assert!(matches!(db.outcome(id), Err(Error::TooOld { .. })));
+    }
+}
+
 #[test]
 fn whoever_must_not_wait_is_handed_back_what_others_have_locked() {
     let world = World::new();

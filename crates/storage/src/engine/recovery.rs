@@ -17,6 +17,8 @@
 //! sealed ones until they can be flushed: the database can be read, and accepts commits again once
 //! there is space. This takes as much memory as the commits in the log took.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -48,6 +50,10 @@ use crate::{Error, Result};
 /// Number of records between two checks of the memtable's size during replay. A check costs about
 /// as much as a record.
 const LOOK_RECORDS: u64 = 64;
+
+/// Time between two commits that counts as a pause, and how many of the last ones are kept.
+const PAUSE_MS_MIN: u64 = 1000;
+const PAUSES_MAX: usize = 1024;
 
 /// The result of opening a database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -93,6 +99,9 @@ struct Replayer<'a> {
     last_ts: Timestamp,
     /// The last commit in `edit`'s tables.
     flushed_ts: Timestamp,
+    /// The commit before the next record.
+    previous_ts: Timestamp,
+    pauses: VecDeque<Range<Timestamp>>,
 }
 
 impl Replayer<'_> {
@@ -104,10 +113,23 @@ impl Replayer<'_> {
             self.flush_if_full(record.lsn)?;
         }
         self.last_ts = self.last_ts.max(record.timestamp);
+        if is_entry {
+            self.note_pause(record.timestamp);
+        }
         let replay = self.replay.get_or_insert_with(|| new_replay(self.hash_seed));
         each_write(wal_path, record, |key, value| {
             replay.insert(key, record.timestamp, value);
         })
+    }
+
+    fn note_pause(&mut self, commit: Timestamp) {
+        if commit.wall_ms() >= self.previous_ts.wall_ms() + PAUSE_MS_MIN {
+            if self.pauses.len() == PAUSES_MAX {
+                self.pauses.pop_front();
+            }
+            self.pauses.push_back(self.previous_ts..commit);
+        }
+        self.previous_ts = self.previous_ts.max(commit);
     }
 
     /// Writes the replayed versions to tables if they fill a memtable; `next` is the position of
@@ -217,6 +239,8 @@ pub(super) fn open(
         records: 0,
         last_ts: state.last_ts,
         flushed_ts: state.checkpoint_ts,
+        previous_ts: state.checkpoint_ts,
+        pauses: VecDeque::new(),
     };
     let start = Lsn(state.log_start);
     let recovered =
@@ -224,7 +248,9 @@ pub(super) fn open(
             Some(visit) => visit(&record),
             None => replayer.take(&wal_path, &record),
         })?;
-    let Replayer { sealed, replay, version, mut edit, records, last_ts, flushed_ts, .. } = replayer;
+    let Replayer {
+        sealed, replay, version, mut edit, records, last_ts, flushed_ts, pauses, ..
+    } = replayer;
     let active = replay.unwrap_or_else(|| new_replay(hash_seed)).finish();
     active.raise_floor(state.gc_watermark);
     let recovery = Recovery {
@@ -286,6 +312,7 @@ pub(super) fn open(
         active_start: AtomicU64::new(active_start.0),
         log_start: AtomicU64::new(log_start.0),
         recovered_ts: last_ts,
+        replayed_pauses: pauses.into(),
         files: Mutex::new(()),
         flushing: Mutex::new(()),
         compacting: Mutex::new(Compactions::default()),

@@ -21,7 +21,7 @@ use crate::eval::{Footprint, Newer, find_newer};
 use crate::locks::{Interrupt, Locker, Refused, TransactionId};
 use crate::options::TransactionOptions;
 use crate::record::{COMMITTED_HERE, Outcome, TxnId, committed_widely};
-use crate::scan::{Row, Scan, Source};
+use crate::scan::{Scan, Source};
 use crate::sequencer::{Placed, Request};
 use crate::shard::Shard;
 use crate::{Durability, Isolation};
@@ -361,12 +361,18 @@ impl Transaction {
     /// As [`Transaction::delete_range`].
     pub fn delete_ranges(&mut self, ranges: impl IntoIterator<Item = KeyRange>) -> Result<u64> {
         self.check_writable()?;
-        let mut keys = Vec::new();
-        // Copied, because a shared key would keep its whole batch in memory, values included.
-        let copied = |row: Result<Row>| Ok(Bytes::copy_from_slice(row?.key()));
-        for range in ranges {
-            let rows = self.scan(range, Direction::Forward)?;
-            keys.append(&mut rows.map(copied).collect::<Result<Vec<Bytes>>>()?);
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        'ranges: for range in ranges {
+            for row in self.scan(range, Direction::Forward)? {
+                // Copied, because a shared key would keep its whole batch in memory.
+                let key = Bytes::copy_from_slice(row?.key());
+                bytes += key.len();
+                keys.push(key);
+                // These are refused below, and the others may be more than the memory takes.
+                if bytes > base::limits::TRANSACTION_BYTES_MAX {
+                    break 'ranges;
+                }
+            }
         }
         let before = self.writes.savepoint();
         for key in &keys {
@@ -383,6 +389,11 @@ impl Transaction {
     /// Marks the current state of the writes, for [`Transaction::rollback_to`].
     pub fn savepoint(&mut self) -> Savepoint {
         self.writes.savepoint()
+    }
+
+    /// Releases a savepoint, and keeps the writes since.
+    pub fn release(&mut self, savepoint: Savepoint) {
+        self.writes.release(savepoint);
     }
 
     /// Discards all writes since the savepoint. The read set is unchanged.
