@@ -9,6 +9,7 @@
 //!   message   | 1 | id | key, with its length | request |      | 2 | id | response |
 //!             | 3 | 0 | key, with its length | transaction |   a reminder ([`super::ends`])
 //!             | 4 | id | …                                     an early answer ([`super::early`])
+//!             | 5 or 6 | node | message |                      a detour ([`super::detours`])
 //! ```
 //!
 //! A request that gets no answer is sent again. So only those are sent that may arrive twice.
@@ -21,6 +22,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{ReplicaId, Ticks};
 
+use super::detours::{PASS_ON, PASSED_ON, Way, pass_on};
 use super::early::Asked;
 use super::{Node, Output};
 use crate::codec::{
@@ -75,7 +77,7 @@ pub(super) struct Calls {
     next: u64,
     open: BTreeMap<u64, Open>,
     /// The nodes that wait for answers of this node's replicas, and their numbers.
-    served: BTreeMap<u64, (ReplicaId, u64)>,
+    served: BTreeMap<u64, (Way, u64)>,
     /// True once there was any.
     is_used: bool,
     /// The first keys of all groups, in order, and the nodes that lead them, as the driver knows.
@@ -91,6 +93,10 @@ struct Open {
     tries: u32,
     /// It was sent again because there was no answer: it may have arrived twice.
     is_repeated: bool,
+    /// There was an answer since it was last sent.
+    was_answered: bool,
+    /// Once there was none in time.
+    was_unanswered: bool,
     /// The last answer was that the group cannot take it now.
     is_busy: bool,
     /// It was sent as a message that may wait.
@@ -202,6 +208,8 @@ impl Node {
             to: None,
             tries: 0,
             is_repeated: false,
+            was_answered: false,
+            was_unanswered: false,
             is_busy: false,
             may_wait: false,
             due: self.now,
@@ -213,17 +221,15 @@ impl Node {
     fn send_call(&mut self, id: u64, out: &mut Vec<Output>) {
         let Some(mut open) = self.calls.open.remove(&id) else { return };
         match open.purpose {
-            Purpose::Notice | Purpose::OutcomeSoFar { .. } | Purpose::Part { .. }
-                if open.tries >= NOTICES_MAX =>
-            {
-                return;
-            }
+            Purpose::Notice | Purpose::OutcomeSoFar { .. } if open.tries >= NOTICES_MAX => return,
+            // An older program gives no answer. But the search for the leader may take any number.
+            Purpose::Part { .. } if open.tries >= NOTICES_MAX && !open.was_answered => return,
             Purpose::Order { id } if open.tries >= ORDERS_MAX => {
                 return out.push(Output::Reply { id, response: Response::Unknown { hint: None } });
             }
             _ => {}
         }
-        open.tries += 1;
+        (open.tries, open.was_answered) = (open.tries + 1, false);
         open.due = self.now.after(self.calls.stretch(self.options.raft.election_timeout_ticks));
         let here = self.group_for(&open.key, &open.request);
         let is_led = || here.and_then(|group| self.replica(group)?.leader()).is_some();
@@ -255,7 +261,12 @@ impl Node {
         bytes.extend_from_slice(&encode_request(&open.request));
         let is_end = matches!(open.purpose, Purpose::Ending { .. }) && open.tries == 1;
         open.may_wait = is_end && self.ends.is_calm(self.now);
-        out.push(Output::Send { group: CALLS, to, bytes: bytes.into(), may_wait: open.may_wait });
+        // A commit can be given up, and sent to another node. What ends its promises cannot.
+        let is_needed = !matches!(open.purpose, Purpose::Commit { .. } | Purpose::Order { .. });
+        if let Some(detour) = self.detour_to(to).filter(|_| is_needed && open.was_unanswered) {
+            out.push(detour.send(bytes.clone(), false));
+        }
+        out.push(Way { node: to, over: None }.send(bytes, open.may_wait));
         self.calls.open.insert(id, open);
     }
 
@@ -357,9 +368,18 @@ impl Node {
 
     /// Handles a message of another node.
     pub(super) fn receive_call(&mut self, from: ReplicaId, bytes: &Bytes, out: &mut Vec<Output>) {
-        let mut reader = Reader::new(bytes);
+        self.receive_by(Way { node: from, over: None }, bytes, out);
+    }
+
+    fn receive_by(&mut self, way: Way, bytes: &Bytes, out: &mut Vec<Output>) {
+        let (mut reader, from) = (Reader::new(bytes), way.node);
         let (Ok(kind), Ok(id)) = (reader.u8(), reader.varint()) else { return };
         match kind {
+            PASS_ON if way.over.is_none() => out.push(pass_on(from, ReplicaId(id), reader.rest())),
+            PASSED_ON if way.over.is_none() => {
+                let way = Way { node: ReplicaId(id), over: Some(from) };
+                self.receive_by(way, &bytes.slice_ref(reader.rest()), out);
+            }
             ASK => {
                 let Ok(key) = reader.bytes() else { return };
                 // A newer program may ask for something else. It gets no answer.
@@ -372,7 +392,7 @@ impl Node {
                 let Some(group) = self.group_for(key, &request) else {
                     let hint = self.calls.told_leader(key, &request);
                     let hint = hint.filter(|leader| *leader != self.options.id);
-                    return answer_call(from, id, &Response::NotLeader { hint }, false, out);
+                    return answer_call(way, id, &Response::NotLeader { hint }, false, out);
                 };
                 let number = self.calls.next;
                 self.calls.next += 1;
@@ -381,7 +401,7 @@ impl Node {
                     let request = FOR_OTHERS | number;
                     self.early_answers.asked = Some(Asked { group, request, from, call: id });
                 }
-                self.calls.served.insert(number, (from, id));
+                self.calls.served.insert(number, (way, id));
                 self.ask_replica(group, FOR_OTHERS | number, request, out);
             }
             ANSWER => {
@@ -428,6 +448,7 @@ impl Node {
     pub(super) fn called(&mut self, id: u64, response: Response, out: &mut Vec<Output>) {
         let pause = self.calls.stretch(self.options.raft.heartbeat_ticks.max(1));
         let Some(open) = self.calls.open.get_mut(&id) else { return };
+        open.was_answered = true;
         open.is_busy = matches!(response, Response::Busy { .. });
         match response {
             Response::NotLeader { hint: Some(to) } if open.tries % 4 > 0 => {
@@ -481,6 +502,7 @@ impl Node {
         let due = self.calls.open.iter_mut().filter(|(_, open)| open.due <= now);
         let repeated = due.map(|(id, open)| {
             open.is_repeated = true;
+            open.was_unanswered |= !open.was_answered;
             *id
         });
         let due: Vec<u64> = repeated.collect();
@@ -488,9 +510,9 @@ impl Node {
     }
 }
 
-fn answer_call(to: ReplicaId, id: u64, response: &Response, may_wait: bool, out: &mut Vec<Output>) {
+fn answer_call(to: Way, id: u64, response: &Response, may_wait: bool, out: &mut Vec<Output>) {
     let mut bytes = vec![ANSWER];
     put_varint(&mut bytes, id);
     bytes.extend_from_slice(&encode_response(response));
-    out.push(Output::Send { group: CALLS, to, bytes: bytes.into(), may_wait });
+    out.push(to.send(bytes, may_wait));
 }

@@ -53,6 +53,7 @@ mod clearing;
 mod commits;
 mod compare;
 mod copies;
+mod detours;
 mod early;
 mod elections;
 mod ends;

@@ -10,6 +10,7 @@ mod copies;
 mod crashes;
 mod recovery;
 
+mod detours;
 mod ends;
 mod leases;
 mod memory;

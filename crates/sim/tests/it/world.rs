@@ -73,7 +73,7 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 9] = [
+const FOUND_AT_REPLICAS: [&str; 10] = [
     // A snapshot was refused for ever, because one absorbed group waited for the next one.
     "8076565",
     // A bug of the judge: it held a commit against members that were proposed right after it.
@@ -98,6 +98,10 @@ const FOUND_AT_REPLICAS: [&str; 9] = [
     // ended, and was reported for ending without one.
     "9474:workload=register,ms=27000,\
      faults=duplicate+partition+kill+power+drift+wall-jump+bad-write+transfer",
+    // A leader gave up the search for the shard with a record after three nodes of ten, each time
+    // the same three. Its promise never ended.
+    "23054374:workload=list-append,calm=1639,\
+     faults=reorder+slow-link+partition+kill+bad-write+membership+transfer",
 ];
 
 #[test]
