@@ -60,6 +60,10 @@ pub(super) struct Questions {
 struct Open {
     id: u64,
     groups: Vec<u64>,
+    at_least: Timestamp,
+    /// When it is replaced by a new one. Until then a slow answer counts, and an older one must
+    /// not: see [`Questions::reached`].
+    ends_at: Ticks,
     /// When it is sent again, because it may be lost.
     until: Ticks,
 }
@@ -94,10 +98,13 @@ impl Node {
             .iter()
             .filter(|group| self.replicas.get(group).is_some_and(Replica::wants_time));
         self.time.wanting.extend(replicas);
-        if self.time.open.as_ref().is_some_and(|open| open.until <= self.now)
-            && let Some(open) = self.time.open.take()
-        {
-            self.time.wanting.extend(open.groups);
+        if let Some(open) = self.time.open.take_if(|open| open.until <= self.now) {
+            if open.ends_at <= self.now {
+                self.time.wanting.extend(open.groups);
+            } else {
+                self.send_question(open, out);
+                is_answered |= self.time.open.is_none();
+            }
         }
         if self.time.open.is_none() && !self.time.wanting.is_empty() {
             self.ask_time(out);
@@ -126,9 +133,15 @@ impl Node {
                 at_least = at_least.max(replica.ask_time());
             }
         }
-        let until = self.now.after(2 * self.options.raft.heartbeat_ticks.max(1));
-        self.time.open = Some(Open { id, groups, until });
         self.time.unanswered_since.get_or_insert(self.now);
+        let ends_at = self.now.after(2 * self.options.raft.election_timeout_ticks);
+        self.send_question(Open { id, groups, at_least, ends_at, until: self.now }, out);
+    }
+
+    fn send_question(&mut self, open: Open, out: &mut Vec<Output>) {
+        let (id, at_least) = (open.id, open.at_least);
+        let until = self.now.after(2 * self.options.raft.heartbeat_ticks.max(1));
+        self.time.open = Some(Open { until, ..open });
         let first = self.replica(FIRST_GROUP);
         let told = first.and_then(Replica::teller).and_then(|it| it.tell(at_least, self.wall_ms));
         let (own, leader) = (self.options.id, first.and_then(Replica::leader));

@@ -5,7 +5,7 @@ use cluster::{Request, Response};
 use holm_sim::world::{Node, Order};
 
 use crate::several::{SECOND, both, leader_of, two_groups};
-use crate::stage::ELECTION_TICKS;
+use crate::stage::{ELECTION_TICKS, TICK_MICROS};
 
 #[test]
 fn a_commit_needs_no_question_for_a_time_that_was_just_heard() {
@@ -16,6 +16,25 @@ fn a_commit_needs_no_question_for_a_time_that_was_just_heard() {
 #[test]
 fn a_time_that_was_heard_long_ago_confirms_nothing() {
     assert!(!is_acknowledged_after(2 * ELECTION_TICKS));
+}
+
+/// The question is sent again meanwhile.
+#[test]
+fn the_time_is_told_over_any_distance_that_elections_allow() {
+    let mut nodes = two_groups(3);
+    let first = nodes.elect();
+    let far = nodes.others(first)[0];
+    let before = leader_of(&mut nodes, SECOND);
+    nodes.run(50);
+    nodes.call_group(before, SECOND, &Request::Transfer(far));
+    while leader_of(&mut nodes, SECOND) != far {
+        nodes.step();
+    }
+    let each_way = (ELECTION_TICKS * TICK_MICROS * 3 / 10) as u32;
+    nodes.stage.delay(far, first, each_way);
+    nodes.stage.delay(first, far, each_way);
+    let begun = nodes.call_group(far, SECOND, &Request::Begin);
+    assert!(matches!(begun, Some(Response::Begun { .. })), "{begun:?}");
 }
 
 /// Both keep a majority in all their groups, so no election helps.
