@@ -59,6 +59,8 @@ struct Connected {
     outbox: Outbox,
     /// Why there is no connection.
     failure: Option<String>,
+    /// The last attempt to connect has failed.
+    is_unreachable: bool,
     /// Set when an attempt to connect is worth making at once.
     is_near: bool,
     is_over: bool,
@@ -123,6 +125,11 @@ impl Outgoing {
             peer.lock().is_near = true;
             peer.changed.notify_all();
         }
+    }
+
+    /// Returns true if the last attempt to connect to a node has failed.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        self.shared.peers.read().get(&node).is_some_and(|peer| peer.lock().is_unreachable)
     }
 
     /// Returns why there is no connection to a node, if there is none.
@@ -215,7 +222,7 @@ impl Peer {
                     if state.failure.as_ref() != Some(&what) {
                         tracing::debug!(event = "not_connected", node = self.node.0, what);
                     }
-                    state.failure = Some(what);
+                    (state.failure, state.is_unreachable) = (Some(what), true);
                 }
             }
             let state = self.lock();
@@ -257,7 +264,7 @@ impl Peer {
             return Err("this node ends".into());
         }
         state.outbox = Outbox::new(version >= PIECES);
-        state.failure = None;
+        (state.failure, state.is_unreachable) = (None, false);
         state.link = Some(link);
         drop(state);
         // Earlier messages to this node were lost.

@@ -356,6 +356,7 @@ impl Placement {
                 is_up: node == self.own || answers,
                 is_drained: self.is_drained(node),
                 is_damaged: facts.is_some_and(|facts| facts.is_damaged),
+                is_cut_off: facts.is_some_and(|facts| facts.is_cut_off),
                 room: facts.map(|facts| facts.room).unwrap_or_default(),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
                 cores: usage.map_or(0, |usage| usage.cores),

@@ -207,6 +207,10 @@ impl Placer {
             self.announce(node, placement, now, out);
         }
         out.extend(requests.into_iter().map(|(group, request)| Action::Ask { group, request }));
+        if gives_up {
+            // Also just after a handover.
+            self.balanced_at = self.balanced_at.min(now);
+        }
         if now < self.balanced_at.after(placement.ticks(BALANCE_MS)) {
             return;
         }
@@ -230,7 +234,12 @@ impl Placer {
     /// Returns whether this node has been without the time for each of [`CUT_OFF_TIMEOUTS`]. If
     /// only its link to the first leader is broken, its shards keep their majorities and stand still.
     fn look_at_time(&mut self, node: &Node, now: Ticks) -> [bool; 2] {
-        let is_leaderless = node.replica(FIRST_GROUP).is_some_and(|it| it.leader().is_none());
+        // A replica without a vote keeps its leader, however long that is silent.
+        let is_silent = |first: &Replica| {
+            first.role() != Role::Leader && now >= first.heard_at().after(self.silent_ticks)
+        };
+        let first = node.replica(FIRST_GROUP);
+        let is_leaderless = first.is_some_and(|it| it.leader().is_none() || is_silent(it));
         self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(now));
         let since = self.leaderless_since.into_iter().chain(node.lacks_time_since()).min();
         self.cut_off_ticks.map(|ticks| since.is_some_and(|since| now >= since.after(ticks)))

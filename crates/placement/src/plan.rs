@@ -105,6 +105,8 @@ pub(crate) struct Candidate {
     pub(crate) is_up: bool,
     pub(crate) is_drained: bool,
     pub(crate) is_damaged: bool,
+    /// It could not serve a shard that it led.
+    pub(crate) is_cut_off: bool,
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
     pub(crate) capacity_bytes: u64,

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use cluster::{FIRST_GROUP, node_of};
 use placement::{Addresses, NodeId};
-use raft::{Config, Ticks};
+use raft::{Config, ReplicaId, Ticks};
 
 use super::Driver;
 use crate::Leadership;
@@ -23,7 +23,9 @@ impl Driver {
     fn leader(&self) -> Option<NodeId> {
         let first = self.replica();
         let is_heard = || first.heard_at().after(LED_TICKS) > self.shared.now();
-        first.leader().filter(|it| *it == first.id() || is_heard()).map(|it| NodeId(it.0))
+        // Each direction has its own connection.
+        let is_reached = |it: &ReplicaId| is_heard() && !self.outgoing.is_unreachable(NodeId(it.0));
+        first.leader().filter(|it| *it == first.id() || is_reached(it)).map(|it| NodeId(it.0))
     }
 
     /// Calls `on_leadership` if the leader has changed.
