@@ -9,6 +9,7 @@
 pub mod anchor;
 pub mod calls;
 pub mod codec;
+pub mod connect;
 pub mod error;
 mod fit;
 pub mod ids;

@@ -19,6 +19,8 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use hyper_util::client::legacy::connect::HttpConnector;
+use protocol::connect::FailTogether;
 use protocol::error::status;
 use protocol::local::until_deposed;
 use protocol::small::{Alone, Answered, SmallCalls};
@@ -203,17 +205,19 @@ impl Connections {
             endpoint = endpoint.tls_config(tls).ok()?;
         }
         let endpoint = endpoint
-            .connect_timeout(CONNECT_TIME)
-            .tcp_nodelay(true)
             .initial_connection_window_size(CONNECTION_AHEAD_BYTES)
             .initial_stream_window_size(ANSWER_AHEAD_BYTES)
             .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_EVERY);
-        let channel = endpoint.connect_lazy();
+        let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
+        connector.set_nodelay(true);
+        connector.set_connect_timeout(Some(CONNECT_TIME));
+        let channel = endpoint.connect_with_connector_lazy(FailTogether::new(connector.clone()));
         let streams = endpoint
             .initial_connection_window_size(STREAMS_AHEAD_BYTES)
             .initial_stream_window_size(STREAM_AHEAD_BYTES)
-            .connect_lazy();
+            .connect_with_connector_lazy(FailTogether::new(connector));
         let small = SmallCalls::new(client_on(&channel, mark));
         Some(Connections { channel, streams, small, tls: client })
     }

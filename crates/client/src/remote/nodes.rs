@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use protocol::MESSAGE_BYTES_MAX;
+use protocol::connect::FailTogether;
 use protocol::local::LocalServer;
 use protocol::small::{Alone, Answered, SmallCalls, read_answer};
 use protocol::v1::database_client::DatabaseClient;
@@ -130,7 +131,7 @@ pub(crate) fn channel(
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT);
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    Ok(endpoint.connect_with_connector_lazy(FailTogether::new(connector)))
 }
 
 impl Node {
