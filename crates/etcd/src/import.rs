@@ -131,6 +131,14 @@ struct Origin {
     newest: Newest,
 }
 
+impl Origin {
+    /// Returns the number of keys of the last whole import. After a broken one, `keys` is -1 less
+    /// that number, which no source has.
+    fn last_keys(&self) -> i64 {
+        self.keys.max(-1 - self.keys)
+    }
+}
+
 /// Some keys, each with the revision of its last put.
 type Newest = BTreeSet<(i64, Vec<u8>)>;
 
@@ -209,7 +217,7 @@ impl Target<'_> {
 
     /// Makes sure that the next import reads everything, if this one does not come to its end.
     async fn break_with(&self, origin: Origin) -> Result<()> {
-        let broken = write(&Origin { keys: -1, ..origin })?;
+        let broken = write(&Origin { keys: -1 - origin.last_keys(), ..origin })?;
         let batch = Batch::new().label("import").durability(Durability::Sync);
         self.store
             .db

@@ -191,9 +191,10 @@ pub(super) async fn import(
     // An etcd that starts on an empty directory has the same id.
     if let Some(origin) = &known
         && revision < origin.revision
-        && first.count * 2 < origin.keys
+        && first.count * 2 < origin.last_keys()
     {
-        let (keys, keys_before, revision_before) = (first.count, origin.keys, origin.revision);
+        let (keys, keys_before, revision_before) =
+            (first.count, origin.last_keys(), origin.revision);
         return Err(ImportError::SourceLost { keys, revision, keys_before, revision_before });
     }
     if let Some(origin) = known.as_ref().filter(|origin| origin.revision <= revision)

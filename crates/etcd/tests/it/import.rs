@@ -119,21 +119,20 @@ async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {
     assert!(!target.import(&from(&server)).await.unwrap().is_continued);
 }
 
-/// Imports from a server, and makes the target take another one for it: an etcd keeps its id when it
-/// is restored or emptied.
-async fn imported_as(imported: &Server, other: &Server) -> Target {
-    let import_of = async |server| {
-        let target = Target::new().await;
-        target.import(&from(server)).await.unwrap();
+/// Makes a target take a server for the one that it has imported: an etcd keeps its id when it is
+/// restored or emptied.
+async fn take_for_source(target: &Target, server: &Server) {
+    let origin_in = async |target: &Target| {
         let revisions = target.db.keyspace("etcd-revisions").await.unwrap();
         let row = target.db.get(&revisions, typed::encode(&u64::MAX)).await.unwrap().unwrap();
-        (target, revisions, typed::value::decode::<Value>(&row).unwrap())
+        (revisions, typed::value::decode::<Value>(&row).unwrap())
     };
-    let (target, revisions, mut origin) = import_of(imported).await;
-    origin["cluster"] = import_of(other).await.2["cluster"].take();
+    let other = Target::new().await;
+    other.import(&from(server)).await.unwrap();
+    let (revisions, mut origin) = origin_in(target).await;
+    origin["cluster"] = origin_in(&other).await.1["cluster"].take();
     let origin = typed::value::encode(&origin).unwrap();
     target.db.put(&revisions, typed::encode(&u64::MAX), origin).await.unwrap();
-    target
 }
 
 /// Returns a source, and a target with the rows that it had before it was restored. Each has so
@@ -148,19 +147,31 @@ async fn restored(lost: usize, new: usize) -> (Server, Target) {
         server
     };
     let (before, source) = (filled("lost", lost).await, filled("new", new).await);
-    let target = imported_as(&before, &source).await;
+    let target = Target::new().await;
+    target.import(&from(&before)).await.unwrap();
+    take_for_source(&target, &source).await;
     (source, target)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_that_has_lost_its_data_does_not_empty_the_copy() {
-    let (before, emptied) = (Server::start().await, Server::start().await);
-    fill(&before).await;
-    put(&emptied, "k1", "written by a client that starts anew", 0).await;
-    let target = imported_as(&before, &emptied).await;
-    let refused = target.import(&from(&emptied)).await;
-    assert!(matches!(refused, Err(ImportError::SourceLost { keys: 1, keys_before: 25, .. })));
-    assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&before).await));
+    for has_died_in_an_import in [false, true] {
+        let (before, emptied) = (Server::start().await, Server::start().await);
+        let (source, target) = (from(&before), Target::new().await);
+        fill(&before).await;
+        target.import(&source).await.unwrap();
+        if has_died_in_an_import {
+            put(&before, "k1", "later", 0).await;
+            let mut stop = |_| panic!("interrupted");
+            let interrupted = AssertUnwindSafe(import(&target.db, &source, &mut stop));
+            assert!(interrupted.catch_unwind().await.is_err());
+        }
+        put(&emptied, "k1", "written by a client that starts anew", 0).await;
+        take_for_source(&target, &emptied).await;
+        let refused = target.import(&from(&emptied)).await;
+        assert!(matches!(refused, Err(ImportError::SourceLost { keys: 1, keys_before: 25, .. })));
+        assert_eq!(all(&target.serve().await).await.as_array().unwrap().len(), 25);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
