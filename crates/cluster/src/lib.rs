@@ -60,7 +60,7 @@ pub use error::Error;
 pub use ids::{node_of, replica_on};
 pub use node::{
     Awaited, CALLS, DAMAGED, Difference, DigestRead, Flush, Input, Node, Output, TIME, TableWrite,
-    ask_time, told_time,
+    ask_time, origin_of, told_time,
 };
 pub use options::{FIRST_GROUP, NodeOptions, ReplicaOptions};
 pub use refusal::Refusal;

@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use base::Timestamp;
-use cluster::{FIRST_GROUP, Input, Output, Replica, Request, Response, VERSION};
+use cluster::{CALLS, FIRST_GROUP, Input, Output, Replica, Request, Response, VERSION, origin_of};
 use placement::{ANNOUNCED, Action, Addresses, NodeId, Placer, Weakest, decode_addresses};
 use raft::{Config, ReplicaId, Ticks};
 
@@ -241,6 +241,8 @@ impl Driver {
         }
         match event {
             Event::Message { from, .. } if self.given_up.contains(&NodeId(from.0)) => {}
+            Event::Message { group: CALLS, bytes, .. }
+                if origin_of(&bytes).is_some_and(|it| self.given_up.contains(&NodeId(it.0))) => {}
             Event::Message { group: ANNOUNCED, bytes, .. } if bytes == presence::HERE => {}
             Event::Message { group: ANNOUNCED, bytes, .. }
                 if self.shared.locked.hear(&bytes, now) => {}

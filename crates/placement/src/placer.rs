@@ -232,7 +232,7 @@ impl Placer {
     }
 
     /// Returns whether this node has been without the time for each of [`CUT_OFF_TIMEOUTS`]. If
-    /// only its link to the first leader is broken, its shards keep their majorities and stand still.
+    /// only its link to the first leader is broken, its shards keep their leaders and stand still.
     fn look_at_time(&mut self, node: &Node, now: Ticks) -> [bool; 2] {
         // A replica without a vote keeps its leader, however long that is silent.
         let is_silent = |first: &Replica| {

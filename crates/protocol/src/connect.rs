@@ -4,7 +4,6 @@
 //! machine does not answer, each attempt takes its whole time limit, and the hundredth call would
 //! wait for a hundred of them.
 
-use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -19,13 +18,14 @@ const SHARED_TIME: Duration = Duration::from_millis(100);
 /// A connector whose slow failures are shared.
 pub struct FailTogether<C> {
     connector: C,
-    failed_at: Arc<Mutex<Option<Instant>>>,
+    /// When the last slow attempt has failed, and why.
+    failed: Arc<Mutex<Option<(Instant, String)>>>,
 }
 
 impl<C> FailTogether<C> {
     /// Wraps the connector of one channel.
     pub fn new(connector: C) -> FailTogether<C> {
-        FailTogether { connector, failed_at: Arc::default() }
+        FailTogether { connector, failed: Arc::default() }
     }
 }
 
@@ -42,17 +42,19 @@ where
     }
 
     fn call(&mut self, address: A) -> Self::Future {
-        let (begun, failed_at) = (Instant::now(), self.failed_at.clone());
-        let last = *failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_some_and(|at| begun < at + SHARED_TIME) {
-            let error = io::Error::new(ErrorKind::TimedOut, "no connection comes about");
-            return Box::pin(async { Err(error.into()) });
+        let (begun, failed) = (Instant::now(), self.failed.clone());
+        let last = failed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some((_, why)) = last.filter(|(at, _)| begun < *at + SHARED_TIME) {
+            return Box::pin(async { Err(why.into()) });
         }
         let connecting = self.connector.call(address);
         Box::pin(async move {
-            let connected = connecting.await.map_err(Into::into);
-            if connected.is_err() && begun.elapsed() > SHARED_TIME {
-                *failed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            let connected: Result<_, StdError> = connecting.await.map_err(Into::into);
+            if let Err(error) = &connected
+                && begun.elapsed() > SHARED_TIME
+            {
+                let last = (Instant::now(), error.to_string());
+                *failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(last);
             }
             connected
         })
@@ -61,6 +63,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::io::{self, ErrorKind};
+
     use tokio::time::sleep;
 
     use super::*;
@@ -89,7 +93,7 @@ mod tests {
     async fn a_hundred_calls_wait_for_one_time_limit() {
         let (mut connector, begun) = (FailTogether::new(Told), Instant::now());
         for _ in 0..100 {
-            assert!(connector.call((1000, false)).await.is_err());
+            assert_eq!(connector.call((1000, false)).await.unwrap_err().to_string(), "timed out");
         }
         assert_eq!(begun.elapsed().as_secs(), 1);
         sleep(SHARED_TIME).await;

@@ -250,8 +250,8 @@ impl Engine {
         self.recovered_ts
     }
 
-    /// Returns the last pauses in the log that the opening has replayed, each from one commit to the
-    /// next, the oldest first.
+    /// Returns the last pauses in the log that the opening has replayed, each from one commit to
+    /// the next, the oldest first.
     pub fn replayed_pauses(&self) -> &[std::ops::Range<Timestamp>] {
         &self.replayed_pauses
     }

@@ -22,8 +22,8 @@ use crate::when::{self, When};
 /// Writes the rows of a keyspace to a file, all as of one moment, which it tells on standard error.
 ///
 /// JSON Lines: {"key":"…","value":"…"}, with key_b64 and value_b64 for bytes that are not UTF-8.
-/// CSV: the columns key, value, key_b64, value_b64. `holm import` takes both as they are. Lifetimes of
-/// keys are not in them.
+/// CSV: the columns key, value, key_b64, value_b64. `holm import` takes both as they are. Lifetimes
+/// of keys are not in them.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The file; `-` is standard output. It appears under its name when it is whole, and a new one

@@ -91,6 +91,8 @@ struct Open {
     /// The node to ask, if it is known.
     to: Option<ReplicaId>,
     tries: u32,
+    /// Tries without a known leader. Counted apart, so that each node has its turn.
+    guesses: u32,
     /// It was sent again because there was no answer: it may have arrived twice.
     is_repeated: bool,
     /// There was an answer since it was last sent.
@@ -207,6 +209,7 @@ impl Node {
             purpose,
             to: None,
             tries: 0,
+            guesses: 0,
             is_repeated: false,
             was_answered: false,
             was_unanswered: false,
@@ -222,8 +225,6 @@ impl Node {
         let Some(mut open) = self.calls.open.remove(&id) else { return };
         match open.purpose {
             Purpose::Notice | Purpose::OutcomeSoFar { .. } if open.tries >= NOTICES_MAX => return,
-            // An older program gives no answer. But the search for the leader may take any number.
-            Purpose::Part { .. } if open.tries >= NOTICES_MAX && !open.was_answered => return,
             Purpose::Order { id } if open.tries >= ORDERS_MAX => {
                 return out.push(Output::Reply { id, response: Response::Unknown { hint: None } });
             }
@@ -243,7 +244,8 @@ impl Node {
         let is_trusted = !open.tries.is_multiple_of(3);
         let leader = || self.leader_for(here, &open.key, &open.request);
         let known = open.to.take().or_else(|| leader().filter(|_| is_trusted));
-        let to = known.unwrap_or_else(|| self.any_node(open.tries));
+        open.guesses += u32::from(known.is_none());
+        let to = known.unwrap_or_else(|| self.any_node(open.guesses));
         if to == self.options.id {
             let (group, request) = (here.unwrap_or_default(), open.request.clone());
             let waits = matches!(open.purpose, Purpose::Commit { waits_for_time: true, .. });
@@ -262,7 +264,7 @@ impl Node {
         let is_end = matches!(open.purpose, Purpose::Ending { .. }) && open.tries == 1;
         open.may_wait = is_end && self.ends.is_calm(self.now);
         // A commit can be given up, and sent to another node. What ends its promises cannot.
-        let is_needed = !matches!(open.purpose, Purpose::Commit { .. } | Purpose::Order { .. });
+        let is_needed = !matches!(open.purpose, Purpose::Commit { .. });
         if let Some(detour) = self.detour_to(to).filter(|_| is_needed && open.was_unanswered) {
             out.push(detour.send(bytes.clone(), false));
         }

@@ -5,12 +5,13 @@
 //!
 //! ```text
 //!   node 2 ──────────────── ✗ ─────────────────► node 3
-//!      └─ | 5 | 3 | message | ─► node 1 ─ | 6 | 2 | message | ─┘      the answer goes back the same way
+//!      └─ | 5 | 3 | message | ─► node 1 ─ | 6 | 2 | message | ─┘      and the answer back
 //! ```
 //!
-//! The message is one of [`super::calls`], where any may come late or twice. Older programs drop it.
+//! The message is one of [`super::calls`], where any may come late or twice. Older programs drop
+//! it.
 
-use base::codec::put_varint;
+use base::codec::{Reader, put_varint};
 use bytes::Bytes;
 use raft::ReplicaId;
 
@@ -53,9 +54,26 @@ pub(super) fn pass_on(from: ReplicaId, to: ReplicaId, message: &[u8]) -> Output 
     Output::send(CALLS, to, wrap(PASSED_ON, from, message))
 }
 
+/// Returns the node that a message for [`CALLS`] is from, if another one has passed it on.
+pub fn origin_of(message: &[u8]) -> Option<ReplicaId> {
+    Reader::new(message.strip_prefix(&[PASSED_ON])?).varint().ok().map(ReplicaId)
+}
+
 fn wrap(kind: u8, node: ReplicaId, message: &[u8]) -> Bytes {
     let mut bytes = vec![kind];
     put_varint(&mut bytes, node.0);
     bytes.extend_from_slice(message);
     bytes.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_message_that_was_passed_on_has_an_origin() {
+        assert_eq!(origin_of(&wrap(PASSED_ON, ReplicaId(300), b"a")), Some(ReplicaId(300)));
+        assert_eq!(origin_of(&wrap(PASS_ON, ReplicaId(300), b"a")), None);
+        assert_eq!(origin_of(&[PASSED_ON]), None);
+    }
 }

@@ -87,6 +87,7 @@ pub use self::clearing::TableWrite;
 use self::commits::{Commits, Rounds};
 use self::compare::{Comparison, Suspects};
 pub use self::compare::{DAMAGED, Difference, DigestRead};
+pub use self::detours::origin_of;
 use self::early::EarlyAnswers;
 use self::elections::Elections;
 use self::ends::Ends;
