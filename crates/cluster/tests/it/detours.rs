@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cluster::{Request, Response};
 
-use crate::several::{ROUNDS, SECOND, both, key, leader_of, two_groups};
+use crate::several::{ROUNDS, SECOND, both, have_lead, key, leader_of, two_groups};
 use crate::stage::ELECTION_TICKS;
 
 /// Its promise stayed, and blocked its keys until the link was back.
@@ -17,12 +17,7 @@ fn a_transaction_with_a_part_at_each_ends_all_the_same() {
         let split = Request::Split { group: groups[1], at: key("s") };
         assert_eq!(nodes.call_group(before, SECOND, &split), Some(Response::Done));
         for (group, to) in groups.into_iter().zip(&leaders) {
-            let before = leader_of(&mut nodes, group);
-            nodes.run(50);
-            nodes.call_group(before, group, &Request::Transfer(*to));
-            while leader_of(&mut nodes, group) != *to {
-                nodes.step();
-            }
+            have_lead(&mut nodes, group, *to);
         }
         // Only later transactions than the splits have their records beside their anchors.
         let earlier = both(&mut nodes, 1, "0").remove(0);

@@ -43,6 +43,16 @@ pub(crate) fn leader_of(nodes: &mut Group, group: u64) -> ReplicaId {
     }
 }
 
+/// Runs until a node leads a group.
+pub(crate) fn have_lead(nodes: &mut Group, group: u64, node: ReplicaId) {
+    let before = leader_of(nodes, group);
+    nodes.run(50);
+    nodes.call_group(before, group, &Request::Transfer(node));
+    while leader_of(nodes, group) != node {
+        nodes.step();
+    }
+}
+
 /// Returns the newest value of a key at the leader of its group, and the timestamp of its version.
 fn newest(nodes: &mut Group, group: u64, name: &str) -> Option<(Timestamp, Bytes)> {
     let leader = leader_of(nodes, group);

@@ -4,7 +4,7 @@ use base::Timestamp;
 use cluster::{Request, Response};
 use holm_sim::world::{Node, Order};
 
-use crate::several::{SECOND, both, leader_of, two_groups};
+use crate::several::{SECOND, both, have_lead, leader_of, two_groups};
 use crate::stage::{ELECTION_TICKS, TICK_MICROS};
 
 #[test]
@@ -24,12 +24,7 @@ fn the_time_is_told_over_any_distance_that_elections_allow() {
     let mut nodes = two_groups(3);
     let first = nodes.elect();
     let far = nodes.others(first)[0];
-    let before = leader_of(&mut nodes, SECOND);
-    nodes.run(50);
-    nodes.call_group(before, SECOND, &Request::Transfer(far));
-    while leader_of(&mut nodes, SECOND) != far {
-        nodes.step();
-    }
+    have_lead(&mut nodes, SECOND, far);
     let each_way = (ELECTION_TICKS * TICK_MICROS * 3 / 10) as u32;
     nodes.stage.delay(far, first, each_way);
     nodes.stage.delay(first, far, each_way);
@@ -69,12 +64,7 @@ fn is_acknowledged_after(ticks: u64) -> bool {
     let mut nodes = two_groups(3);
     let first = nodes.elect();
     let second = nodes.others(first)[0];
-    let before = leader_of(&mut nodes, SECOND);
-    nodes.run(50);
-    nodes.call_group(before, SECOND, &Request::Transfer(second));
-    while leader_of(&mut nodes, SECOND) != second {
-        nodes.step();
-    }
+    have_lead(&mut nodes, SECOND, second);
     // Only later transactions than the split have their records in the second group.
     let earlier = both(&mut nodes, 1, "0").remove(0);
     nodes.call(first, &Request::Commit(earlier));
