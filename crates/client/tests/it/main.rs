@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
 
 mod ages;
+mod deposed;
 mod exactly_once;
 mod failures;
 mod feeds;

@@ -348,7 +348,7 @@ pub(crate) struct Call {
     pub(crate) caller: Caller,
     place: Place,
     needs: Needs,
-    /// True once a commit of the call was acknowledged.
+    /// True once a commit that the call has written was acknowledged.
     has_committed: bool,
     /// The observer to report the call to.
     observer: Option<Arc<dyn Observe>>,

@@ -203,7 +203,9 @@ impl Stream for Changes {
             Ok(next) => next,
             Err(error) => Poll::Ready(Err(error)),
         };
-        match next {
+        // What was read from the history may be of the next leader, without its promises.
+        let has_moved = || feed.source.db.has_moved();
+        match next.map(|next| if has_moved() { Err(holm::Error::Finished) } else { next }) {
             Poll::Ready(Ok(ChangeSet { ts, changes })) => {
                 return Poll::Ready(Some(Ok(feed.tell(ts, changes))));
             }

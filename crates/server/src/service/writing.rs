@@ -280,6 +280,8 @@ impl Service {
         call: &mut Call,
     ) -> Result<Timestamp> {
         call.clock.turn(Stage::Log);
+        // Only an entry that the others have taken shows that this node still led.
+        let is_in_log = commit.log_end().is_some() && !commit.is_repetition();
         let commit_ts = if commit.is_done() {
             // It wrote nothing, and needs no other thread.
             commit.await
@@ -294,7 +296,7 @@ impl Service {
             commit.await
         };
         call.clock.turn(Stage::Work);
-        call.has_committed = commit_ts.is_ok();
+        call.has_committed = is_in_log && commit_ts.is_ok();
         commit_ts
     }
 
