@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use holm_client::{Batch, TxnId};
+use holm_client::{Admin, Batch, Options, TxnId, WatchFrom};
 
 use crate::world::{Target, World};
 
@@ -15,6 +15,8 @@ async fn no_call_for_the_newest_state_is_answered_by_a_leader_that_is_not_confir
     let (db, group) = (&world.client, world.group.as_ref().unwrap());
     let rows = db.keyspace("rows").await.unwrap();
     let id = TxnId { start: db.put(&rows, "a", "1").await.unwrap(), home: 7, nonce: 1 };
+    let url = format!("holm://{}", world.server().unwrap().address());
+    let admin = Admin::with(&url, &Options::new()).unwrap();
     let batch = async |batch| db.execute(batch).await.is_ok();
     let calls = [
         ("get", async { db.get(&rows, "a").await.is_ok() }.boxed()),
@@ -22,6 +24,8 @@ async fn no_call_for_the_newest_state_is_answered_by_a_leader_that_is_not_confir
         ("keyspaces", async { db.keyspaces().await.is_ok() }.boxed()),
         ("holds", async { db.holds().await.is_ok() }.boxed()),
         ("outcome", async { db.outcome(id).await.is_ok() }.boxed()),
+        ("a watch from now", async { db.watch(&rows, .., WatchFrom::Now).await.is_ok() }.boxed()),
+        ("users", async { admin.users().await.is_ok() }.boxed()),
         ("a batch of gets", batch(Batch::new().get(&rows, "a")).boxed()),
         ("a check that passes", batch(Batch::new().check(&rows, "a", Some(b"1"))).boxed()),
         ("a check that fails", batch(Batch::new().check(&rows, "a", None)).boxed()),
@@ -37,5 +41,6 @@ async fn no_call_for_the_newest_state_is_answered_by_a_leader_that_is_not_confir
     group.pause(false);
     assert!(answered.is_empty(), "{answered:?}");
     assert!(join_all(calls).await.into_iter().all(|is_ok| is_ok));
+    drop(admin);
     world.end().await;
 }

@@ -8,12 +8,13 @@ use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
 use protocol::v1::admin_server::Admin;
 use protocol::v1::grant::Right;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::{Answered, Call, Needs, Service, find_keyspace, millis};
 use crate::gateway::copy_to;
 use crate::identity::describe;
 use crate::observe::Operation;
+use crate::route::no_leader;
 
 #[tonic::async_trait]
 impl Admin for Service {
@@ -61,7 +62,8 @@ impl Admin for Service {
         &self,
         request: Request<v1::CheckpointRequest>,
     ) -> Answered<Response<v1::CheckpointResponse>> {
-        let (request, mut call) = self.enter(Operation::Checkpoint, Needs::New, request)?;
+        let (request, call) = self.enter(Operation::Checkpoint, Needs::New, request)?;
+        let mut call = self.confirmed(call).await?;
         let made = match self.db.is_part() {
             true => {
                 // Goes on to its end, or to a clean failure, if the client leaves.
@@ -85,7 +87,8 @@ impl Admin for Service {
         &self,
         request: Request<v1::ChangeUserRequest>,
     ) -> Answered<Response<v1::ChangeUserResponse>> {
-        let (request, mut call) = self.enter(Operation::ChangeUser, Needs::New, request)?;
+        let (request, call) = self.enter(Operation::ChangeUser, Needs::New, request)?;
+        let mut call = self.confirmed(call).await?;
         let answer = self.change_account(request, &mut call).await;
         call.end(answer)
     }
@@ -95,6 +98,7 @@ impl Admin for Service {
         request: Request<v1::CreateTokenRequest>,
     ) -> Answered<Response<v1::CreateTokenResponse>> {
         let (request, call) = self.enter(Operation::CreateToken, Needs::New, request)?;
+        let call = self.confirmed(call).await?;
         let token = self.host.users.token(&request.user, Duration::from_millis(request.lasting_ms));
         let none = || Error::Invalid(format!("there is no user {:?}", request.user));
         call.end(token.ok_or_else(none).map(|token| v1::CreateTokenResponse { token }))
@@ -105,11 +109,21 @@ impl Admin for Service {
         request: Request<v1::ListUsersRequest>,
     ) -> Answered<Response<v1::ListUsersResponse>> {
         let (_, call) = self.enter(Operation::ListUsers, Needs::Old, request)?;
+        let call = self.confirmed(call).await?;
         call.end(self.db.accounts().map(|accounts| describe(&accounts)))
     }
 }
 
 impl Service {
+    /// Makes sure that this node has the newest state, before work that is not to be done twice.
+    async fn confirmed(&self, mut call: Call) -> Answered<Call> {
+        if self.db.confirm_newest().await.is_err() {
+            call.code = Some(Code::Unavailable);
+            return Err(no_leader("another node may lead the cluster now: ask again".into()));
+        }
+        Ok(call)
+    }
+
     pub(super) fn introduce(&self) -> v1::HelloResponse {
         v1::HelloResponse {
             version: env!("CARGO_PKG_VERSION").into(),

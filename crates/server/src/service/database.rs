@@ -192,7 +192,12 @@ impl Database for Service {
             merged.map(|shards| shards.to_str().ok()?.parse().ok()).map(Option::unwrap_or_default);
         let (request, mut call) = self.enter(Operation::Watch, Needs::New, request)?;
         call.check_route(request.route.as_ref())?;
-        match self.follow(&request, merged) {
+        let followed = self.follow(&request, merged);
+        // "Now", and a timestamp or a keyspace that is not known, hold only at the leader.
+        if (request.after == 0 || followed.is_err()) && self.db.confirm_newest().await.is_err() {
+            return call.end_unknown();
+        }
+        match followed {
             Ok(changes) => {
                 if merged.is_some() {
                     // The node that merges the feeds counts the call.
