@@ -87,9 +87,9 @@ impl Leases {
         }
     }
 
-    /// Returns how many seconds a lease has left.
-    pub(crate) fn left(&self, id: i64) -> Option<i64> {
-        let known = self.lock().get(&id).copied()?;
+    /// Returns how many seconds a lease has left; `None` if its last renewal is not known here yet.
+    pub(crate) fn left(&self, id: i64, lease: Lease) -> Option<i64> {
+        let known = self.lock().get(&id).copied().filter(|known| known.lease == lease)?;
         Some(known.until.saturating_duration_since(Instant::now()).as_secs() as i64)
     }
 

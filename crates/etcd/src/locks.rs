@@ -117,9 +117,15 @@ impl Api {
         Ok(self.read(caller, &request).await?.kvs.into_iter().next())
     }
 
-    /// Returns the oldest key of a lock or an election.
-    async fn holder(&self, caller: &Caller, name: &[u8]) -> Result<Option<KeyValue>, Status> {
-        self.first_of(caller, oldest_of(name)).await
+    /// Returns the oldest key of a lock or an election, and the revision at which it was that.
+    async fn holder(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+    ) -> Result<Option<(KeyValue, i64)>, Status> {
+        let found = self.read(caller, &oldest_of(name)).await?;
+        let revision = found.header.map_or(0, |header| header.revision);
+        Ok(found.kvs.into_iter().next().map(|holder| (holder, revision)))
     }
 
     /// Sends the leader of an election, and then each new leader or value, in order. The leader is
@@ -190,10 +196,9 @@ impl Api {
         let (mut news, mut listener) = (self.feed.news(), None);
         loop {
             let mut seen = *news.borrow_and_update();
-            if let Some(holder) =
-                self.holder(&Caller::Server, name).await?.filter(|holder| holder.key == part.key)
+            if let Some((holder, revision)) = self.holder(&Caller::Server, name).await?
+                && holder.key == part.key
             {
-                let revision = self.head().await?.revision;
                 queued.has_turn = true;
                 return Ok((revision, holder.create_revision));
             }
@@ -226,7 +231,7 @@ impl Api {
     /// Deletes a key whose caller does not wait any more, unless another call with the same lease
     /// may have got the turn with it. Returns false if the holder has changed meanwhile.
     async fn leave_queue(&self, Part { name, key, claim, .. }: Part) -> Result<bool, Status> {
-        let Some(holder) = self.holder(&Caller::Server, &name).await? else { return Ok(true) };
+        let Some((holder, _)) = self.holder(&Caller::Server, &name).await? else { return Ok(true) };
         if holder.key == key && holder.create_revision < claim {
             return Ok(true);
         }
@@ -357,10 +362,9 @@ impl election_server::Election for Api {
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
-        let kv = self.holder(&Caller::of(&request), &request.get_ref().name).await?;
-        let kv = Some(kv.ok_or_else(|| Status::unknown("election: no leader"))?);
-        let header = Some(self.header(self.head().await?.revision));
-        Ok(Response::new(LeaderResponse { header, kv }))
+        let holder = self.holder(&Caller::of(&request), &request.get_ref().name).await?;
+        let (kv, revision) = holder.ok_or_else(|| Status::unknown("election: no leader"))?;
+        Ok(Response::new(LeaderResponse { header: Some(self.header(revision)), kv: Some(kv) }))
     }
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Answer<Self::ObserveStream> {

@@ -102,7 +102,7 @@ impl pb::lease_server::Lease for Api {
         };
         let (head, lease, keys) = look.await.map_err(|error: holm_client::Error| failed(&error))?;
         self.admit(&caller, head, &reads_of(&keys)).await?;
-        let ttl = lease.map_or(-1, |lease| self.leases.left(id).unwrap_or(lease.ttl));
+        let ttl = lease.map_or(-1, |lease| self.leases.left(id, lease).unwrap_or(lease.ttl));
         let (header, granted_ttl) =
             (Some(self.header(head.revision)), lease.map_or(0, |it| it.ttl));
         Ok(Response::new(pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys }))
