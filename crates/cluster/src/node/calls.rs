@@ -97,8 +97,8 @@ struct Open {
     is_repeated: bool,
     /// There was an answer since it was last sent.
     was_answered: bool,
-    /// Once there was none in time.
-    was_unanswered: bool,
+    /// An answer has failed to come, so it is also sent by a detour.
+    takes_detour: bool,
     /// The last answer was that the group cannot take it now.
     is_busy: bool,
     /// It was sent as a message that may wait.
@@ -212,7 +212,7 @@ impl Node {
             guesses: 0,
             is_repeated: false,
             was_answered: false,
-            was_unanswered: false,
+            takes_detour: false,
             is_busy: false,
             may_wait: false,
             due: self.now,
@@ -263,9 +263,7 @@ impl Node {
         bytes.extend_from_slice(&encode_request(&open.request));
         let is_end = matches!(open.purpose, Purpose::Ending { .. }) && open.tries == 1;
         open.may_wait = is_end && self.ends.is_calm(self.now);
-        // A commit can be given up, and sent to another node. What ends its promises cannot.
-        let is_needed = !matches!(open.purpose, Purpose::Commit { .. });
-        if let Some(detour) = self.detour_to(to).filter(|_| is_needed && open.was_unanswered) {
+        if let Some(detour) = self.detour_to(to).filter(|_| open.takes_detour) {
             out.push(detour.send(bytes.clone(), false));
         }
         out.push(Way { node: to, over: None }.send(bytes, open.may_wait));
@@ -504,7 +502,9 @@ impl Node {
         let due = self.calls.open.iter_mut().filter(|(_, open)| open.due <= now);
         let repeated = due.map(|(id, open)| {
             open.is_repeated = true;
-            open.was_unanswered |= !open.was_answered;
+            // Not the parts of a commit: they may be large, and its client can ask another node.
+            let is_part = matches!(open.purpose, Purpose::Commit { .. });
+            open.takes_detour |= !open.was_answered && !is_part;
             *id
         });
         let due: Vec<u64> = repeated.collect();
