@@ -17,12 +17,15 @@
 //! ```text
 //!   commit                                scan that has found a gap at `ts`
 //!   W1  put the rows into the memtable    G1  record it as uncertain
-//!   W2  is there a gap? split it          G2  any version there newer than `ts`? drop the gap
+//!   W2  is there a gap? split it          G2  has a row come there since? drop the gap
 //!   W3  become visible                    G3  mark it certain: readers may use it
 //! ```
 //!
 //! Either W2 sees the gap of G1, or G2 sees the rows of W1: each writes before it reads, with a
 //! fence in between. A reader that uses a gap sees no commit that has not completed W2.
+//!
+//! G2 looks for versions newer than `ts`, and once more for rows at `ts`: a replicated group ends
+//! its promises below timestamps that its node has read at.
 //!
 //! # Invariants
 //! * A certain gap has no row that is visible at its timestamp or at any later one.
@@ -104,7 +107,7 @@ impl Gaps {
     }
 
     /// Records that a reader at `ts` found no row from `start` to `end`. `has_newer` returns
-    /// whether the range has a version newer than `ts`.
+    /// whether anything was written there that the reader has not seen.
     pub(super) fn found<E>(
         &self,
         (start, end): (Bytes, Bytes),

@@ -302,15 +302,45 @@ impl Rows<'_> {
             return Ok(true);
         }
         engine.counters.scans.fetch_add(1, Ordering::Relaxed);
-        let view = engine.view.load();
         let (direction, range) = (self.direction, &mut self.range);
         let mut stop = Stop { range, direction, is_stopped: false, gap: None };
-        let runs: Vec<&Run> = view.version.runs(stop.range, self.pin.ts).collect();
+        self.pin.visit_until(&mut stop, self.expected, &mut take)?;
+        self.is_done = !stop.is_stopped;
+        if let Some(gap) = stop.gap {
+            engine.gaps.found(gap, self.pin.ts, |range| self.pin.has_rows_since(range))?;
+        }
+        Ok(self.is_done)
+    }
+}
+
+impl ReadPin {
+    /// Returns true if a range has a version that is newer than the pin, or a visible row.
+    #[cold]
+    fn has_rows_since(&self, range: &KeyRange) -> Result<bool> {
+        if self.newest_in_range(range, self.ts)?.is_some() {
+            return Ok(true);
+        }
+        let (range, direction) = (&mut range.clone(), Direction::Forward);
+        let mut stop = Stop { range, direction, is_stopped: false, gap: None };
+        self.visit_until(&mut stop, 1, &mut |_, _, _| Visit::Stop)?;
+        Ok(stop.is_stopped)
+    }
+
+    /// Visits the rows of a batch, of which `expected` are taken.
+    #[inline]
+    fn visit_until(
+        &self,
+        stop: &mut Stop<'_>,
+        expected: usize,
+        take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
+    ) -> Result<()> {
+        let view = self.engine.view.load();
+        let runs: Vec<&Run> = view.version.runs(stop.range, self.ts).collect();
         if view.sealed.is_empty() && runs.is_empty() {
             // Everything is in one memtable: nothing to merge.
-            let pin = view.active.pin_reader(self.pin.ts);
+            let pin = view.active.pin_reader(self.ts);
             let range = stop.range.clone();
-            let mut rows = pin.scan(&range.start, range.end.as_deref(), self.direction);
+            let mut rows = pin.scan(&range.start, range.end.as_deref(), stop.direction);
             let mut next = rows.next();
             stop.begin(rows.hidden(), next.as_ref().map(|row| row.key));
             while let Some(row) = next {
@@ -319,15 +349,9 @@ impl Rows<'_> {
                 }
                 next = rows.next();
             }
-        } else {
-            visit_merged(&view, &runs, self.pin.ts, self.expected, &mut stop, &mut take)?;
+            return Ok(());
         }
-        self.is_done = !stop.is_stopped;
-        if let Some(gap) = stop.gap {
-            let newest = |range: &KeyRange| self.pin.newest_in_range(range, self.pin.ts);
-            engine.gaps.found(gap, self.pin.ts, |range| newest(range).map(|key| key.is_some()))?;
-        }
-        Ok(self.is_done)
+        visit_merged(&view, &runs, self.ts, expected, stop, take)
     }
 }
 

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
 
 mod engine;
+mod gaps;
 mod garbage;
 mod measure;
 mod upkeep;
