@@ -236,24 +236,28 @@ impl Replica {
         match chunk {
             Ok(Chunk { data, next }) => {
                 let is_last = next.is_none();
-                let mut all = self.outgoing.iter_mut();
-                if let Some(outgoing) = all.find(|known| Arc::ptr_eq(&known.source, source)) {
-                    let from = (read.from.key.clone(), read.from.ts);
-                    if *outgoing.ends.entry(from).or_insert_with(|| next.clone()) != next {
-                        // Read for two receivers at once, with different ends: once more.
-                        outgoing.wanted.push_back((to, offset));
-                        return self.settle(out);
-                    }
-                    let known = next.and_then(|next| {
-                        let at = offset + data.len() as u64;
-                        outgoing.chunks.insert(at, next.clone()).filter(|known| *known != next)
-                    });
-                    if known.is_some() {
-                        // It has grown by a whole chunk, so an offset has two meanings.
-                        self.outgoing.retain(|known| !Arc::ptr_eq(&known.source, source));
+                let is_its = |known: &Outgoing| Arc::ptr_eq(&known.source, source);
+                // Since it was given up, some of its keys may have been split off and erased.
+                let Some(at) = self.outgoing.iter().position(is_its) else {
+                    return self.settle(out);
+                };
+                let outgoing = &mut self.outgoing[at];
+                let from = (read.from.key.clone(), read.from.ts);
+                if *outgoing.ends.entry(from).or_insert_with(|| next.clone()) != next {
+                    // Read for two receivers at once, with different ends: once more.
+                    outgoing.wanted.push_back((to, offset));
+                    return self.settle(out);
+                }
+                let known = next.and_then(|next| {
+                    let at = offset + data.len() as u64;
+                    outgoing.chunks.insert(at, next.clone()).filter(|known| *known != next)
+                });
+                if known.is_some() {
+                    // It has grown by a whole chunk, so an offset has two meanings.
+                    for to in self.outgoing.remove(at).receivers() {
                         self.raft_step(raft::Input::SnapshotFailed(to));
-                        return self.settle(out);
                     }
+                    return self.settle(out);
                 }
                 let meta = source.meta.clone();
                 self.raft_step(raft::Input::SnapshotChunk { to, meta, offset, data, is_last });

@@ -168,6 +168,38 @@ fn a_leader_that_has_started_again_sends_a_snapshot_from_its_beginning() {
     }
 }
 
+/// Its shard may have been split meanwhile, and the other half erased: the chunk lacked those rows.
+#[test]
+fn a_chunk_of_a_snapshot_that_was_given_up_is_not_sent() {
+    let mut group = Group::new(1);
+    let leader = group.elect();
+    (0..10).for_each(|_| group.commit(leader));
+    let [_, last] = LATE;
+    let pass = |group: &mut Group, times, gone: &[usize]| {
+        for _ in 0..times {
+            group.pass(100);
+            group.settle(gone);
+        }
+    };
+    group.late_are_away = false;
+    pass(&mut group, 1, &[last]);
+    let stalled = group.nodes[leader].begin_chunk().unwrap();
+    // The receiver is silent until the leader gives up, and then needs a snapshot again.
+    pass(&mut group, 5000, &LATE);
+    pass(&mut group, 10, &[last]);
+    assert_eq!(group.leader(), Some(leader));
+    let is_chunk =
+        |output: &Output| matches!(output, Output::Send { bytes, .. } if bytes.len() > 200);
+    let mut sends = |read: Option<cluster::ChunkRead>| {
+        let (node, mut out) = (&mut group.nodes[leader], Vec::new());
+        let read = read.or_else(|| node.begin_chunk()).unwrap();
+        node.end_chunk(Ticks(group.now), &read, read.run(), &mut out);
+        out.iter().any(is_chunk)
+    };
+    assert!(!sends(Some(stalled)));
+    assert!(sends(None));
+}
+
 /// While the tables of another group were written, a whole snapshot arrived in memory.
 #[test]
 fn chunks_that_are_not_written_keep_further_ones_from_coming() {
