@@ -11,11 +11,11 @@ use crate::stage::{ELECTION_TICKS, Group, TICK_MICROS};
 
 const NEW: u64 = THIRD + 1;
 
-fn has(nodes: &Group, at: ReplicaId, group: u64) -> bool {
+pub(crate) fn has(nodes: &Group, at: ReplicaId, group: u64) -> bool {
     replica(nodes, at, group).is_some_and(|it| !it.keys().is_empty())
 }
 
-fn leader(nodes: &mut Group, group: u64) -> ReplicaId {
+pub(crate) fn leader(nodes: &mut Group, group: u64) -> ReplicaId {
     until(nodes, |nodes| leader_of(nodes, group).is_some());
     leader_of(nodes, group).unwrap()
 }
@@ -37,7 +37,7 @@ fn lead(nodes: &mut Group, group: u64, to: ReplicaId) {
     until(nodes, |nodes| leader_of(nodes, group) == Some(to));
 }
 
-fn change(nodes: &mut Group, group: u64, voters: &[ReplicaId], learners: &[ReplicaId]) {
+pub(crate) fn change(nodes: &mut Group, group: u64, voters: &[ReplicaId], learners: &[ReplicaId]) {
     done(nodes, group, &Request::Change { voters: voters.to_vec(), learners: learners.to_vec() });
     nodes.run(10);
 }

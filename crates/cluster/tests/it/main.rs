@@ -13,6 +13,7 @@ mod recovery;
 mod detours;
 mod ends;
 mod leases;
+mod life;
 mod memory;
 mod merges;
 mod neighbours;
