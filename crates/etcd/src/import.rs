@@ -85,9 +85,9 @@ pub enum ImportError {
     },
     /// The source has gone back, and lost most keys of the last import.
     #[error(
-        "this etcd has {keys} keys at revision {revision}, and had {keys_before} at the later \
-         revision {revision_before}: it seems to have lost its data, and this database may have \
-         the only copy. Nothing was changed. If etcd is right, import into a new database"
+        "this etcd has {keys} keys at revision {revision}, and had {keys_before} at revision \
+         {revision_before} of the last import: it seems to have lost its data, and this database \
+         may have the only copy. Nothing was changed. If etcd is right, import into a new database"
     )]
     SourceLost {
         /// Its number of keys now.

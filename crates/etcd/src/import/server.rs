@@ -119,6 +119,12 @@ impl Etcd<'_> {
         Ok(self.wait(self.kv().range(self.request(request))).await?.into_inner())
     }
 
+    /// Returns the number of keys at a revision; `None` if that is compacted.
+    async fn count_at(&self, revision: i64) -> Result<Option<i64>> {
+        let count = RangeRequest { revision, count_only: true, ..keys_from(vec![0]) };
+        Ok(self.range_if_kept(count).await?.map(|all| all.count))
+    }
+
     /// The same for an earlier revision; `None` if that is compacted.
     async fn range_if_kept(&self, request: RangeRequest) -> Result<Option<RangeResponse>> {
         let mut client = self.kv();
@@ -190,8 +196,9 @@ pub(super) async fn import(
     target.look(known.is_some()).await?;
     // An etcd that starts on an empty directory has the same id.
     if let Some(origin) = &known
-        && revision < origin.revision
         && first.count * 2 < origin.last_keys()
+        && (revision < origin.revision
+            || etcd.count_at(origin.revision).await?.is_some_and(|keys| keys != origin.last_keys()))
     {
         let (keys, keys_before, revision_before) =
             (first.count, origin.last_keys(), origin.revision);
@@ -218,8 +225,7 @@ pub(super) async fn import(
 /// Returns true if the source has the revision of the last import, as it was then.
 async fn is_same_history(etcd: &Etcd<'_>, target: &Target<'_>, origin: &Origin) -> Result<bool> {
     let revision = origin.revision;
-    let count = RangeRequest { revision, count_only: true, ..keys_from(vec![0]) };
-    if etcd.range_if_kept(count).await?.is_none_or(|all| all.count != origin.keys) {
+    if etcd.count_at(revision).await? != Some(origin.keys) {
         return Ok(false);
     }
     let now = target.store.db.snapshot().await?;

@@ -155,7 +155,8 @@ async fn restored(lost: usize, new: usize) -> (Server, Target) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_that_has_lost_its_data_does_not_empty_the_copy() {
-    for has_died_in_an_import in [false, true] {
+    // After many writes it has the revision of the copy again.
+    for (has_died_in_an_import, writes) in [(false, 1), (true, 1), (false, 60), (true, 60)] {
         let (before, emptied) = (Server::start().await, Server::start().await);
         let (source, target) = (from(&before), Target::new().await);
         fill(&before).await;
@@ -166,7 +167,9 @@ async fn an_etcd_that_has_lost_its_data_does_not_empty_the_copy() {
             let interrupted = AssertUnwindSafe(import(&target.db, &source, &mut stop));
             assert!(interrupted.catch_unwind().await.is_err());
         }
-        put(&emptied, "k1", "written by a client that starts anew", 0).await;
+        for _ in 0..writes {
+            put(&emptied, "k1", "written by a client that starts anew", 0).await;
+        }
         take_for_source(&target, &emptied).await;
         let refused = target.import(&from(&emptied)).await;
         assert!(matches!(refused, Err(ImportError::SourceLost { keys: 1, keys_before: 25, .. })));
