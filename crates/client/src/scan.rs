@@ -102,6 +102,9 @@ pub(crate) struct Asked {
     pub(crate) left: usize,
     #[cfg(feature = "remote")]
     pub(crate) skips_lost: bool,
+    /// True if a server need not send the values.
+    #[cfg(feature = "remote")]
+    pub(crate) is_keys_only: bool,
 }
 
 /// Where a scan reads.
@@ -143,6 +146,8 @@ impl<'t> Scan<'t> {
             left: usize::MAX,
             #[cfg(feature = "remote")]
             skips_lost: false,
+            #[cfg(feature = "remote")]
+            is_keys_only: false,
         };
         Scan { asked, feed: Feed::Unasked(source), returned: None, has_failed: false }
     }
@@ -156,6 +161,12 @@ impl<'t> Scan<'t> {
     /// Stops after this number of rows. Set it to avoid fetching rows that are not needed.
     pub fn limit(mut self, rows: usize) -> Scan<'t> {
         self.asked.left = rows;
+        self
+    }
+
+    #[cfg(feature = "remote")]
+    pub(crate) fn keys_only(mut self) -> Scan<'t> {
+        self.asked.is_keys_only = true;
         self
     }
 

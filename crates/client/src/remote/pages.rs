@@ -40,6 +40,7 @@ pub(crate) struct Pages {
     /// The last changed key.
     behind: Option<Bytes>,
     pub(super) skips_lost: bool,
+    pub(super) is_keys_only: bool,
 }
 
 /// A batch of rows.
@@ -70,6 +71,7 @@ impl Pages {
             since: None,
             behind: None,
             skips_lost: false,
+            is_keys_only: false,
         }
     }
 
@@ -77,7 +79,7 @@ impl Pages {
     pub(super) fn unread(&self) -> Pages {
         let (remote, keyspace) = (self.remote.clone(), self.keyspace.clone());
         let pages = Pages::new(remote, keyspace, self.rest.clone(), self.is_reverse, self.left);
-        Pages { skips_lost: self.skips_lost, ..pages }
+        Pages { skips_lost: self.skips_lost, is_keys_only: self.is_keys_only, ..pages }
     }
 
     /// Returns pages with what has changed since a timestamp, behind a key.
@@ -194,7 +196,7 @@ impl Pages {
             read_ts: self.read_ts.raw(),
             reverse: self.is_reverse,
             limit: if self.left == usize::MAX { 0 } else { self.left as u64 },
-            keys_only: false,
+            keys_only: self.is_keys_only,
             since: self.since.map(Timestamp::raw),
             behind: self.behind.clone(),
             skip_lost: self.skips_lost,

@@ -76,7 +76,7 @@ impl<'t> Rows<'t> {
         let limit = asked.left.saturating_add(hidden);
         let (keyspace, range) = (asked.keyspace.clone(), asked.range.clone());
         let mut pages = Pages::new(remote.clone(), keyspace, range, asked.is_reverse, limit);
-        pages.skips_lost = asked.skips_lost;
+        (pages.skips_lost, pages.is_keys_only) = (asked.skips_lost, asked.is_keys_only);
         let page = Page { rows: VecDeque::new(), is_last: false };
         Ok(Rows { source, overlay, fetch: Fetch::Idle(pages), page })
     }

@@ -256,10 +256,14 @@ impl Transaction {
         Box::pin(async move {
             // Fails before anything is read.
             self.check_writable()?;
-            let mut keys = Vec::new();
+            let (mut keys, mut bytes) = (Vec::new(), 0);
             let source = crate::scan::Source::Remote(super::scan::Source::Transaction(self));
-            let mut rows = Scan::new(source, keyspace, range);
-            while let Some(row) = rows.try_next().await? {
+            let mut rows = Scan::new(source, keyspace, range).keys_only();
+            // More are refused below, and may be more than the memory takes.
+            while bytes <= base::limits::TRANSACTION_BYTES_MAX
+                && let Some(row) = rows.try_next().await?
+            {
+                bytes += row.key().len();
                 keys.push(row.into_parts().0);
             }
             drop(rows);

@@ -53,6 +53,28 @@ async fn a_conflict_over_a_long_key_is_a_conflict() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_with_more_keys_than_a_transaction_holds_is_not_deleted_in_part() {
+    let world = World::new(Target::Server).await;
+    let (db, local) = (&world.client, world.db.keyspace("rows").unwrap());
+    let rows = db.keyspace("rows").await.unwrap();
+    let key = |n: usize| format!("{n:05}{}", "k".repeat(limits::KEY_BYTES_MAX - 5));
+    let count = limits::TRANSACTION_BYTES_MAX / limits::KEY_BYTES_MAX + 100;
+    (0..count).for_each(|n| _ = world.db.put(&local, key(n), "value").unwrap());
+    let mut txn = world.db.begin();
+    assert!(matches!(txn.delete_range(&local, ..), Err(Error::TooLarge { .. })));
+    assert!(txn.get(&local, key(0)).unwrap().is_some());
+    drop(txn);
+    let mut txn = db.begin();
+    assert!(matches!(txn.delete_range(&rows, ..).await, Err(Error::TooLarge { .. })));
+    assert_eq!(txn.delete_range(&rows, .."00003").await.unwrap(), 3);
+    txn.commit().await.unwrap();
+    assert!(db.get(&rows, key(2)).await.unwrap().is_none());
+    assert_eq!(db.get(&rows, key(3)).await.unwrap().unwrap(), "value");
+    drop((rows, local));
+    world.end().await;
+}
+
 /// A program may watch a range for each of its users.
 #[tokio::test(flavor = "multi_thread")]
 async fn more_watches_than_a_connection_has_room_for_take_others() {

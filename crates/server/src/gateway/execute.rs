@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use base::limits::TRANSACTION_BYTES_MAX;
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
@@ -461,8 +462,13 @@ impl Steps<'_> {
         };
         let mut batches = self.gateway.scan(self.head.with(asked)).await?.into_inner();
         let mut rows = BTreeMap::new();
-        while let Some(batch) = batches.next().await.transpose()? {
+        // More keys cannot be deleted at once. They would be refused as "busy", and sent again.
+        let mut bytes_left = Some(if keys_only { TRANSACTION_BYTES_MAX } else { usize::MAX });
+        while let Some(left) = bytes_left
+            && let Some(batch) = batches.next().await.transpose()?
+        {
             let bytes = batch.rows.iter().map(|row| row.key.len() + row.value.len()).sum();
+            bytes_left = left.checked_sub(bytes);
             let room = self.gateway.host.semaphores.response_bytes.enter(bytes);
             self.rooms.push(room.map_err(|error| to_status(&error))?);
             rows.extend(batch.rows.into_iter().map(|row| (row.key, row.value)));
