@@ -123,7 +123,8 @@ pub(crate) fn channel(
     if let Some(Pem { authority, certificate, key }) = certs {
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(authority))
-            .identity(Identity::from_pem(certificate, key));
+            .identity(Identity::from_pem(certificate, key))
+            .timeout(connector.timeout);
         let tls = endpoint.tls_config(tls);
         endpoint = tls.map_err(|error| Error::Invalid(format!("the certificates: {error}")))?;
     }

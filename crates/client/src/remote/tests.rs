@@ -453,3 +453,26 @@ async fn the_rollback_of_a_dropped_attempt_ends_no_lock_of_the_next() {
         assert_eq!(server.holding().sessions, 1);
     }
 }
+
+/// The connection stayed in its handshake for good, also when the server was back.
+#[tokio::test(start_paused = true)]
+async fn a_handshake_that_is_not_answered_ends() {
+    let folder = std::env::temp_dir().join(format!("holm-client-silent-{}", std::process::id()));
+    tls::create_authority(&folder).unwrap();
+    tls::create_client(&folder, "client").unwrap();
+    let options = Options::new().certs(&folder).unwrap();
+    std::fs::remove_dir_all(&folder).unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = nodes::Node::new(&silent.local_addr().unwrap().to_string(), &options).unwrap();
+    // Time stands still until the handshake has begun.
+    let greeted = tokio::task::spawn_blocking(move || {
+        let (mut stream, _) = silent.accept().unwrap();
+        std::io::Read::read_exact(&mut stream, &mut [0]).unwrap();
+        stream
+    });
+    let mut client = node.client();
+    let asked = client.get(v1::GetRequest::default());
+    let asked = tokio::time::timeout(2 * options.connect_timeout, asked).await;
+    assert!(matches!(asked, Ok(Err(_))), "{asked:?}");
+    greeted.await.unwrap();
+}
