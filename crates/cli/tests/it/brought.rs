@@ -471,6 +471,16 @@ fn quotes_in_a_file_with_tabs_never_swallow_rows() {
     let rows = [("1", "\"open"), ("2", "x"), ("3", "disk 5\"")];
     check(inches, &["--quotes", "text"], &rows, "imported 3 records");
     check(inches, &["--quotes", "csv"], &[("1", "open\n2\tx\n3\tdisk 5")], "imported 1 record");
+    // The advice can be followed in the middle of an import, if the first rows stay as they are.
+    let bed = Bed::new();
+    bed.write("t.tsv", inches.replace("n\n1", "n\n0\tgood\n1"));
+    let import = |more: &[&str]| {
+        bed.holm(&[&["import", "t.tsv", "--key", "id", "--batches"], more].concat(), b"")
+    };
+    assert_eq!(import(&[]).code, 1);
+    let said = import(&["--continue", "--quotes", "text"]);
+    assert!(said.err.contains("or begin again without --continue"), "{said:?}");
+    assert_eq!(import(&["--continue", "--quotes", "csv"]).code, 0);
     // As a spreadsheet writes a cell of two lines.
     check("id\tn\r\n1\t\"a\nb\"\r\n", &[], &[("1", "a\nb")], "imported 1 record");
     let name = "id\tn\n1\t\"Al\" sings\n";

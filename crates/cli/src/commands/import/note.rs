@@ -57,8 +57,11 @@ impl Note {
     /// # Errors
     /// If the options would parse lines differently than before.
     pub(super) fn continued(self, asked: &Note, path: &Path) -> Result<Note> {
-        if self.format == asked.format && self.shape == asked.shape {
-            return Ok(self);
+        // With `--quotes csv` they mean the same as without the option.
+        let shape = Shape { quotes: asked.shape.quotes, ..self.shape.clone() };
+        let is_alike = shape == asked.shape && shape.has_quotes() == self.shape.has_quotes();
+        if self.format == asked.format && is_alike {
+            return Ok(Note { shape, ..self });
         }
         let mut options = format!("--format {}", self.format);
         for (name, field) in [(" --key ", &self.shape.key), (" --value ", &self.shape.value)] {
@@ -66,7 +69,8 @@ impl Note {
         }
         options.extend(self.shape.quotes.iter().flat_map(|quotes| [" --quotes ", quotes.name()]));
         Err(Failure::usage(format!(
-            "{}: its import was begun with {options}: continue it with the same",
+            "{}: its import was begun with {options}: continue it with the same, or begin again \
+             without --continue",
             shown(path)
         )))
     }
