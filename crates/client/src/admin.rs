@@ -314,6 +314,14 @@ impl Admin {
     /// # Errors
     /// `Invalid` if there is no such node, or no other can take what it has; network errors.
     pub async fn drain_node(&self, node: u64) -> Result<()> {
+        self.drain_node_with(node, |_| ()).await
+    }
+
+    /// As [`Admin::drain_node`], and tells `progress` every few seconds which shards are left.
+    ///
+    /// # Errors
+    /// As [`Admin::drain_node`].
+    pub async fn drain_node_with(&self, node: u64, mut progress: impl FnMut(&[u64])) -> Result<()> {
         let leads = || async { self.cluster().await.map(|cluster| cluster.leader == node) };
         let (request, mut elections) = (v1::DrainRequest { node }, 0..ELECTIONS_MAX);
         loop {
@@ -322,7 +330,7 @@ impl Admin {
             }
             match self.repeat(|| async { self.node().await.drain(request).await }).await {
                 Ok(drained) if drained.shards.is_empty() => return Ok(()),
-                Ok(_) => {}
+                Ok(drained) => progress(&drained.shards),
                 // The node has become the leader again.
                 Err(Error::Invalid(_)) if elections.next().is_some() && leads().await? => {}
                 Err(error) => return Err(error),

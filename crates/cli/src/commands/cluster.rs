@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::Context;
 use super::status::age;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::form::Text;
 use crate::store;
 use crate::table::{self, count, grouped};
@@ -122,7 +122,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                 done(context, &format!("{leader} leads"))
             }
             Some(Change::Drain { node }) => {
-                admin.drain_node(node).await?;
+                admin.drain_node_with(node, |left| say_left(node, left)).await?;
                 done(
                     context,
                     &format!("node {node} can be stopped: others have its votes and its shards"),
@@ -229,6 +229,15 @@ fn row(cluster: &ClusterStatus, member: &ClusterMember) -> Vec<String> {
     let node = if member.node == 0 { "-".to_string() } else { member.node.to_string() };
     let zone = if member.zone.is_empty() { String::new() } else { format!(" in {}", member.zone) };
     vec![node, format!("{address}{zone}"), role.to_string(), behind, state]
+}
+
+/// Says how far a drain is.
+fn say_left(node: u64, shards: &[u64]) {
+    let [shard, ..] = shards else { return };
+    say(&format!(
+        "shards left on node {node}: {}; `holm cluster explain {shard}` says what one waits for",
+        grouped(shards.len() as u64)
+    ));
 }
 
 /// Returns a cluster as a JSON object, with the names of the protocol.
