@@ -10,7 +10,7 @@ use crate::locks::operation;
 use crate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, TxnRequest, request_op, response_op,
+    Compare, PutRequest, RangeRequest, RangeResponse, TxnRequest, request_op, response_op,
 };
 
 /// How long a server may take to answer.
@@ -41,6 +41,16 @@ impl Client {
         Ok(Client(KvClient::new(endpoint.connect_lazy())))
     }
 
+    /// Reads the first key of a range, or one key if `end` is empty.
+    ///
+    /// # Errors
+    /// If there is no answer.
+    pub async fn first(&mut self, key: &[u8], end: &[u8]) -> Result<Row, String> {
+        let (key, range_end) = (key.to_vec(), end.to_vec());
+        let range = self.0.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await;
+        Ok(first_row(range.map_err(text)?.into_inner()))
+    }
+
     /// Reads keys, all at one revision.
     ///
     /// # Errors
@@ -54,13 +64,18 @@ impl Client {
         let done = self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await;
         let responses = done.map_err(text)?.into_inner().responses.into_iter();
         let row = |response| match response {
-            Some(response_op::Response::ResponseRange(mut range)) => {
-                let row = range.kvs.pop().unwrap_or_default();
-                Row { value: row.value, revision: row.mod_revision }
-            }
+            Some(response_op::Response::ResponseRange(range)) => first_row(range),
             _ => Row::default(),
         };
         Ok(responses.map(|response| row(response.response)).collect())
+    }
+
+    /// Writes a row.
+    ///
+    /// # Errors
+    /// If there is no answer: it may have been written.
+    pub async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), String> {
+        self.0.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop).map_err(text)
     }
 
     /// Writes rows if these keys still have these revisions; returns whether they had.
@@ -89,6 +104,11 @@ impl Client {
         let done = self.0.txn(TxnRequest { compare, success, failure: Vec::new() }).await;
         Ok(done.map_err(text)?.into_inner().succeeded)
     }
+}
+
+fn first_row(range: RangeResponse) -> Row {
+    let row = range.kvs.into_iter().next().unwrap_or_default();
+    Row { value: row.value, revision: row.mod_revision }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "this is how errors are mapped")]

@@ -5,7 +5,8 @@
 //!   clients ──► proxy of node 1 ──► node 1 ──► proxies of nodes 2 and 3 ──► …
 //!                 ▲
 //!   faults: kill, suspend, drain and stop, erase a node; cut or delay connections by source and
-//!           target; fill or slow down a disk, set a clock, split, merge or move a shard
+//!           target; fill or slow down a disk, set a clock, split, merge or move a shard;
+//!           replace a leader behind its back
 //! ```
 //!
 //! The verdict does not depend on time: a history is strictly serializable or not, and after the
@@ -15,6 +16,8 @@ mod clients;
 mod etcd;
 pub(crate) mod faults;
 mod fill;
+mod lasting;
+mod native;
 mod network;
 mod shards;
 mod watches;
@@ -30,7 +33,7 @@ use holm_client::Database;
 use serde_json::json;
 use tokio::time::sleep;
 
-use self::clients::{Border, Counts, Workload};
+use self::clients::{Counts, Workload};
 use self::etcd::Addresses;
 use self::network::Network;
 use super::Context;
@@ -181,9 +184,14 @@ async fn start(args: &Args, directory: &Path) -> Result<(Cluster, Database)> {
         cluster.nodes.push(node);
     }
     cluster.whole().await?;
-    let url = format!("holm://{}", cluster.network.addresses.join(","));
-    let db = holm_client::Options::new().timeout(Duration::from_secs(120)).open(&url).await?;
+    let db = open(&cluster.network.addresses).await?;
     Ok((cluster, db))
+}
+
+/// Opens the database with more patience than any fault needs.
+async fn open(addresses: &[String]) -> holm_client::Result<Database> {
+    let url = format!("holm://{}", addresses.join(","));
+    holm_client::Options::new().timeout(Duration::from_secs(120)).open(&url).await
 }
 
 async fn test(args: &Args, directory: &Path) -> Result<Counts> {
@@ -249,7 +257,8 @@ impl Cluster {
 
     /// Restarts one node after the other with this program. No transaction may fail.
     async fn upgrade(&mut self, db: &Database, counts: &mut Counts) -> Result {
-        let workload = Workload::start(db, counts.rounds, self.random.next_u64()).await?;
+        let seed = self.random.next_u64();
+        let workload = Workload::start(db, &self.network.addresses, counts.rounds, seed).await?;
         for at in 0..self.nodes.len() {
             tracing_line(&format!("node {} gets this program", at + 1));
             self.nodes[at].stop();
@@ -270,16 +279,16 @@ impl Cluster {
     async fn round(&mut self, db: &Database, counts: &mut Counts) -> Result {
         let seed = self.random.next_u64();
         self.make_room().await?;
-        let workload = match &self.etcd {
+        let mut workload = match &self.etcd {
             Some(addresses) => Workload::start_etcd(addresses, counts.rounds, seed),
-            None => Workload::start(db, counts.rounds, seed).await?,
+            None => Workload::start(db, &self.network.addresses, counts.rounds, seed).await?,
         };
         // Some rounds are left to one shard, the first two among them.
         if counts.rounds % 10 >= 2 {
             self.split(counts.rounds, &workload.border).await?;
         }
         for _ in 0..FAULTS_PER_ROUND {
-            self.fault(counts.rounds, &workload.border).await?;
+            self.fault(counts.rounds, &mut workload).await?;
             counts.faults += 1;
             sleep(Duration::from_millis(self.random.below(PAUSE_MS_MAX))).await;
         }
@@ -308,10 +317,10 @@ impl Cluster {
         Ok(())
     }
 
-    async fn fault(&mut self, round: u64, border: &Border) -> Result {
+    async fn fault(&mut self, round: u64, workload: &mut Workload) -> Result {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         let lasting = Duration::from_millis(self.random.below(FAULT_MS_MAX));
-        let kind = self.random.below(17);
+        let kind = self.random.below(20);
         tracing_line(&format!("fault {kind} of node {} for {lasting:?}", at + 1));
         match kind {
             0..=2 => {
@@ -346,9 +355,11 @@ impl Cluster {
                 sleep(lasting).await;
                 self.network.heal();
             }
-            13 => self.split(round, border).await?,
-            14 => self.merge(border, lasting).await,
+            13 => self.split(round, &workload.border).await?,
+            14 => self.merge(&workload.border, lasting).await,
             15 | 16 => self.move_shard(lasting).await,
+            17 | 18 => self.replace(workload, lasting).await?,
+            19 => self.break_link(workload, lasting).await?,
             _ => {
                 let fault = match kind {
                     10 => format!("slow {}", self.random.below(300)),

@@ -1,13 +1,13 @@
-//! The same lists through the API of etcd: read at one revision, and written if they are unchanged.
+//! The same through the API of etcd: lists are read at one revision, and written if they are
+//! unchanged.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use env::SeededRandom;
-use etcd::client::{Client, Row};
-use holm_sim::history::{Op, Outcome, Recorder};
+use etcd::client::Client;
+use holm_sim::history::{Op, Outcome, TransactionId};
 
-use super::clients::{Append, KEYS, decode, keyspaces};
+use super::clients::{Next, Session, any_key, decode, element, encode, keyspaces};
 
 /// The pause after a server did not answer.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -17,22 +17,121 @@ pub(super) type Addresses = Arc<Mutex<Vec<String>>>;
 
 /// A client that turns to another node when one does not answer.
 pub(super) struct Lists {
-    pub(super) number: u64,
-    pub(super) round: u64,
-    pub(super) addresses: Addresses,
-    pub(super) random: SeededRandom,
-    pub(super) recorder: Arc<Recorder>,
-    pub(super) client: Option<Client>,
+    session: Session,
+    keyspaces: [String; 3],
+    addresses: Addresses,
+    client: Option<Client>,
 }
 
 impl Lists {
-    fn client(&mut self) -> Option<&mut Client> {
-        if self.client.is_none() {
-            let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
-            let at = self.random.below(addresses.len() as u64) as usize;
-            self.client = Client::new(&addresses[at]).ok();
+    pub(super) fn new(session: Session, round: u64, addresses: Addresses) -> Lists {
+        Lists { session, keyspaces: keyspaces(round), addresses, client: None }
+    }
+
+    pub(super) async fn transaction(&mut self, n: u64) {
+        match self.session.next(n) {
+            Next::Read(key) => return self.read(&key).await,
+            Next::Register(key, value) => return self.register(&key, value).await,
+            Next::Transaction => {}
         }
-        self.client.as_mut()
+        let random = &mut self.session.random;
+        let writes = random.chance(750);
+        let steps = (0..1 + random.below(4)).map(|_| {
+            let keyspace = &self.keyspaces[random.below(2) as usize];
+            (format!("{keyspace}/{}", any_key(random)), writes && random.chance(500))
+        });
+        let mut steps: Vec<_> = steps.collect();
+        steps.sort_unstable();
+        steps.dedup_by(|one, other| one.0 == other.0);
+        self.run(n, &steps).await;
+    }
+
+    pub(super) async fn append(&mut self, n: u64, key: &str) -> bool {
+        let steps = [0, 1].map(|at| (format!("{}/{key}", self.keyspaces[at]), true));
+        self.run(n, &steps).await
+    }
+
+    /// A range of one key has another way to its answer than a longer one, or a transaction.
+    pub(super) async fn read(&mut self, key: &str) {
+        let Session { number, random, recorder, .. } = &mut self.session;
+        let key = format!("{}/{key}", self.keyspaces[random.below(2) as usize]);
+        let end = if random.chance(500) { format!("{key}/") } else { String::new() };
+        let id = recorder.begin(*number);
+        let read = async { self.client()?.first(key.as_bytes(), end.as_bytes()).await.ok() }.await;
+        let outcome = read.map(|row| {
+            self.session.recorder.op(id, Op::read_list(key, decode(Some(&row.value))));
+            Outcome::Committed
+        });
+        self.end(id, outcome).await;
+    }
+
+    async fn register(&mut self, key: &str, value: Option<u64>) {
+        let Some(mut client) = self.client() else { return };
+        let Session { number, registers, .. } = &self.session;
+        let (id, row) = (registers.begin(*number), format!("{}/{key}", self.keyspaces[2]));
+        let ended = match value {
+            Some(value) => {
+                registers.op(id, Op::write(key, value));
+                client.put(row.into_bytes(), encode(&[value])).await
+            }
+            None => client.first(row.as_bytes(), b"").await.map(|row| {
+                registers.op(id, Op::read(key, decode(Some(&row.value)).pop()));
+            }),
+        };
+        registers.end(id, if ended.is_ok() { Outcome::Committed } else { Outcome::Unknown });
+        if ended.is_err() {
+            self.leave().await;
+        }
+    }
+
+    /// Reads lists and appends to those that are marked; returns whether that was acknowledged.
+    async fn run(&mut self, n: u64, steps: &[(String, bool)]) -> bool {
+        let id = self.session.recorder.begin(self.session.number);
+        let outcome = self.operations(id, n, steps).await;
+        self.end(id, outcome).await;
+        outcome == Some(Outcome::Committed)
+    }
+
+    /// Returns `None` if the lists could not be read.
+    async fn operations(
+        &mut self,
+        id: TransactionId,
+        n: u64,
+        steps: &[(String, bool)],
+    ) -> Option<Outcome> {
+        let mut client = self.client()?;
+        let keys: Vec<_> = steps.iter().map(|(key, _)| key.clone().into_bytes()).collect();
+        let rows = client.read(&keys).await.ok()?;
+        let Session { number, recorder, .. } = &self.session;
+        let (mut unchanged, mut writes) = (Vec::new(), Vec::new());
+        for (op, ((key, appends), row)) in (0..).zip(steps.iter().zip(rows)) {
+            let mut list = decode(Some(&row.value));
+            unchanged.push((key.clone().into_bytes(), row.revision));
+            if *appends {
+                let element = element(*number, n, op);
+                list.push(element);
+                recorder.op(id, Op::append(key, element));
+                writes.push((key.clone().into_bytes(), encode(&list)));
+            } else {
+                recorder.op(id, Op::read_list(key, list));
+            }
+        }
+        if writes.is_empty() {
+            return Some(Outcome::Committed);
+        }
+        Some(match client.write(&unchanged, writes).await {
+            Ok(true) => Outcome::Committed,
+            Ok(false) => Outcome::Aborted,
+            Err(_) => Outcome::Unknown,
+        })
+    }
+
+    /// Records how a transaction has ended, and leaves a node that has not answered.
+    async fn end(&mut self, id: TransactionId, outcome: Option<Outcome>) {
+        self.session.recorder.end(id, outcome.unwrap_or(Outcome::Aborted));
+        if matches!(outcome, None | Some(Outcome::Unknown)) {
+            self.leave().await;
+        }
     }
 
     async fn leave(&mut self) {
@@ -40,63 +139,12 @@ impl Lists {
         tokio::time::sleep(AGAIN_AFTER).await;
     }
 
-    /// Reads keys; `None` if no server answers.
-    async fn read(&mut self, keys: &[Vec<u8>]) -> Option<Vec<Row>> {
-        let read = self.client()?.read(keys).await;
-        if read.is_err() {
-            self.leave().await;
+    fn client(&mut self) -> Option<Client> {
+        if self.client.is_none() {
+            let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+            let at = self.session.random.below(addresses.len() as u64) as usize;
+            self.client = Client::new(&addresses[at]).ok();
         }
-        read.ok()
-    }
-}
-
-impl Append for Lists {
-    async fn transaction(&mut self, n: u64) -> holm_client::Result<()> {
-        let keyspaces = keyspaces(self.round);
-        let mut keys: Vec<String> = (0..1 + self.random.below(4))
-            .map(|_| {
-                let keyspace = &keyspaces[self.random.below(2) as usize];
-                format!("{keyspace}/k{:02}", self.random.below(KEYS))
-            })
-            .collect();
-        keys.sort_unstable();
-        keys.dedup();
-        let only_reads = self.random.chance(250);
-        let id = self.recorder.begin(self.number);
-        let rows_of = |keys: &[String]| keys.iter().map(|key| key.clone().into_bytes()).collect();
-        let bytes: Vec<Vec<u8>> = rows_of(&keys);
-        let Some(rows) = self.read(&bytes).await else {
-            self.recorder.end(id, Outcome::Aborted);
-            return Ok(());
-        };
-        let (mut unchanged, mut writes) = (Vec::new(), Vec::new());
-        for (number, (key, row)) in keys.into_iter().zip(rows).enumerate() {
-            let mut list = decode(Some(&row.value));
-            unchanged.push((bytes[number].clone(), row.revision));
-            if only_reads || self.random.chance(500) {
-                self.recorder.op(id, Op::read_list(key, list));
-                continue;
-            }
-            let element = self.number * 10_000_000 + n * 10 + number as u64;
-            list.push(element);
-            self.recorder.op(id, Op::append(&key, element));
-            let value = list.iter().flat_map(|element| element.to_le_bytes()).collect();
-            writes.push((bytes[number].clone(), value));
-        }
-        let written = match (writes.is_empty(), self.client()) {
-            (true, _) => Ok(true),
-            (false, Some(client)) => client.write(&unchanged, writes).await,
-            (false, None) => Ok(false),
-        };
-        let outcome = match written {
-            Ok(true) => Outcome::Committed,
-            Ok(false) => Outcome::Aborted,
-            Err(_) => Outcome::Unknown,
-        };
-        self.recorder.end(id, outcome);
-        if written.is_err() {
-            self.leave().await;
-        }
-        Ok(())
+        self.client.clone()
     }
 }

@@ -34,6 +34,12 @@ const POOL_BYTES: usize = 1 << 20;
 /// Time for a new node to get its share of the data.
 const REPLACE_TIME: Duration = Duration::from_secs(1200);
 
+/// Mean size of the shards in the end, at most: a quarter more than that at which they are split.
+const SHARD_BYTES_MAX: u64 = 320 << 20;
+
+/// Time for the last splits, and for their leaders to spread.
+const SPREAD_TIME: Duration = Duration::from_secs(300);
+
 /// Pause of a reader between two reads, so that most of the machine is for the writers.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 
@@ -179,7 +185,12 @@ pub(super) async fn fill(
             sleep(Duration::from_millis(100)).await;
         }
         tracing_line(&format!("{} of {} rows are written", rows.written(), rows.count));
+        let before = (rows.written(), rows.reads.load(Ordering::Relaxed));
         replaced.push(replace(cluster, part as usize).await?);
+        let has_written = rows.written() > before.0 || before.0 == rows.count;
+        if !has_written || rows.reads.load(Ordering::Relaxed) == before.1 {
+            return Err(Failure::new("writes or reads stood still while a node was replaced"));
+        }
     }
     while let Some(ended) = writers.join_next().await {
         ended.map_err(|_| Failure::new("a writer panicked"))??;
@@ -187,7 +198,7 @@ pub(super) async fn fill(
     let written = began.elapsed();
     tracing_line("all rows are written");
     cluster.whole_within(REPLACE_TIME).await?;
-    let led = leaders(cluster).await?;
+    let led = spread(cluster, total).await?;
     rows.is_over.store(true, Ordering::Relaxed);
     while let Some(ended) = readers.join_next().await {
         ended.map_err(|_| Failure::new("a reader panicked"))??;
@@ -230,6 +241,27 @@ async fn number_of(cluster: &Cluster, at: usize) -> Option<u64> {
     let status = Admin::new(&format!("holm://{}", addresses[0])).ok()?.cluster().await.ok()?;
     let members = status.members.iter().filter(|member| member.address == addresses[at]);
     members.map(|member| member.node).max()
+}
+
+/// Waits until the data is in enough shards, and all nodes lead some if there are that many.
+/// Returns how many each one leads.
+async fn spread(cluster: &Cluster, total: u64) -> Result<Vec<usize>> {
+    // Where each node has all data, shards are far larger.
+    let is_split_early = cluster.nodes.len() > cluster.replicas as usize;
+    let wanted = if is_split_early { (total / SHARD_BYTES_MAX) as usize } else { 0 };
+    let began = Instant::now();
+    loop {
+        let led = leaders(cluster).await?;
+        let shards = led.iter().sum::<usize>();
+        if shards >= wanted && (shards < 2 * led.len() || !led.contains(&0)) {
+            return Ok(led);
+        }
+        if began.elapsed() > SPREAD_TIME {
+            let what = format!("the nodes lead {led:?} shards: wanted are {wanted}, and some each");
+            return Err(Failure::new(what));
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Returns how many shards each node leads.

@@ -79,12 +79,21 @@ impl Network {
         let others = (0..self.addresses.len()).filter(|other| *other != node);
         let from = others.map(|target| Cut { source: Some(node), target });
         let to = Cut { source: None, target: node };
-        let mut state = self.lock();
-        state.cuts = match how {
+        self.set_cuts(match how {
             0 => vec![to],
             1 => from.collect(),
             _ => from.chain([to]).collect(),
-        };
+        });
+    }
+
+    /// Cuts the connections from some nodes to others. Clients reach all.
+    pub(super) fn cut(&self, links: impl Iterator<Item = (usize, usize)>) {
+        self.set_cuts(links.map(|(from, target)| Cut { source: Some(from), target }).collect());
+    }
+
+    fn set_cuts(&self, cuts: Vec<Cut>) {
+        let mut state = self.lock();
+        state.cuts = cuts;
         let State { cuts, open, .. } = &mut *state;
         open.retain(|open| {
             let is_cut = is_cut(cuts, open.source, open.target);
