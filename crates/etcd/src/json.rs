@@ -33,7 +33,7 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Paths and their methods.
-const METHODS: [(&str, &str); 49] = [
+const METHODS: [(&str, &str); 51] = [
     ("kv/range", "etcdserverpb.KV/Range"),
     ("kv/put", "etcdserverpb.KV/Put"),
     ("kv/deleterange", "etcdserverpb.KV/DeleteRange"),
@@ -59,6 +59,8 @@ const METHODS: [(&str, &str); 49] = [
     ("maintenance/hash", "etcdserverpb.Maintenance/Hash"),
     ("maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
     ("maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
+    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),
+    ("maintenance/downgrade", "etcdserverpb.Maintenance/Downgrade"),
     ("auth/enable", "etcdserverpb.Auth/AuthEnable"),
     ("auth/disable", "etcdserverpb.Auth/AuthDisable"),
     ("auth/status", "etcdserverpb.Auth/AuthStatus"),

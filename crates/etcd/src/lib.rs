@@ -126,6 +126,9 @@ pub struct Server {
     /// Returns its own number in the cluster; 0 while it is in none. `admin` would tell that of the
     /// leader.
     pub node: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Returns the term of the cluster as it knows it; 0 while it is in none. Clients leave a node
+    /// whose term is behind.
+    pub term: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Tells whether the database is in several shards now.
     pub has_shards: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Tells of recoveries of its cluster.

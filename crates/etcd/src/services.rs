@@ -133,7 +133,8 @@ impl Api {
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         let node = self.node.load(Ordering::Relaxed);
         let (cluster_id, member_id) = (self.cluster_id, member_id(node));
-        ResponseHeader { cluster_id, member_id, revision, raft_term: 1 }
+        let raft_term = self.server.as_ref().map_or(0, |server| (server.term)()).max(1);
+        ResponseHeader { cluster_id, member_id, revision, raft_term }
     }
 
     fn full(&self, header: Option<ResponseHeader>) -> Option<ResponseHeader> {

@@ -324,6 +324,11 @@ impl Node {
         self.shared.status()
     }
 
+    /// Returns [`Status::term`], without the work for the rest.
+    pub fn term(&self) -> u64 {
+        self.shared.term()
+    }
+
     /// Sends a request to the replica, and waits for the answer; `None` if it does not come in
     /// time.
     pub fn ask(&self, request: Request, at_most: Duration) -> Option<Response> {

@@ -272,6 +272,10 @@ impl Shared {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).version
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).term
+    }
+
     pub(crate) fn set_status(&self, status: Status) {
         *self.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
     }

@@ -84,10 +84,17 @@ impl LocalCalls {
 
     /// Returns the last plan of a recovery that this node has accepted; 0 if none.
     pub fn last_recovery(&self) -> u64 {
+        self.running_node().map_or(0, |node| node.last_recovery())
+    }
+
+    /// Returns the term of the first shard as this node knows it; 0 while it is in no cluster.
+    pub fn term(&self) -> u64 {
+        self.running_node().map_or(0, |node| node.term())
+    }
+
+    fn running_node(&self) -> Option<Arc<node::Node>> {
         let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
-        let node = target.as_ref().and_then(|target| Some(target.copies.as_ref()?.node.clone()));
-        drop(target);
-        node.and_then(|node| node.upgrade()).map_or(0, |node| node.last_recovery())
+        target.as_ref()?.copies.as_ref()?.node.upgrade()
     }
 
     /// Returns true if the database is in several shards.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::{Value, json};
 
 use crate::bed::Bed;
-use crate::cluster::{can_lose, node, three_in, until, wait_for};
+use crate::cluster::{can_lose, lead, node, three_in, until, wait_for};
 use crate::sharded::leaders;
 
 fn post(address: &str, path: &str, body: &Value) -> Value {
@@ -133,4 +133,52 @@ fn after_a_recovery_no_revision_is_given_again() {
     assert!(after > before + 1_000_000_000 && put() > after, "{before}, then {after}");
     let old = post(address, "kv/range", &json!({"key": "YQ==", "revision": before}));
     assert!(old["message"].as_str().unwrap().contains("compacted"), "{old}");
+}
+
+/// Patroni leaves a node whose term is lower than one that it has seen.
+#[test]
+fn after_the_leader_has_died_the_term_is_higher_and_leases_end_in_their_time() {
+    let bed = Bed::new();
+    let [first, _second, mut third] =
+        three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
+    let url = third.log_to("etcd")["address"].as_str().unwrap().to_string();
+    let address = url.strip_prefix("http://").unwrap();
+    lead(&bed, &first, "1");
+    let number = |done: &Value, name: &str| done["header"][name].as_str()?.parse::<u64>().ok();
+    let lease = |id: u64, seconds: u64, key: &str| {
+        post(address, "lease/grant", &json!({"ID": id, "TTL": seconds}));
+        let done = post(address, "kv/put", &json!({"key": key, "lease": id}));
+        number(&done, "revision").zip(number(&done, "raft_term")).ok_or(done)
+    };
+    let (_, term) = wait_for(|| lease(1, 3600, "YQ=="));
+    // On a busy machine it may end before its key is there.
+    let (revision, _) = wait_for(|| lease(2, 2, "Yg=="));
+    drop(first);
+    let left = wait_for(|| {
+        let all = post(address, "kv/range", &json!({"key": "YQ==", "range_end": "Yw=="}));
+        let is_later = number(&all, "raft_term") > Some(term);
+        if all["count"] == "1" && is_later { Ok(all) } else { Err(all) }
+    });
+    assert_eq!(left["kvs"][0]["key"], "YQ==");
+    assert_eq!(number(&left, "revision"), Some(revision + 1));
+    let time = post(address, "lease/timetolive", &json!({"ID": 1}));
+    let seconds: u64 = time["TTL"].as_str().unwrap().parse().unwrap();
+    assert!((3000..=3600).contains(&seconds), "{time}");
+}
+
+#[test]
+fn the_command_line_imports_from_a_server_and_shows_the_rows() {
+    let bed = Bed::new();
+    let mut served = node(&bed, "source", &["--etcd", "127.0.0.1:0"]);
+    let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
+    let address = url.strip_prefix("http://").unwrap();
+    // "/name" and "Ada".
+    post(address, "kv/put", &json!({"key": "L25hbWU=", "value": "QWRh"}));
+    bed.ok(&["--db", "copy", "import", "--from", &format!("etcd://{address}")]);
+    let scan = |db: &str| bed.ok(&["--db", db, "--keyspace", "etcd", "scan", "--typed"]);
+    let row = r#"{"value":"0x416461","create":2,"modified":2,"version":1"#;
+    for rows in [scan("copy"), scan(&served.url())] {
+        let (key, value) = rows.split_once('\t').unwrap();
+        assert!(key == r#"["0x2f6e616d65"]"# && value.starts_with(row), "{rows}");
+    }
 }

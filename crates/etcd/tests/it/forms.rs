@@ -1,6 +1,6 @@
 //! Requests in forms that etcd takes, and that do not fit a script.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::server::Server;
 
@@ -66,4 +66,27 @@ async fn a_new_password_that_is_a_hash_or_empty_lets_no_empty_one_in() {
     assert!(call("auth/user/changepw", json!({ "name": "root" })).await["code"].is_null());
     assert!(call("auth/enable", json!({})).await["code"].is_null());
     assert_eq!(call("auth/authenticate", json!({ "name": "root" })).await["code"], 3);
+}
+
+/// Clients of the JSON gateway choose their calls by the version, and their errors by the status.
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_and_statuses_of_http_are_those_of_etcd() {
+    let server = Server::start().await;
+    let page = async |path| serde_json::from_str::<Value>(&server.get(path).await).unwrap();
+    assert_eq!(page("/health").await["health"], "true");
+    let version = page("/version").await["etcdserver"].take();
+    assert!(version.as_str().unwrap().starts_with("3."), "{version}");
+    assert_eq!(server.call("maintenance/status", None, json!({})).await["version"], version);
+    for (path, request, status) in [
+        ("kv/put", r#"{"key": "YQ=="}"#, 200),
+        ("kv/put", "{}", 400),
+        ("kv/put", "{", 400),
+        ("kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400),
+        ("kv/put", r#"{"key": "YQ==", "lease": 99}"#, 404),
+        ("lease/revoke", r#"{"ID": 99}"#, 404),
+        ("kv/nothing", "{}", 404),
+    ] {
+        let answer = server.respond(&format!("/v3/{path}"), request).await;
+        assert_eq!(answer.status(), status, "{path} {request}");
+    }
 }

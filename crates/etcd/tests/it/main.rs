@@ -7,5 +7,6 @@ mod grpc;
 mod import;
 mod lists;
 mod locks;
+mod progress;
 mod scripts;
 mod server;

@@ -10,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use etcd::Member;
 use holm_client::Database;
-use http::Request;
+use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -140,16 +140,7 @@ impl Server {
 
     /// Calls a method with many answers. Each call of the result returns the next one.
     pub(crate) async fn answers(&self, path: &str, request: Value) -> impl AsyncFnMut() -> Value {
-        let mut body = self.send(path, None, request).await;
-        let mut text = Vec::new();
-        async move || loop {
-            if let Some(end) = text.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = text.drain(..=end).collect();
-                return shown(serde_json::from_slice(&line).unwrap())["result"].take();
-            }
-            let frame = tokio::time::timeout(PATIENCE, body.frame()).await.unwrap();
-            text.extend_from_slice(frame.unwrap().unwrap().data_ref().unwrap());
-        }
+        lines(self.send(path, None, request).await)
     }
 
     /// Returns a page of the server.
@@ -162,11 +153,15 @@ impl Server {
 
     /// Posts a text as it is; returns the answer like [`Server::call`].
     pub(crate) async fn post(&self, path: &str, text: &str) -> Value {
+        let body = self.respond(path, text).await.into_body().collect().await.unwrap().to_bytes();
+        shown(serde_json::from_slice(&body).unwrap())
+    }
+
+    /// Posts a text as it is.
+    pub(crate) async fn respond(&self, path: &str, text: &str) -> Response<Incoming> {
         let body = Full::new(Bytes::from(text.to_string()));
         let asked = Request::post(path).header("host", "test").body(body).unwrap();
-        let answer = self.connect().await.send_request(asked).await.unwrap();
-        let body = answer.into_body().collect().await.unwrap().to_bytes();
-        shown(serde_json::from_slice(&body).unwrap())
+        self.connect().await.send_request(asked).await.unwrap()
     }
 
     async fn connect(&self) -> hyper::client::conn::http1::SendRequest<Full<Bytes>> {
@@ -189,6 +184,19 @@ impl Server {
         }
         let asked = asked.body(body).unwrap();
         sender.send_request(asked).await.unwrap().into_body()
+    }
+}
+
+/// Each call of the result returns the next answer of a stream.
+pub(crate) fn lines(mut body: Incoming) -> impl AsyncFnMut() -> Value {
+    let mut text = Vec::new();
+    async move || loop {
+        if let Some(end) = text.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = text.drain(..=end).collect();
+            return shown(serde_json::from_slice(&line).unwrap())["result"].take();
+        }
+        let frame = tokio::time::timeout(PATIENCE, body.frame()).await.unwrap();
+        text.extend_from_slice(frame.unwrap().unwrap().data_ref().unwrap());
     }
 }
 

@@ -139,11 +139,12 @@ async fn attempt(
     });
     let limits = etcd::Limits { connections: server::more_connections_max() };
     let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
-    let recovered = calls.clone();
+    let (recovered, elected) = (calls.clone(), calls.clone());
     let server = etcd::Server {
         recovery: Arc::new(move || recovered.last_recovery()),
         admin,
         node: Arc::new(move || own.node()),
+        term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
