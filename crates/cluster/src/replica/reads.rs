@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Only the choice of the timestamp needs a leader. The state at or below the last applied
-//! timestamp never changes, so every replica that has applied so much gives the same answer, also
-//! one that is cut off.
+//! timestamp changes only by the ends of promises. So for other keys every replica that has applied
+//! so much gives the same answer, also one that is cut off.
 //!
 //! That is all while there is one group. With several, a transaction reads at a timestamp of the
 //! whole cluster, which may be ahead of what a group has applied: [`super::time`].

@@ -13,9 +13,10 @@
 //! reader's timestamp.
 //!
 //! # Invariants
-//! * Every version in a memtable is newer than every version of the memtables and tables to its
-//!   right: commits are put into the active memtable in the critical section that gives them their
-//!   timestamps, and it is sealed in the same section.
+//! * Every version in a memtable is newer than every version of the same key in the memtables and
+//!   tables to its right: commits are put into the active memtable in the critical section that
+//!   gives them their timestamps, and it is sealed in the same section. Between different keys
+//!   there is no such order on a node with several groups.
 //! * When a memtable leaves the view, its contents are in the tables of the same new view.
 
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use base::Timestamp;
+use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use env::SimDisk;
 use storage::batch::decode_batch;
@@ -14,6 +14,7 @@ use storage::wal::Lsn;
 use storage::{BulkTables, Engine, Error as StorageError, Result, Value};
 
 use super::{begin, engine, key, put};
+use crate::record::COMMITTED_HERE;
 use crate::{
     Appended, CommitLog, Error, Interrupt, Ordered, Outcome, Part, Promise, Shard, Transaction,
     TransactionOptions, TxnId, WriteSet,
@@ -24,6 +25,8 @@ use crate::{
 pub(super) struct ReplicatedLog {
     engine: Arc<Engine>,
     state: Mutex<State>,
+    /// What another thread does while the next commit checks its keys.
+    meanwhile: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 /// Positions count entries.
@@ -37,7 +40,7 @@ struct State {
 
 impl ReplicatedLog {
     pub(super) fn new(engine: Arc<Engine>) -> Arc<ReplicatedLog> {
-        Arc::new(ReplicatedLog { engine, state: Mutex::default() })
+        Arc::new(ReplicatedLog { engine, state: Mutex::default(), meanwhile: Mutex::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -91,6 +94,12 @@ impl CommitLog for ReplicatedLog {
         let begin = Lsn(state.end());
         state.entries.push_back((ts, payload.to_vec()));
         Ok(Appended { begin, end: Lsn(state.end()), memtable: None })
+    }
+
+    fn keys(&self) -> Option<&KeyRange> {
+        let meanwhile = self.meanwhile.lock().unwrap().take();
+        meanwhile.into_iter().for_each(|happen| happen());
+        None
     }
 
     fn end(&self) -> Lsn {
@@ -223,6 +232,45 @@ fn lead_with_promise() -> (Arc<ReplicatedLog>, Arc<Shard>) {
     (log, shard)
 }
 
+/// Ends a promise by an entry that is applied at once, and leaves its rows to the caller.
+fn end_promise(log: &ReplicatedLog, shard: &Arc<Shard>, txn: TxnId, at: Option<Timestamp>) {
+    let nothing = || {
+        let mut state = log.state();
+        state.applied += 1;
+        Ok(Appended { begin: Lsn(state.applied - 1), end: Lsn(state.applied), memtable: None })
+    };
+    shard.end_promise(&txn, at, |_| nothing()).unwrap().unwrap().wait().unwrap();
+}
+
+/// A client has run its transaction again, with other keys. Both runs were committed.
+#[test]
+fn a_name_whose_promise_ends_during_its_second_commit_commits_once() {
+    let (since, id) = (Timestamp::from_raw(70), named(1).id.unwrap());
+    let (log, shard) = lead(&engine(&SimDisk::new()), since);
+    let (record, mut writes) = (log.records().key(&id, None), WriteSet::default());
+    writes.write(record.clone(), Some(Bytes::from_static(COMMITTED_HERE))).unwrap();
+    let part = Arc::new(Part { txn: id, writes: Arc::new(writes), ..Part::default() });
+    shard.adopt([Promise { since, part }].into_iter(), Waker::noop());
+    put(&shard, "later", "1");
+    let mut again = shard.begin(named(1));
+    assert_eq!(again.get(key("a")).unwrap(), None);
+    again.put(key("b"), Bytes::from_static(b"1")).unwrap();
+    let (ending, of) = (log.clone(), shard.clone());
+    *log.meanwhile.lock().unwrap() = Some(Box::new(move || {
+        ending.engine.put_applied(since, [(&record[..], Value::Put(COMMITTED_HERE))].into_iter());
+        end_promise(&ending, &of, id, Some(since));
+    }));
+    let pending = loop {
+        match again.try_commit_pending(0).unwrap() {
+            Ordered::Pending(pending) => break pending,
+            Ordered::Blocked(waiting) => again = *waiting,
+        }
+        // If the commit has not come so far, the promise ends while it waits.
+        log.keys();
+    };
+    assert_eq!((pending.is_repetition(), pending.ts()), (true, since));
+}
+
 /// They had waited for the promise in the memory of the last leader, and were never told.
 #[test]
 fn a_watch_gets_the_commits_behind_a_promise_of_an_earlier_leader() {
@@ -237,12 +285,7 @@ fn a_watch_gets_the_commits_behind_a_promise_of_an_earlier_leader() {
     let mut watch = shard.watch(base::key::all_data(), Some(x)).unwrap();
     assert!(watch.try_next().unwrap().is_none(), "the promise may end before it");
 
-    let nothing = || {
-        let mut state = log.state();
-        state.applied += 1;
-        Ok(Appended { begin: Lsn(state.applied - 1), end: Lsn(state.applied), memtable: None })
-    };
-    shard.end_promise(&TxnId::default(), None, |_| nothing()).unwrap().unwrap().wait().unwrap();
+    end_promise(&log, &shard, TxnId::default(), None);
     let z = put(&shard, "z", "1");
     let told = std::iter::from_fn(|| watch.try_next().unwrap());
     assert_eq!(told.map(|set| set.ts).collect::<Vec<_>>(), [y, z]);

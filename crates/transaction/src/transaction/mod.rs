@@ -488,6 +488,15 @@ impl Transaction {
         check_label(self.options.label.as_deref())?;
         self.shard.check_room()?;
         self.check_time(self.after, wall_ms)?;
+        // An earlier attempt with this id, in several shards, may end below the read timestamp. If
+        // it did so right after the look for its record, nothing would find it.
+        if let Some(id) = self.options.id
+            && self.shard.has_promised_record(&id, self.options.anchor.as_deref())
+            && self.shard.log().failure().is_none()
+        {
+            self.shard.want_ends(|promise| promise.part.txn == id);
+            return Ok(Ordered::Blocked(Box::new(self.blocked_by(id))));
+        }
         // The conflict check finds attempts with this id that committed after this one began to
         // read. Earlier ones are found here.
         if let Some(id) = self.options.id
