@@ -55,9 +55,9 @@ impl Replica {
         // Any other group asks for the time again: a commit that is ahead of it must not be visible
         // yet. What the first one has issued above the ceiling was never proposed, and the next
         // leader may not know of it.
-        let goes_on = self.group == FIRST_GROUP || cfg!(mutant = "shows_what_is_ahead");
-        let forgets_reads = cfg!(mutant = "merges_without_fence");
-        self.leads_on = issued.filter(|ts| goes_on && *ts <= self.state.ceiling || forgets_reads);
+        let goes_on = |ts: &base::Timestamp| self.group == FIRST_GROUP && *ts <= self.state.ceiling;
+        let is_rash = cfg!(mutant = "shows_what_is_ahead") || cfg!(mutant = "merges_without_fence");
+        self.leads_on = issued.filter(|ts| goes_on(ts) || is_rash);
     }
 
     /// Goes on after a split or a merge, when the node has made or ended the other replica.

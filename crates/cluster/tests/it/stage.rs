@@ -134,7 +134,7 @@ impl Group {
         self.ask_group(id, FIRST_GROUP, request)
     }
 
-    fn ask_group(&mut self, id: ReplicaId, group: u64, request: &Request) -> u64 {
+    pub(crate) fn ask_group(&mut self, id: ReplicaId, group: u64, request: &Request) -> u64 {
         self.next += 1;
         let bytes = [&[0], &cluster::codec::encode_request(request)[..]].concat();
         let at = (group - FIRST_GROUP) as usize;

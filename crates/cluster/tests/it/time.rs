@@ -1,11 +1,13 @@
 //! The time of the cluster, which a commit has to reach before it is acknowledged.
 
 use base::Timestamp;
-use cluster::{Request, Response};
+use cluster::{Commit, Request, Response};
 use holm_sim::world::{Node, Order};
+use raft::ReplicaId;
 
+use crate::merges::{key, replica, value};
 use crate::several::{SECOND, both, have_lead, leader_of, two_groups};
-use crate::stage::{ELECTION_TICKS, TICK_MICROS};
+use crate::stage::{ELECTION_TICKS, Group, TICK_MICROS};
 
 #[test]
 fn a_commit_needs_no_question_for_a_time_that_was_just_heard() {
@@ -59,8 +61,42 @@ fn a_node_that_cannot_ask_for_the_time_gives_its_groups_to_one_that_can() {
     }
 }
 
+/// A transaction that began after the answer could get an earlier timestamp.
+#[test]
+fn a_split_does_not_show_a_commit_that_is_ahead_of_the_time() {
+    let (mut nodes, second, commit) = cut_off_after(2 * ELECTION_TICKS);
+    let commit = Request::Commit(commit);
+    nodes.ask_group(second, SECOND, &commit);
+    nodes.run(20);
+    nodes.ask_group(second, SECOND, &Request::Split { group: SECOND + 1, at: key("zz") });
+    nodes.run(20);
+    assert!(replica(&nodes, second, SECOND + 1).is_some());
+    assert_eq!(value(&nodes, second, "z"), Some("1".into()), "it is applied");
+    let shard = replica(&nodes, second, SECOND).unwrap().shard();
+    assert_eq!(shard.and_then(|shard| shard.snapshot().get(&key("z")).unwrap()), None);
+    nodes.stage.join();
+    nodes.run(2 * ELECTION_TICKS);
+    let at = leader_of(&mut nodes, SECOND);
+    assert!(matches!(nodes.call_group(at, SECOND, &commit), Some(Response::Committed { .. })));
+}
+
 /// Has a leader commit that cannot ask for the time, some ticks after it has heard it.
 fn is_acknowledged_after(ticks: u64) -> bool {
+    let (mut nodes, second, commit) = cut_off_after(ticks);
+    let reached = reached(&commit);
+    let answer = nodes.call_group(second, SECOND, &Request::Commit(commit));
+    let Some(Response::Committed { ts }) = answer else { return false };
+    assert!(ts <= reached);
+    true
+}
+
+/// Returns the last time that the leader of the second group hears.
+fn reached(commit: &Commit) -> Timestamp {
+    Timestamp::from_raw(commit.read_ts.raw() + 128)
+}
+
+/// Returns that leader once it cannot ask any more, and a commit for it.
+fn cut_off_after(ticks: u64) -> (Group, ReplicaId, Commit) {
     let mut nodes = two_groups(3);
     let first = nodes.elect();
     let second = nodes.others(first)[0];
@@ -72,13 +108,9 @@ fn is_acknowledged_after(ticks: u64) -> bool {
     commit.anchor = Some(commit.writes[0].0.clone());
     let get = Request::Get { read_ts: commit.read_ts, key: commit.points[0].clone() };
     assert_eq!(nodes.call_group(second, SECOND, &get), Some(Response::Value(None)));
-    let reached = Timestamp::from_raw(commit.read_ts.raw() + 128);
-    nodes.stage.node_mut(second).unwrap().node_mut().learn_time(reached);
+    nodes.stage.node_mut(second).unwrap().node_mut().learn_time(reached(&commit));
     nodes.run(ticks);
     // Both groups keep a majority, and no question for the time arrives.
     nodes.stage.cut(second, first);
-    let answer = nodes.call_group(second, SECOND, &Request::Commit(commit));
-    let Some(Response::Committed { ts }) = answer else { return false };
-    assert!(ts <= reached);
-    true
+    (nodes, second, commit)
 }

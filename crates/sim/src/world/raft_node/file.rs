@@ -267,3 +267,33 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         put_bytes(out, &payload);
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use env::SimDisk;
+
+    use super::*;
+
+    /// Worlds cannot show this: they excuse a node whose disk has rotted for what it has forgotten.
+    #[test]
+    fn a_bad_record_is_torn_only_in_the_last_write() {
+        let (position, config) = (Position::default(), Arc::new(Config::new(&[1], &[])));
+        let meta = SnapshotMeta { position, config, config_index: LogIndex(0), id: 0 };
+        let state = |term| HardState { term: Term(term), vote: None };
+        let term_after_rot = |write: usize| {
+            let disk = SimDisk::new();
+            let mut file = LogFile::replace(&disk, (&meta, &[]), state(1), [].iter()).unwrap();
+            let ends = [2, 3].map(|term| {
+                file.add(None, &[], Some(state(term)));
+                file.write(file.batch_len()).unwrap();
+                file.len
+            });
+            disk.flip_bit(NAME, ends[write] - 1, 0).unwrap();
+            read(&disk).map(|found| found.unwrap().recovered.hard_state.term)
+        };
+        assert!(term_after_rot(0).unwrap_err().contains("is damaged"));
+        assert_eq!(term_after_rot(1), Ok(Term(2)));
+    }
+}
