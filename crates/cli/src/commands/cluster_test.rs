@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 
 use base::quantity::{self, Size};
 use env::SeededRandom;
-use holm_client::Database;
+use holm_client::{Admin, Database};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -241,14 +241,40 @@ impl Cluster {
         wait_until_whole(addresses, self.can_lose, at_most).await.map(|_| ())
     }
 
-    /// Kills a node and removes its data. It comes back as a new one.
-    fn erase(&mut self, at: usize) -> Result {
+    /// Kills a node and removes its data; waits until a new one has taken its place and its data.
+    async fn erase(&mut self, at: usize, at_most: Duration) -> Result {
+        let began = Instant::now();
+        let number = self.number_of(at, began + at_most, |_| true).await?;
         self.nodes[at].kill();
         let old = self.directory_of(at);
         std::fs::remove_dir_all(&old).map_err(Failure::io(&old, "remove"))?;
         self.directories[at] += 1;
         self.nodes[at] = self.start(at)?;
-        Ok(())
+        // Until then, the copies of the old one may still count.
+        self.number_of(at, began + at_most, |new| new != number).await?;
+        self.whole_within(at_most).await
+    }
+
+    /// Waits until one member has the address of a node, and its number is wanted; returns that.
+    async fn number_of(
+        &self,
+        at: usize,
+        until: Instant,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Result<u64> {
+        let addresses = &self.network.addresses;
+        let admin = Admin::new(&format!("holm://{}", addresses[(at + 1) % addresses.len()]))?;
+        while Instant::now() < until {
+            let mut members = admin.cluster().await.map(|it| it.members).unwrap_or_default();
+            members.retain(|member| member.address == addresses[at]);
+            if let [member] = &members[..]
+                && is_wanted(member.node)
+            {
+                return Ok(member.node);
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+        Err(Failure::new(format!("node {} was not replaced", at + 1)))
     }
 
     fn directory_of(&self, at: usize) -> PathBuf {
@@ -342,8 +368,7 @@ impl Cluster {
             6 => {
                 self.network.heal();
                 self.whole().await?;
-                self.erase(at)?;
-                self.whole().await?;
+                self.erase(at, WHOLE_TIME).await?;
             }
             7 | 8 => {
                 self.network.isolate(at, self.random.below(3));
@@ -358,7 +383,7 @@ impl Cluster {
             13 => self.split(round, &workload.border).await?,
             14 => self.merge(&workload.border, lasting).await,
             15 | 16 => self.move_shard(lasting).await,
-            17 | 18 => self.replace(workload, lasting).await?,
+            17 | 18 => self.replace_leader(workload, lasting).await?,
             19 => self.break_link(workload, lasting).await?,
             _ => {
                 let fault = match kind {

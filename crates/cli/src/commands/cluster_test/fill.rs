@@ -221,26 +221,10 @@ pub(super) async fn fill(
 /// Has a node lose its disk, and waits until a new one has its share; returns how long that took.
 async fn replace(cluster: &mut Cluster, at: usize) -> Result<Duration> {
     cluster.whole_within(REPLACE_TIME).await?;
-    let old = number_of(cluster, at).await;
     let began = Instant::now();
-    cluster.erase(at)?;
-    while number_of(cluster, at).await.is_none_or(|new| Some(new) == old) {
-        if began.elapsed() > REPLACE_TIME {
-            return Err(Failure::new(format!("node {} was not replaced", at + 1)));
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
-    cluster.whole_within(REPLACE_TIME).await?;
+    cluster.erase(at, REPLACE_TIME).await?;
     tracing_line(&format!("node {} is replaced after {:?}", at + 1, began.elapsed()));
     Ok(began.elapsed())
-}
-
-/// Returns the number that the cluster has given to a node, as the first one knows.
-async fn number_of(cluster: &Cluster, at: usize) -> Option<u64> {
-    let addresses = &cluster.network.addresses;
-    let status = Admin::new(&format!("holm://{}", addresses[0])).ok()?.cluster().await.ok()?;
-    let members = status.members.iter().filter(|member| member.address == addresses[at]);
-    members.map(|member| member.node).max()
 }
 
 /// Waits until the data is in enough shards, and all nodes lead some if there are that many.

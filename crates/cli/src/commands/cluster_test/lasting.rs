@@ -22,7 +22,11 @@ const AGAIN_AFTER: Duration = Duration::from_millis(20);
 impl Cluster {
     /// Suspends a leader until the others have acknowledged a write. When it goes on, it finds
     /// reads of that list, and for some time no word from the other nodes.
-    pub(super) async fn replace(&mut self, workload: &mut Workload, lasting: Duration) -> Result {
+    pub(super) async fn replace_leader(
+        &mut self,
+        workload: &mut Workload,
+        lasting: Duration,
+    ) -> Result {
         let (at, key) = (self.any_leader().await, any_key(&mut self.random));
         let mut readers = Vec::new();
         for _ in 0..READERS {
