@@ -324,7 +324,7 @@ impl Node {
         self.shared.status()
     }
 
-    /// Returns [`Status::term`], without the work for the rest.
+    /// Returns the term of the first shard, as far as this node knows.
     pub fn term(&self) -> u64 {
         self.shared.term()
     }

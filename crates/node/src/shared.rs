@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     /// Tells other nodes the time of the cluster, while this one leads the first shard.
     teller: Mutex<Option<Arc<Teller>>>,
     first_leader: AtomicU64,
+    /// The term of the first shard. That of the status may be half a second old.
+    term: AtomicU64,
     /// The time that the cluster has reached by the answers to other threads than the replicas'.
     reached: AtomicU64,
     /// Questions for that time.
@@ -104,6 +106,7 @@ impl Shared {
             peers: Peers::default(),
             teller: Mutex::default(),
             first_leader: AtomicU64::new(0),
+            term: AtomicU64::new(0),
             reached: AtomicU64::new(0),
             questions: Questions::after(questions),
             locked: LockedShards::default(),
@@ -254,6 +257,14 @@ impl Shared {
         self.teller()?.answer(message, self.clock.wall_ms())
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_term(&self, term: u64) {
+        self.term.store(term, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_first_leader(&self, leader: Option<NodeId>) {
         self.first_leader.store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
     }
@@ -270,10 +281,6 @@ impl Shared {
     /// Returns the cluster version.
     pub(crate) fn version(&self) -> u64 {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).version
-    }
-
-    pub(crate) fn term(&self) -> u64 {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner).term
     }
 
     pub(crate) fn set_status(&self, status: Status) {

@@ -143,7 +143,6 @@ fn after_the_leader_has_died_the_term_is_higher_and_leases_end_in_their_time() {
         three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
     let url = third.log_to("etcd")["address"].as_str().unwrap().to_string();
     let address = url.strip_prefix("http://").unwrap();
-    lead(&bed, &first, "1");
     let number = |done: &Value, name: &str| done["header"][name].as_str()?.parse::<u64>().ok();
     let lease = |id: u64, seconds: u64, key: &str| {
         post(address, "lease/grant", &json!({"ID": id, "TTL": seconds}));
@@ -151,6 +150,7 @@ fn after_the_leader_has_died_the_term_is_higher_and_leases_end_in_their_time() {
         number(&done, "revision").zip(number(&done, "raft_term")).ok_or(done)
     };
     let (_, term) = wait_for(|| lease(1, 3600, "YQ=="));
+    lead(&bed, &first, "1");
     // On a busy machine it may end before its key is there.
     let (revision, _) = wait_for(|| lease(2, 2, "Yg=="));
     drop(first);

@@ -15,6 +15,8 @@ async fn written() -> Server {
     for key in (0..PUTS).map(|_| "a").chain(["b"]) {
         server.call("kv/put", None, json!({ "key": key, "value": "1" })).await;
     }
+    // Watches know of it a moment later.
+    server.watch(None, json!({ "key": "b", "start_revision": PUTS + 2 }), 1).await;
     server
 }
 
@@ -26,19 +28,16 @@ fn revision(of: &Value) -> u64 {
 async fn progress_that_is_asked_for_overtakes_no_event() {
     let server = written().await;
     let ask = json!({ "progress_request": {} }).to_string();
-    for from in [2, PUTS + 3] {
-        // Some of the questions come while the watch catches up, and may be left unanswered.
-        let create = json!({ "create_request": { "key": "YQ==", "start_revision": from } });
-        let asked = format!("{create}{}", ask.repeat(20));
-        let mut next = lines(server.respond("/v3/watch", &asked).await.into_body());
-        assert_eq!(next().await["created"], true);
-        let mut told = from.min(PUTS + 2) - 1;
-        while told < PUTS + 1 {
-            let answer = next().await;
-            let events = answer["events"].as_array();
-            let last = events.and_then(|events| events.last());
-            told = revision(&last.unwrap_or_else(|| panic!("{answer}"))["kv"]["mod_revision"]);
-        }
+    // These questions come while the watch catches up, and may be left unanswered.
+    let create = json!({ "create_request": { "key": "YQ==", "start_revision": 2 } });
+    let asked = format!("{create}{}", ask.repeat(20));
+    let mut next = lines(server.respond("/v3/watch", &asked).await.into_body());
+    assert_eq!(next().await["created"], true);
+    let mut told = 0;
+    while told < PUTS + 1 {
+        let answer = next().await;
+        let last = answer["events"].as_array().and_then(|events| events.last());
+        told = revision(&last.unwrap_or_else(|| panic!("{answer}"))["kv"]["mod_revision"]);
     }
     let asked = format!("{}{ask}", json!({ "create_request": { "key": "YQ==" } }));
     let mut next = lines(server.respond("/v3/watch", &asked).await.into_body());

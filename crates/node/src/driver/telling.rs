@@ -35,6 +35,7 @@ impl Driver {
             (None, Some(leader)) if leader != self.shared.node => Leadership::At(leader),
             _ => Leadership::Unknown,
         };
+        self.shared.set_term(self.replica().term().0);
         if leadership != self.leadership {
             // Who takes the first shard for the whole database must have heard of no other.
             self.tell_shards();
