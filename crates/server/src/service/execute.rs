@@ -89,7 +89,10 @@ impl Service {
     ) -> Result<v1::ExecuteResponse> {
         check_items("operations", request.operations.len())?;
         let items = request.operations.iter().map(items_of).fold(0, usize::saturating_add);
-        if items > ITEMS_AT_ONCE {
+        // The writer of the API of etcd is a task of its own already. Its next batch would wait
+        // until the answers to the last one are sent.
+        if items > ITEMS_AT_ONCE && (call.has_connection || !request.operations.iter().any(writes))
+        {
             call.leave().await;
         }
         self.load.note(|| self.written_key(of_operations(&request.operations)));

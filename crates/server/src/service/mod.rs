@@ -40,7 +40,7 @@ use self::load::Load;
 use crate::admission::Permit;
 use crate::connection::leave;
 use crate::host::Host;
-use crate::identity::{Asks, Caller};
+use crate::identity::{Asks, Caller, Peer};
 use crate::message::Room;
 use crate::observe::{Clock, Finished, Observe, Operation, Stage, code_of_dropped};
 use crate::route::no_leader;
@@ -170,7 +170,8 @@ impl Service {
     async fn end<M>(&self, call: Call, answer: Result<M>) -> Answered<Response<M>> {
         self.host.look_for_damage(&answer);
         // A committed write, or a read at a timestamp, stays true on any leader. But after the
-        // leadership has ended, the rows may be erased here.
+        // leadership has ended, the rows may be erased here. This is also the only guard against a
+        // shard that a split or a merge has ended while the gateway still knew it.
         let reads_newest = call.needs == Needs::New
             || matches!(call.operation, Operation::LockKeys | Operation::TransactionStatus)
             || matches!(call.operation, Operation::ListKeyspaces | Operation::ListHolds);
@@ -348,6 +349,8 @@ pub(crate) struct Call {
     pub(crate) caller: Caller,
     place: Place,
     needs: Needs,
+    /// False for a call from this process.
+    has_connection: bool,
     /// True once a commit that the call has written was acknowledged.
     has_committed: bool,
     /// The observer to report the call to.
@@ -389,6 +392,7 @@ impl Call {
             caller,
             place,
             needs,
+            has_connection: connection.get::<Peer>().is_some(),
             has_committed: false,
             observer: host.observer.clone(),
             code: None,
