@@ -86,7 +86,7 @@ impl<'a> Children<'a> {
         command.args(self.prefix);
         command.args(self.options.child(task, peer.name, cell, dir, run));
         if matches!(peer.role, Role::Ours | Role::Variant) {
-            // As in the program `holm`: see `crates/cli/src/heap.rs`.
+            // As in the program `holm`: see `crates/env/src/heap.rs`.
             command.env("MALLOC_ARENA_MAX", "1");
         }
         let mut started = Started::new(command.stdin(Stdio::null()).stdout(Stdio::piped()))?;

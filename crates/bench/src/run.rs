@@ -15,6 +15,7 @@ use crate::random::Zipfian;
 use crate::records::{Values, key};
 use crate::store::{Access, Durability, Result, Session, Setup, Store};
 use crate::usage::{Memory, Meter, Reading, Space, disk_bytes};
+use crate::ycsb::Mix;
 use crate::{operate, prepare};
 
 /// The result of one run of one cell on one store.
@@ -207,9 +208,12 @@ impl<'a> Runner<'a> {
         };
         let store = self.open_loaded()?;
         if evictor.is_none() && self.peer.role != Role::MemoryLimit {
-            let points = matches!(self.cell.workload, Workload::Get(_) | Workload::GetView);
-            let ycsb = matches!(self.cell.workload, Workload::Ycsb(_) | Workload::ReadModifyWrite);
-            warm(&mut *store.session()?, self.records, points || ycsb)?;
+            let points = match self.cell.workload {
+                Workload::Get(_) | Workload::GetView | Workload::ReadModifyWrite => true,
+                Workload::Ycsb(mix) => mix != Mix::Scans,
+                _ => false,
+            };
+            warm(&mut *store.session()?, self.records, points)?;
         }
         let operation = operate::on_loaded(self);
         let lanes = self.timed_lanes(self.cell.width);

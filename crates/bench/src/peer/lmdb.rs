@@ -19,7 +19,7 @@
 use std::ops::Bound::{Included, Unbounded};
 
 use heed::types::Bytes;
-use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RoTxn, WithTls};
+use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, PutFlags, RoTxn, WithTls};
 
 use crate::peer::{Peer, Role};
 use crate::store::{Change, Durability, Reader, Result, Row, Session, Setup, Store};
@@ -96,8 +96,12 @@ impl Session for &Lmdb {
 
     fn write_batch(&mut self, rows: &[(&[u8], &[u8])]) -> Result<()> {
         let mut txn = self.env.write_txn()?;
+        // Rows in order, behind all others, are appended: that needs no search.
+        let appends = rows.is_sorted_by(|one, next| one.0 < next.0)
+            && rows.first().map(|row| row.0) > self.rows.last(&txn)?.map(|row| row.0);
+        let flags = if appends { PutFlags::APPEND } else { PutFlags::empty() };
         for &(key, value) in rows {
-            self.rows.put(&mut txn, key, value)?;
+            self.rows.put_with_flags(&mut txn, flags, key, value)?;
         }
         Ok(txn.commit()?)
     }
