@@ -1,10 +1,9 @@
 //! The open database.
 
 use std::future::poll_fn;
-use std::ops::Deref;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
@@ -17,84 +16,27 @@ use types::{
     WatchFrom, check_keyspace_name,
 };
 
-use crate::background::{Background, Signal, compaction_threads};
+use crate::background::Background;
 use crate::bulk::BulkLoad;
-use crate::clock::DatabaseClock;
-use crate::holds::Holds;
-use crate::keyspace::{Keyspace, Names};
-use crate::lifetimes::{self, Lifetimes};
+use crate::keyspace::Keyspace;
+use crate::lifetimes;
 use crate::options::{Environment, Options, random_id};
-use crate::past::Past;
 use crate::retry::Retry;
 use crate::snapshot::{Snapshot, with_engine_key};
 use crate::transaction::{Transaction, TransactionBuilder};
 use crate::watch::Watch;
 
+mod inner;
 mod order;
 mod work;
+
+pub(crate) use self::inner::{Inner, Open};
 
 /// An open database. Clones are handles to the same database, which is closed when the last one is
 /// dropped. Handles can be shared between threads.
 #[derive(Clone)]
 pub struct Db {
     inner: Arc<Open>,
-}
-
-/// Held by handles and transactions: the database is closed when the last one is dropped. The
-/// background holds only [`Inner`] and is ended first, so that no thread keeps the directory open.
-pub(crate) struct Open {
-    pub(crate) inner: Arc<Inner>,
-    pub(crate) background: Background,
-}
-
-/// State shared by all handles, transactions and background threads.
-pub(crate) struct Inner {
-    pub(crate) shard: Arc<Shard>,
-    pub(crate) options: Options,
-    pub(crate) environment: Environment,
-    /// True if this database maintains its log and tables. In a replicated group, the replica does.
-    pub(crate) owns_engine: bool,
-    recovery: Recovery,
-    names: RwLock<Names>,
-    /// That of the names, without their lock.
-    pub(crate) opening: u64,
-    seeds: AtomicU64,
-    pub(crate) log_signal: Arc<Signal>,
-    pub(crate) flush_signal: Arc<Signal>,
-    pub(crate) reader_signal: Arc<Signal>,
-    /// The number of scans at the last look at what they need.
-    scans_seen: AtomicU64,
-    pub(crate) compact_signals: Vec<Arc<Signal>>,
-    /// How many bytes the check of tables may read now. Grows with time.
-    scrub_bytes: AtomicU64,
-    /// When the next check of tables begins, in milliseconds of `Clock::passed_ms`.
-    scrub_from_ms: AtomicU64,
-    /// Recent commits, and when each was the newest.
-    pub(crate) past: Mutex<Past>,
-    /// Held while a keyspace is created.
-    pub(crate) creating: Mutex<()>,
-    pub(crate) holds: Holds,
-    pub(crate) lifetimes: Lifetimes,
-    /// Maps times to timestamps.
-    pub(crate) clock: DatabaseClock,
-    /// True while callers poll for commits in flight.
-    pending: AtomicBool,
-    /// True while there are acknowledged commits that are not on disk.
-    unsynced: AtomicBool,
-    /// The errors of the last flush and of the last compaction, if they failed.
-    flush_error: RwLock<Option<String>>,
-    compaction_error: RwLock<Option<String>>,
-    /// Damage found by the background's check of tables, or by a compaction.
-    damage: RwLock<Option<String>>,
-    /// True once compactions must stop.
-    pub(crate) is_stopping: AtomicBool,
-    /// True for one shard of several. Its server ends the lifetimes of keys.
-    pub(crate) is_part: bool,
-    /// True for one shard of several that reads no clock for its timestamps.
-    pub(crate) takes_time: bool,
-    /// The wall time that such a shard was told last, without what has passed since, in
-    /// milliseconds.
-    pub(crate) time: AtomicU64,
 }
 
 /// Sizes and counts of an open database.
@@ -121,14 +63,6 @@ pub struct Stats {
 
 /// How often [`Db::compact`] checks whether the background's compactions have finished.
 const COMPACT_POLL: Duration = Duration::from_millis(5);
-
-/// Longest log that is left for the next opening to replay, in bytes: about ten milliseconds'
-/// worth. A longer one is written to tables when the database is closed.
-const LOG_BYTES_AT_CLOSE: u64 = 1 << 20;
-
-/// Time from opening to the first check of tables, in milliseconds: it should not slow down a
-/// start, or run at all in a program that soon ends.
-const SCRUB_AFTER_MS: u64 = 60 * 60 * 1000;
 
 impl Db {
     /// Opens the database in a directory; creates it if there is none.
@@ -638,135 +572,5 @@ pub(crate) fn transact<R>(
             }
         };
         retry.failed(error, age, &db)?;
-    }
-}
-
-impl Inner {
-    /// `recovery` is what opening the engine found; `None` if the engine belongs to a replica.
-    pub(crate) fn new(
-        shard: Arc<Shard>,
-        recovery: Option<Recovery>,
-        options: Options,
-        environment: Environment,
-    ) -> Inner {
-        let past = match recovery {
-            Some(_) => Past::default(),
-            None => Past::of_leader(environment.clock.passed_ms()),
-        };
-        // A replica's engine is compacted by its node.
-        let compactions = if recovery.is_some() { compaction_threads() } else { 0 };
-        let names = Names::new();
-        Inner {
-            shard,
-            options,
-            owns_engine: recovery.is_some(),
-            recovery: recovery.unwrap_or_default(),
-            opening: names.opening,
-            names: RwLock::new(names),
-            seeds: AtomicU64::new(environment.seed),
-            log_signal: Arc::default(),
-            flush_signal: Arc::default(),
-            reader_signal: Arc::default(),
-            scans_seen: AtomicU64::new(0),
-            compact_signals: (0..compactions).map(|_| Arc::default()).collect(),
-            scrub_bytes: AtomicU64::new(0),
-            scrub_from_ms: AtomicU64::new(environment.clock.passed_ms() + SCRUB_AFTER_MS),
-            past: Mutex::new(past),
-            creating: Mutex::new(()),
-            holds: Holds::default(),
-            lifetimes: Lifetimes::default(),
-            clock: DatabaseClock::new(environment.clock.clone()),
-            pending: AtomicBool::new(false),
-            unsynced: AtomicBool::new(false),
-            flush_error: RwLock::default(),
-            compaction_error: RwLock::default(),
-            damage: RwLock::default(),
-            is_stopping: AtomicBool::new(false),
-            is_part: false,
-            takes_time: false,
-            time: AtomicU64::new(0),
-            environment,
-        }
-    }
-
-    /// Has the background write polled commits to the disk.
-    pub(crate) fn bring_to_disk(&self) {
-        if !self.pending.swap(true, Ordering::AcqRel) {
-            self.log_signal.work();
-        }
-    }
-
-    pub(crate) fn has_pending(&self) -> bool {
-        self.pending.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn wants_interval(&self) -> bool {
-        self.unsynced.load(Ordering::Acquire)
-    }
-
-    /// Returns the wall time for a commit's timestamp, in milliseconds.
-    pub(crate) fn stamp_ms(&self) -> u64 {
-        if self.takes_time {
-            // Timestamps that are ahead, as after an election, have to wait for the clock.
-            let clock = &self.environment.clock;
-            return (self.time.load(Ordering::Relaxed) + clock.passed_ms()).min(clock.wall_ms());
-        }
-        self.clock.stamp_ms(self.shard.visible())
-    }
-
-    /// Adds the names of keyspaces to an error.
-    pub(crate) fn name(&self, error: Error) -> Error {
-        let names = self.names();
-        error.with_names(|id| names.name_of(id).cloned())
-    }
-
-    /// Returns a number that no other call returns.
-    pub(crate) fn next_seed(&self) -> u64 {
-        self.seeds.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed)
-    }
-
-    pub(crate) fn names(&self) -> RwLockReadGuard<'_, Names> {
-        self.names.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn names_mut(&self) -> RwLockWriteGuard<'_, Names> {
-        self.names.write().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Open {
-    fn end(&self) -> Result<()> {
-        self.inner.is_stopping.store(true, Ordering::Relaxed);
-        self.background.stop();
-        if !self.inner.owns_engine {
-            return Ok(());
-        }
-        let engine = self.inner.shard.engine();
-        if engine.log_bytes() > LOG_BYTES_AT_CLOSE && self.inner.shard.log().failure().is_none() {
-            // If this fails, the log still has all the data.
-            let _ = self.inner.shard.flush();
-        }
-        let closed = engine.close();
-        // Pending commits may outlive the database, and so learn what has become of them.
-        self.inner.shard.publish();
-        if closed.is_err() {
-            self.inner.shard.end();
-        }
-        Ok(closed?)
-    }
-}
-
-impl Deref for Open {
-    type Target = Inner;
-
-    fn deref(&self) -> &Inner {
-        &self.inner
-    }
-}
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        // Call `close` to see the error. Everything acknowledged as durable is on disk either way.
-        let _ = self.end();
     }
 }
