@@ -57,6 +57,26 @@ struct Shared {
     now: AtomicU64,
 }
 
+impl Shared {
+    /// Makes a small call once, and learns the leaders that its answer names.
+    async fn ask<Q: Small>(
+        &self,
+        calls: &Calls,
+        call: Call,
+    ) -> Result<std::result::Result<Q::Answer, Status>> {
+        let mut asked = calls.ask(call).ok_or("the connection is closed")?;
+        let answer = (&mut asked).await.ok_or("the connection broke")?;
+        for shard in asked.take_shards() {
+            let leader = shard.leader.as_str().into();
+            self.leaders.learn(shard, leader);
+        }
+        Ok(match answer {
+            Answer::Failure(failure) => Err(from_failure(failure)),
+            answer => Ok(Q::answer_in(answer).ok_or("the answer is that of another method")?),
+        })
+    }
+}
+
 /// Otherwise the connections of all cells would stay open.
 impl Drop for Shared {
     fn drop(&mut self) {
@@ -97,30 +117,23 @@ impl Connection {
         key: &[u8],
         request: Q,
     ) -> Result<std::result::Result<Q::Answer, Status>> {
-        if !request.is_small() {
-            return self.http.call(Q::PATH, &request).await;
-        }
+        let is_small = request.is_small();
         let mut near = match self.shared.leaders.near(&self.shared.keyspace, key) {
-            Some(leader) => Some(self.stream_to(leader).await?),
-            None => None,
+            Some(leader) if is_small => Some(self.stream_to(leader).await?),
+            _ => None,
         };
         let mut call = request.into_call();
         let mut attempts = 0;
         loop {
-            let calls = near.take().unwrap_or_else(|| self.calls.clone());
-            let mut asked = calls.ask(call.clone()).ok_or("the connection is closed")?;
-            let answer = (&mut asked).await.ok_or("the connection broke")?;
-            for shard in asked.take_shards() {
-                let leader = shard.leader.as_str().into();
-                self.shared.leaders.learn(shard, leader);
-            }
-            let status = match answer {
-                Answer::Failure(failure) => from_failure(failure),
-                answer => {
-                    let answer = Q::answer_in(answer);
-                    return Ok(Ok(answer.ok_or("the answer is that of another method")?));
+            let answered = match &call {
+                Call::Commit(large) if !is_small => self.http.call(Q::PATH, large).await?,
+                Call::Execute(large) if !is_small => self.http.call(Q::PATH, large).await?,
+                small => {
+                    let calls = near.take().unwrap_or_else(|| self.calls.clone());
+                    self.shared.ask::<Q>(&calls, small.clone()).await?
                 }
             };
+            let Err(status) = answered else { return Ok(answered) };
             // The shard was split, or has another leader. Any node finds the way.
             if status.code() != Code::Unavailable || attempts == ATTEMPTS_MAX {
                 return Ok(Err(status));
