@@ -138,6 +138,13 @@ if holm := os.environ.get("HOLM"):
     check_import(f"etcd://{endpoints[-1]}", "from-server")
     ok("import")
 
+if len(endpoints) == 1:
+    # A minute of 150 puts a second. Its verdicts on time depend on the machine, and are left out.
+    said = subprocess.run(command("check", "perf", "--load=s"), capture_output=True, text=True)
+    assert "Throughput" in said.stdout and "too many errors" not in said.stdout, said.stdout[-500:]
+    equal(keys("/etcdctl-check-perf/"), 0)
+    ok("check perf")
+
 if len(endpoints) > 1:
     lease = grant(LONG)
     first = ask("put", "f/a", "1", f"--lease={lease}")["header"]["revision"]

@@ -26,6 +26,7 @@ async fn no_call_for_the_newest_state_is_answered_by_a_leader_that_is_not_confir
         ("outcome", async { db.outcome(id).await.is_ok() }.boxed()),
         ("a watch from now", async { db.watch(&rows, .., WatchFrom::Now).await.is_ok() }.boxed()),
         ("users", async { admin.users().await.is_ok() }.boxed()),
+        ("a checkpoint", async { admin.checkpoint("/copy").await.is_ok() }.boxed()),
         ("a batch of gets", batch(Batch::new().get(&rows, "a")).boxed()),
         ("a check that passes", batch(Batch::new().check(&rows, "a", Some(b"1"))).boxed()),
         ("a check that fails", batch(Batch::new().check(&rows, "a", None)).boxed()),
