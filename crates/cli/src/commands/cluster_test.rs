@@ -255,26 +255,39 @@ impl Cluster {
         self.whole_within(at_most).await
     }
 
-    /// Waits until one member has the address of a node, and its number is wanted; returns that.
+    /// Waits until all other nodes know one member at the address of a node, and its number is
+    /// wanted; returns that.
     async fn number_of(
         &self,
         at: usize,
         until: Instant,
         is_wanted: impl Fn(u64) -> bool,
     ) -> Result<u64> {
-        let addresses = &self.network.addresses;
-        let admin = Admin::new(&format!("holm://{}", addresses[(at + 1) % addresses.len()]))?;
-        while Instant::now() < until {
-            let mut members = admin.cluster().await.map(|it| it.members).unwrap_or_default();
-            members.retain(|member| member.address == addresses[at]);
-            if let [member] = &members[..]
-                && is_wanted(member.node)
-            {
-                return Ok(member.node);
-            }
-            sleep(Duration::from_millis(50)).await;
+        let (addresses, mut number) = (&self.network.addresses, 0);
+        for other in self.others(at) {
+            let admin = Admin::new(&format!("holm://{}", addresses[other]))?;
+            number = loop {
+                let mut members = admin.cluster().await.map(|it| it.members).unwrap_or_default();
+                members.retain(|member| member.address == addresses[at]);
+                match &members[..] {
+                    [member] if is_wanted(member.node) => break member.node,
+                    _ if Instant::now() < until => sleep(Duration::from_millis(50)).await,
+                    _ => {
+                        let what = format!(
+                            "node {} has these members in the place of node {}",
+                            other + 1,
+                            at + 1
+                        );
+                        return Err(Failure::new(format!("{what}: {members:?}")));
+                    }
+                }
+            };
         }
-        Err(Failure::new(format!("node {} was not replaced", at + 1)))
+        Ok(number)
+    }
+
+    fn others(&self, at: usize) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|other| *other != at).collect()
     }
 
     fn directory_of(&self, at: usize) -> PathBuf {

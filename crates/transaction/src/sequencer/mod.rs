@@ -27,7 +27,7 @@
 //! # Invariants
 //! * `commits` is sorted by timestamp; timestamps rise strictly, and so do log positions.
 //! * No more timestamps at or below `visible` will be issued, and the versions of all issued ones
-//!   are in the memtable, but for those of open promises.
+//!   are in the memtable, except for those of open promises.
 //! * After the log failed, `visible` never moves again.
 
 mod promises;

@@ -488,8 +488,8 @@ impl Transaction {
         check_label(self.options.label.as_deref())?;
         self.shard.check_room()?;
         self.check_time(self.after, wall_ms)?;
-        // An earlier attempt with this id, in several shards, may end below the read timestamp. If
-        // it did so right after the look for its record, nothing would find it.
+        // Waits for the promise of an earlier attempt. That may commit below the read timestamp
+        // just after its record was looked for, and the conflict check would miss it.
         if let Some(id) = self.options.id
             && self.shard.has_promised_record(&id, self.options.anchor.as_deref())
             && self.shard.log().failure().is_none()

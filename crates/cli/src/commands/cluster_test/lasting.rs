@@ -67,10 +67,6 @@ impl Cluster {
         written
     }
 
-    fn others(&self, at: usize) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|other| *other != at).collect()
-    }
-
     /// Returns the leader of the first shard or of one of the last, which have the lists of this
     /// round. Returns any node if none is known.
     async fn any_leader(&mut self) -> usize {
