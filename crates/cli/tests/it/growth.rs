@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holm_client::{Admin, Database};
+use tokio::task::JoinSet;
 
 use crate::bed::Bed;
 use crate::cluster::{can_lose, node, until};
@@ -23,9 +24,12 @@ fn a_busy_shard_is_split_and_merged_again_when_it_is_quiet() {
         let mut rounds = 0;
         while shards().await.len() < 2 {
             rounds += 1;
-            for n in 0..KEYS {
-                db.put(&keys, format!("{n:03}"), rounds.to_string()).await.unwrap();
-            }
+            // All at once: with a few hundred calls a second, too few keys are sampled.
+            let puts = (0..KEYS).map(|n| {
+                let (db, keys) = (db.clone(), keys.clone());
+                async move { db.put(&keys, format!("{n:03}"), rounds.to_string()).await.unwrap() }
+            });
+            JoinSet::from_iter(puts).join_all().await;
         }
         let at = shards().await.pop().unwrap().start.unwrap().key;
         assert!((&b"025"[..]..b"075").contains(&&at[..]), "{at:?} does not halve the calls");
