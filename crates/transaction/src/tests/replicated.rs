@@ -182,6 +182,24 @@ fn a_commit_is_visible_once_it_is_applied() {
     assert_eq!(watch.try_next().unwrap().unwrap().ts, pending.ts());
 }
 
+/// The time of the cluster may be far ahead of the clock at a shard's leader.
+#[test]
+fn a_name_may_begin_at_a_timestamp_that_has_passed_and_is_not_visible_yet() {
+    let (_, shard) = lead(&engine(&SimDisk::new()), Timestamp::ZERO);
+    let commit = |start: Timestamp| {
+        let id = Some(TxnId { start, home: 1, nonce: 1 });
+        let mut txn = shard.begin(TransactionOptions { id, ..TransactionOptions::default() });
+        txn.put(key("k"), Bytes::from_static(b"1")).unwrap();
+        txn.commit_pending(0)
+    };
+    let _hidden = commit(Timestamp::ZERO).unwrap();
+    let now = Timestamp::from_parts(1 << 40, 0);
+    shard.pass(now);
+    assert!(shard.visible() < now);
+    assert!(matches!(commit(now.next()), Err(Error::InTheFuture { .. })));
+    assert!(commit(now).unwrap().ts() > now);
+}
+
 #[test]
 fn the_next_leader_knows_which_of_the_unconfirmed_commits_took_place() {
     let engine = engine(&SimDisk::new());

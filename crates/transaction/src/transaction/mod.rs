@@ -597,11 +597,11 @@ impl Transaction {
 
     /// Checks that a commit after a timestamp does not move the time far forward.
     fn check_time(&self, after: Timestamp, wall_ms: u64) -> Result<()> {
-        let newest = self.shard.visible();
         // The recovered timestamp limits this, because no transaction id can move it forward.
         let known_ms = wall_ms.max(self.shard.recovered().wall_ms());
-        match after > newest && after.wall_ms() > known_ms + AHEAD_MS_MAX {
-            true => Err(Error::InTheFuture { asked: after, newest }),
+        // The time of a cluster may be far ahead of this clock, and pass before it is visible.
+        match after.wall_ms() > known_ms + AHEAD_MS_MAX && after > self.shard.last_issued() {
+            true => Err(Error::InTheFuture { asked: after, newest: self.shard.visible() }),
             false => Ok(()),
         }
     }
