@@ -287,7 +287,7 @@ impl Driver {
             Event::Read(read, chunk) => {
                 self.step(now);
                 self.node.end_chunk(now, &read, chunk, &mut self.out);
-                self.chunks.end(self.node.engine().log_next().0, now);
+                self.chunks.end(self.node.engine().log_next().0, read.is_repair(), now);
             }
             Event::WroteTables(write) => {
                 self.step(now);

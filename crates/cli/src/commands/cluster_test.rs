@@ -72,8 +72,8 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["from", "fill"])]
     etcd: bool,
 
-    /// In place of faults for some time: fill the cluster with so much data, as 10GiB, replace two
-    /// nodes meanwhile, and read everything back.
+    /// In place of faults for some time: fill the cluster with at least so much data, as 10GiB,
+    /// replace two nodes meanwhile, and read everything back.
     #[arg(long, value_name = "SIZE", value_parser = quantity::memory)]
     fill: Option<Size>,
 

@@ -52,6 +52,9 @@ const PROMISED_CHUNKS_MAX: usize = 16;
 /// Election timeouts without an applied entry after which it waits no longer.
 const STALLED_TIMEOUTS: u64 = 4;
 
+/// Election timeouts without a message after which the copy of a voter counts as missing.
+const MISSING_TIMEOUTS: u64 = 4;
+
 /// Since when a snapshot waits for a shorter state, and what was applied last.
 pub(super) struct PutOff {
     since: Ticks,
@@ -109,6 +112,7 @@ pub struct ChunkRead {
     /// Where the chunk ended when it was read before.
     end: Option<Box<Option<Place>>>,
     bytes_max: usize,
+    is_repair: bool,
 }
 
 /// A chunk that was read.
@@ -210,6 +214,7 @@ impl Replica {
 
     /// Returns the next chunk to read.
     pub(crate) fn next_chunk(&mut self) -> Option<ChunkRead> {
+        let is_repair = self.wants_chunk() && self.lacks_copy();
         let outgoing = self.outgoing.iter_mut().find(|outgoing| !outgoing.wanted.is_empty())?;
         let (to, offset) = outgoing.wanted.pop_front()?;
         let from = outgoing.chunks.get(&offset)?.clone();
@@ -221,7 +226,18 @@ impl Replica {
             end: outgoing.ends.get(&(from.key.clone(), from.ts)).cloned().map(Box::new),
             from,
             bytes_max: self.options.chunk_bytes,
+            is_repair,
         })
+    }
+
+    /// Returns true if a voter is silent, has no data that it can go on from, or was removed: only
+    /// then their number is even.
+    fn lacks_copy(&self) -> bool {
+        let patience = MISSING_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        let voters = &self.raft.current_config().1.voters;
+        let mut others = self.raft.others().filter(|other| voters.contains(&other.id));
+        voters.len().is_multiple_of(2)
+            || others.any(|other| other.gets_snapshot || other.heard_at.after(patience) <= self.now)
     }
 
     /// Gives the protocol a chunk that was read, or the failure to read it.
@@ -308,6 +324,11 @@ impl Replica {
 }
 
 impl ChunkRead {
+    /// Returns true if the group lacks a copy until the snapshot has arrived.
+    pub fn is_repair(&self) -> bool {
+        self.is_repair
+    }
+
     /// Reads the chunk. Then call [`crate::Node::end_chunk`].
     ///
     /// # Errors

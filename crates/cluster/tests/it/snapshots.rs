@@ -200,6 +200,41 @@ fn a_chunk_of_a_snapshot_that_was_given_up_is_not_sent() {
     assert!(sends(None));
 }
 
+/// The driver sends those without a pause.
+#[test]
+fn a_snapshot_is_a_repair_while_its_group_lacks_a_copy() {
+    let [receiver, last] = LATE;
+    let is_repair = |voters: &[u64], silent: &[usize]| {
+        let mut group = Group::new(1);
+        let leader = group.elect();
+        (0..10).for_each(|_| group.commit(leader));
+        let pass = |group: &mut Group, gone: &[usize]| {
+            for _ in 0..50 {
+                group.pass(100);
+                group.settle(gone);
+                while gone.contains(&last) && group.read(leader) {
+                    group.settle(gone);
+                }
+            }
+        };
+        group.late_are_away = false;
+        pass(&mut group, &[last]);
+        let (voters, learners) =
+            REPLICAS.map(ReplicaId).iter().partition(|id| voters.contains(&id.0));
+        let request = Request::Change { voters, learners };
+        group.inputs.push_back((leader, Input::Request { group: FIRST_GROUP, id: 99, request }));
+        pass(&mut group, &[last]);
+        // The last one comes, and needs a snapshot.
+        let silent: Vec<_> = silent.iter().map(|other| (leader + other) % receiver).collect();
+        pass(&mut group, &silent);
+        group.nodes[leader].begin_chunk().unwrap().is_repair()
+    };
+    assert!(!is_repair(&[1, 2, 3], &[]));
+    assert!(is_repair(&[1, 2, 3], &[1]), "a voter is silent");
+    assert!(is_repair(&[1, 2, 3, 4], &[]), "one was removed");
+    assert!(is_repair(&REPLICAS, &[]), "the receiver votes");
+}
+
 /// While the tables of another group were written, a whole snapshot arrived in memory.
 #[test]
 fn chunks_that_are_not_written_keep_further_ones_from_coming() {

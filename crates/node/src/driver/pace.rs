@@ -1,4 +1,7 @@
 //! The pace at which this node sends snapshots to others.
+//!
+//! A move gives way to clients. The repair of a missing copy does not: under load it would be
+//! slower than the data grows. Both are bounded by the thread that reads ([`crate::disk`]).
 
 use raft::Ticks;
 
@@ -27,11 +30,11 @@ pub(super) struct Chunks {
 
 impl Chunks {
     /// Records that a chunk was read.
-    pub(super) fn end(&mut self, log_end: u64, now: Ticks) {
+    pub(super) fn end(&mut self, log_end: u64, is_repair: bool, now: Ticks) {
         let is_busy = log_end > self.log_end + IDLE_LOG_BYTES;
         let pause = CHUNK_PAUSES * now.0.saturating_sub(self.began.0);
         let pause = pause.clamp(CHUNK_PAUSE_TICKS, CHUNK_PAUSE_TICKS_MAX);
-        self.after = if is_busy { now.after(pause) } else { now };
+        self.after = if is_busy && !is_repair { now.after(pause) } else { now };
         self.log_end = log_end;
     }
 }
@@ -42,12 +45,13 @@ mod tests {
 
     #[test]
     fn the_pause_grows_with_the_time_of_a_read_up_to_a_limit() {
-        let pause = |read_ticks: u64, logged_bytes: u64| {
+        let pause = |read_ticks: u64, logged_bytes: u64, is_repair: bool| {
             let mut chunks = Chunks::default();
-            chunks.end(logged_bytes, Ticks(read_ticks));
+            chunks.end(logged_bytes, is_repair, Ticks(read_ticks));
             chunks.after.0 - read_ticks
         };
-        assert_eq!([0, 10, 17_000].map(|ticks| pause(ticks, 1 << 20)), [5, 40, 500]);
-        assert_eq!(pause(10, 0), 0, "nothing else is written");
+        assert_eq!([0, 10, 17_000].map(|ticks| pause(ticks, 1 << 20, false)), [5, 40, 500]);
+        assert_eq!(pause(10, 0, false), 0, "nothing else is written");
+        assert_eq!(pause(10, 1 << 20, true), 0, "a copy is missing");
     }
 }

@@ -99,6 +99,9 @@ impl Layout {
         let mean = sides.iter().map(|side| side.pressure).sum::<f64>() / sides.len() as f64;
         let most = sides.iter().map(|side| side.held.weight()).max().unwrap_or_default();
         let roomiest = sides.iter().map(|side| self.room(side.node)).min();
+        // A move would take the place of the next repair, at its source and its target.
+        let mut plans = self.shards.values().filter_map(|shard| shard.plan.as_ref());
+        let is_repairing = plans.any(|plan| plan.why == Reason::Missing);
         let reason = |from: &Side, to: &Side| match () {
             // Disks get their space back later, so a node keeps half of what others have.
             () if self.room(from.node) == Room::Little
@@ -107,7 +110,9 @@ impl Layout {
             {
                 Some(Reason::Room)
             }
-            () if is_clearly_more(from.pressure, to.pressure) => Some(Reason::Load),
+            () if is_clearly_more(from.pressure, to.pressure) && !is_repairing => {
+                Some(Reason::Load)
+            }
             () => None,
         };
         let (mut taken, mut moves) = (self.busy(), Vec::new());

@@ -125,6 +125,19 @@ fn a_new_node_gets_its_share_and_no_shard_moves_twice() {
 }
 
 #[test]
+fn the_balance_waits_while_copies_are_missing() {
+    let mut world = World::new(6, 100);
+    world.settle();
+    world.layout.nodes.insert(NodeId(7), up(""));
+    for (why, is_balanced) in [(Reason::Drained, true), (Reason::Missing, false)] {
+        let shard = world.layout.shards.get_mut(&3).unwrap();
+        let other = (1..7).map(NodeId).find(|node| !shard.voters.contains(node)).unwrap();
+        shard.plan = Some(replaced(&shard.voters, shard.voters[0], other, why));
+        assert_eq!(!world.layout.balance().is_empty(), is_balanced);
+    }
+}
+
+#[test]
 fn what_a_drained_or_lost_node_had_goes_to_all_others() {
     let mut world = World::new(30, 1000);
     world.settle();

@@ -6,6 +6,8 @@
 //!   write, read ────┬───────────────────────┬──────────────────────┬─── read all rows
 //!                   a node loses its disk   another one            every node leads some shards
 //! ```
+//!
+//! If the rows are written before both nodes are replaced, the writers go on, slowly.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,10 +45,15 @@ const SPREAD_TIME: Duration = Duration::from_secs(300);
 /// Pause of a reader between two reads, so that most of the machine is for the writers.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 
+/// Pause of a writer between further transactions, so that a slow repair does not fill the disk.
+const FURTHER_PAUSE: Duration = Duration::from_secs(1);
+
 /// The rows: any thread can tell what a key has to contain.
 struct Rows {
     pool: Vec<u8>,
+    /// The least number of rows.
     count: u64,
+    is_replacing: AtomicBool,
     /// The number of the next row to write.
     next: AtomicU64,
     /// The first rows of the transactions that are under way.
@@ -62,6 +69,7 @@ impl Rows {
         Rows {
             pool: words.flat_map(u64::to_le_bytes).collect(),
             count: (total / VALUE_BYTES).max(ROWS).next_multiple_of(ROWS),
+            is_replacing: AtomicBool::new(true),
             next: AtomicU64::new(0),
             open: Mutex::default(),
             reads: AtomicU64::new(0),
@@ -86,14 +94,14 @@ impl Rows {
     /// Returns the first row that no transaction has written for certain.
     fn written(&self) -> u64 {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.first().copied().unwrap_or_else(|| self.next.load(Ordering::SeqCst)).min(self.count)
+        open.first().copied().unwrap_or_else(|| self.next.load(Ordering::SeqCst))
     }
 
     /// Returns the first row of the next transaction, if there is one.
     fn begin(&self) -> Option<u64> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let first = self.next.load(Ordering::SeqCst);
-        (first < self.count).then(|| {
+        (first < self.count || self.is_replacing.load(Ordering::SeqCst)).then(|| {
             open.insert(first);
             self.next.store(first + ROWS, Ordering::SeqCst);
             first
@@ -115,6 +123,9 @@ impl Rows {
             })
             .await?;
             self.end(first);
+            if first >= self.count {
+                sleep(FURTHER_PAUSE).await;
+            }
         }
         Ok(())
     }
@@ -150,9 +161,9 @@ impl Rows {
             }
             count += 1;
         }
-        match count == self.count {
+        match count == self.written() {
             true => Ok(()),
-            false => Err(Failure::new(format!("{count} of {} rows are there", self.count))),
+            false => Err(Failure::new(format!("{count} of {} rows are there", self.written()))),
         }
     }
 }
@@ -187,11 +198,14 @@ pub(super) async fn fill(
         tracing_line(&format!("{} of {} rows are written", rows.written(), rows.count));
         let before = (rows.written(), rows.reads.load(Ordering::Relaxed));
         replaced.push(replace(cluster, part as usize).await?);
-        let has_written = rows.written() > before.0 || before.0 == rows.count;
-        if !has_written || rows.reads.load(Ordering::Relaxed) == before.1 {
+        if let Some(ended) = writers.try_join_next() {
+            ended.map_err(|_| Failure::new("a writer panicked"))??;
+        }
+        if rows.written() == before.0 || rows.reads.load(Ordering::Relaxed) == before.1 {
             return Err(Failure::new("writes or reads stood still while a node was replaced"));
         }
     }
+    rows.is_replacing.store(false, Ordering::SeqCst);
     while let Some(ended) = writers.join_next().await {
         ended.map_err(|_| Failure::new("a writer panicked"))??;
     }
@@ -205,7 +219,7 @@ pub(super) async fn fill(
     }
     let began = Instant::now();
     rows.check(db, &keyspace).await?;
-    let size = rows.count * VALUE_BYTES;
+    let size = rows.written() * VALUE_BYTES;
     let speed = |time: Duration| format!("{}/s", bytes((size as f64 / time.as_secs_f64()) as u64));
     let seconds = |time: &Duration| format!("{} s", time.as_secs());
     Ok(vec![
