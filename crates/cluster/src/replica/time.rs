@@ -269,7 +269,13 @@ impl Replica {
     }
 
     /// Makes sure of a timestamp that has been issued, and answers the request then.
-    fn make_sure(&mut self, ts: Timestamp, id: u64, request: Request, out: &mut Vec<Output>) {
+    pub(super) fn make_sure(
+        &mut self,
+        ts: Timestamp,
+        id: u64,
+        request: Request,
+        out: &mut Vec<Output>,
+    ) {
         let Some(leading) = &self.leading else {
             return out.push(Output::Reply { id, response: self.not_leader() });
         };

@@ -1,7 +1,7 @@
 //! The time of the cluster, which a commit has to reach before it is acknowledged.
 
 use base::Timestamp;
-use cluster::{Commit, Request, Response};
+use cluster::{Commit, Refusal, Request, Response};
 use holm_sim::world::{Node, Order};
 use raft::ReplicaId;
 
@@ -78,6 +78,28 @@ fn a_split_does_not_show_a_commit_that_is_ahead_of_the_time() {
     nodes.run(2 * ELECTION_TICKS);
     let at = leader_of(&mut nodes, SECOND);
     assert!(matches!(nodes.call_group(at, SECOND, &commit), Some(Response::Committed { .. })));
+}
+
+/// One that was replaced refused the timestamps of its successor, and the client was told so.
+#[test]
+fn only_a_leader_that_still_leads_calls_a_timestamp_one_of_the_future() {
+    for is_cut_off in [false, true] {
+        let mut nodes = two_groups(3);
+        let mut part = both(&mut nodes, 1, "1").remove(0);
+        part.read_ts = Timestamp::from_parts(part.read_ts.wall_ms() + 100_000, 0);
+        let first = nodes.elect();
+        if is_cut_off {
+            nodes.isolate(first);
+            // Its lease ends before it gives up, as does that of a process which is suspended.
+            nodes.run(ELECTION_TICKS * 19 / 20);
+            assert!(nodes.replica(first).unwrap().shard().is_some());
+        }
+        match nodes.call(first, &Request::Promise(part)) {
+            Some(Response::NotLeader { .. }) if is_cut_off => {}
+            Some(Response::Refused(Refusal::InTheFuture { .. })) if !is_cut_off => {}
+            other => panic!("{other:?}"),
+        }
+    }
 }
 
 /// Has a leader commit that cannot ask for the time, some ticks after it has heard it.

@@ -103,6 +103,10 @@ impl Replica {
         match is_behind.then(|| self.read_ahead(id, start, request.clone(), out)) {
             // It is being made sure of.
             Some(None) => {}
+            // A later leader may have issued it: only one that still leads can refuse it.
+            Some(Some(_)) if self.group == FIRST_GROUP && self.has_others() => {
+                self.make_sure(self.known_time(), id, request, out);
+            }
             _ => self.order_for(id, request, out),
         }
     }
