@@ -371,7 +371,8 @@ pub struct Conflict {
     /// The winner's label, if it had one and is recent enough to be remembered.
     pub winner: Option<Arc<str>>,
     /// The winner's commit timestamp. That of `read_ts` if there was no winner: the commit took too
-    /// long, and was given up so that others did not have to wait for it.
+    /// long, and was given up so that others did not have to wait for it; or a server has ended the
+    /// transaction with its locks.
     pub winner_ts: Timestamp,
     /// This transaction's read timestamp.
     pub read_ts: Timestamp,
@@ -392,6 +393,9 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Conflict { keyspace, key, touched, winner, winner_ts, read_ts } = self;
         write!(f, "conflict on {}: ", KeyName { keyspace, key })?;
+        if winner_ts == read_ts && *touched == Touched::Read && winner.is_none() {
+            return write!(f, "the server has given up the transaction's locks; run it again");
+        }
         if winner_ts == read_ts {
             return write!(f, "the commit took too long, and others waited for it; run it again");
         }

@@ -181,7 +181,7 @@ impl Alive {
     }
 
     /// Returns the readers to report, which count as known to the server from now on.
-    fn to_name(&self) -> Vec<v1::LiveTransaction> {
+    pub(super) fn to_name(&self) -> Vec<v1::LiveTransaction> {
         let mut state = self.state();
         let readers = state.readers.values_mut();
         let named = readers.filter(|reader| reader.is_known || reader.since.elapsed() > KEEP_FROM);

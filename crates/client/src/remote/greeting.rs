@@ -13,9 +13,9 @@ use super::nodes::Node;
 use super::socket::{Spoken, spoken_at, takes_connections};
 use super::{Database, Remote};
 
-/// Maximum number of greetings when opening a database at a server that accepts connections and
-/// then drops them: about a second in all. Such a port is more likely another service than a server
-/// that will recover soon.
+/// Maximum number of greetings in a row when opening a database at a server that accepts
+/// connections and then drops them: about a second in all. Such a port is more likely another
+/// service than a server that will recover soon.
 const GREETINGS_MAX: u32 = 8;
 
 impl Remote {
@@ -23,7 +23,7 @@ impl Remote {
     /// only once, so that a mistyped address fails quickly.
     pub(super) async fn reach_any(&self) -> Result<()> {
         let mut pending = self.begin_call("hello");
-        let mut absent = 0;
+        let (mut absent, mut dropped) = (0, 0);
         loop {
             let node = self.nodes.in_use();
             pending.begin_attempt();
@@ -38,8 +38,11 @@ impl Remote {
             let is_absent = matches!(failed, Meaning::Unsent(_))
                 || spoken.as_ref().is_some_and(Spoken::is_foreign);
             absent = if is_absent { absent + 1 } else { 0 };
+            // Only a Holm server says that it is busy, or knows no leader.
+            let is_holm = matches!(failed, Meaning::Busy(..) | Meaning::Elsewhere(..));
+            dropped = if is_holm { 0 } else { dropped + 1 };
             let has_failed = absent >= self.nodes.len()
-                || pending.progress.attempts >= GREETINGS_MAX
+                || dropped >= GREETINGS_MAX
                     && matches!(failed, Meaning::Lost(_) | Meaning::Proxied(_));
             let failed = match failed {
                 Meaning::Silent(error) | Meaning::Lost(error)

@@ -439,6 +439,22 @@ async fn a_name_that_the_client_has_chosen_is_never_reported_as_given_up() {
     assert_eq!(txn.commit().await.unwrap_err().as_conflict().unwrap().key, "c");
 }
 
+/// It was `Finished`, which `transact` does not run again.
+#[tokio::test]
+async fn a_transaction_that_the_server_has_ended_is_run_again() {
+    let (_server, remote) = serve(Options::new()).await;
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let mut txn = transaction::Transaction::new(remote.clone(), Default::default());
+    txn.get_for_update(&keys, b"a").await.unwrap();
+    // As a gateway does before it answers with a conflict.
+    let id = remote.alive.to_name()[0].id.unwrap();
+    let id = TxnId { start: Timestamp::from_raw(id.start), home: id.home, nonce: id.nonce };
+    remote.roll_back(id).await.unwrap();
+    let ended = txn.get_for_update(&keys, b"b").await.unwrap_err();
+    assert!(ended.is_retryable() && ended.to_string().contains("given up"), "{ended}");
+    assert_eq!(ended.as_conflict().unwrap().key, "b");
+}
+
 /// On one thread, so that the next attempt begins before the rollback is sent.
 #[tokio::test]
 async fn the_rollback_of_a_dropped_attempt_ends_no_lock_of_the_next() {

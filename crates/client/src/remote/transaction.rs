@@ -351,6 +351,12 @@ impl Transaction {
                 Err(Error::Finished) if repeats.next().is_some() => {
                     (request.keys, request.anew) = (all.clone(), true);
                 }
+                // Its lease has ended, or the answer with its conflict was lost.
+                Err(Error::Finished) if !request.may_reuse_id => {
+                    let (keyspace, _) = key::decode(key).ok_or(Error::Finished)?;
+                    let key = (keyspace, key::user_key(key));
+                    break Err(self.given_up(key, Touched::Read, read_ts.unwrap_or(id.start)));
+                }
                 answer => break answer,
             }
         };
@@ -498,15 +504,19 @@ impl Transaction {
 
     /// Returns the conflict of a commit that was given up.
     fn without_winner(&self, read_ts: Timestamp) -> Option<Error> {
-        let (id, key) = self.first_written()?;
-        Some(Error::Conflict(Box::new(Conflict {
+        Some(self.given_up(self.first_written()?, Touched::Wrote, read_ts))
+    }
+
+    /// Returns a conflict without a winner, after which the transaction is run again.
+    fn given_up(&self, (id, key): (KeyspaceId, Bytes), touched: Touched, at: Timestamp) -> Error {
+        Error::Conflict(Box::new(Conflict {
             keyspace: KeyspaceName { id, name: Some(self.name_of(id).into()) },
             key,
-            touched: Touched::Wrote,
+            touched,
             winner: None,
-            winner_ts: read_ts,
-            read_ts,
-        })))
+            winner_ts: at,
+            read_ts: at,
+        }))
     }
 
     /// Discards all writes; returns once the locks are released.
