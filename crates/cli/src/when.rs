@@ -45,6 +45,15 @@ const UNIX_TIMES: Range<u64> = 1_000_000_000..4_000_000_000_000;
 /// better made without an end.
 const LENGTH_MAX: Duration = Duration::from_secs(36_500 * 86_400);
 
+/// How far timestamps may be ahead of this machine's clock and still tell the time, in
+/// milliseconds.
+const AHEAD_MS_MAX: u64 = 60_000;
+
+/// Returns true if a timestamp is from a clock that was ahead. Later commits are, too.
+pub(crate) fn is_ahead(timestamp: Timestamp) -> bool {
+    timestamp.wall_ms() > time::ago(Duration::ZERO).wall_ms() + AHEAD_MS_MAX
+}
+
 /// Parses a duration, as in `--for`: `12h`, `7d`.
 pub(crate) fn length(text: &str) -> std::result::Result<Duration, String> {
     let wanted = "a length of time such as 30s, 5m, 12h or 7d is wanted";
@@ -78,9 +87,16 @@ impl When {
         match self {
             When::Exactly(timestamp) => Ok(timestamp),
             When::Ago(age) => Ok(db.ago(age)?.timestamp()),
-            // The newest commit may be older.
-            When::Date(date) if date <= time::ago(Duration::ZERO) => Ok(date.min(db.now()?)),
-            When::Date(date) => Ok(date),
+            When::Date(date) => {
+                let (clock, newest) = (time::ago(Duration::ZERO), db.now()?);
+                let age = Duration::from_millis(clock.wall_ms().saturating_sub(date.wall_ms()));
+                match date <= clock {
+                    true if is_ahead(newest) => Ok(db.ago(age)?.timestamp()),
+                    // The newest commit may be older.
+                    true => Ok(date.min(newest)),
+                    false => Ok(date),
+                }
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::form::{Text, shown};
 use crate::progress;
 use crate::table::count;
 use crate::target::Name;
-use crate::when::When;
+use crate::when::{When, is_ahead};
 
 /// Restores a database, or one keyspace, as it was at a moment.
 ///
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// The moment: a date such as 2026-12-18T09:30:00Z, an age such as -5m, or a commit timestamp;
     /// otherwise the newest.
     #[arg(long, value_name = "WHEN", allow_hyphen_values = true, value_parser = moment)]
-    to: Option<Timestamp>,
+    to: Option<Moment>,
 
     /// Only this keyspace.
     #[arg(long, value_name = "NAME")]
@@ -49,11 +49,42 @@ pub(crate) struct Args {
     key: KeyArgs,
 }
 
-fn moment(text: &str) -> std::result::Result<Timestamp, String> {
+/// The moment to restore.
+#[derive(Debug, Clone, Copy)]
+struct Moment {
+    timestamp: Timestamp,
+    /// True for a date or an age.
+    is_by_clock: bool,
+}
+
+fn moment(text: &str) -> std::result::Result<Moment, String> {
     text.parse().map(|when| match when {
-        When::Exactly(timestamp) | When::Date(timestamp) => timestamp,
-        When::Ago(age) => time::ago(age),
+        When::Exactly(timestamp) => Moment { timestamp, is_by_clock: false },
+        When::Date(timestamp) => Moment { timestamp, is_by_clock: true },
+        When::Ago(age) => Moment { timestamp: time::ago(age), is_by_clock: true },
     })
+}
+
+/// Opens the backups.
+///
+/// # Errors
+/// If the moment is a time, and a clock was set ahead: then all commits since look younger than it,
+/// however old they are.
+async fn open(target: &str, key: Option<holm_backup::Key>, to: Option<Moment>) -> Result<Backups> {
+    let backups = Backups::open(target, key).await?;
+    let is_time = |to: &Moment| to.is_by_clock && !is_ahead(to.timestamp);
+    let Some(Moment { timestamp, .. }) = to.filter(is_time) else { return Ok(backups) };
+    let newest = backups.sets().await?.iter().map(|set| set.through).max().unwrap_or_default();
+    match is_ahead(newest) {
+        true => Err(Failure::new(format!(
+            "the timestamps of these backups reach to {}, so a clock was wrong, and a time may \
+             leave out earlier commits: if {} lies before that began, use --to {timestamp}; \
+             otherwise name a commit timestamp, or leave out --to",
+            time::show(newest),
+            time::show(timestamp)
+        ))),
+        false => Ok(backups),
+    }
 }
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
@@ -66,12 +97,14 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let is_new = context.target.is_new()?;
     let bar = progress::rows(None);
     let progress = |rows| bar.set_position(rows);
-    let options = RestoreOptions { to: args.to, only, is_new, progress: Some(&progress) };
+    let to = args.to.map(|to| to.timestamp);
+    let backups = open(&args.target, key, args.to);
+    let options = RestoreOptions { to, only, is_new, progress: Some(&progress) };
     let restored = match is_new {
-        true => restore_new(context, &args.target, key, &options)?,
+        true => restore_new(context, backups, &options)?,
         false => {
             let db = context.target.open()?.asynchronous()?;
-            let backups = db.wait(Backups::open(&args.target, key))?;
+            let backups = db.wait(backups)?;
             db.wait(backups.restore(&db, &options))?
         }
     };
@@ -96,8 +129,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 /// Restores into a directory that appears once it is whole.
 fn restore_new(
     context: &mut Context,
-    target: &str,
-    key: Option<holm_backup::Key>,
+    backups: impl Future<Output = Result<Backups>>,
     options: &RestoreOptions<'_>,
 ) -> Result<Restored> {
     let directory = context.target.directory()?;
@@ -106,7 +138,7 @@ fn restore_new(
     other.db = Name(unfinished.clone().into_os_string());
     // First, so that a wrong target leaves no directory.
     let runtime = crate::store::runtime()?;
-    let backups = runtime.block_on(Backups::open(target, key))?;
+    let backups = runtime.block_on(backups)?;
     let db = other.open_or_create()?.asynchronous()?;
     let restored = db.wait(backups.restore(&db, options));
     let filled = db.wait(db.now());
@@ -151,6 +183,8 @@ mod tests {
 
     #[test]
     fn a_moment_is_a_date_an_age_or_a_timestamp() {
+        assert_eq!(["-1h", "@1"].map(|it| moment(it).unwrap().is_by_clock), [true, false]);
+        let moment = |text| moment(text).map(|moment| moment.timestamp);
         assert_eq!(moment("@123"), Ok(Timestamp::from_raw(123)));
         assert_eq!(moment("123"), Ok(Timestamp::from_raw(123)));
         assert_eq!(moment("2026-12-18T09:30:00Z").ok(), time::parse("2026-12-18T09:30:00Z"));

@@ -7,7 +7,8 @@ use holm_client::{Batch, Database, Keyspace, Outcome, TxnId, WatchFrom};
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, can_lose, node, until};
+use crate::cluster::{LOOK_EVERY, PATIENCE, can_lose, node, until};
+use crate::served::Served;
 use crate::sharded::{spread, through_each};
 
 const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
@@ -15,34 +16,100 @@ const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
 /// Enough that commits arrive while others of their shard are not visible yet.
 const CLIENTS: usize = 8;
 
-/// Such a commit was refused if its name was from another shard, as one from the future.
-#[test]
-fn all_calls_work_while_timestamps_are_a_year_ahead_of_the_clocks() {
-    let bed = Bed::new();
-    let mut nodes = vec![node(&bed, "n1", &["--faults"])];
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Returns three nodes with three shards, whose timestamps are a year ahead of their clocks. From
+/// before that, the key `hour` has a lifetime of an hour, and `backups` has a backup.
+fn a_year_ahead(bed: &Bed) -> Vec<Served> {
+    let mut nodes = vec![node(bed, "n1", &["--faults"])];
     let first = nodes[0].address.clone();
-    nodes.extend(["n2", "n3"].map(|name| node(&bed, name, &["--faults", "--join", &first])));
-    until(&bed, &nodes[0], can_lose(1));
+    nodes.extend(["n2", "n3"].map(|name| node(bed, name, &["--faults", "--join", &first])));
+    until(bed, &nodes[0], can_lose(1));
     let url = nodes[0].url();
     bed.ok(&["--db", &url, "put", "a", "1"]);
     for key in ["h", "q"] {
         bed.ok(&["--db", &url, "cluster", "split", key]);
     }
-    spread(&bed, &nodes[0]);
+    spread(bed, &nodes[0]);
+    bed.ok(&["--db", &url, "backup", "backups"]);
     through_each(&nodes[..1], async |db, keys, _| {
+        let old = db.transact(async |txn| {
+            txn.put(&keys, "hour", "1")?;
+            txn.set_lifetime(&keys, "hour", HOUR).await
+        });
+        old.await.unwrap();
         let before = db.now().await.unwrap();
         nodes.iter().for_each(|node| node.switch_faults(&format!("clock {YEAR_MS}")));
         let ahead = async {
-            while db.put(&keys, "a", "1").await.unwrap().wall_ms() < before.wall_ms() + YEAR_MS {
-                sleep(Duration::from_millis(20)).await;
+            while db.put(&keys, "a", "1").await.unwrap().wall_ms() < before.wall_ms() + YEAR_MS / 2
+            {
+                sleep(LOOK_EVERY).await;
             }
         };
         timeout(PATIENCE, ahead).await.unwrap();
         nodes.iter().for_each(|node| node.switch_faults("heal"));
     });
-    through_each(&nodes, async |db, keys, _| {
+    nodes
+}
+
+/// A commit without reads was refused as one of the future, if its name was from another shard.
+#[test]
+fn all_calls_work_while_timestamps_are_ahead() {
+    let bed = Bed::new();
+    through_each(&a_year_ahead(&bed), async |db, keys, _| {
         join_all((0..CLIENTS).map(|client| call_everything(&db, &keys, client))).await;
     });
+}
+
+/// It was told as over.
+#[test]
+fn an_earlier_lifetime_is_told_by_the_clock_that_ends_it() {
+    let bed = Bed::new();
+    through_each(&a_year_ahead(&bed)[..1], async |db, keys, _| {
+        // A node that has begun to lead while its clock was ahead ends the key.
+        let is_told = async {
+            while db.lifetime(&keys, "hour").await.unwrap().is_some_and(|left| left < HOUR / 2) {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        timeout(PATIENCE, is_told).await.unwrap();
+    });
+}
+
+/// It waited for timestamps to rise by seconds, and after the retention could not be resumed.
+#[test]
+fn a_quiet_watch_of_several_shards_goes_on_while_timestamps_stand_still() {
+    let bed = Bed::new();
+    through_each(&a_year_ahead(&bed)[..1], async |db, keys, _| {
+        let other = db.keyspace("other").await.unwrap();
+        let mut watch = db.watch(&keys, "i".., WatchFrom::Now).await.unwrap();
+        let began = watch.position();
+        let goes_on = async {
+            while watch.position() == began {
+                let unwatched = Batch::new().put(&keys, "h", "1").put(&other, "k", "1");
+                db.execute(unwatched).await.unwrap();
+                assert!(watch.next_change_within(10 * LOOK_EVERY).await.unwrap().is_none());
+            }
+        };
+        timeout(PATIENCE, goes_on).await.unwrap();
+    });
+}
+
+/// Both gave the state from before the clock was set; a restore did if the backup followed.
+#[test]
+fn a_time_is_not_taken_for_a_timestamp_while_those_are_ahead() {
+    let bed = Bed::new();
+    let nodes = a_year_ahead(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", "2"]);
+    // Commits are found by their age only to a second.
+    std::thread::sleep(Duration::from_secs(2));
+    let date = holm_backup::time::show(holm_backup::time::ago(LOOK_EVERY));
+    let read = bed.holm(&["--db", &nodes[0].url(), "get", "a", "--at", &date], b"");
+    assert!(read.out == b"2\n" || read.code == 1 && read.err.contains("clock"), "{read:?}");
+    bed.ok(&["--db", &nodes[0].url(), "backup", "backups"]);
+    let refused = bed.holm(&["--db", "new", "restore", "backups", "--to", "-1s"], b"");
+    assert!(refused.code == 1 && refused.err.contains("a clock was wrong"), "{refused:?}");
+    bed.ok(&["--db", "new", "restore", "backups"]);
 }
 
 async fn call_everything(db: &Database, keys: &Keyspace, client: usize) {
@@ -60,7 +127,7 @@ async fn call_everything(db: &Database, keys: &Keyspace, client: usize) {
         let changed = db.transact(async |txn| {
             assert_eq!(txn.get_for_update(keys, key).await?.unwrap(), "3");
             txn.put(keys, key, "4")?;
-            txn.set_lifetime(keys, key, Duration::from_secs(3600)).await
+            txn.set_lifetime(keys, key, HOUR).await
         });
         changed.await.unwrap();
         assert!(db.lifetime(keys, key).await.unwrap().is_some());

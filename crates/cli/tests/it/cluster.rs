@@ -15,7 +15,7 @@ use crate::served::Served;
 
 /// Time limit for waiting until a state is reached.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Starts a node in a directory of the bed.
 pub(crate) fn node(bed: &Bed, name: &str, arguments: &[&str]) -> Served {

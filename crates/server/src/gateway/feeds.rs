@@ -19,7 +19,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use protocol::error::to_status;
 use protocol::v1;
-use tokio::time::{Duration, Interval, MissedTickBehavior, interval};
+use tokio::time::{Duration, Instant, Interval, MissedTickBehavior, interval};
 use tonic::Response;
 use tonic::metadata::MetadataValue;
 use transaction::WAITING_BYTES_MAX;
@@ -60,6 +60,8 @@ struct Feeds {
     told: u64,
     /// The position that is told even if nothing has changed.
     owed: u64,
+    /// When a position was told last. Timestamps stand still after a clock was ahead.
+    told_at: Instant,
     has_begun: bool,
     ticks: Interval,
     /// When the client wants to know how far all shards are.
@@ -148,6 +150,7 @@ impl Gateway {
             waiting_bytes: 0,
             told,
             owed: later(told),
+            told_at: Instant::now(),
             has_begun: false,
             ticks,
             progress,
@@ -203,8 +206,8 @@ impl Feeds {
             match first {
                 Some(ts) if ts <= through => return Ok(Some(self.take(ts))),
                 // Positions without changes are only passed on now and then.
-                None if through >= self.owed => {
-                    self.told = through;
+                None if through >= self.owed || through > self.told && self.is_overdue() => {
+                    (self.told, self.told_at) = (through, Instant::now());
                     self.owed = later(through);
                     return Ok(Some(v1::WatchResponse { ts: through, changes: Vec::new() }));
                 }
@@ -223,6 +226,10 @@ impl Feeds {
                 self.ask_quiet(ts).await?;
             }
         }
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.told_at.elapsed() >= Duration::from_millis(PROGRESS_MS)
     }
 
     /// Returns the changes of a timestamp in all shards.

@@ -57,6 +57,9 @@ const READ_TIME: Duration = Duration::from_secs(2);
 /// How far back rows are looked at that were not due before: clocks differ, and commits take time.
 const SLACK_MS: u64 = 60_000;
 
+/// How far timestamps may be ahead after an election though no clock was set, in milliseconds.
+const ELECTED_AHEAD_MS: u64 = 4000;
+
 /// How often all rows are looked at: those that could not be ended before are still there.
 const LOOK_AT_ALL_EVERY: Duration = Duration::from_secs(10);
 
@@ -198,7 +201,9 @@ impl Gateway {
         else {
             return none();
         };
-        let now_ms = self.counted_from_ms(head, read_ts).await?;
+        // A new lifetime is counted from the timestamp: an election is not to make it seem longer.
+        let clock_ms = self.lifetimes_ms(head).await?;
+        let now_ms = read_ts.wall_ms().clamp(clock_ms, clock_ms + ELECTED_AHEAD_MS);
         let left = Duration::from_millis(until_ms.saturating_sub(now_ms));
         let value = Some(lifetimes::to_text(left).into());
         Ok(Response::new(GetResponse { value, read_ts: read_ts.raw(), written_ts: 0 }))

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! So the leader is not the only one that reads for all, and rows need not travel twice. Without a
-//! leader, the past can still be read. Other reads of single keys go to the leader at once: the
-//! question would take as long as the answer.
+//! leader, the past can still be read. Other reads of single keys go to the leader at once, if
+//! there is one: the question would take as long as the answer.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -58,7 +58,8 @@ impl Gateway {
         ts: Timestamp,
     ) -> Option<Response<M::Answer>> {
         let is_wanted = |copy: &&Arc<OwnCopy>| {
-            (message.is_large() || self.node.is_past(ts)) && !copy.is_resting()
+            matches!(shard.at, At::Nowhere)
+                || (message.is_large() || self.node.is_past(ts)) && !copy.is_resting()
         };
         let own = shard.copy.as_ref().filter(is_wanted)?;
         let mut known = Vec::new();

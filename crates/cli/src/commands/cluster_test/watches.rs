@@ -97,8 +97,6 @@ impl Watcher {
         drop(self.stop);
         let what = match timeout(END_TIME, self.task).await {
             Ok(Ok(Ok(commits))) => return Ok(commits),
-            // A clock that was set ahead has ended the retention.
-            Ok(Ok(Err(Ended::Failed(Error::TooOld { .. })))) => return Ok(0),
             Ok(Ok(Err(Ended::Failed(error)))) => error.to_string(),
             Ok(Ok(Err(Ended::Wrong(what)))) => what,
             Ok(Err(_)) => "it has panicked".into(),
