@@ -11,13 +11,14 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use base::Timestamp;
 use protocol::{ids, v1};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use types::{Result, TxnId};
 
 use super::{Remote, to_wire};
@@ -158,7 +159,12 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
             let mut client = node.client();
             async move { client.keep_alive(request).await }
         });
-        match told.await {
+        let told = tokio::select! {
+            biased;
+            told = told => told,
+            never = tell_others(&remote, &alive, every, lease) => match never {},
+        };
+        match told {
             Ok(answer) if answer.is_alive.contains(&false) => {
                 // This is not an error: the commit is checked anyway, and reads report it
                 // themselves.
@@ -167,6 +173,25 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "cannot say that transactions are alive"),
         }
+    }
+}
+
+/// Reports to the other servers in turn, which pass it on: giving up a silent one takes longer than
+/// a lease. No answer counts, so that a server which is only slow stays in use.
+async fn tell_others(
+    remote: &Remote,
+    alive: &Alive,
+    every: Duration,
+    lease: Duration,
+) -> Infallible {
+    let mut turn = 0;
+    loop {
+        sleep(every).await;
+        if let Some(node) = remote.nodes.other(turn) {
+            let request = v1::KeepAliveRequest { transactions: alive.to_name(), route: None };
+            tokio::spawn(timeout(lease, async move { node.client().keep_alive(request).await }));
+        }
+        turn += 1;
     }
 }
 

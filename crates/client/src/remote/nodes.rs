@@ -281,6 +281,13 @@ impl Nodes {
         state.all[state.in_use].clone()
     }
 
+    /// Returns another server than that, and each of them in turn.
+    pub(crate) fn other(&self, turn: usize) -> Option<Arc<Node>> {
+        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let after = 1 + turn.checked_rem(state.all.len() - 1)?;
+        Some(state.all[(state.in_use + after) % state.all.len()].clone())
+    }
+
     /// Returns the server at an address, if it is known.
     pub(crate) fn at(&self, address: &str) -> Option<Arc<Node>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);

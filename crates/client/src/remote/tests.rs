@@ -439,6 +439,53 @@ async fn a_name_that_the_client_has_chosen_is_never_reported_as_given_up() {
     assert_eq!(txn.commit().await.unwrap_err().as_conflict().unwrap().key, "c");
 }
 
+/// Tells the operation of each call.
+struct Calls(tokio::sync::mpsc::UnboundedSender<server::Operation>);
+
+impl server::Observe for Calls {
+    fn finished(&self, call: &server::Finished<'_>) {
+        _ = self.0.send(call.operation);
+    }
+}
+
+/// They waited until the silent one was given up and the next one greeted, after their lease.
+#[tokio::test]
+async fn transactions_are_kept_alive_through_another_server_while_one_is_silent() {
+    let (tell, mut calls) = tokio::sync::mpsc::unbounded_channel();
+    let mut options = ServerOptions::new().observer(Arc::new(Calls(tell)));
+    options.limits.lease = Duration::from_millis(300);
+    let server = start(options, 7).await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (to, through) = (server.address(), listener.local_addr().unwrap());
+    let (suspend, is_suspended) = tokio::sync::watch::channel(false);
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut is_suspended = is_suspended.clone();
+            tokio::spawn(async move {
+                let mut server = TcpStream::connect(to).await.unwrap();
+                tokio::select! {
+                    biased;
+                    _ = is_suspended.changed() => {}
+                    _ = tokio::io::copy_bidirectional(&mut client, &mut server) => return,
+                }
+                std::future::pending::<()>().await;
+            });
+        }
+    });
+    let addresses = [through, to].map(|address| address.to_string());
+    let remote = Remote::open(&addresses, Options::new()).await.unwrap();
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let mut txn = transaction::Transaction::new(remote.clone(), Default::default());
+    txn.get_for_update(&keys, b"a").await.unwrap();
+    assert_eq!(remote.nodes.in_use().address, addresses[0]);
+    suspend.send(true).unwrap();
+    while calls.recv().await != Some(server::Operation::LockKeys) {}
+    // One may have been on its way.
+    for _ in 0..2 {
+        assert_eq!(calls.recv().await, Some(server::Operation::KeepAlive));
+    }
+}
+
 /// It was `Finished`, which `transact` does not run again.
 #[tokio::test]
 async fn a_transaction_that_the_server_has_ended_is_run_again() {
