@@ -32,11 +32,14 @@ pub(crate) async fn compact(
     let (tell, told) = oneshot::channel();
     tokio::spawn(async move {
         let reply = writer.ask(caller, Ask::Compact(revision)).await;
-        let is_done = reply.is_ok();
+        let failure = reply.as_ref().err().map(Status::code);
         // Fails if the client has given up.
         _ = tell.send(reply);
-        if is_done {
-            forget(&store, revision).await;
+        match failure {
+            None => forget(&store, revision).await,
+            // It may have taken place, and then its repetition is refused.
+            Some(tonic::Code::Unavailable | tonic::Code::OutOfRange) => resume(store).await,
+            Some(_) => {}
         }
     });
     match told.await {
@@ -100,6 +103,17 @@ mod tests {
         let old = revisions_between(1, 4);
         let mut old = store.db.watch(&store.revisions, old, WatchFrom::Now).await.unwrap();
         assert!(compact(&store, &writer, Caller::Server, 5).now_or_never().is_none());
+        let deleted = tokio::time::timeout(Duration::from_secs(60), old.next_change()).await;
+        assert_eq!(deleted.expect("nothing is deleted").unwrap().changes.len(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_compaction_is_finished_although_its_outcome_is_unknown() {
+        let (_directory, store, writer) = filled().await;
+        let old = revisions_between(1, 4);
+        let mut old = store.db.watch(&store.revisions, old, WatchFrom::Now).await.unwrap();
+        writer.ask(Caller::Server, Ask::Compact(5)).await.unwrap();
+        compact(&store, &Writer::stopped(), Caller::Server, 5).await.unwrap_err();
         let deleted = tokio::time::timeout(Duration::from_secs(60), old.next_change()).await;
         assert_eq!(deleted.expect("nothing is deleted").unwrap().changes.len(), 3);
     }

@@ -289,16 +289,22 @@ impl Watchers {
         let key = if request.key.is_empty() { b"\0" } else { &request.key[..] };
         let span = Span::new(key, &request.range_end);
         let interest = self.api.feed.interests.add(&span, &self.wake);
-        let head = match self.api.head().await {
-            Ok(head) => head,
+        let keys = [(Right::Read, span.clone())];
+        let admitted = async {
+            let head = self.api.head().await?;
+            match self.api.admit(&self.caller, head, &keys).await {
+                // That passes, and clients do not open a cancelled watch again.
+                Err(status) if status.code() == tonic::Code::Unavailable => Err(status),
+                admitted => Ok((head, admitted.err().map(|status| text_of(&status)))),
+            }
+        };
+        let (head, refused) = match admitted.await {
+            Ok(admitted) => admitted,
             Err(status) => {
                 let _ = self.out.sender.send(Err(status)).await;
                 return Err(Gone);
             }
         };
-        let keys = [(Right::Read, span.clone())];
-        let refused = self.api.admit(&self.caller, head, &keys).await.err();
-        let refused = refused.map(|status| text_of(&status));
         let is_taken = |id: i64| self.watchers.contains_key(&id) || self.behind.contains_key(&id);
         let wrong = if request.start_revision < 0 {
             "etcdserver: mvcc: required revision has been compacted"

@@ -292,11 +292,16 @@ fn draft(
     waiting: &[Job],
     wanted: &mut Wanted,
 ) -> std::result::Result<(Replies, Decided), Stop> {
-    let asks: Vec<&Asked> = waiting.iter().map(|job| &job.asked).collect();
+    // The read, or the last attempt, may have lasted through an outage.
+    let wanted_asks: Vec<_> =
+        waiting.iter().map(|it| it.is_wanted().then_some(&it.asked)).collect();
+    let asks: Vec<&Asked> = wanted_asks.iter().flatten().copied().collect();
     let drafting = async {
         let mut turn = Turn::begin(store, known.draft(wanted)).await?;
-        let replies = answer_all(&mut turn, &asks).await?;
-        Ok((replies, turn.end()?.end()))
+        let mut replies = answer_all(&mut turn, &asks).await?.into_iter();
+        let replies =
+            wanted_asks.iter().map_while(|ask| ask.map_or(Some(None), |_| replies.next()));
+        Ok((replies.collect(), turn.end()?.end()))
     };
     let drafted = drafting.now_or_never();
     if wanted.len() > 0 {

@@ -82,7 +82,7 @@ async fn leases_that_were_renewed_elsewhere_are_read_again_together() {
             writer.ask(Caller::Server, ask(id)).await.unwrap();
         }
         let replies = decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap();
-        assert!(replies.is_some(), "it needs the lock");
+        assert_eq!(replies.expect("it needs the lock").len(), jobs.len());
     }
 }
 
@@ -137,6 +137,19 @@ async fn a_write_whose_client_has_given_up_is_left_out() {
     writer.ask(Caller::Server, put("b", 0)).await.unwrap();
     let now = store.db.snapshot().await.unwrap();
     assert!(store.record(&now, b"a").await.unwrap().is_none());
+}
+
+/// After an outage, it undid what that client had written at another server.
+#[tokio::test]
+async fn so_is_one_whose_client_gives_up_while_its_rows_are_read() {
+    let (_directory, store) = open().await;
+    let jobs = [Job { client: Some(Weak::new()), ..job(put("a", 0)) }, job(put("b", 0))];
+    let decided = async |jobs| decide(&store, Queue::All, &mut Known::default(), jobs, 0).await;
+    assert!(matches!(decided(&jobs[..1]).await.unwrap().unwrap()[..], [None]));
+    assert!(matches!(decided(&jobs).await.unwrap().unwrap()[..], [None, Some(Ok(_))]));
+    let now = store.db.snapshot().await.unwrap();
+    assert!(store.record(&now, b"a").await.unwrap().is_none());
+    assert!(store.record(&now, b"b").await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -224,12 +237,10 @@ fn op(request: request_op::Request) -> RequestOp {
 }
 
 fn job(ask: Ask) -> Job {
-    Job {
-        asked: Asked { caller: Caller::Server, ask },
-        reply: oneshot::channel().0,
-        client: None,
-        _room: None,
-    }
+    let (reply, answer) = oneshot::channel();
+    // Its client waits for ever.
+    std::mem::forget(answer);
+    Job { asked: Asked { caller: Caller::Server, ask }, reply, client: None, _room: None }
 }
 
 /// Carries out requests with nothing known, as after a restart; returns how often it read.
