@@ -90,12 +90,16 @@ impl When {
             When::Date(date) => {
                 let (clock, newest) = (time::ago(Duration::ZERO), db.now()?);
                 let age = Duration::from_millis(clock.wall_ms().saturating_sub(date.wall_ms()));
-                match date <= clock {
-                    true if is_ahead(newest) => Ok(db.ago(age)?.timestamp()),
-                    // The newest commit may be older.
-                    true => Ok(date.min(newest)),
-                    false => Ok(date),
+                if is_ahead(newest) && !is_ahead(date) {
+                    let seconds = age.as_secs();
+                    say(&format!(
+                        "timestamps are ahead of this machine's clock, so the date is taken as \
+                         {seconds} s ago; if this clock is wrong, name a commit timestamp"
+                    ));
+                    return Ok(db.ago(age)?.timestamp());
                 }
+                // The newest commit may be older.
+                Ok(if date <= clock { date.min(newest) } else { date })
             }
         }
     }

@@ -101,11 +101,11 @@ fn a_time_is_not_taken_for_a_timestamp_while_those_are_ahead() {
     let bed = Bed::new();
     let nodes = a_year_ahead(&bed);
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "2"]);
-    // Commits are found by their age only to a second.
-    std::thread::sleep(Duration::from_secs(2));
+    // Timestamps rise by a millisecond in sixteen now, so a date has to be well after a commit.
+    std::thread::sleep(Duration::from_millis(500));
     let date = holm_backup::time::show(holm_backup::time::ago(LOOK_EVERY));
     let read = bed.holm(&["--db", &nodes[0].url(), "get", "a", "--at", &date], b"");
-    assert!(read.out == b"2\n" || read.code == 1 && read.err.contains("clock"), "{read:?}");
+    assert!(read.out == b"2\n" || read.code == 1 && read.err.contains("set back"), "{read:?}");
     bed.ok(&["--db", &nodes[0].url(), "backup", "backups"]);
     let refused = bed.holm(&["--db", "new", "restore", "backups", "--to", "-1s"], b"");
     assert!(refused.code == 1 && refused.err.contains("a clock was wrong"), "{refused:?}");
