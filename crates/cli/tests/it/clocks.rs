@@ -40,16 +40,20 @@ fn a_year_ahead(bed: &Bed) -> Vec<Served> {
         old.await.unwrap();
         let before = db.now().await.unwrap();
         nodes.iter().for_each(|node| node.switch_faults(&format!("clock {YEAR_MS}")));
-        let ahead = async {
-            while db.put(&keys, "a", "1").await.unwrap().wall_ms() < before.wall_ms() + YEAR_MS / 2
-            {
-                sleep(LOOK_EVERY).await;
-            }
-        };
-        timeout(PATIENCE, ahead).await.unwrap();
+        reach(&db, &keys, before.wall_ms() + YEAR_MS / 2).await;
         nodes.iter().for_each(|node| node.switch_faults("heal"));
     });
     nodes
+}
+
+/// Commits in the first shard until its timestamps have reached a time.
+async fn reach(db: &Database, keys: &Keyspace, wall_ms: u64) {
+    let reached = async {
+        while db.put(keys, "b", "1").await.unwrap().wall_ms() < wall_ms {
+            sleep(LOOK_EVERY).await;
+        }
+    };
+    timeout(PATIENCE, reached).await.unwrap();
 }
 
 /// A commit without reads was refused as one of the future, if its name was from another shard.
@@ -100,9 +104,11 @@ fn a_quiet_watch_of_several_shards_goes_on_while_timestamps_stand_still() {
 fn a_time_is_not_taken_for_a_timestamp_while_those_are_ahead() {
     let bed = Bed::new();
     let nodes = a_year_ahead(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "a", "2"]);
-    // Timestamps rise by a millisecond in sixteen now, so a date has to be well after a commit.
-    std::thread::sleep(Duration::from_millis(500));
+    through_each(&nodes[..1], async |db, keys, _| {
+        let written = db.put(&keys, "a", "2").await.unwrap();
+        // Timestamps rise slowly now, and the date has to lie clearly after that one.
+        reach(&db, &keys, written.wall_ms() + 50).await;
+    });
     let date = holm_backup::time::show(holm_backup::time::ago(LOOK_EVERY));
     let read = bed.holm(&["--db", &nodes[0].url(), "get", "a", "--at", &date], b"");
     assert!(read.out == b"2\n" || read.code == 1 && read.err.contains("set back"), "{read:?}");
