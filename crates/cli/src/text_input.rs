@@ -70,7 +70,7 @@ impl TextInput {
         TextInput::new(file, total).map_err(|error| refuse(path, &error))
     }
 
-    fn new(bytes: impl Read + 'static, total: Option<u64>) -> io::Result<TextInput> {
+    pub(crate) fn new(bytes: impl Read + 'static, total: Option<u64>) -> io::Result<TextInput> {
         let taken = Rc::<Cell<u64>>::default();
         let bytes = Counted { bytes, taken: taken.clone() };
         let (head, bytes) = look_ahead(bytes)?;

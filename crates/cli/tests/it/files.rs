@@ -106,6 +106,22 @@ fn a_line_without_an_end_is_not_held_in_memory() {
     assert_eq!(bed.ok(&["scan"]), "a\t1\n");
 }
 
+/// Each of these took minutes: the line was read again for each of its parts.
+#[test]
+fn a_line_with_very_many_parts_is_read_once() {
+    let bed = Bed::new();
+    let objects = r#"{"key":"a","value":NaN},"#.repeat(30_000);
+    bed.write("one.json", format!(r#"[{objects}{{"key":"b","value":"1"}}]"#));
+    let said = bed.holm(&["import", "one.json", "--skip-bad"], b"");
+    let out = String::from_utf8_lossy(&said.out);
+    assert!(said.code == 0 && out.contains("over 30,000 bad"), "{out}");
+
+    let names: String = (0..100_000).map(|number| format!(",column{number}")).collect();
+    bed.write("wide.csv", format!("id,name{names}\nc,2{}\n", ",".repeat(100_000)));
+    bed.ok(&["import", "wide.csv", "--key", "id", "--value", "name"]);
+    assert_eq!(bed.ok(&["scan"]), "b\t1\nc\t2\n");
+}
+
 #[test]
 fn whichever_way_an_import_takes_the_result_is_the_same() {
     let bed = Bed::new();

@@ -8,6 +8,8 @@
 //! begin with `#`. Anything else above it is an error, which names the line that seems to be the
 //! header.
 
+use std::collections::HashMap;
+
 use unicode_normalization::UnicodeNormalization;
 
 use super::record::{Fault, Shape, listed, one_more};
@@ -306,12 +308,14 @@ fn separator_line(text: &[u8]) -> Option<(u8, usize)> {
 
 /// Rejects duplicate names of columns that are needed, and columns that would be lost.
 fn check_names(columns: &[String], shape: &Shape) -> std::result::Result<(), String> {
-    let is_needed = |index: usize| match roles(columns, shape) {
+    let roles = roles(columns, shape);
+    let is_needed = |index: usize| match roles {
         Ok(Roles::Asked { key, value: Some(value) }) => index == key || index == value,
         _ => !columns[index].is_empty(),
     };
+    let mut firsts = HashMap::new();
     for (index, name) in columns.iter().enumerate() {
-        let first = columns.iter().position(|column| column == name).unwrap_or(index);
+        let first = *firsts.entry(name).or_insert(index);
         if first < index && (is_needed(first) || is_needed(index)) {
             let (first, second) = (first + 1, index + 1);
             return Err(format!(

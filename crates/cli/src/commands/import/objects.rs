@@ -146,12 +146,16 @@ impl Objects {
         column: usize,
         what: &str,
     ) -> Result<Option<Item>> {
-        read_line(source)?;
+        // A line may be the whole file, so it is not read for each object that ends in it.
+        let length = match matched(source.ahead()) {
+            Some(length) => length,
+            None => read_line(source)?,
+        };
         let (ahead, place) = (source.ahead(), source.place());
         let wrong = offset_of(ahead, line, column);
         // The encoding is checked first, since it may cause the other errors and concerns the whole
         // file.
-        let seen = (wrong + 1).max(line_length(ahead)).min(ahead.len());
+        let seen = (wrong + 1).max(length).min(ahead.len());
         if let Err(error) = std::str::from_utf8(&ahead[..seen])
             && (error.error_len().is_some() || source.is_ended())
         {
@@ -184,13 +188,12 @@ impl Objects {
     fn bad(&mut self, source: &mut Source, line: u64, what: String) -> Result<Option<Item>> {
         self.has_fault = true;
         let text = source.ahead();
-        let line_length = line_length(text);
-        if let Some(length) = matched(&text[..line_length]) {
+        if let Some(length) = matched(text) {
             source.advance(length);
             self.shares_line = true;
             return Ok(Some(Item { line, record: Err(Fault::Record(what)) }));
         }
-        if self.shares_line && text[1..line_length.max(1)].contains(&b'{') {
+        if self.shares_line && text[1..line_length(text).max(1)].contains(&b'{') {
             return Ok(Some(Item { line, record: Err(Fault::Rest(what)) }));
         }
         let is_object = text.starts_with(b"{");
@@ -239,13 +242,13 @@ fn go_to_line_end(source: &mut Source) -> bool {
     true
 }
 
-/// Reads the rest of the line, limited to the maximum size of a record.
-fn read_line(source: &mut Source) -> Result {
+/// Reads the rest of the line, limited to the maximum size of a record. Returns its length.
+fn read_line(source: &mut Source) -> Result<usize> {
     while line_length(source.ahead()) == source.ahead().len()
         && source.ahead().len() <= RECORD_BYTES_MAX
         && source.read_more()?
     {}
-    Ok(())
+    Ok(line_length(source.ahead()))
 }
 
 /// Returns the length of the first line, without its end.
@@ -284,10 +287,11 @@ fn begins_object(source: &mut Source, indent: usize) -> Result<bool> {
 }
 
 /// Returns the length of an object whose brackets match within its line.
-fn matched(line: &[u8]) -> Option<usize> {
+fn matched(text: &[u8]) -> Option<usize> {
     let (mut closing, mut is_text, mut is_escaped) = (Vec::new(), false, false);
-    for (index, byte) in line.iter().enumerate() {
+    for (index, byte) in text.iter().enumerate() {
         match byte {
+            b'\n' | b'\r' => return None,
             _ if is_escaped => is_escaped = false,
             b'\\' if is_text => is_escaped = true,
             b'"' => is_text = !is_text,

@@ -17,7 +17,8 @@ use crate::exit::{Failure, Result};
 use crate::form::shown;
 use crate::text_input::{TextInput, refuse};
 
-/// Minimum number of bytes per read.
+/// Number of bytes per read. Room for more would be filled with zeros for each piece that a pipe
+/// gives, in a time that grows with the square of a record's length.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// A position in the text.
@@ -53,8 +54,11 @@ impl Place {
 
 impl Source {
     pub(super) fn open(path: &Path) -> Result<Source> {
-        let text = TextInput::open(path)?;
-        Ok(Source {
+        Ok(Source::new(TextInput::open(path)?, path))
+    }
+
+    fn new(text: TextInput, path: &Path) -> Source {
+        Source {
             text,
             path: path.to_path_buf(),
             place: Place::START,
@@ -64,7 +68,7 @@ impl Source {
             buffer: Vec::new(),
             passed: 0,
             is_ended: false,
-        })
+        }
     }
 
     pub(super) fn place(&self) -> Place {
@@ -110,7 +114,7 @@ impl Source {
         let wanted = before + max(before, 1);
         while self.buffer.len() < wanted && !self.is_ended {
             let length = self.buffer.len();
-            self.buffer.resize(length + max(PIECE_BYTES, wanted - length), 0);
+            self.buffer.resize(length + PIECE_BYTES, 0);
             let read = match self.text.read(&mut self.buffer[length..]) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(0),
                 Ok(0) => {
@@ -172,4 +176,31 @@ pub(super) fn line_ends(text: &[u8]) -> u64 {
     let returns = text.iter().filter(|&&byte| byte == b'\r').count();
     let pairs = if returns == 0 { 0 } else { text.windows(2).filter(|it| it == b"\r\n").count() };
     (feeds + returns - pairs) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Gives 64 KiB at most, as a pipe does, and panics if it is offered much more room.
+    struct Pipe(io::Take<io::Repeat>);
+
+    impl Read for Pipe {
+        fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+            assert!(room.len() <= 128 << 10, "{} bytes were cleared for one piece", room.len());
+            let piece = room.len().min(64 << 10);
+            self.0.read(&mut room[..piece])
+        }
+    }
+
+    #[test]
+    fn the_work_for_a_piece_does_not_grow_with_its_record() {
+        let text = TextInput::new(Pipe(io::repeat(b'x').take(2 << 20)), None).unwrap();
+        let (mut source, mut reads) = (Source::new(text, Path::new("-")), 0);
+        while source.read_more().unwrap() {
+            reads += 1;
+        }
+        assert_eq!(source.ahead().len(), 2 << 20);
+        assert!(reads < 25, "it would be parsed {reads} times");
+    }
 }
