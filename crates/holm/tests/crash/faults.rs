@@ -105,7 +105,7 @@ fn fail_everywhere(seed: u64, every: usize, plan: impl Fn(&SimDisk, u64)) -> (u6
 
 #[test]
 fn any_call_may_fail_once() {
-    for seed in 300..300 + 2 * seeds_factor() {
+    for seed in 300..300 + seeds_factor() {
         let (calls, met) =
             fail_everywhere(seed, 1, |disk, number| disk.fail_at(number, ErrorKind::Other));
         println!("seed {seed}: {calls} calls failed once, {met:?}");

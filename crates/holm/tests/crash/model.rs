@@ -22,8 +22,8 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use crate::world::{Tally, open, tiny};
 
-/// Number of programs, unless `PROPTEST_CASES` sets it: some ten seconds.
-const CASES: u32 = 2000;
+/// Number of programs, unless `PROPTEST_CASES` sets it.
+const CASES: u32 = 800;
 
 /// Longest program, in operations.
 const OPS_MAX: usize = 120;

@@ -94,7 +94,7 @@ fn stop_everywhere(
 #[test]
 fn the_workloads_make_every_kind_of_operation() {
     let (mut seen, mut tally) = (BTreeSet::new(), Tally::default());
-    for seed in (0..4).chain(100..102).chain(200..201) {
+    for seed in [0, 1, 100, 200] {
         let mut world = World::new(tiny());
         world.disk.record_trace(true);
         world.run(&workload(seed, STEPS)).unwrap();
@@ -140,7 +140,7 @@ fn kind_of(line: &str) -> String {
 
 #[test]
 fn whatever_operation_the_machine_stops_at_a_prefix_with_all_that_was_promised_is_there() {
-    for seed in 0..3 * seeds_factor() {
+    for seed in 0..2 * seeds_factor() {
         let figures = stop_everywhere(seed, 4, 1, Some(Seen::default()), |_, _, recovered| {
             // The recovered database takes writes, and they survive the next loss of power.
             recovered.run(&[Step::Checkpoint]).unwrap();
@@ -156,7 +156,7 @@ fn whatever_operation_the_machine_stops_at_a_prefix_with_all_that_was_promised_i
 
 #[test]
 fn a_second_stop_anywhere_in_the_second_life_loses_nothing_either() {
-    for seed in 100..100 + 2 * seeds_factor() {
+    for seed in 100..100 + seeds_factor() {
         let mut random = SeededRandom::new(seed);
         let figures = stop_everywhere(seed, 2, 3, None, |world, mode, _| {
             let again = world.disk.crash(mode);

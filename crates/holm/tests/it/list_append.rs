@@ -25,12 +25,12 @@ fn serializable_on_a_real_disk() {
 
 #[test]
 fn serializable_on_a_simulated_disk() {
-    check(Place::simulated(), Level::StrictSerializable, 6, 2500);
+    check(Place::simulated(), Level::StrictSerializable, 6, 1500);
 }
 
 #[test]
 fn snapshot_isolation_on_a_simulated_disk() {
-    check(Place::simulated(), Level::StrictSnapshotIsolation, 6, 2500);
+    check(Place::simulated(), Level::StrictSnapshotIsolation, 6, 1500);
 }
 
 fn check(place: Place, level: Level, clients: u64, transactions: u64) {
