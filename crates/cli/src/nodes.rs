@@ -96,6 +96,11 @@ impl NodeProcess {
         }
     }
 
+    /// Returns the number of its process.
+    pub(crate) fn id(&self) -> u32 {
+        self.child.0.id()
+    }
+
     /// Switches a fault of the node's disk or clock on, or all of them off with `heal`.
     pub(crate) fn switch_faults(&mut self, line: &str) {
         // An error means that the node has ended, and the next one starts without faults.
@@ -122,7 +127,7 @@ impl NodeProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        if let Some(pid) = Pid::from_raw(self.child.0.id() as i32) {
+        if let Some(pid) = Pid::from_raw(self.id() as i32) {
             let _ = kill_process(pid, signal);
         }
     }

@@ -1,10 +1,11 @@
 //! A small client, with which clusters are tested: it reads some keys at one moment, and writes if
 //! they are unchanged.
 
+use std::error::Error as _;
 use std::time::Duration;
 
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 
 use crate::locks::operation;
 use crate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -29,6 +30,17 @@ pub struct Row {
     pub revision: i64,
 }
 
+/// Why a call has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Failed {
+    /// The server has not answered, or cannot serve now. Clients of etcd try another one.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The server has refused the call. Clients of etcd hand that to their programs.
+    #[error("{0}")]
+    Refused(String),
+}
+
 impl Client {
     /// Makes a connection to HOST:PORT, which is opened by the first call.
     ///
@@ -45,24 +57,24 @@ impl Client {
     ///
     /// # Errors
     /// If there is no answer.
-    pub async fn first(&mut self, key: &[u8], end: &[u8]) -> Result<Row, String> {
+    pub async fn first(&mut self, key: &[u8], end: &[u8]) -> Result<Row, Failed> {
         let (key, range_end) = (key.to_vec(), end.to_vec());
         let range = self.0.range(RangeRequest { key, range_end, ..RangeRequest::default() }).await;
-        Ok(first_row(range.map_err(text)?.into_inner()))
+        Ok(first_row(range.map_err(why)?.into_inner()))
     }
 
     /// Reads keys, all at one revision.
     ///
     /// # Errors
     /// If there is no answer.
-    pub async fn read(&mut self, keys: &[Vec<u8>]) -> Result<Vec<Row>, String> {
+    pub async fn read(&mut self, keys: &[Vec<u8>]) -> Result<Vec<Row>, Failed> {
         let range = |key: &Vec<u8>| {
             let range = RangeRequest { key: key.clone(), ..RangeRequest::default() };
             operation(request_op::Request::RequestRange(range))
         };
         let success = keys.iter().map(range).collect();
         let done = self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await;
-        let responses = done.map_err(text)?.into_inner().responses.into_iter();
+        let responses = done.map_err(why)?.into_inner().responses.into_iter();
         let row = |response| match response {
             Some(response_op::Response::ResponseRange(range)) => first_row(range),
             _ => Row::default(),
@@ -74,8 +86,8 @@ impl Client {
     ///
     /// # Errors
     /// If there is no answer: it may have been written.
-    pub async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), String> {
-        self.0.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop).map_err(text)
+    pub async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), Failed> {
+        self.0.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop).map_err(why)
     }
 
     /// Writes rows if these keys still have these revisions; returns whether they had.
@@ -86,7 +98,7 @@ impl Client {
         &mut self,
         unchanged: &[(Vec<u8>, i64)],
         rows: Vec<(Vec<u8>, Vec<u8>)>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Failed> {
         let compare = unchanged.iter().map(|(key, revision)| Compare {
             key: key.clone(),
             target: CompareTarget::Mod.into(),
@@ -102,7 +114,7 @@ impl Client {
         });
         let (compare, success) = (compare.collect(), success.collect());
         let done = self.0.txn(TxnRequest { compare, success, failure: Vec::new() }).await;
-        Ok(done.map_err(text)?.into_inner().succeeded)
+        Ok(done.map_err(why)?.into_inner().succeeded)
     }
 }
 
@@ -112,6 +124,11 @@ fn first_row(range: RangeResponse) -> Row {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "this is how errors are mapped")]
-fn text(status: Status) -> String {
-    status.message().to_string()
+fn why(status: Status) -> Failed {
+    let what = format!("{:?}: {}", status.code(), status.message());
+    // With a source, it is from the connection and not from the server.
+    match status.code() == Code::Unavailable || status.source().is_some() {
+        true => Failed::Unavailable(what),
+        false => Failed::Refused(what),
+    }
 }

@@ -1,5 +1,7 @@
 //! The refusals of the protocol. Clients compare their texts.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use holm_client::Error;
 use tonic::{Code, Status};
 
@@ -75,7 +77,40 @@ pub(crate) fn failed(error: &Error) -> Status {
         Error::Invalid(what) if what.starts_with(FOREIGN) => {
             Status::failed_precondition(format!("etcdserver: {what}"))
         }
-        error => Status::unavailable(format!("etcdserver: {error}")),
+        error => {
+            if !is_of_an_outage(error) {
+                log(error);
+            }
+            Status::unavailable(format!("etcdserver: {error}"))
+        }
+    }
+}
+
+/// Returns true if load, or a node or disk that has failed, explains an error.
+fn is_of_an_outage(error: &Error) -> bool {
+    error.is_retryable()
+        || matches!(
+            error,
+            Error::AttemptsExhausted { .. }
+                | Error::GivenUp
+                | Error::MemoryFull { .. }
+                | Error::Stopped
+                | Error::Storage(_)
+                | Error::Busy { .. }
+                | Error::Unreachable { .. }
+                | Error::OutcomeUnknown { .. }
+                | Error::AnswerLost { .. }
+        )
+}
+
+/// Logs the first error, the second, the fourth and so on. Clients repeat their calls and say
+/// nothing, so it would be seen nowhere else.
+fn log(error: &Error) {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let count = COUNT.fetch_add(1, Ordering::Relaxed) + 1;
+    if count.is_power_of_two() {
+        let what = "the database has refused a call of the etcd API";
+        tracing::warn!(event = "etcd_call_failed", count, %error, "{what}");
     }
 }
 

@@ -20,6 +20,7 @@ mod lasting;
 mod native;
 mod network;
 mod shards;
+mod sockets;
 mod watches;
 
 use std::io::Write;
@@ -224,7 +225,7 @@ impl Cluster {
             has_faults: self.has_faults && self.from.is_none(),
             has_etcd: self.etcd.is_some(),
         })?;
-        self.network.set_target(at, &node.address);
+        self.network.set_target(at, &node.address, node.id());
         if let (Some(addresses), Some(address)) = (&self.etcd, &node.etcd) {
             let mut addresses = addresses.lock().unwrap_or_else(PoisonError::into_inner);
             addresses[at].clone_from(address);
@@ -338,7 +339,8 @@ impl Cluster {
         self.look_at_logs()
     }
 
-    /// Fails if nodes have had different data, or one has panicked: no fault explains that.
+    /// Fails at what no fault explains: nodes have had different data, one has panicked, or the
+    /// database has refused a call of the API of etcd.
     fn look_at_logs(&self) -> Result {
         let logs = std::fs::read_dir(&self.directory);
         let logs = logs.map_err(Failure::io(&self.directory, "read"))?;
@@ -348,7 +350,7 @@ impl Cluster {
             }
             let log = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
             let log = String::from_utf8_lossy(&log);
-            let bugs = ["replica_differs", "replicas_differ", "\"panicked\""];
+            let bugs = ["replica_differs", "replicas_differ", "etcd_call_failed", "\"panicked\""];
             if let Some(line) = log.lines().find(|line| bugs.iter().any(|it| line.contains(it))) {
                 return Err(Failure::new(format!("{}: {line}", shown(&path))));
             }
@@ -384,7 +386,7 @@ impl Cluster {
                 self.erase(at, WHOLE_TIME).await?;
             }
             7 | 8 => {
-                self.network.isolate(at, self.random.below(3));
+                self.network.isolate(at, self.random.below(3), self.random.chance(500));
                 sleep(lasting).await;
                 self.network.heal();
             }

@@ -1,6 +1,6 @@
 //! Calls over gRPC, and what users may do with them.
 
-use etcd::client::{Client, Row};
+use etcd::client::{Client, Failed, Row};
 use serde_json::json;
 
 use crate::server::Server;
@@ -20,7 +20,7 @@ async fn small_and_large_messages_arrive_whole() {
     }
     for (len, expected) in [(2_000_000, "request is too large"), (3_000_000, "larger than max")] {
         let refused = client.write(&[], vec![(key(9), vec![1; len])]).await.unwrap_err();
-        assert!(refused.contains(expected), "{refused}");
+        assert!(matches!(&refused, Failed::Refused(why) if why.contains(expected)), "{refused}");
     }
     // The connection goes on.
     let all: Vec<Vec<u8>> = (0..4).map(key).collect();

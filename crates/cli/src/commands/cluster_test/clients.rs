@@ -89,27 +89,25 @@ impl Client {
     /// Runs a random transaction, as the one with this number.
     async fn transaction(&mut self, n: u64) -> holm_client::Result<()> {
         match self {
-            Client::Native(client) => client.transaction(n).await?,
+            Client::Native(client) => client.transaction(n).await,
             Client::Etcd(client) => client.transaction(n).await,
         }
-        Ok(())
     }
 
     /// Appends to the list with this key in both keyspaces; returns whether that was acknowledged.
     pub(super) async fn append(&mut self, n: u64, key: &str) -> holm_client::Result<bool> {
         match self {
             Client::Native(client) => client.append(n, key).await,
-            Client::Etcd(client) => Ok(client.append(n, key).await),
+            Client::Etcd(client) => client.append(n, key).await,
         }
     }
 
     /// Reads a list of either keyspace with one call, of any kind that there is for it.
     pub(super) async fn read(&mut self, key: &str) -> holm_client::Result<()> {
         match self {
-            Client::Native(client) => client.read(key).await?,
+            Client::Native(client) => client.read(key).await,
             Client::Etcd(client) => client.read(key).await,
         }
-        Ok(())
     }
 }
 

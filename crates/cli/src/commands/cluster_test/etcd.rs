@@ -4,10 +4,12 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use etcd::client::Client;
+use etcd::client::{Client, Failed};
+use holm_client::{Error, Result};
 use holm_sim::history::{Op, Outcome, TransactionId};
 
 use super::clients::{Next, Session, any_key, decode, element, encode, keyspaces};
+use super::tracing_line;
 
 /// The pause after a server did not answer.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -28,7 +30,7 @@ impl Lists {
         Lists { session, keyspaces: keyspaces(round), addresses, client: None }
     }
 
-    pub(super) async fn transaction(&mut self, n: u64) {
+    pub(super) async fn transaction(&mut self, n: u64) -> Result<()> {
         match self.session.next(n) {
             Next::Read(key) => return self.read(&key).await,
             Next::Register(key, value) => return self.register(&key, value).await,
@@ -43,30 +45,31 @@ impl Lists {
         let mut steps: Vec<_> = steps.collect();
         steps.sort_unstable();
         steps.dedup_by(|one, other| one.0 == other.0);
-        self.run(n, &steps).await;
+        self.run(n, &steps).await.map(drop)
     }
 
-    pub(super) async fn append(&mut self, n: u64, key: &str) -> bool {
+    pub(super) async fn append(&mut self, n: u64, key: &str) -> Result<bool> {
         let steps = [0, 1].map(|at| (format!("{}/{key}", self.keyspaces[at]), true));
         self.run(n, &steps).await
     }
 
     /// A range of one key has another way to its answer than a longer one, or a transaction.
-    pub(super) async fn read(&mut self, key: &str) {
+    pub(super) async fn read(&mut self, key: &str) -> Result<()> {
         let Session { number, random, recorder, .. } = &mut self.session;
         let key = format!("{}/{key}", self.keyspaces[random.below(2) as usize]);
         let end = if random.chance(500) { format!("{key}/") } else { String::new() };
         let id = recorder.begin(*number);
-        let read = async { self.client()?.first(key.as_bytes(), end.as_bytes()).await.ok() }.await;
+        let read = answer(self.client()?.first(key.as_bytes(), end.as_bytes()).await)?;
         let outcome = read.map(|row| {
             self.session.recorder.op(id, Op::read_list(key, decode(Some(&row.value))));
             Outcome::Committed
         });
         self.end(id, outcome).await;
+        Ok(())
     }
 
-    async fn register(&mut self, key: &str, value: Option<u64>) {
-        let Some(mut client) = self.client() else { return };
+    async fn register(&mut self, key: &str, value: Option<u64>) -> Result<()> {
+        let mut client = self.client()?;
         let Session { number, registers, .. } = &self.session;
         let (id, row) = (registers.begin(*number), format!("{}/{key}", self.keyspaces[2]));
         let ended = match value {
@@ -79,17 +82,18 @@ impl Lists {
             }),
         };
         registers.end(id, if ended.is_ok() { Outcome::Committed } else { Outcome::Unknown });
-        if ended.is_err() {
+        if answer(ended)?.is_none() {
             self.leave().await;
         }
+        Ok(())
     }
 
     /// Reads lists and appends to those that are marked; returns whether that was acknowledged.
-    async fn run(&mut self, n: u64, steps: &[(String, bool)]) -> bool {
+    async fn run(&mut self, n: u64, steps: &[(String, bool)]) -> Result<bool> {
         let id = self.session.recorder.begin(self.session.number);
-        let outcome = self.operations(id, n, steps).await;
+        let outcome = self.operations(id, n, steps).await?;
         self.end(id, outcome).await;
-        outcome == Some(Outcome::Committed)
+        Ok(outcome == Some(Outcome::Committed))
     }
 
     /// Returns `None` if the lists could not be read.
@@ -98,10 +102,10 @@ impl Lists {
         id: TransactionId,
         n: u64,
         steps: &[(String, bool)],
-    ) -> Option<Outcome> {
+    ) -> Result<Option<Outcome>> {
         let mut client = self.client()?;
         let keys: Vec<_> = steps.iter().map(|(key, _)| key.clone().into_bytes()).collect();
-        let rows = client.read(&keys).await.ok()?;
+        let Some(rows) = answer(client.read(&keys).await)? else { return Ok(None) };
         let Session { number, recorder, .. } = &self.session;
         let (mut unchanged, mut writes) = (Vec::new(), Vec::new());
         for (op, ((key, appends), row)) in (0..).zip(steps.iter().zip(rows)) {
@@ -117,13 +121,13 @@ impl Lists {
             }
         }
         if writes.is_empty() {
-            return Some(Outcome::Committed);
+            return Ok(Some(Outcome::Committed));
         }
-        Some(match client.write(&unchanged, writes).await {
-            Ok(true) => Outcome::Committed,
-            Ok(false) => Outcome::Aborted,
-            Err(_) => Outcome::Unknown,
-        })
+        Ok(Some(match answer(client.write(&unchanged, writes).await)? {
+            Some(true) => Outcome::Committed,
+            Some(false) => Outcome::Aborted,
+            None => Outcome::Unknown,
+        }))
     }
 
     /// Records how a transaction has ended, and leaves a node that has not answered.
@@ -139,12 +143,27 @@ impl Lists {
         tokio::time::sleep(AGAIN_AFTER).await;
     }
 
-    fn client(&mut self) -> Option<Client> {
-        if self.client.is_none() {
-            let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
-            let at = self.session.random.below(addresses.len() as u64) as usize;
-            self.client = Client::new(&addresses[at]).ok();
+    fn client(&mut self) -> Result<Client> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
         }
-        self.client.clone()
+        let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = self.session.random.below(addresses.len() as u64) as usize;
+        Ok(self.client.insert(Client::new(&addresses[at]).map_err(Error::Invalid)?).clone())
+    }
+}
+
+/// Returns `None` if the server was not available.
+///
+/// # Errors
+/// If it has refused the call, which no fault explains.
+fn answer<T>(answered: std::result::Result<T, Failed>) -> Result<Option<T>> {
+    match answered {
+        Ok(answer) => Ok(Some(answer)),
+        Err(Failed::Unavailable(why)) => {
+            tracing_line(&why);
+            Ok(None)
+        }
+        Err(Failed::Refused(why)) => Err(Error::Invalid(format!("a call of etcd's API: {why}"))),
     }
 }

@@ -38,7 +38,8 @@ impl Cluster {
         tracing_line(&format!("node {} is replaced as a leader", at + 1));
         let others = self.others(at);
         self.nodes[at].suspend(true);
-        self.network.cut(others.iter().flat_map(|other| [(at, *other), (*other, at)]));
+        let links = others.iter().flat_map(|other| [(at, *other), (*other, at)]);
+        self.network.cut(links, self.random.chance(500));
         let fault = format!("node {} was suspended", at + 1);
         let written = write(workload, &others, &key, &fault).await;
         readers.into_iter().for_each(|reader| workload.let_read(reader, &key));
@@ -50,19 +51,22 @@ impl Cluster {
     }
 
     /// Breaks the link between a leader and another node, one way or both, until a write was
-    /// acknowledged that began after some time.
+    /// acknowledged that began after some time. Its client begins at any node.
     pub(super) async fn break_link(&mut self, workload: &mut Workload, after: Duration) -> Result {
         let (at, key) = (self.any_leader().await, any_key(&mut self.random));
-        let mut others = self.others(at);
-        let other = others.remove(self.random.below(others.len() as u64) as usize);
+        let others = self.others(at);
+        let other = others[self.random.below(others.len() as u64) as usize];
         let links = [(at, other), (other, at)];
         let links = [&links[..1], &links[1..], &links][self.random.below(3) as usize];
         let named = links.iter().map(|(from, to)| format!("from node {} to {}", from + 1, to + 1));
-        let fault = format!("the link {} was broken", named.collect::<Vec<_>>().join(" and "));
+        let (named, is_silent) = (named.collect::<Vec<_>>().join(" and "), self.random.chance(500));
+        let fault = format!("the link {named} was {}", if is_silent { "silent" } else { "broken" });
         tracing_line(&fault);
-        self.network.cut(links.iter().copied());
+        self.network.cut(links.iter().copied(), is_silent);
         sleep(after).await;
-        let written = write(workload, &others, &key, &fault).await;
+        let mut nodes: Vec<_> = (0..self.nodes.len()).collect();
+        nodes.rotate_left(self.random.below(self.nodes.len() as u64) as usize);
+        let written = write(workload, &nodes, &key, &fault).await;
         self.network.heal();
         written
     }

@@ -1,12 +1,17 @@
 //! Proxies in front of the nodes, which cut and delay connections by their source and target.
 //!
-//! A connection between nodes begins with an introduction (`node::wire`), which contains the
-//! address of its source. All other connections come from clients.
+//! A cut is loud or silent. A loud one ends connections, as a firewall that rejects does. A silent
+//! one holds everything back until it is healed, as a broken cable does: only time limits notice.
+//!
+//! A connection for Raft begins with an introduction (`node::wire`), which contains the address of
+//! its source. One for forwarded calls looks like a client's, so the system is asked whose it is.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
+
+use super::sockets::Socket;
 
 /// Maximum number of bytes that are forwarded at once.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -15,17 +20,24 @@ pub(super) struct Network {
     /// The addresses that the nodes advertise: those of their proxies.
     pub(super) addresses: Vec<String>,
     state: Mutex<State>,
+    cuts_changed: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// The address that each node listens on.
-    targets: Vec<Option<String>>,
-    /// Connections that are cut, as (source, target); the source is an address.
+    nodes: Vec<Option<Node>>,
     cuts: Vec<Cut>,
+    is_silent: bool,
     /// Delay of everything to a node.
     delays: Vec<Duration>,
-    open: Vec<Open>,
+    open: Vec<Weak<Connection>>,
+}
+
+#[derive(Clone)]
+struct Node {
+    /// The address that it listens on.
+    address: String,
+    process: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,10 +47,13 @@ struct Cut {
     target: usize,
 }
 
-struct Open {
-    source: Option<usize>,
+struct Connection {
+    /// The node that has opened it, or `None` for a client. Looked up when a cut depends on it.
+    source: OnceLock<Option<usize>>,
     target: usize,
-    streams: [Weak<TcpStream>; 2],
+    caller: TcpStream,
+    /// Not there until the first bytes may pass.
+    node: OnceLock<TcpStream>,
 }
 
 impl Network {
@@ -49,10 +64,11 @@ impl Network {
         let network = Arc::new(Network {
             addresses: addresses.collect::<io::Result<_>>()?,
             state: Mutex::new(State {
-                targets: vec![None; nodes],
+                nodes: vec![None; nodes],
                 delays: vec![Duration::ZERO; nodes],
                 ..State::default()
             }),
+            cuts_changed: Condvar::new(),
         });
         for (target, listener) in listeners.into_iter().enumerate() {
             let network = network.clone();
@@ -70,38 +86,40 @@ impl Network {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set_target(&self, node: usize, address: &str) {
-        self.lock().targets[node] = Some(address.to_string());
+    /// Says where a node listens now, and which process it is.
+    pub(super) fn set_target(&self, node: usize, address: &str, process: u32) {
+        self.lock().nodes[node] = Some(Node { address: address.to_string(), process });
     }
 
     /// Cuts connections to a node (0), from it (1), or both (2).
-    pub(super) fn isolate(&self, node: usize, how: u64) {
+    pub(super) fn isolate(&self, node: usize, how: u64, is_silent: bool) {
         let others = (0..self.addresses.len()).filter(|other| *other != node);
         let from = others.map(|target| Cut { source: Some(node), target });
         let to = Cut { source: None, target: node };
-        self.set_cuts(match how {
+        let cuts = match how {
             0 => vec![to],
             1 => from.collect(),
             _ => from.chain([to]).collect(),
-        });
+        };
+        self.set_cuts(cuts, is_silent);
     }
 
     /// Cuts the connections from some nodes to others. Clients reach all.
-    pub(super) fn cut(&self, links: impl Iterator<Item = (usize, usize)>) {
-        self.set_cuts(links.map(|(from, target)| Cut { source: Some(from), target }).collect());
+    pub(super) fn cut(&self, links: impl Iterator<Item = (usize, usize)>, is_silent: bool) {
+        let cuts = links.map(|(from, target)| Cut { source: Some(from), target });
+        self.set_cuts(cuts.collect(), is_silent);
     }
 
-    fn set_cuts(&self, cuts: Vec<Cut>) {
+    fn set_cuts(&self, cuts: Vec<Cut>, is_silent: bool) {
         let mut state = self.lock();
-        state.cuts = cuts;
-        let State { cuts, open, .. } = &mut *state;
-        open.retain(|open| {
-            let is_cut = is_cut(cuts, open.source, open.target);
-            if is_cut {
+        (state.cuts, state.is_silent) = (cuts, is_silent);
+        state.open.retain(|open| open.strong_count() > 0);
+        for open in state.open.iter().filter_map(Weak::upgrade) {
+            if !is_silent && state.is_cut(&open) {
                 open.close();
             }
-            !is_cut && open.streams[0].strong_count() > 0
-        });
+        }
+        self.cuts_changed.notify_all();
     }
 
     pub(super) fn delay(&self, node: usize, delay: Duration) {
@@ -110,62 +128,61 @@ impl Network {
 
     /// Ends all faults of the network.
     pub(super) fn heal(&self) {
-        let mut state = self.lock();
-        state.cuts.clear();
-        state.delays.fill(Duration::ZERO);
+        self.set_cuts(Vec::new(), false);
+        self.lock().delays.fill(Duration::ZERO);
     }
 
     /// Forwards a connection until one end closes it.
-    fn forward(self: &Arc<Self>, mut client: TcpStream, target: usize) {
+    fn forward(&self, mut caller: TcpStream, target: usize) {
         let mut head = vec![0; 4096];
-        // The first bytes identify the source, because nodes and clients both send their greeting
-        // at once.
-        let Ok(len) = client.read(&mut head) else { return };
+        // Nodes and clients both send their greeting at once.
+        let Ok(len) = caller.read(&mut head) else { return };
         head.truncate(len);
-        let source = self.source(&head);
-        let address = {
-            let state = self.lock();
-            if is_cut(&state.cuts, source, target) {
-                return;
-            }
-            state.targets[target].clone()
-        };
-        let Some(Ok(mut node)) = address.map(TcpStream::connect) else { return };
-        let _ = (client.set_nodelay(true), node.set_nodelay(true));
-        if node.write_all(&head).is_err() {
+        let source = self.introduced(&head).map_or_else(OnceLock::new, |at| Some(at).into());
+        let connection = Arc::new(Connection { source, target, caller, node: OnceLock::new() });
+        self.lock().open.push(Arc::downgrade(&connection));
+        if !self.passes(&connection) {
             return;
         }
-        let (client, node) = (Arc::new(client), Arc::new(node));
-        let streams = [Arc::downgrade(&client), Arc::downgrade(&node)];
-        self.lock().open.push(Open { source, target, streams });
-        let (network, back) = (self.clone(), (node.clone(), client.clone()));
-        let answers = std::thread::spawn(move || network.copy(&back.0, &back.1, target));
-        self.copy(&client, &node, target);
-        let _ = answers.join();
+        let node = self.lock().nodes[target].clone();
+        let Some(Ok(node)) = node.map(|node| TcpStream::connect(node.address)) else { return };
+        let (caller, mut node) = (&connection.caller, connection.node.get_or_init(|| node));
+        let _ = (caller.set_nodelay(true), node.set_nodelay(true));
+        if node.write_all(&head).is_ok() {
+            std::thread::scope(|scope| {
+                scope.spawn(|| self.copy(&connection, node, caller));
+                self.copy(&connection, caller, node);
+            });
+        }
     }
 
-    fn copy(&self, mut from: &TcpStream, mut to: &TcpStream, target: usize) {
+    fn copy(&self, connection: &Connection, mut from: &TcpStream, mut to: &TcpStream) {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let len = match from.read(&mut chunk) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(_) | Ok(0) => break,
-                Ok(len) => len,
+                read => read.unwrap_or(0),
             };
-            let delay = self.lock().delays[target];
-            if !delay.is_zero() {
-                std::thread::sleep(delay);
-            }
-            if to.write_all(&chunk[..len]).is_err() {
-                break;
+            // A silent cut holds the end back, too.
+            if !self.passes(connection) || len == 0 || to.write_all(&chunk[..len]).is_err() {
+                return connection.close();
             }
         }
-        let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
     }
 
-    /// Returns the node that a connection comes from, found by its advertised address; `None` for a
-    /// client.
-    fn source(&self, head: &[u8]) -> Option<usize> {
+    /// Waits through a silent cut and a delay. Returns false at a loud cut.
+    fn passes(&self, connection: &Connection) -> bool {
+        let is_held = |state: &mut State| state.is_silent && state.is_cut(connection);
+        let state = self.cuts_changed.wait_while(self.lock(), is_held);
+        let state = state.unwrap_or_else(PoisonError::into_inner);
+        let (is_cut, delay) = (state.is_cut(connection), state.delays[connection.target]);
+        drop(state);
+        std::thread::sleep(delay);
+        !is_cut
+    }
+
+    /// Returns the node that the first bytes of a connection introduce by its advertised address.
+    fn introduced(&self, head: &[u8]) -> Option<usize> {
         let is_node = head.starts_with(b"HOLM NODE");
         let contains = |address: &String| {
             head.windows(address.len()).any(|window| window == address.as_bytes())
@@ -174,14 +191,72 @@ impl Network {
     }
 }
 
-impl Open {
+impl State {
+    fn is_cut(&self, connection: &Connection) -> bool {
+        let source = || *connection.source.get_or_init(|| self.owner(&connection.caller));
+        let cuts = self.cuts.iter().filter(|cut| cut.target == connection.target);
+        cuts.into_iter().any(|cut| cut.source.is_none() || cut.source == source())
+    }
+
+    /// Returns the node that has the other end of a connection.
+    fn owner(&self, stream: &TcpStream) -> Option<usize> {
+        let socket = Socket::at_other_end(stream)?;
+        self.nodes.iter().position(|node| node.as_ref().is_some_and(|it| socket.is_of(it.process)))
+    }
+}
+
+impl Connection {
     fn close(&self) {
-        for stream in self.streams.iter().filter_map(Weak::upgrade) {
+        for stream in [Some(&self.caller), self.node.get()].into_iter().flatten() {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 }
 
-fn is_cut(cuts: &[Cut], source: Option<usize>, target: usize) -> bool {
-    cuts.iter().any(|cut| cut.target == target && (cut.source.is_none() || cut.source == source))
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    /// Returns a network in which this process is the first node, and a connection of it through
+    /// the proxy to the second: the near end and the far one.
+    fn connected() -> (Arc<Network>, TcpStream, TcpStream) {
+        let (network, listener) = (Network::start(3), TcpListener::bind("127.0.0.1:0"));
+        let (network, listener) = (network.unwrap(), listener.unwrap());
+        network.set_target(0, "", std::process::id());
+        network.set_target(1, &listener.local_addr().unwrap().to_string(), 0);
+        let mut near = TcpStream::connect(&network.addresses[1]).unwrap();
+        near.write_all(b"a").unwrap();
+        let mut far = listener.accept().unwrap().0;
+        assert_eq!(byte(&mut far), Some(b'a'));
+        (network, near, far)
+    }
+
+    fn byte(stream: &mut TcpStream) -> Option<u8> {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).ok().map(|()| byte[0])
+    }
+
+    #[test]
+    fn a_connection_without_an_introduction_is_cut_with_the_node_that_has_opened_it() {
+        let (network, mut near, mut far) = connected();
+        network.cut([(2, 1), (1, 0)].into_iter(), false);
+        near.write_all(b"b").unwrap();
+        assert_eq!(byte(&mut far), Some(b'b'));
+        network.cut([(0, 1)].into_iter(), false);
+        let _ = near.write_all(b"c");
+        assert_eq!(byte(&mut far), None);
+    }
+
+    #[test]
+    fn a_silent_cut_lets_nothing_pass_and_loses_nothing() {
+        let (network, mut near, mut far) = connected();
+        network.cut([(0, 1)].into_iter(), true);
+        near.write_all(b"b").unwrap();
+        network.heal();
+        assert_eq!(byte(&mut far), Some(b'b'));
+        network.cut([(0, 1)].into_iter(), true);
+        near.write_all(b"c").unwrap();
+        network.cut([(0, 1)].into_iter(), false);
+        assert_eq!(byte(&mut far), None);
+    }
 }
