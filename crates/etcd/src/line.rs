@@ -21,6 +21,9 @@ const KEPT_FOR: Duration = Duration::from_millis(10);
 /// How long a server waits for the lock. Its holder may be gone, which shows only seconds later.
 const PATIENCE: Duration = Duration::from_millis(500);
 
+/// How long it then writes without the lock. A silent holder keeps that for ten seconds.
+const PASSED_FOR: Duration = Duration::from_secs(3);
+
 /// Tells whether the database is in several shards now.
 pub(crate) type HasShards = Arc<dyn Fn() -> bool + Send + Sync>;
 
@@ -30,11 +33,13 @@ pub(crate) struct Line {
     has_shards: HasShards,
     /// The transaction with the lock, and since when it has that.
     held: Option<(Transaction, Instant)>,
+    /// When the last wait was given up.
+    given_up: Option<Instant>,
 }
 
 impl Line {
     pub(crate) fn new(store: Store, has_shards: HasShards) -> Line {
-        Line { store, has_shards, held: None }
+        Line { store, has_shards, held: None, given_up: None }
     }
 
     /// Waits until this server is to write, or for too long.
@@ -42,13 +47,16 @@ impl Line {
         if self.held.as_ref().is_some_and(|(_, since)| since.elapsed() >= KEPT_FOR) {
             self.leave();
         }
-        if self.held.is_some() || !(self.has_shards)() {
+        let is_passed = self.given_up.is_some_and(|since| since.elapsed() < PASSED_FOR);
+        if self.held.is_some() || is_passed || !(self.has_shards)() {
             return;
         }
         let mut txn = self.store.db.transaction().label("etcd").begin();
         let locking = txn.get_for_update(&self.store.revisions, typed::encode(&LINE));
-        if let Ok(Ok(_)) = timeout(PATIENCE, locking).await {
-            self.held = Some((txn, Instant::now()));
+        match timeout(PATIENCE, locking).await {
+            Ok(Ok(_)) => self.held = Some((txn, Instant::now())),
+            Ok(Err(_)) => {}
+            Err(_) => self.given_up = Some(Instant::now()),
         }
     }
 

@@ -69,21 +69,25 @@ type Outcome = std::result::Result<Reply, Status>;
 type Replies = Vec<Option<Outcome>>;
 
 struct Job {
-    asked: Asked,
+    request: Request,
     reply: oneshot::Sender<Outcome>,
-    /// The client, if another task than its own waits for the reply.
-    client: Option<Weak<()>>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
-impl Job {
+#[derive(Clone)]
+struct Request {
+    asked: Asked,
+    /// Is there as long as the client waits.
+    client: Weak<()>,
+}
+
+impl Request {
     /// Returns false for a write whose client has given up. After an outage it would come minutes
     /// late, and undo what was written at other servers. A lease may have ended in part.
     fn is_wanted(&self) -> bool {
         let is_write =
             matches!(self.asked.ask, Ask::Put(_) | Ask::Delete(_) | Ask::Txn(_) | Ask::Renew(_));
-        let has_left = self.client.as_ref().is_some_and(|client| client.strong_count() == 0);
-        !(is_write && (has_left || self.reply.is_closed()))
+        !is_write || self.client.strong_count() > 0
     }
 }
 
@@ -165,7 +169,9 @@ async fn ask_in(
 ) -> Outcome {
     let (reply, answer) = oneshot::channel();
     let is_over = || Status::from(refusal::STOPPED);
-    queue.send(Job { asked, reply, client, _room: room }).await.map_err(|_| is_over())?;
+    let waiting = Arc::new(());
+    let request = Request { asked, client: client.unwrap_or_else(|| Arc::downgrade(&waiting)) };
+    queue.send(Job { request, reply, _room: room }).await.map_err(|_| is_over())?;
     answer.await.map_err(|_| is_over())?
 }
 
@@ -189,7 +195,7 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         {
             waiting.push_back(job);
         }
-        waiting.retain(Job::is_wanted);
+        waiting.retain(|job| job.request.is_wanted());
         if waiting.is_empty() {
             continue;
         }
@@ -256,7 +262,7 @@ async fn decide(
     };
     want(Place::Revisions, typed::encode(&HEAD));
     for job in waiting.iter().skip(prepared) {
-        job.asked.ask.each_row(&mut want);
+        job.request.asked.ask.each_row(&mut want);
     }
     let mut wanted = Wanted { rows: unknown.into_iter().collect(), ranges: Vec::new() };
     let (mut attempts, mut rounds) = (0, 0);
@@ -292,16 +298,10 @@ fn draft(
     waiting: &[Job],
     wanted: &mut Wanted,
 ) -> std::result::Result<(Replies, Decided), Stop> {
-    // The read, or the last attempt, may have lasted through an outage.
-    let wanted_asks: Vec<_> =
-        waiting.iter().map(|it| it.is_wanted().then_some(&it.asked)).collect();
-    let asks: Vec<&Asked> = wanted_asks.iter().flatten().copied().collect();
     let drafting = async {
         let mut turn = Turn::begin(store, known.draft(wanted)).await?;
-        let mut replies = answer_all(&mut turn, &asks).await?.into_iter();
-        let replies =
-            wanted_asks.iter().map_while(|ask| ask.map_or(Some(None), |_| replies.next()));
-        Ok((replies.collect(), turn.end()?.end()))
+        let replies = answer_all(&mut turn, waiting.iter().map(|job| &job.request)).await?;
+        Ok((replies, turn.end()?.end()))
     };
     let drafted = drafting.now_or_never();
     if wanted.len() > 0 {
@@ -310,14 +310,19 @@ fn draft(
     drafted.unwrap_or_else(|| Err(Error::Invalid("known rows are there at once".into()).into()))
 }
 
-/// Answers requests. The first one never has to wait.
-async fn answer_all<A: crate::access::Access>(
+/// Answers requests. The first one that is still wanted never has to wait.
+async fn answer_all<'a, A: crate::access::Access>(
     turn: &mut Turn<'_, A>,
-    waiting: &[&Asked],
+    waiting: impl ExactSizeIterator<Item = &'a Request>,
 ) -> std::result::Result<Replies, Stop> {
     let (mut replies, mut later) = (Replies::with_capacity(waiting.len()), 0);
-    for ask in waiting {
-        let reply = match turn.answer(ask).await {
+    for request in waiting {
+        // A read, the lock or the last attempt may have lasted through an outage.
+        if !request.is_wanted() {
+            replies.push(None);
+            continue;
+        }
+        let reply = match turn.answer(&request.asked).await {
             // The others show what else has to be read.
             Err(Stop::Unknown) => continue,
             reply => reply?,
@@ -335,18 +340,21 @@ async fn answer_all<A: crate::access::Access>(
 async fn carry_out(store: &Store, waiting: &[Job]) -> Result<Replies> {
     store.follow_recovery().await?;
     let (store, runtime) = (store.clone(), Handle::current());
-    let asks: Vec<Asked> = waiting.iter().map(|job| job.asked.clone()).collect();
+    let asks: Vec<Request> = waiting.iter().map(|job| job.request.clone()).collect();
+    let ends_lease = matches!(
+        &asks[..],
+        [only] if matches!(only.asked.ask, Ask::Revoke(_) | Ask::Expire { .. })
+    );
     // It is dropped when the runtime ends, whose timers must not be used after that.
     let (_is_wanted, is_over) = oneshot::channel::<()>();
     // In a thread, because the compiler cannot prove that this future may change threads.
     let work = move || {
         let run = async {
-            match (run_locked(&store, &asks, usize::MAX).await, &asks[..]) {
-                (
-                    Err(Error::Invalid(_)),
-                    [Asked { ask: Ask::Revoke(_) | Ask::Expire { .. }, .. }],
-                ) => run_locked(&store, &asks, ENDED_IN_SHARDS).await,
-                (done, _) => done,
+            match run_locked(&store, &asks, usize::MAX).await {
+                Err(Error::Invalid(_)) if ends_lease => {
+                    run_locked(&store, &asks, ENDED_IN_SHARDS).await
+                }
+                done => done,
             }
         };
         runtime.block_on(async {
@@ -361,8 +369,7 @@ async fn carry_out(store: &Store, waiting: &[Job]) -> Result<Replies> {
     done.unwrap_or_else(|failed| Err(Error::Invalid(format!("a request has failed: {failed}"))))
 }
 
-async fn run_locked(store: &Store, asks: &[Asked], ended_max: usize) -> Result<Replies> {
-    let asks: Vec<&Asked> = asks.iter().collect();
+async fn run_locked(store: &Store, asks: &[Request], ended_max: usize) -> Result<Replies> {
     let transaction = store.db.transaction().label("etcd");
     let done = transaction.run(async |txn| {
         // In one shard, no other server of this API goes on meanwhile.
@@ -370,7 +377,7 @@ async fn run_locked(store: &Store, asks: &[Asked], ended_max: usize) -> Result<R
         let turned = async {
             let mut turn = Turn::begin(store, Locked::new(store, txn)).await?;
             turn.ended_max = ended_max;
-            let replies = answer_all(&mut turn, &asks).await?;
+            let replies = answer_all(&mut turn, asks.iter()).await?;
             turn.end()?;
             Ok(replies)
         };

@@ -1,6 +1,7 @@
 //! Requests to the writer of a database in a directory.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use futures_util::future::join_all;
 use holm_client::{Database, WatchFrom};
@@ -94,7 +95,7 @@ async fn a_lease_that_has_lost_some_keys_is_over() {
     for number in 0..12 {
         writer.ask(Caller::Server, put(&format!("{number:0100}"), 7)).await.unwrap();
     }
-    let revoke = [Asked { caller: Caller::Server, ask: Ask::Revoke(7) }];
+    let revoke = [job(Ask::Revoke(7)).request];
     assert!(matches!(run_locked(&store, &revoke, usize::MAX).await.unwrap()[..], [None]));
     let renewed = writer.ask(Caller::Server, Ask::Renew(7)).await;
     assert!(matches!(renewed, Ok(Reply::Lease(_, None))), "{renewed:?}");
@@ -109,7 +110,7 @@ async fn a_lease_ends_in_parts_if_its_keys_are_in_too_many_shards() {
     for key in ["a", "b", "c"] {
         writer.ask(Caller::Server, put(key, 7)).await.unwrap();
     }
-    let revoke = [Asked { caller: Caller::Server, ask: Ask::Revoke(7) }];
+    let revoke = [job(Ask::Revoke(7)).request];
     assert!(matches!(run_locked(&store, &revoke, 2).await.unwrap()[..], [None]));
     assert!(matches!(run_locked(&store, &revoke, 2).await.unwrap()[..], [Some(Ok(_))]));
     let now = store.db.snapshot().await.unwrap();
@@ -143,13 +144,54 @@ async fn a_write_whose_client_has_given_up_is_left_out() {
 #[tokio::test]
 async fn so_is_one_whose_client_gives_up_while_its_rows_are_read() {
     let (_directory, store) = open().await;
-    let jobs = [Job { client: Some(Weak::new()), ..job(put("a", 0)) }, job(put("b", 0))];
+    let mut jobs = [job(put("a", 0)), job(put("b", 0))];
+    jobs[0].request.client = Weak::new();
     let decided = async |jobs| decide(&store, Queue::All, &mut Known::default(), jobs, 0).await;
     assert!(matches!(decided(&jobs[..1]).await.unwrap().unwrap()[..], [None]));
     assert!(matches!(decided(&jobs).await.unwrap().unwrap()[..], [None, Some(Ok(_))]));
     let now = store.db.snapshot().await.unwrap();
     assert!(store.record(&now, b"a").await.unwrap().is_none());
     assert!(store.record(&now, b"b").await.unwrap().is_some());
+}
+
+/// The lock of a server that has frozen lasts for ten seconds, and clients wait for five.
+#[tokio::test]
+async fn so_is_one_whose_client_gives_up_while_the_lock_is_awaited() {
+    let (_directory, store) = open().await;
+    let mut holder = store.db.begin();
+    holder.get_for_update(&store.revisions, typed::encode(&HEAD)).await.unwrap();
+    let (mut jobs, client) = ([job(put("a", 0)), job(put("b", 0))], Arc::new(()));
+    jobs[0].request.client = Arc::downgrade(&client);
+    let requests = jobs.map(|job| job.request);
+    let mut locked = std::pin::pin!(run_locked(&store, &requests, usize::MAX));
+    assert!((&mut locked).now_or_never().is_none());
+    drop(client);
+    holder.rollback().await;
+    assert!(matches!(locked.await.unwrap()[..], [None, Some(Ok(_))]));
+    let now = store.db.snapshot().await.unwrap();
+    assert!(store.record(&now, b"a").await.unwrap().is_none());
+}
+
+/// Each transaction waited for half a second, until the frozen server's lock had ended.
+#[tokio::test]
+async fn a_line_that_does_not_move_is_passed_for_a_while() {
+    let (_directory, store) = open().await;
+    let [mut frozen, mut line] = [(); 2].map(|()| Line::new(store.clone(), Arc::new(|| true)));
+    frozen.enter().await;
+    tokio::time::pause();
+    let mut waits = async || {
+        let mut entering = std::pin::pin!(line.enter());
+        let waits = (&mut entering).now_or_never().is_none();
+        if waits {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            entering.await;
+        }
+        waits
+    };
+    assert!(waits().await);
+    assert!(!waits().await);
+    tokio::time::advance(Duration::from_secs(5)).await;
+    assert!(waits().await);
 }
 
 #[tokio::test]
@@ -237,10 +279,10 @@ fn op(request: request_op::Request) -> RequestOp {
 }
 
 fn job(ask: Ask) -> Job {
-    let (reply, answer) = oneshot::channel();
     // Its client waits for ever.
-    std::mem::forget(answer);
-    Job { asked: Asked { caller: Caller::Server, ask }, reply, client: None, _room: None }
+    static CLIENT: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+    let (asked, client) = (Asked { caller: Caller::Server, ask }, Arc::downgrade(&CLIENT));
+    Job { request: Request { asked, client }, reply: oneshot::channel().0, _room: None }
 }
 
 /// Carries out requests with nothing known, as after a restart; returns how often it read.
