@@ -20,6 +20,7 @@
 //! |---|---|
 //! | where versions are at one moment | [`view`] |
 //! | reading | [`read`] |
+//! | versions since a timestamp | [`past`] |
 //! | ranges without rows, skipped by scans | [`gaps`] |
 //! | the memtable becomes tables | [`flush`] |
 //! | tables become fewer tables | [`compact`] |
@@ -64,6 +65,7 @@ mod flush;
 mod gaps;
 mod measure;
 mod memory;
+mod past;
 mod pressure;
 mod read;
 mod recovery;

@@ -22,6 +22,7 @@ mod log;
 mod eval;
 mod sequencer;
 
+mod backlog;
 mod scan;
 mod shard;
 mod snapshot;

@@ -19,7 +19,7 @@
 //! * Every commit to the range that the reader has not taken, and that is not in its backlog, is in
 //!   the queue, or later than the queue's pin.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -29,6 +29,7 @@ use bytes::Bytes;
 use storage::ReadPin;
 use storage::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, lock, wait};
 
+use crate::backlog::Backlog;
 use crate::sequencer::Commit;
 use crate::shard::Shard;
 use crate::{Change, ChangeSet, Error, Result};
@@ -40,15 +41,9 @@ const WAITING_MAX: usize = if cfg!(shuttle) { 1 } else { 4096 };
 /// several shards.
 pub const WAITING_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes of keys and values that are read from the history at once, for each byte that may be
-/// queued. Each part reads more of the history again, so this is larger than the queue.
+/// Bytes of memory for what is read from the history at once, for each byte that may be queued.
+/// Each part walks the history again, so this is larger than the queue.
 const HISTORY_SHARE: usize = 2;
-
-/// Memory that a change takes meanwhile beside its key and value, in bytes.
-const CHANGE_BYTES: usize = 80;
-
-/// The largest commit that a watch returns, in bytes of memory. Only a bulk load is larger.
-const COMMIT_BYTES_MAX: usize = if cfg!(test) { 20 << 20 } else { 2 << 30 };
 
 /// The queue that passes commits from the sequencer to a watch.
 pub(crate) struct WatchQueue {
@@ -184,7 +179,7 @@ pub struct Watch {
     /// Everything up to here was delivered, or is in `backlog`.
     position: Timestamp,
     /// Read from the history, not yet delivered.
-    backlog: VecDeque<ChangeSet>,
+    backlog: Backlog,
 }
 
 /// Ends a feed from another thread.
@@ -236,23 +231,27 @@ impl Watch {
         });
         let (registered, visible) = shard.sequencer().watch(queue.clone());
         let position = after.unwrap_or(visible);
-        let mut watch = Watch { shard: shard.clone(), queue, position, backlog: VecDeque::new() };
+        let mut watch =
+            Watch { shard: shard.clone(), queue, position, backlog: Backlog::default() };
         watch.read_history(&pin, registered)?;
         Ok(watch)
     }
 
     /// Returns the position: a feed that starts after this timestamp continues without a gap.
     pub fn position(&self) -> Timestamp {
-        self.backlog.front().map_or(self.position, |set| set.ts.prev())
+        self.backlog.oldest().map_or(self.position, Timestamp::prev)
     }
 
     /// Returns the bytes of keys and values that wait for the reader.
     #[cfg(all(test, not(shuttle)))]
     pub(crate) fn held_bytes(&self) -> usize {
-        let changes = self.backlog.iter().flat_map(|set| &set.changes);
-        let backlog =
-            changes.map(|change| size_of(&change.key, change.value.as_ref()) - CHANGE_BYTES);
-        lock(&self.queue.waiting).bytes + backlog.sum::<usize>()
+        lock(&self.queue.waiting).bytes + self.backlog.held().1
+    }
+
+    /// Returns the number of changes that can be taken before the history is read again.
+    #[cfg(all(test, not(shuttle)))]
+    pub(crate) fn changes_ahead(&self) -> usize {
+        self.backlog.held().0
     }
 
     /// Returns a handle that ends the feed from another thread.
@@ -305,7 +304,7 @@ impl Watch {
         // none of them touched the range.
         let handed_over = self.shard.sequencer().handed_over();
         let waiting = lock(&self.queue.waiting);
-        if self.backlog.is_empty() && waiting.commits.is_empty() && !waiting.overflowed {
+        if self.backlog.oldest().is_none() && waiting.commits.is_empty() && !waiting.overflowed {
             self.position = self.position.max(handed_over);
         }
         drop(waiting);
@@ -314,7 +313,7 @@ impl Watch {
 
     fn take(&mut self, may_wait: bool) -> Result<Option<ChangeSet>> {
         loop {
-            if let Some(set) = self.backlog.pop_front() {
+            if let Some(set) = self.backlog.take()? {
                 return Ok(Some(set));
             }
             let mut waiting = lock(&self.queue.waiting);
@@ -372,54 +371,16 @@ impl Watch {
 
     /// Reads the commits after the position and up to `through` from the stored versions. If they
     /// are too large, reads the oldest part and leaves the rest for later.
-    fn read_history(&mut self, pin: &Arc<ReadPin>, mut through: Timestamp) -> Result<()> {
-        let mut found: BTreeMap<(Timestamp, Bytes), Option<Bytes>> = BTreeMap::new();
-        let mut bytes = 0;
-        let everything = through;
-        if through > self.position {
-            // A commit that does not fit even alone.
-            let mut too_large = None;
-            // A version may be found twice, in the log's replay and in a table: both are the same.
-            pin.history(&self.queue.range, self.position, through, |key, ts, value| {
-                if ts > through || !self.queue.contains(key) {
-                    return;
-                }
-                let key = key::user_key(&Bytes::copy_from_slice(key));
-                let value = value.as_put().map(Bytes::copy_from_slice);
-                let size = size_of(&key, value.as_ref());
-                if found.insert((ts, key), value).is_none() {
-                    bytes += size;
-                }
-                while bytes > HISTORY_SHARE * self.queue.bytes_max
-                    && let Some((&(oldest, _), _)) = found.first_key_value()
-                    && let Some((&(latest, _), _)) = found.last_key_value()
-                    && (oldest < latest || bytes > COMMIT_BYTES_MAX)
-                {
-                    too_large = (oldest == latest).then_some(bytes);
-                    through = latest.prev();
-                    let left_out = found.split_off(&(latest, Bytes::new()));
-                    let sizes =
-                        left_out.iter().map(|((_, key), value)| size_of(key, value.as_ref()));
-                    bytes -= sizes.sum::<usize>();
-                }
-            })?;
-            if let Some(bytes) = too_large.filter(|_| found.is_empty()) {
-                let what = "bulk load in the range of a watch".into();
-                let advice = "scan a snapshot instead, and watch from its timestamp".into();
-                return Err(Error::TooLarge { what, bytes, limit: COMMIT_BYTES_MAX, advice });
-            }
-            self.position = through;
+    fn read_history(&mut self, pin: &Arc<ReadPin>, through: Timestamp) -> Result<()> {
+        if through <= self.position {
+            return Ok(());
         }
-        if through < everything {
+        let (queue, time) = (&self.queue, (self.position, through));
+        let (is_watched, bytes_max) = (|key: &[u8]| queue.contains(key), queue.bytes_max);
+        (self.backlog, self.position) =
+            Backlog::read(pin, &queue.range, is_watched, time, HISTORY_SHARE * bytes_max)?;
+        if self.position < through {
             self.go_back(pin);
-        }
-        for ((ts, key), value) in found {
-            match self.backlog.back_mut().filter(|set| set.ts == ts) {
-                Some(set) => set.changes.push(Change { key, value }),
-                None => {
-                    self.backlog.push_back(ChangeSet { ts, changes: vec![Change { key, value }] })
-                }
-            }
         }
         Ok(())
     }
@@ -432,10 +393,6 @@ impl Watch {
         // The pin may have been moved up meanwhile, because nothing seemed to be left to read.
         waiting.pin = Some(pin.clone());
     }
-}
-
-fn size_of(key: &Bytes, value: Option<&Bytes>) -> usize {
-    key.len() + value.map_or(0, Bytes::len) + CHANGE_BYTES
 }
 
 impl Drop for Watch {

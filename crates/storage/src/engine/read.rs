@@ -25,6 +25,7 @@ use bytes::Bytes;
 
 use super::Engine;
 use super::gaps::STEPS_MIN;
+use super::past::each_after;
 use super::view::View;
 use crate::Result;
 use crate::Value;
@@ -33,14 +34,14 @@ use crate::memtable::{self, Direction, Memtable, Pin, Registration, TooOld};
 use crate::sync::Ordering;
 use crate::table::{Entry, key_hash};
 use crate::value::Stored;
-use crate::version::{LiveTable, Run, ValueFiles};
+use crate::version::{Run, ValueFiles};
 
 /// A registered reader. While it lives, every version visible at its timestamp is kept, and every
 /// newer one.
 pub struct ReadPin {
     pub(super) engine: Arc<Engine>,
     registration: Registration,
-    ts: Timestamp,
+    pub(super) ts: Timestamp,
 }
 
 impl Engine {
@@ -142,51 +143,16 @@ impl ReadPin {
             }
         }
         let mut found = None;
-        view.each_stored_after(range, after, |key, ts, _| {
-            found = Some((Bytes::copy_from_slice(key), ts));
-            ControlFlow::Break(())
-        })?;
-        Ok(found)
-    }
-
-    /// Visits all versions of a range that are newer than `after` and not newer than `through`, in
-    /// no particular order; a version may come twice. Versions up to this pin's timestamp may be
-    /// incomplete, so they are not visited.
-    ///
-    /// # Errors
-    /// As [`ReadPin::get`].
-    pub fn history(
-        &self,
-        range: &KeyRange,
-        after: Timestamp,
-        through: Timestamp,
-        mut visit: impl FnMut(&[u8], Timestamp, Value<'_>),
-    ) -> Result<()> {
-        let after = after.max(self.ts);
-        let view = self.engine.view.load();
-        for memtable in view.memtables() {
-            for history in memtable.pin_reader(after).versions(range) {
-                for version in history.versions() {
-                    if version.ts > after && version.ts <= through {
-                        visit(history.key, version.ts, version.value);
-                    }
-                }
+        for table in view.tables_after(range, after) {
+            each_after(table, range, after, |key, ts, _| {
+                found = Some((Bytes::copy_from_slice(key), ts));
+                Ok(ControlFlow::Break(()))
+            })?;
+            if found.is_some() {
+                break;
             }
         }
-        let mut failed = None;
-        view.each_stored_after(range, after, |key, ts, value| {
-            if ts <= through {
-                let visited = view.version.values().with_value(key, value, |value| {
-                    visit(key, ts, value.map_or(Value::Tombstone, Value::Put));
-                });
-                if let Err(error) = visited {
-                    failed = Some(error);
-                    return ControlFlow::Break(());
-                }
-            }
-            ControlFlow::Continue(())
-        })?;
-        failed.map_or(Ok(()), Err)
+        Ok(found)
     }
 
     /// Returns the rows of a range in order, to be fetched batch by batch.
@@ -235,37 +201,6 @@ impl Engine {
 /// Returns a copy of the value, which does not keep its block in memory.
 fn unshare(value: &Bytes) -> Bytes {
     Bytes::copy_from_slice(value)
-}
-
-impl View {
-    /// Visits the versions of a range in tables that are newer than `after`, until `visit` breaks.
-    fn each_stored_after(
-        &self,
-        range: &KeyRange,
-        after: Timestamp,
-        mut visit: impl FnMut(&[u8], Timestamp, Stored<'_>) -> ControlFlow<()>,
-    ) -> Result<()> {
-        let is_newer = |table: &&Arc<LiveTable>| {
-            let meta = &table.meta;
-            let begins_before_end = range.end.as_ref().is_none_or(|end| meta.first_key() < end);
-            meta.ts_max() > after && begins_before_end && meta.last_key() >= &range.start
-        };
-        for table in self.version.tables().filter(is_newer) {
-            let mut cursor = table.cursor();
-            let mut is_valid = cursor.seek(&range.start, Timestamp::MAX)?;
-            while is_valid {
-                let Some(Entry { key, ts, value }) = cursor.entry() else { break };
-                if !range.contains(key) {
-                    break;
-                }
-                if ts > after && visit(key, ts, value).is_break() {
-                    return Ok(());
-                }
-                is_valid = cursor.next()?;
-            }
-        }
-        Ok(())
-    }
 }
 
 /// The rows of a range that are visible at a pin's timestamp.

@@ -1,13 +1,15 @@
 //! Regression tests: one for each bug found here, as the smallest case that failed.
 
 use std::io::ErrorKind;
+use std::ops::ControlFlow;
 
 use base::KeyRange;
 use bytes::Bytes;
-use env::{CrashMode, SimDisk};
+use env::{CrashMode, SeededRandom, SimDisk};
+use storage::Compacted;
 
 use super::{begin, key, put, range, shard};
-use crate::{Durability, Error, TransactionOptions};
+use crate::{Change, Durability, Error, TransactionOptions};
 
 /// Locks are released when a commit is visible. After a failure of the log it never is, and all
 /// transactions that waited for its locks slept for ever.
@@ -73,6 +75,45 @@ fn a_feed_with_a_small_share_of_a_watch_loses_nothing() {
     for n in 0..100 {
         let change = watch.try_next().unwrap().unwrap().changes.remove(0);
         assert_eq!(change.value.unwrap(), n.to_string());
+    }
+    assert_eq!(watch.try_next().unwrap(), None);
+}
+
+/// A watch walked all tables again for each 16 MiB of values: ten times the backlog took 130 times
+/// as long.
+#[test]
+fn a_watch_that_is_far_behind_leaves_values_in_tables_until_it_returns_them() {
+    let shard = shard(&SimDisk::new());
+    let (begin, mut random, mut expected) = (shard.visible(), SeededRandom::new(1), Vec::new());
+    let mut commit = |expected: &mut Vec<_>| {
+        let (name, len) = (format!("k{}", random.below(40)), [0, 8, 900, 40_000]);
+        let value = vec![expected.len() as u8; len[random.below(4) as usize]];
+        let value = random.chance(900).then(|| Bytes::from(value));
+        let mut txn = super::begin(&shard);
+        match &value {
+            Some(value) => txn.put(key(&name), value.clone()).unwrap(),
+            None => txn.delete(key(&name)).unwrap(),
+        }
+        txn.commit(0).unwrap();
+        expected.push(Change { key: name.into(), value });
+        if expected.len().is_multiple_of(50) {
+            shard.flush().unwrap();
+        }
+    };
+    (0..300).for_each(|_| commit(&mut expected));
+    // It has 16 KiB for the history.
+    let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), 1024).unwrap();
+    assert!((200..300).contains(&watch.changes_ahead()), "{}", watch.changes_ahead());
+    for taken in 0..500 {
+        assert_eq!(watch.try_next().unwrap().unwrap().changes, [expected[taken].clone()]);
+        if taken < 200 {
+            commit(&mut expected);
+        }
+        if taken % 60 == 0 {
+            shard.collect(shard.visible());
+            let compact = || shard.engine().compact_next(0, |_| ControlFlow::Continue(()));
+            while compact().unwrap() == Compacted::Something {}
+        }
     }
     assert_eq!(watch.try_next().unwrap(), None);
 }
