@@ -213,7 +213,8 @@ impl Connection {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
@@ -252,6 +253,9 @@ mod tests {
         let (network, mut near, mut far) = connected();
         network.cut([(0, 1)].into_iter(), true);
         near.write_all(b"b").unwrap();
+        far.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
+        assert_eq!(byte(&mut far), None);
+        far.set_read_timeout(None).unwrap();
         network.heal();
         assert_eq!(byte(&mut far), Some(b'b'));
         network.cut([(0, 1)].into_iter(), true);

@@ -283,6 +283,10 @@ impl<N: Node> World<N> {
                 let detail = format!("{asked} was told, and a later leader is only at {newest}");
                 self.violation.get_or_insert(violation(detail));
             }
+            Some(Error::Finished) => {
+                let detail = format!("feed {} misses a value that it has left in a table", feed.id);
+                self.violation.get_or_insert(violation(detail));
+            }
             // Errors of the disk. If they last, the watcher does not reach the end.
             _ => {}
         }
