@@ -8,8 +8,11 @@ use std::sync::Arc;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use env::SimDisk;
+use shuttle::Runner;
+use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::thread;
 use storage::compaction::CompactionOptions;
+use storage::memtable::{Memtable, Tombstones};
 use storage::sync::{AtomicBool, AtomicU64, Mutex, Ordering, lock};
 use storage::table::TableOptions;
 use storage::wal::{Lsn, WalOptions};
@@ -18,18 +21,23 @@ use storage::{Engine, EngineOptions, MemoryOptions};
 use crate::Touched;
 use crate::eval::{Footprint, Newer};
 use crate::locks::{Locks, TransactionId};
-use crate::sequencer::{Commit, Request, Sequencer};
-use crate::{Durability, Error, ReadSet, Result, Shard, TransactionOptions, WriteSet};
+use crate::sequencer::{Commit, Placed, Request, Sequencer};
+use crate::{Appended, Durability, Error, ReadSet, Result, Shard, TransactionOptions, WriteSet};
 
-/// Number of schedules of each kind, per test: together they take a quarter of a minute.
+/// Number of schedules of each kind, per test: together they take up to a minute or two.
 const SCHEDULES: usize = 20_000;
 
 /// Number of preemptions that the second kind of schedule places.
 const DEPTH: usize = 3;
 
+/// The stack of each thread. Opening an engine takes more than shuttle gives by itself.
+const STACK_BYTES: usize = 1 << 20;
+
 fn check(test: fn()) {
-    shuttle::check_random(test, SCHEDULES);
-    shuttle::check_pct(test, SCHEDULES, DEPTH);
+    let mut config = shuttle::Config::new();
+    config.stack_size = STACK_BYTES;
+    Runner::new(RandomScheduler::new(SCHEDULES), config.clone()).run(test);
+    Runner::new(PctScheduler::new(DEPTH, SCHEDULES), config).run(test);
 }
 
 fn key(name: &'static str) -> Bytes {
@@ -40,6 +48,8 @@ fn key(name: &'static str) -> Bytes {
 struct World {
     sequencer: Sequencer,
     locks: Locks,
+    /// Stays empty. With one, the sequencer waits for the committing thread to apply its versions.
+    memtable: Arc<Memtable>,
     next: AtomicU64,
     durable: AtomicU64,
     fails: AtomicBool,
@@ -55,6 +65,7 @@ impl World {
         Arc::new(World {
             sequencer: Sequencer::new(Timestamp::ZERO, usize::MAX),
             locks: Locks::default(),
+            memtable: Arc::new(Memtable::new(1, Tombstones::Kept)),
             next: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             fails: AtomicBool::new(false),
@@ -102,6 +113,7 @@ impl World {
             label: None,
             needs_sync,
             owner,
+            promise: None,
         };
         let look = || {
             let versions = lock(&self.versions);
@@ -113,9 +125,12 @@ impl World {
             let begin = Lsn(self.next.fetch_add(1, Ordering::AcqRel));
             let end = Lsn(begin.0 + 1);
             lock(&self.commits).insert(ts, (end, needs_sync, false));
-            Ok((begin, end, ()))
+            Ok(Appended { begin, end, memtable: Some(self.memtable.clone()) })
         });
-        ordered.map(|(commit, ())| commit)
+        ordered.map(|placed| match placed {
+            Placed::Ordered(commit, _) => commit,
+            _ => panic!("nothing is promised here"),
+        })
     }
 
     fn apply(&self, commit: &Commit, name: &'static str, value: u64) {
