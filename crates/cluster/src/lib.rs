@@ -51,6 +51,8 @@ mod ids;
 mod log;
 
 pub mod codec;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 pub mod members;
 mod node;
 pub mod recovery;
