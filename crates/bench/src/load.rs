@@ -61,6 +61,11 @@ pub struct Load {
     #[arg(long, value_enum, default_value = "own")]
     api: Api,
 
+    /// Connects to all nodes of a started cluster in turn, as clients of etcd do, and not to its
+    /// leader alone: only for the API of etcd.
+    #[arg(long)]
+    all_nodes: bool,
+
     /// Watches that are open meanwhile, each of one record: only for the API of etcd.
     #[arg(long, default_value_t = 0)]
     watches: u32,
@@ -246,7 +251,7 @@ impl Load {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut servers: Vec<Server> = Vec::new();
         for kind in &self.start {
-            servers.push(Server::start(*kind, self.api, &self.dir)?);
+            servers.push(Server::start(*kind, self.api, self.all_nodes, &self.dir)?);
         }
         servers.extend(self.target.iter().cloned().map(Server::there));
         if servers.is_empty() {
@@ -361,8 +366,9 @@ impl Load {
 
 /// Measures one cell. Meanwhile, a terminal shows the progress.
 async fn measure(server: &Server, plan: &Plan, name: &str) -> Result<Figures> {
-    let clients = Client::open_all(&server.address, &server.leaders, plan).await?;
-    let watches = Watches::open(&server.address, plan).await?;
+    let addresses = server.addresses();
+    let clients = Client::open_all(&addresses, &server.leaders, plan).await?;
+    let watches = Watches::open(&addresses, plan).await?;
     let is_terminal = stderr().is_terminal();
     let place = name.to_owned();
     let tell = move |line: &str| {

@@ -39,13 +39,13 @@ pub(crate) struct Client {
 impl Client {
     /// Connects all clients of a cell and loads the records.
     pub(crate) async fn open_all(
-        address: &Address,
+        addresses: &[Address],
         leaders: &Leaders,
         plan: &Plan,
     ) -> Result<Vec<Client>> {
-        let count = Connection::needed(address, plan.clients).unwrap_or(plan.connections);
+        let count = Connection::needed(&addresses[0], plan.clients).unwrap_or(plan.connections);
         let mut connections = Vec::new();
-        for _ in 0..count {
+        for (_, address) in (0..count).zip(addresses.iter().cycle()) {
             connections.push(match plan.work {
                 Work::YcsbTxn(..) => in_time(Connection::open_library(address)).await?,
                 work => in_time(Connection::open(address, work.buckets(), leaders)).await?,

@@ -169,15 +169,16 @@ pub(crate) struct Watches {
 
 impl Watches {
     /// Opens the watches of a plan, each on a stream of its own.
-    pub(crate) async fn open(address: &Address, plan: &Plan) -> Result<Watches> {
+    pub(crate) async fn open(addresses: &[Address], plan: &Plan) -> Result<Watches> {
         let (events, mut tasks) = (Arc::new(AtomicU64::new(0)), Vec::new());
-        let host = match address {
-            _ if plan.watches == 0 => return Ok(Watches { events, tasks }),
-            Address::Etcd(host) => host,
-            _ => return Err("only the API of etcd has watches here: --api etcd".into()),
-        };
+        if plan.watches == 0 {
+            return Ok(Watches { events, tasks });
+        }
         let mut connections = Vec::new();
-        for _ in 0..plan.connections {
+        for (_, address) in (0..plan.connections).zip(addresses.iter().cycle()) {
+            let Address::Etcd(host) = address else {
+                return Err("only the API of etcd has watches here: --api etcd".into());
+            };
             connections.push(Http::open(host, None).await?);
         }
         for number in 0..plan.watches {

@@ -94,6 +94,8 @@ pub(crate) struct Usage {
 /// A server to measure.
 pub(crate) struct Server {
     pub(crate) address: Address,
+    /// The other nodes, if clients use all of them.
+    others: Vec<Address>,
     pub(crate) leaders: Leaders,
     name: String,
     /// The processes started by this run, and their folder, which is dropped after them.
@@ -111,11 +113,12 @@ impl Server {
             Address::Mysql(host) => format!("mysql://{host}"),
             Address::Directory(path) => path.display().to_string(),
         };
-        Server { address, leaders: Leaders::default(), name, started: None }
+        Server { address, others: Vec::new(), leaders: Leaders::default(), name, started: None }
     }
 
-    /// Starts a server and waits until it responds.
-    pub(crate) fn start(start: Start, api: Api, dir: &Path) -> Result<Server> {
+    /// Starts a server and waits until it responds. With `all_nodes`, clients of the API of etcd
+    /// are to use each node, and not the leader alone.
+    pub(crate) fn start(start: Start, api: Api, all_nodes: bool, dir: &Path) -> Result<Server> {
         let Start { kind, nodes, shards } = start;
         let is_etcd = api == Api::Etcd && kind == Kind::Holm;
         let name = match kind {
@@ -151,7 +154,8 @@ impl Server {
             Kind::Redis => Address::Redis(hosts[0].clone()),
         };
         let started = Some((Vec::new(), scratch));
-        let mut server = Server { address, leaders: Leaders::default(), name, started };
+        let mut server =
+            Server { address, others: Vec::new(), leaders: Leaders::default(), name, started };
         for node in 0..nodes {
             let mut command = command(kind, &data, node, &hosts, &others)?;
             if let Some(host) = of_api.get(node) {
@@ -186,6 +190,10 @@ impl Server {
                 Kind::Holm => Address::Holm(leader),
                 _ => Address::Etcd(leader),
             };
+            if all_nodes && matches!(server.address, Address::Etcd(_)) {
+                let all = if is_etcd { of_api } else { hosts }.into_iter().map(Address::Etcd);
+                server.others = all.filter(|node| *node != server.address).collect();
+            }
         }
         Ok(server)
     }
@@ -205,6 +213,11 @@ impl Server {
             std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
+    }
+
+    /// Returns the addresses that connections are made to, in turn.
+    pub(crate) fn addresses(&self) -> Vec<Address> {
+        std::iter::once(&self.address).chain(&self.others).cloned().collect()
     }
 
     pub(crate) fn name(&self) -> String {
