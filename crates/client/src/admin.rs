@@ -36,10 +36,12 @@ const AGAIN: Duration = Duration::from_millis(50);
 /// How often a node that is to be drained may be elected again.
 const ELECTIONS_MAX: usize = 3;
 
-/// Administers one server: the first that a URL names, or the next one that responds. Calls have no
-/// time limit, because checking every byte of a large database may take hours. If the server
-/// disappears or hangs meanwhile, the call fails with `Unreachable` within ten seconds. While the
-/// leader of a cluster changes, calls are repeated for up to ten seconds, as far as that is safe.
+/// Administers one server: the first that a URL names, or the next one that responds. Calls that
+/// need the leader of a cluster go on to a node that knows it.
+///
+/// Calls have no time limit, because checking every byte of a large database may take hours. If the
+/// server disappears or hangs meanwhile, the call fails with `Unreachable` within ten seconds.
+/// While the leader changes, calls are repeated for up to ten seconds, as far as that is safe.
 ///
 /// ```no_run
 /// # async fn look() -> holm_client::Result<()> {
@@ -56,6 +58,7 @@ pub struct Admin {
     in_use: Arc<AtomicUsize>,
 }
 
+#[derive(Clone)]
 struct Server {
     address: String,
     connection: Checked,
@@ -100,31 +103,43 @@ impl Admin {
         &self.in_use().address
     }
 
+    /// Returns an `Admin` for the server that has responded last, which goes on to no other.
+    #[must_use]
+    pub fn only_this_server(&self) -> Admin {
+        Admin { servers: Arc::new([self.in_use().clone()]), in_use: Arc::default() }
+    }
+
     fn in_use(&self) -> &Server {
         &self.servers[self.in_use.load(Ordering::Relaxed)]
     }
 
-    /// Returns a connection for one call: with several addresses, to the first server that answers.
-    async fn connection(&self) -> Checked {
+    /// Returns a connection for one call. With several addresses it leads to the first server that
+    /// is as far as wanted, or else to the first that responds.
+    async fn connection(&self, wanted: Found) -> Checked {
         let first = self.in_use.load(Ordering::Relaxed);
         if self.servers.len() > 1 {
+            let mut best = (first, Found::Nothing);
             for index in (first..self.servers.len()).chain(0..first) {
-                if self.servers[index].responds().await {
-                    self.in_use.store(index, Ordering::Relaxed);
+                let found = self.servers[index].probe().await;
+                if found > best.1 {
+                    best = (index, found);
+                }
+                if found >= wanted {
                     break;
                 }
             }
+            self.in_use.store(best.0, Ordering::Relaxed);
         }
         self.in_use().connection.clone()
     }
 
-    async fn server(&self) -> AdminClient<Checked> {
-        AdminClient::new(self.connection().await)
+    async fn server(&self, wanted: Found) -> AdminClient<Checked> {
+        AdminClient::new(self.connection(wanted).await)
             .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
     }
 
-    async fn node(&self) -> ClusterClient<Checked> {
-        ClusterClient::new(self.connection().await)
+    async fn node(&self, wanted: Found) -> ClusterClient<Checked> {
+        ClusterClient::new(self.connection(wanted).await)
             .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
     }
 
@@ -133,7 +148,7 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn status(&self) -> Result<ServerStatus> {
-        let call = || async { self.server().await.status(v1::StatusRequest {}).await };
+        let call = || async { self.server(Found::Server).await.status(v1::StatusRequest {}).await };
         // A cluster without a majority is to be reported soon.
         self.ask(call, |failure, passed| is_elsewhere(failure) && passed < PROBE_TIMEOUT).await
     }
@@ -143,7 +158,7 @@ impl Admin {
     /// # Errors
     /// Disk errors of the server; network errors.
     pub async fn flush(&self) -> Result<()> {
-        self.answer(|| async { self.server().await.flush(v1::FlushRequest {}).await })
+        self.answer(|| async { self.server(Found::Leader).await.flush(v1::FlushRequest {}).await })
             .await
             .map(|_| ())
     }
@@ -153,9 +168,11 @@ impl Admin {
     /// # Errors
     /// Disk errors of the server; network errors.
     pub async fn compact(&self) -> Result<()> {
-        self.answer(|| async { self.server().await.compact(v1::CompactRequest {}).await })
-            .await
-            .map(|_| ())
+        self.answer(|| async {
+            self.server(Found::Leader).await.compact(v1::CompactRequest {}).await
+        })
+        .await
+        .map(|_| ())
     }
 
     /// Reads all files of the server's database and checks them.
@@ -164,7 +181,9 @@ impl Admin {
     /// `Damaged` for the first corruption found; network errors.
     pub async fn verify(&self) -> Result<Verified> {
         let found = self
-            .answer(|| async { self.server().await.verify(v1::VerifyRequest {}).await })
+            .answer(|| async {
+                self.server(Found::Server).await.verify(v1::VerifyRequest {}).await
+            })
             .await?;
         Ok(Verified {
             tables: found.tables,
@@ -189,8 +208,9 @@ impl Admin {
             return Err(Error::Invalid(what));
         };
         let request = v1::CheckpointRequest { directory: text.to_string() };
-        let made =
-            self.answer(|| async { self.server().await.checkpoint(request.clone()).await }).await?;
+        let made = self
+            .answer(|| async { self.server(Found::Leader).await.checkpoint(request.clone()).await })
+            .await?;
         Ok(Checkpoint {
             timestamp: Timestamp::from_raw(made.ts),
             tables: made.tables,
@@ -204,9 +224,11 @@ impl Admin {
     /// # Errors
     /// `Denied`; network errors.
     pub async fn users(&self) -> Result<Vec<User>> {
-        self.answer(|| async { self.server().await.list_users(v1::ListUsersRequest {}).await })
-            .await
-            .map(|listed| listed.users)
+        self.answer(|| async {
+            self.server(Found::Leader).await.list_users(v1::ListUsersRequest {}).await
+        })
+        .await
+        .map(|listed| listed.users)
     }
 
     /// Adds a user, or gives one another password, which ends all its tokens. The first user is
@@ -247,9 +269,11 @@ impl Admin {
 
     async fn change(&self, user: &str, change: Change) -> Result<()> {
         let request = v1::ChangeUserRequest { user: user.to_string(), change: Some(change) };
-        self.answer(|| async { self.server().await.change_user(request.clone()).await })
-            .await
-            .map(drop)
+        self.answer(|| async {
+            self.server(Found::Leader).await.change_user(request.clone()).await
+        })
+        .await
+        .map(drop)
     }
 
     /// Makes a token for a program that is to have no password ([`Options::token`]). It ends by
@@ -260,9 +284,11 @@ impl Admin {
     pub async fn create_token(&self, user: &str, lasting: Duration) -> Result<String> {
         let lasting_ms = u64::try_from(lasting.as_millis()).unwrap_or(u64::MAX);
         let request = v1::CreateTokenRequest { user: user.to_string(), lasting_ms };
-        self.answer(|| async { self.server().await.create_token(request.clone()).await })
-            .await
-            .map(|made| made.token)
+        self.answer(|| async {
+            self.server(Found::Leader).await.create_token(request.clone()).await
+        })
+        .await
+        .map(|made| made.token)
     }
 
     /// Returns the nodes of the server's cluster, their state, and recommended actions. A
@@ -271,7 +297,10 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        self.repeat(|| async { self.node().await.members(v1::MembersRequest {}).await }).await
+        self.repeat(|| async {
+            self.node(Found::Leader).await.members(v1::MembersRequest {}).await
+        })
+        .await
     }
 
     /// Creates a new cluster whose first node is this server, if it is waiting to join one. Safe to
@@ -294,7 +323,7 @@ impl Admin {
         let request = v1::LeadRequest { node: node.unwrap_or(0) };
         let before = if node.is_none() { self.cluster().await?.leader } else { 0 };
         let call = || async {
-            let mut cluster = self.node().await;
+            let mut cluster = self.node(Found::Leader).await;
             if before != 0 {
                 // An earlier attempt may have done it, and another one could undo that.
                 let now = cluster.members(v1::MembersRequest {}).await?.into_inner().leader;
@@ -328,7 +357,10 @@ impl Admin {
             if leads().await? {
                 self.lead(None).await?;
             }
-            match self.repeat(|| async { self.node().await.drain(request).await }).await {
+            match self
+                .repeat(|| async { self.node(Found::Leader).await.drain(request).await })
+                .await
+            {
                 Ok(drained) if drained.shards.is_empty() => return Ok(()),
                 Ok(drained) => progress(&drained.shards),
                 // The node has become the leader again.
@@ -350,7 +382,9 @@ impl Admin {
         };
         let was_member = is_member().await?;
         match self
-            .repeat(|| async { self.node().await.remove(v1::RemoveRequest { node }).await })
+            .repeat(|| async {
+                self.node(Found::Leader).await.remove(v1::RemoveRequest { node }).await
+            })
             .await
         {
             // One leader has begun the removal, and the next one knows no such node.
@@ -365,9 +399,11 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn shards(&self) -> Result<Vec<Shard>> {
-        self.repeat(|| async { self.node().await.shards(v1::ShardsRequest { here: false }).await })
-            .await
-            .map(|listed| listed.shards)
+        self.repeat(|| async {
+            self.node(Found::Leader).await.shards(v1::ShardsRequest { here: false }).await
+        })
+        .await
+        .map(|listed| listed.shards)
     }
 
     /// Returns the transactions that hold locks, wait for one or keep what they read: one entry for
@@ -377,7 +413,7 @@ impl Admin {
     /// Network errors.
     pub async fn transactions(&self) -> Result<Vec<RunningTransaction>> {
         let asked = v1::TransactionsRequest::default();
-        self.repeat(|| async { self.node().await.transactions(asked).await })
+        self.repeat(|| async { self.node(Found::Leader).await.transactions(asked).await })
             .await
             .map(|listed| listed.transactions)
     }
@@ -389,7 +425,7 @@ impl Admin {
     /// Network errors.
     pub async fn deadlocks(&self) -> Result<Vec<ResolvedDeadlock>> {
         let asked = v1::TransactionsRequest { here: false, deadlocks: true };
-        self.repeat(|| async { self.node().await.transactions(asked).await })
+        self.repeat(|| async { self.node(Found::Leader).await.transactions(asked).await })
             .await
             .map(|listed| listed.deadlocks)
     }
@@ -422,7 +458,10 @@ impl Admin {
             was_lost.fetch_or(is_lost(failure), Ordering::Relaxed);
             (is_elsewhere(failure) || is_lost(failure)) && passed < LEADER_TIME
         };
-        match self.ask(|| async { self.node().await.split(request.clone()).await }, again).await {
+        match self
+            .ask(|| async { self.node(Found::Leader).await.split(request.clone()).await }, again)
+            .await
+        {
             // The attempt whose answer was lost may have made it.
             Err(error @ Error::Invalid(_)) if was_lost.load(Ordering::Relaxed) => {
                 let start = v1::Anchor { keyspace: request.keyspace, key: request.key };
@@ -453,7 +492,11 @@ impl Admin {
             })
         })?;
         let request = v1::MergeRequest { shard, next };
-        while !self.repeat(|| async { self.node().await.merge(request).await }).await?.is_done {}
+        while !self
+            .repeat(|| async { self.node(Found::Leader).await.merge(request).await })
+            .await?
+            .is_done
+        {}
         Ok(next)
     }
 
@@ -465,7 +508,11 @@ impl Admin {
     /// take it; network errors.
     pub async fn move_shard(&self, shard: u64, from: u64, to: u64) -> Result<()> {
         let request = v1::MoveRequest { shard, from, to };
-        while !self.repeat(|| async { self.node().await.r#move(request).await }).await?.is_done {}
+        while !self
+            .repeat(|| async { self.node(Found::Leader).await.r#move(request).await })
+            .await?
+            .is_done
+        {}
         Ok(())
     }
 
@@ -475,9 +522,11 @@ impl Admin {
     /// # Errors
     /// `Invalid` if there is no such shard; network errors.
     pub async fn explain_shard(&self, shard: u64) -> Result<Vec<String>> {
-        self.repeat(|| async { self.node().await.explain(v1::ExplainRequest { shard }).await })
-            .await
-            .map(|explained| explained.sentences)
+        self.repeat(|| async {
+            self.node(Found::Leader).await.explain(v1::ExplainRequest { shard }).await
+        })
+        .await
+        .map(|explained| explained.sentences)
     }
 
     /// Makes a plan to recover the shards that have lost most of their nodes for good: a text,
@@ -486,9 +535,11 @@ impl Admin {
     /// # Errors
     /// `Invalid` if the server is no node of a cluster; network errors.
     pub async fn plan_recovery(&self) -> Result<String> {
-        self.answer(|| async { self.node().await.plan_recovery(v1::PlanRecoveryRequest {}).await })
-            .await
-            .map(|planned| planned.plan)
+        self.answer(|| async {
+            self.node(Found::Server).await.plan_recovery(v1::PlanRecoveryRequest {}).await
+        })
+        .await
+        .map(|planned| planned.plan)
     }
 
     /// Applies a plan: the shards go on with what the surviving nodes have, and the lost nodes are
@@ -498,7 +549,9 @@ impl Admin {
     /// `Invalid` if something has changed since the plan was made; network errors.
     pub async fn recover(&self, plan: &str) -> Result<()> {
         let request = v1::RecoverRequest { plan: plan.to_string() };
-        self.answer(|| async { self.node().await.recover(request.clone()).await }).await.map(drop)
+        self.answer(|| async { self.node(Found::Server).await.recover(request.clone()).await })
+            .await
+            .map(drop)
     }
 
     /// Makes a call that must not take place twice.
@@ -550,15 +603,28 @@ fn is_lost(failure: &Meaning) -> bool {
     matches!(failure, Meaning::Lost(_) | Meaning::Proxied(_))
 }
 
+/// What is found at an address, from worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Found {
+    Nothing,
+    /// A node that knows no leader. It may be the only one that is cut off.
+    Server,
+    /// A node that knows a leader, a server that is no node, or one that refuses the caller.
+    Leader,
+}
+
 impl Server {
-    /// Returns true if a Holm server answers here, even if it refuses the caller.
-    async fn responds(&self) -> bool {
+    async fn probe(&self) -> Found {
         let mut cluster = ClusterClient::new(self.connection.clone());
         // Every node answers this by itself, also while there is no majority.
         match timeout(PROBE_TIMEOUT, cluster.members(v1::MembersRequest {})).await {
-            Ok(Ok(_)) => true,
-            Ok(Err(status)) => kind_of(&status).is_some(),
-            Err(_) => false,
+            Ok(Ok(answer)) => match answer.into_inner() {
+                ClusterStatus { node: 1.., leader: 0, .. } => Found::Server,
+                _ => Found::Leader,
+            },
+            Ok(Err(status)) if is_elsewhere(&meaning(&status, &self.address)) => Found::Server,
+            Ok(Err(status)) if kind_of(&status).is_some() => Found::Leader,
+            Ok(Err(_)) | Err(_) => Found::Nothing,
         }
     }
 }

@@ -31,9 +31,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub const CONNECTIONS: usize = 2;
 
 /// Interval and timeout of keep-alive pings on a connection with calls, so that a machine that
-/// vanished is noticed before the timeout of a call.
+/// vanished is noticed about when its cluster has other leaders.
 #[cfg(feature = "remote")]
-pub(crate) const PING_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const PING_EVERY: Duration = Duration::from_secs(2);
 #[cfg(feature = "remote")]
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(3);
 

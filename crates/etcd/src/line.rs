@@ -21,7 +21,7 @@ const KEPT_FOR: Duration = Duration::from_millis(10);
 /// How long a server waits for the lock. Its holder may be gone, which shows only seconds later.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// How long it then writes without the lock. A silent holder keeps that for ten seconds.
+/// How long it then writes without the lock. A silent holder keeps that about as long.
 const PASSED_FOR: Duration = Duration::from_secs(3);
 
 /// Tells whether the database is in several shards now.

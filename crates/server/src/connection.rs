@@ -27,17 +27,16 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::{Ping, PingPong};
 use node::Link;
 use tls::NodeCerts;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, Interval, Sleep, interval_at, sleep};
+use tokio::time::{Instant, Interval, interval_at};
 
 use crate::admission::Permit;
 use crate::calls::{self, Calls, Progress};
@@ -45,6 +44,8 @@ use crate::connections::{Opened, Usage};
 use crate::http_call::{Dispatch, HttpCall};
 use crate::identity::Peer;
 use crate::options::Limits;
+use crate::pings::Pings;
+use crate::route::HANDED_ON;
 use crate::socket::Socket;
 
 /// The first bytes of an HTTP/2 connection.
@@ -57,10 +58,6 @@ const WRONG_PROTOCOL: &[u8] = b"HTTP/1.1 505 HTTP Version Not Supported\r\n\
 
 /// Buffered bytes of answers per connection, for a client that does not take them.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
-
-/// Maximum size of a frame with its header. A client that has sent this many bytes is sending
-/// complete frames.
-const FRAME_BYTES: u64 = (16 << 10) + 9;
 
 /// Size that the h2 library counts for each small frame that waits to be read.
 const SMALL_FRAME_BYTES: usize = 256;
@@ -251,6 +248,9 @@ impl Connection {
                     request.extensions_mut().insert(self.peer.clone());
                 }
                 self.pings.is_heard = true;
+                if request.headers().contains_key(HANDED_ON) {
+                    self.pings.expect_node(cx);
+                }
                 if request.uri().path() == calls::PATH
                     && self.streams.len() < CALL_STREAMS_MAX
                     && self.dispatch.check_database(request.headers()).is_ok()
@@ -279,52 +279,6 @@ impl Connection {
             if !has_answered {
                 return Poll::Pending;
             }
-        }
-    }
-}
-
-/// Pings an idle connection to find out whether the client is still there.
-struct Pings {
-    pings: PingPong,
-    every: Duration,
-    /// Ends with the next ping, or with the time limit for its answer.
-    timer: Pin<Box<Sleep>>,
-    /// Bytes received on the connection.
-    received: Arc<AtomicU64>,
-    /// The value of `received` when the wait for an answer began.
-    asked_at: Option<u64>,
-    /// True if a call has arrived since the timer was set.
-    is_heard: bool,
-}
-
-impl Pings {
-    fn new(pings: PingPong, every: Duration, received: Arc<AtomicU64>) -> Pings {
-        let timer = Box::pin(sleep(every));
-        Pings { pings, every, timer, received, asked_at: None, is_heard: false }
-    }
-
-    /// Returns `Ready` if the client did not answer.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        loop {
-            if self.asked_at.is_some() && self.pings.poll_pong(cx).is_ready() {
-                self.asked_at = None;
-                self.timer.as_mut().reset(Instant::now() + self.every);
-            }
-            ready!(self.timer.as_mut().poll(cx));
-            if std::mem::take(&mut self.is_heard) {
-                self.timer.as_mut().reset(Instant::now() + self.every);
-                continue;
-            }
-            let received = self.received.load(Ordering::Relaxed);
-            match self.asked_at {
-                // The answer may be queued behind data that the client was sending.
-                Some(before) if received - before < FRAME_BYTES => return Poll::Ready(()),
-                Some(_) => {}
-                None if self.pings.send_ping(Ping::opaque()).is_err() => return Poll::Ready(()),
-                None => {}
-            }
-            self.asked_at = Some(received);
-            self.timer.as_mut().reset(Instant::now() + self.every / 2);
         }
     }
 }

@@ -65,6 +65,7 @@ mod metrics;
 mod notify;
 mod one_thread;
 mod pages;
+mod pings;
 mod slow;
 mod stderr;
 mod system;

@@ -108,7 +108,8 @@ pub struct Limits {
     pub idle: Duration,
     /// Time limit for the HTTP/2 preface of a new connection, and for the rest of a message.
     pub patience: Duration,
-    /// Interval of pings on an idle connection. The client must answer within half of it.
+    /// Interval of pings on an idle connection. The client must answer within half of it. Other
+    /// nodes are pinged every two seconds.
     pub ping_every: Duration,
 }
 

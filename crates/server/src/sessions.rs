@@ -91,12 +91,16 @@ pub(crate) struct LockCall {
     pub(crate) anew: bool,
     /// Earlier calls with this id may have been those of another attempt.
     pub(crate) may_reuse_id: bool,
+    /// For a session that this call creates, if it is shorter than that of the server.
+    pub(crate) lease: Option<Duration>,
 }
 
 struct Session {
     kept: Kept,
     /// The last lock call of the transaction.
     call: u32,
+    /// How long it lasts without a message.
+    lease: Duration,
     /// When the session expires, or is removed.
     until: Instant,
     /// Memory reserved for the state of a transaction with locks.
@@ -136,12 +140,11 @@ impl Taken {
     pub(crate) fn put_back(self, txn: Box<Transaction>, mut memory: Permit) -> Result<()> {
         let more = txn.memory_bytes().saturating_sub(memory.amount());
         memory.grow(more)?;
-        let until = self.sessions.deadline();
         match self.sessions.lock().get_mut(&self.id) {
             Some(session) if session.is_taken_by(self.number) => {
                 session.kept = Kept::Locked(txn);
                 session.memory = Some(memory);
-                session.until = until;
+                session.renew();
                 Ok(())
             }
             _ => Err(Error::Finished),
@@ -160,6 +163,15 @@ impl Drop for Taken {
 }
 
 impl Session {
+    fn new(kept: Kept, lease: Duration, pass: Permit) -> Session {
+        let until = Instant::now() + lease;
+        Session { kept, call: 0, lease, until, memory: None, past: None, _pass: pass }
+    }
+
+    fn renew(&mut self) {
+        self.until = Instant::now() + self.lease;
+    }
+
     fn is_taken_by(&self, number: u64) -> bool {
         matches!(self.kept, Kept::Busy(by) if by == number)
     }
@@ -184,7 +196,6 @@ impl Sessions {
         number: u64,
         call: LockCall,
     ) -> Result<Taken> {
-        let until = self.deadline();
         let is_overtaken = |by: u32| {
             !call.may_reuse_id && call.number <= by && (call.number != 0 || by == u32::MAX)
         };
@@ -195,10 +206,9 @@ impl Sessions {
                 if self.ended().calls.get(&id).is_some_and(|by| is_overtaken(*by)) {
                     return Err(Error::Finished);
                 }
-                let _pass = self.semaphore.enter(1)?;
-                let kept = Kept::Busy(number);
-                let (call, memory, past) = (call.number, None, None);
-                vacant.insert(Session { kept, call, until, memory, past, _pass });
+                let lease = call.lease.map_or(self.lease, |asked| asked.min(self.lease));
+                let session = Session::new(Kept::Busy(number), lease, self.semaphore.enter(1)?);
+                vacant.insert(session).call = call.number;
                 None
             }
             Entry::Occupied(mut occupied) => {
@@ -272,14 +282,13 @@ impl Sessions {
         id: TxnId,
         pin: impl FnOnce() -> Result<KeptPast>,
     ) -> Result<bool> {
-        let until = self.deadline();
         match self.lock().entry(id) {
             Entry::Occupied(mut occupied) => {
                 let session = occupied.get_mut();
                 if matches!(session.kept, Kept::Over) {
                     return Ok(false);
                 }
-                session.until = until;
+                session.renew();
                 if session.past.is_none() {
                     // Its locks last even if its past is gone.
                     session.past = pin().ok();
@@ -287,10 +296,9 @@ impl Sessions {
                 Ok(true)
             }
             Entry::Vacant(vacant) => {
-                let _pass = self.semaphore.enter(1)?;
+                let pass = self.semaphore.enter(1)?;
                 let Ok(past) = pin() else { return Ok(false) };
-                let (kept, past) = (Kept::Pinned, Some(past));
-                vacant.insert(Session { kept, call: 0, until, memory: None, past, _pass });
+                vacant.insert(Session::new(Kept::Pinned, self.lease, pass)).past = Some(past);
                 Ok(true)
             }
         }
@@ -342,10 +350,6 @@ impl Sessions {
         drop(by_id);
         // This wakes the transactions that wait for the locks.
         drop(given_up);
-    }
-
-    fn deadline(&self) -> Instant {
-        Instant::now() + self.lease
     }
 
     fn ended(&self) -> MutexGuard<'_, Ended> {

@@ -90,7 +90,7 @@ async fn status_in_time(admin: &Admin) -> holm::Result<ServerStatus> {
 
 /// Returns the cluster of the server, if it is a node and tells.
 async fn cluster_of(admin: &Admin) -> Option<ClusterStatus> {
-    admin.cluster().await.ok().filter(|cluster| cluster.node > 0)
+    admin.only_this_server().cluster().await.ok().filter(|cluster| cluster.node > 0)
 }
 
 /// Shows that the server does not answer, and since when.

@@ -300,6 +300,24 @@ fn no_second_cluster_begins_beside_one_that_lacks_a_majority() {
     new.wait().unwrap();
 }
 
+/// They stayed at one that was cut off from the others, and said that the cluster had no leader.
+#[test]
+fn commands_for_a_cluster_go_on_to_a_node_that_knows_a_leader() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    nodes[1..].iter().for_each(|node| node.signal("-KILL"));
+    until(&bed, &nodes[0], |status| status["leader"] == 0);
+    // It stands for those that the first one cannot reach.
+    let other = node(&bed, "other", &[]);
+    let url = format!("{},{}", nodes[0].url(), other.address);
+    let ask = |command| bed.holm(&["--db", &url, command, "-o", "json"], b"").out;
+    let cluster: Value = serde_json::from_slice(&ask("cluster")).unwrap();
+    assert_eq!(cluster["members"][0]["address"], other.address, "{cluster}");
+    assert_eq!(bed.holm(&["--db", &url, "user"], b"").code, 0);
+    let status: Value = serde_json::from_slice(&ask("status")).unwrap();
+    assert_eq!(status["cluster"]["leader"], 0, "{status}");
+}
+
 #[test]
 fn a_node_is_replaced_and_the_leadership_moves() {
     let bed = Bed::new();

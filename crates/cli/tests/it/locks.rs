@@ -196,14 +196,14 @@ fn transactions_with_locks_are_listed() {
 }
 
 /// Returns a transaction that has locked a key.
-async fn holding(db: &Database, keys: &Keyspace, key: &str) -> Transaction {
+pub(crate) async fn holding(db: &Database, keys: &Keyspace, key: &str) -> Transaction {
     let mut txn = db.transaction().label(key).begin();
     txn.get_for_update(keys, key).await.unwrap();
     txn
 }
 
 /// Waits until so many transactions wait for a lock; fails if a task ends instead.
-async fn until_waiting<T>(admin: &Admin, count: usize, task: &JoinHandle<T>) {
+pub(crate) async fn until_waiting<T>(admin: &Admin, count: usize, task: &JoinHandle<T>) {
     loop {
         let running = admin.transactions().await.unwrap();
         if running.iter().filter(|it| it.waits.is_some()).count() == count {

@@ -2,18 +2,21 @@
 
 use std::time::Duration;
 
+use holm_client::{Admin, Database};
 use protocol::ids::home_of_client;
 use protocol::v1;
 use protocol::v1::database_client::DatabaseClient;
 use protocol::v1::operation::Action;
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::bed::Bed;
 use crate::cluster::{PATIENCE, three, wait_for};
+use crate::locks::{holding, until_waiting};
 use crate::served::Served;
 use crate::sharded::leaders;
-use crate::steady::on_steady_nodes;
+use crate::steady::{again, on_steady_nodes};
 
 /// Repeats a call of the protocol as clients do: the leader of a shard may change at any time.
 async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
@@ -194,4 +197,51 @@ fn a_lock_at_an_old_timestamp_is_taken_at_the_leader_only() {
         let refused = "operation=\"lock_keys\",code=\"Unavailable\"";
         assert!(!nodes[0].page("/metrics").1.contains(refused));
     });
+}
+
+/// They held the writes at other nodes up for ten seconds, and were lost in a longer wait.
+#[test]
+fn the_locks_of_operations_last_as_long_as_their_node_answers() {
+    on_steady_nodes(&["h", "q"], |nodes| {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(lock_and_freeze(nodes));
+    });
+}
+
+async fn lock_and_freeze(nodes: &[Served]) {
+    // This node leads neither `b` nor `r`.
+    let shards = Admin::new(&nodes[0].url()).unwrap().shards().await.unwrap();
+    let at = shards[1].leader as usize - 1;
+    let (sender, other) = (&nodes[at], &nodes[(at + 1) % 3]);
+    let admin = Admin::new(&other.url()).unwrap();
+    let db = Database::open(&other.url()).await.unwrap();
+    let keys = db.keyspace("default").await.unwrap();
+    let holder = holding(&db, &keys, "r").await;
+    let address = format!("http://{}", sender.address);
+    let connection = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+    let mut client = DatabaseClient::new(connection);
+    let add = |key: &'static str| v1::Operation {
+        keyspace: "default".into(),
+        action: Some(Action::Add(v1::Add { key: key.into(), delta: 1 })),
+    };
+    // As after a conflict: it locks `b`, and waits for `r`.
+    let asked = v1::ExecuteRequest {
+        id: Some(v1::TxnId { start: now(&mut client).await, home: home_of_client(7), nonce: 1 }),
+        operations: vec![add("b"), add("r")],
+        anchored: true,
+        ..Default::default()
+    };
+    let waiting = tokio::spawn(async move { client.execute(asked).await });
+    until_waiting(&admin, 1, &waiting).await;
+    let mut put = tokio::spawn(async move { db.put(&keys, "b", "1").await });
+    // A node's lease is three seconds, and is looked at each second.
+    if timeout(Duration::from_secs(5), &mut put).await.is_ok() {
+        again("the lock was not kept");
+    }
+    sender.signal("-STOP");
+    // With a client's lease it would be nine seconds or more.
+    let passed = timeout(Duration::from_secs(8), put).await;
+    sender.signal("-CONT");
+    passed.expect("the lock ends").unwrap().unwrap();
+    holder.rollback().await;
 }

@@ -122,10 +122,20 @@ impl Remote {
             }
             Ok(Err(status)) => {
                 self.losses.note(&status);
-                Err(meaning(&status, &node.address))
+                Err(self.failed_at(node, &status))
             }
             Err(_) => Err(Meaning::silent(&node.address, limit)),
         }
+    }
+
+    /// Returns what a status means, and leaves a server that has answered no ping: to find that on
+    /// another connection would take as long again.
+    pub(super) fn failed_at(&self, node: &Node, status: &Status) -> Meaning {
+        let failed = meaning(status, &node.address);
+        if matches!(failed, Meaning::Silent(_)) {
+            self.nodes.turn_to(Whom::Next, node);
+        }
+        failed
     }
 
     pub(super) fn begin_call(&self, name: &'static str) -> Pending<'_> {

@@ -15,6 +15,7 @@
 //!     no connection             no                 the next address
 //!     a broken connection,      UNKNOWN            another connection; from here on the call is
 //!     silence                                      in doubt, until an answer ends that
+//!     no answer to a ping       UNKNOWN            the same, at the next address
 //!   "unavailable" with the      UNKNOWN            as a broken connection, but the server still
 //!   text `protocol::MOVED`                         counts as well
 //!   a status without an Error,

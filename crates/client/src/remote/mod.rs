@@ -50,13 +50,14 @@ use std::time::Duration;
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use env::{Clock, SeededRandom, SystemClock};
-use protocol::error::{complete, kind_of};
+use protocol::error::{complete, kind_of, to_status};
 use protocol::lifetimes::{self, LIFETIMES};
 use protocol::shards::Shards;
+use protocol::v1::error::Kind;
 use protocol::{ids, v1};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tonic::Response;
+use tonic::{Code, Response, Status};
 use types::{Error, Result, TxnId};
 
 use self::alive::Alive;
@@ -70,6 +71,20 @@ use crate::options::Options;
 
 /// How long a new watch is retried on a server that is busy.
 const NEW_WATCH_BUSY_MAX: Duration = Duration::from_secs(1);
+
+/// The pause after which a watch that is resumed asks a full server again.
+const RESUMED_WATCH_PAUSE: Duration = Duration::from_millis(250);
+
+/// Has a watch that is resumed wait for a place. The server may still count it, if it has not
+/// noticed that the earlier connection is gone.
+fn full_as_busy(status: Status) -> Status {
+    match (status.code(), kind_of(&status)) {
+        (Code::ResourceExhausted, Some(Kind::Invalid(what))) => {
+            to_status(&Error::Busy { what, retry_after: RESUMED_WATCH_PAUSE })
+        }
+        _ => status,
+    }
+}
 
 /// The future of a call to a server. That of an `async fn` would be a part of each future that
 /// awaits it: as large, and checked and compiled anew with each of them, in every program. An
@@ -311,14 +326,15 @@ impl Remote {
                 let next = self.next_message(&mut pending, open, Patience::Endless, |way| {
                     let request = request.clone();
                     async move {
-                        match way {
+                        let opened = match way {
                             Transport::Local(server) => {
                                 server.watch(request).await.map(Response::new)
                             }
                             Transport::Connection(mut client) => {
                                 received(client.watch(request).await)
                             }
-                        }
+                        };
+                        opened.map_err(|status| if is_new { status } else { full_as_busy(status) })
                     }
                 });
                 match next.await {

@@ -13,7 +13,7 @@ use types::Result;
 
 use super::Remote;
 use super::call::Pending;
-use super::failure::{Meaning, meaning};
+use super::failure::Meaning;
 use super::nodes::{Lease, Node, Transport};
 
 /// Time after which a break of a stream counts as a new failure, so that the call's time limit
@@ -92,7 +92,7 @@ impl Remote {
             let failed = match message {
                 Ok(None) => return Ok(None),
                 Ok(Some(Ok(message))) => return Ok(Some(message)),
-                Ok(Some(Err(status))) => meaning(&status, &node.address),
+                Ok(Some(Err(status))) => self.failed_at(node, &status),
                 Err(_) => Meaning::silent(&node.address, limit),
             };
             let node = node.clone();

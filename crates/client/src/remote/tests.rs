@@ -486,6 +486,42 @@ async fn transactions_are_kept_alive_through_another_server_while_one_is_silent(
     }
 }
 
+/// A frozen leader was greeted again, and its clients waited twice as long.
+#[tokio::test]
+async fn a_server_that_answers_no_ping_is_left_at_once_and_a_slow_one_is_not() {
+    let server = start(ServerOptions::new(), 7).await;
+    let addresses = [server.address().to_string(), "127.0.0.1:1".into()];
+    let remote = Remote::open(&addresses, Options::new()).await.unwrap();
+    let node = remote.nodes.in_use();
+    assert!(remote.answer::<()>(&node, Duration::ZERO, std::future::pending()).await.is_err());
+    assert_eq!(remote.nodes.in_use().address, addresses[0]);
+    let silence = async { Err(tonic::Status::from_error("keep-alive timed out".into())) };
+    assert!(remote.answer::<()>(&node, Duration::ZERO, silence).await.is_err());
+    assert_eq!(remote.nodes.in_use().address, addresses[1]);
+}
+
+/// It ended for good while the server still counted it on a connection that had gone silent.
+#[tokio::test]
+async fn a_watch_that_is_resumed_waits_for_a_place() {
+    let (tell, mut calls) = tokio::sync::mpsc::unbounded_channel();
+    let mut options = ServerOptions::new().observer(Arc::new(Calls(tell)));
+    options.limits.watches = 1;
+    let server = start(options, 7).await;
+    let remote = Remote::open(&[server.address().to_string()], Options::new()).await.unwrap();
+    remote.keyspace("k", None).await.unwrap();
+    let asked = v1::WatchRequest { keyspace: "k".into(), progress_ms: 1, ..Default::default() };
+    let (mut earlier, mut resumed) = (None, None);
+    remote.next_change(&mut earlier, &asked, true).await.unwrap();
+    let refused = remote.next_change(&mut resumed, &asked, true).await;
+    assert!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
+    while calls.try_recv().is_ok() {}
+    let noticed = async {
+        while calls.recv().await != Some(server::Operation::Watch) {}
+        drop(earlier);
+    };
+    tokio::join!(remote.next_change(&mut resumed, &asked, false), noticed).0.unwrap();
+}
+
 /// It was `Finished`, which `transact` does not run again.
 #[tokio::test]
 async fn a_transaction_that_the_server_has_ended_is_run_again() {

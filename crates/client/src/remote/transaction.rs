@@ -14,7 +14,7 @@ use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use protocol::error::complete;
 use protocol::lifetimes::{self, LIFETIMES};
-use protocol::v1;
+use protocol::{NODE_LEASE_MS, v1};
 use tokio::time::{Instant, sleep, timeout};
 use types::check::{check_key, check_label, check_value};
 use types::{Conflict, Durability, Error, KeyspaceName, Result, Savepoint, Touched, TxnId};
@@ -388,6 +388,7 @@ impl Transaction {
             // The rollback of an earlier attempt may not have arrived.
             anew: may_reuse_id && self.lock_calls == 0,
             only_held: false,
+            lease_ms: if self.moment.remote().options.local.is_some() { NODE_LEASE_MS } else { 0 },
             may_reuse_id,
         })
     }

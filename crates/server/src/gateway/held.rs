@@ -11,23 +11,34 @@
 //! A batch that is not sent for the first time may have lost a conflict. It locks all keys that it
 //! names, held or not, before it reads.
 //!
+//! The locks have a short lease, which this node renews. So they end soon if it fails.
+//!
 //! # Invariants
 //! * Only fairness depends on this: if a shard fails to answer, the commit goes on. So does one
 //!   that is sent again after it has waited, if the shard takes its name for ended.
 //! * A transaction waits for one lock at a time, as the search for deadlocks expects.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use base::key;
 use bytes::Bytes;
 use holm::Error;
 use protocol::error::{from_status, to_status};
-use protocol::ids;
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1::{self, Keys, LockKeysRequest, LockKeysResponse};
+use protocol::{NODE_LEASE_MS, ids};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 use tonic::{Response, Status};
 
 use super::several::txn_id;
 use super::{At, Gateway, Head, Shard};
+use crate::host::Host;
 use crate::service::Answered;
+
+/// Time between two renewals of a lease.
+const RENEWED_EVERY: Duration = Duration::from_millis(NODE_LEASE_MS as u64 / 3);
 
 /// Which of its keys a commit locks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +56,8 @@ pub(super) struct Held<'g> {
     label: String,
     /// The shards in which it may have some.
     shards: Vec<u64>,
+    /// A task for each shard that has given it some. The set is made with the first of them.
+    renewals: Option<JoinSet<()>>,
 }
 
 impl Drop for Held<'_> {
@@ -55,7 +68,7 @@ impl Drop for Held<'_> {
 
 impl<'g> Held<'g> {
     pub(super) fn new(gateway: &'g Gateway, id: Option<v1::TxnId>, label: &str) -> Held<'g> {
-        Held { gateway, id, label: label.to_string(), shards: Vec::new() }
+        Held { gateway, id, label: label.to_string(), shards: Vec::new(), renewals: None }
     }
 
     /// Takes the locks of keys, in line with other transactions. `keys` returns the engine's keys
@@ -94,8 +107,8 @@ impl<'g> Held<'g> {
             }
             let (id, label) = (self.id, self.label.clone());
             let may_reuse_id = !ids::is_of_client(txn_id(id).home);
-            let asked =
-                LockKeysRequest { id, label, keys, only_held, may_reuse_id, ..Default::default() };
+            let short = LockKeysRequest { lease_ms: NODE_LEASE_MS, ..Default::default() };
+            let asked = LockKeysRequest { id, label, keys, only_held, may_reuse_id, ..short };
             self.shards.push(shard.place.shard);
             match gateway.lock_held(shard, head, asked).await {
                 Ok(taken) if taken.get_ref().values.is_empty() => _ = self.shards.pop(),
@@ -103,15 +116,36 @@ impl<'g> Held<'g> {
                     self.release();
                     return Ok(Some(status));
                 }
-                Ok(_) | Err(_) => {}
+                Ok(_) => {
+                    let renewal = renew(gateway.host.clone(), shard.place.shard, id);
+                    self.renewals.get_or_insert_default().spawn(renewal);
+                }
+                Err(_) => {}
             }
         }
         Ok(None)
     }
 
     fn release(&mut self) {
+        self.renewals = None;
         if !self.shards.is_empty() {
             self.gateway.roll_back_in(self.shards.drain(..).collect(), txn_id(self.id));
+        }
+    }
+}
+
+/// Keeps the locks of a transaction in a shard, until the task is ended.
+async fn renew(host: Arc<Host>, shard: u64, id: Option<v1::TxnId>) {
+    // Not the newest timestamp, for which the first shard would have to be asked.
+    let transactions = vec![v1::LiveTransaction { id, read_ts: txn_id(id).start.raw() }];
+    let alive = v1::KeepAliveRequest { transactions, route: None };
+    loop {
+        sleep(RENEWED_EVERY).await;
+        if let Some(gateway) = host.gateway()
+            && let Some(shard) = gateway.numbered(shard)
+        {
+            // Locks that are lost may cost the commit an attempt.
+            _ = gateway.ask(shard, &Head::default(), alive.clone()).await;
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering;
 use std::task::Context;
+use std::time::Duration;
 
 use base::Timestamp;
 use bytes::Bytes;
@@ -50,6 +51,7 @@ impl Service {
             number: request.number,
             anew: request.anew,
             may_reuse_id: request.may_reuse_id,
+            lease: (request.lease_ms > 0).then(|| Duration::from_millis(request.lease_ms.into())),
         };
         let mut taken = self.sessions.take(id, number, call_of_it)?;
         let locked = taken.locked.take();

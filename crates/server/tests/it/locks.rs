@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use protocol::v1::cluster_client::ClusterClient;
+use protocol::v1::database_client::DatabaseClient;
 use protocol::v1::error::Kind;
 use protocol::v1::*;
+use tokio::net::{TcpListener, TcpStream};
+use tonic::transport::Endpoint;
 
 use crate::world::{World, bytes, kind, reads, stand_still, until};
 
@@ -77,6 +80,64 @@ async fn locks_of_who_is_not_heard_of_are_given_up() {
         ..world.put("a", "mine")
     };
     assert!(matches!(kind(client.commit(late).await), Kind::Conflict(_)));
+}
+
+/// The locks of a node that had failed held the writes at all others up for ten seconds.
+#[tokio::test(start_paused = true)]
+async fn the_first_lock_call_can_shorten_the_lease() {
+    let _still = stand_still();
+    let world = World::new().await;
+    let mut client = world.client.clone();
+    for (leases_ms, lasts) in [([3000, 0], 3), ([0, 3000], 10), ([60_000, 60_000], 10)] {
+        let id = world.id();
+        for (lease_ms, key) in leases_ms.into_iter().zip(["a", "b"]) {
+            client.lock_keys(LockKeysRequest { lease_ms, ..lock(id, &[key]) }).await.unwrap();
+        }
+        let transactions = vec![LiveTransaction { id, read_ts: 0 }];
+        let alive = KeepAliveRequest { transactions, route: None };
+        for (silent, is_alive) in [(lasts - 1, true), (lasts - 1, true), (lasts + 1, false)] {
+            tokio::time::advance(Duration::from_secs(silent)).await;
+            until(|| world.server.holding().sessions == usize::from(is_alive)).await;
+            let answer = client.keep_alive(alive.clone()).await.unwrap().into_inner();
+            assert_eq!(answer.is_alive, [is_alive], "{leases_ms:?}");
+        }
+    }
+}
+
+/// Each of its calls got the lock in turn and kept it for a lease, for up to 50 s.
+#[tokio::test(start_paused = true)]
+async fn the_calls_of_a_frozen_node_leave_the_queue_long_before_those_of_a_client() {
+    let _still = stand_still();
+    let world = World::new().await;
+    let mut client = world.client.clone();
+    client.lock_keys(lock(world.id(), &["a"])).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("http://{}", listener.local_addr().unwrap());
+    let mut links = Vec::new();
+    for is_node in [true, false] {
+        let channel = Endpoint::from_shared(address.clone()).unwrap().connect_lazy();
+        let mut request = tonic::Request::new(lock(world.id(), &["a"]));
+        if is_node {
+            request.metadata_mut().insert("holm-handed-on", "1".parse().unwrap());
+        }
+        tokio::spawn(async move { DatabaseClient::new(channel).lock_keys(request).await });
+        let mut near = listener.accept().await.unwrap().0;
+        let mut far = TcpStream::connect(world.server.address()).await.unwrap();
+        // The link carries nothing more once the call waits.
+        tokio::select! {
+            ended = tokio::io::copy_bidirectional(&mut near, &mut far) => panic!("{ended:?}"),
+            () = until(|| world.server.holding().lock_waits == links.len() + 1) => {}
+        }
+        links.push((near, far));
+    }
+    for _ in 0..8 {
+        tokio::time::advance(Duration::from_secs(1)).await;
+        for _ in 0..5 {
+            client.begin(BeginRequest::default()).await.unwrap();
+        }
+    }
+    assert_eq!(world.server.holding().lock_waits, 1);
+    assert_eq!(world.server.holding().connections, 2);
 }
 
 /// A lock call that was delayed or sent twice would block others for a lease.
