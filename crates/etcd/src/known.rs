@@ -3,7 +3,7 @@
 //! ```text
 //!   known rows ──► evaluate ──► one call: these rows are as known, and these writes ──► committed
 //!       ▲              │                              │
-//!       └── read ◄─────┴─ some are not known          └─ one is not: now it is known; again
+//!       └── read ◄─────┴─ some are not known          └─ one is not: the rest is read; again
 //! ```
 //!
 //! An evaluation goes on when a row is not known, as if there were none, to find out what else has
@@ -95,8 +95,8 @@ impl Known {
     }
 
     /// Returns the row with the newest revision.
-    pub(crate) fn head(&self) -> Option<&[u8]> {
-        self.rows[Place::Revisions].get(&head_key()[..])?.as_deref()
+    pub(crate) fn head(&self) -> Option<&Bytes> {
+        self.rows[Place::Revisions].get(&head_key()[..])?.as_ref()
     }
 
     fn set(&mut self, (place, key, value): Row) {
@@ -194,14 +194,18 @@ impl Known {
         };
         if let Some(failed) = executed.failed_check {
             let actual = executed.answers.into_iter().nth(failed);
-            let row = read.into_iter().nth(failed);
-            if let (Some((place, key, _)), Some(Answer::Value(value))) = (row, actual) {
+            let mut unchecked = read.into_iter().skip(failed);
+            if let (Some((place, key, _)), Some(Answer::Value(value))) = (unchecked.next(), actual)
+            {
                 if place == Place::Leases {
                     // Others were probably renewed, too, and each would cost an attempt.
                     self.forget_leases();
                 }
                 self.set((place, key, value));
             }
+            // Each of these that another server has changed would cost an attempt, too.
+            let rows = unchecked.map(|(place, key, _)| (place, key.to_vec())).collect();
+            self.read(store, Wanted { rows, ranges: Vec::new() }).await?;
             return Ok(false);
         }
         writes.into_iter().for_each(|row| self.set(row));

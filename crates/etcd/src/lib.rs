@@ -5,6 +5,7 @@
 //!   JSON ──┴─ connection ─ services┤
 //!            (json translates)     ├─ view      transactions that only read
 //!                                  ├─ writer    one transaction for many requests ── turn
+//!                                  │    └─ relay     or that of the leader, if several write
 //!                                  ├─ watch     events in order ◄── feed ◄── the database's watch
 //!                                  └─ leases    what ends by itself ◄── contact with a leader
 //! ```
@@ -60,6 +61,7 @@ mod past;
 mod read;
 mod recovery;
 mod refusal;
+mod relay;
 mod row;
 mod services;
 mod snapshot;
@@ -80,6 +82,7 @@ use tls::NodeCerts;
 use tokio::net::TcpListener;
 
 pub use crate::recovery::LastRecovery;
+pub use crate::relay::{Peers, TakeRelayed};
 use crate::services::Api;
 
 /// The messages and services of the protocol.
@@ -131,6 +134,8 @@ pub struct Server {
     pub term: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Tells whether the database is in several shards now.
     pub has_shards: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Leads to the server of this API at the leader of its cluster.
+    pub peers: Arc<dyn Peers>,
     /// Tells of recoveries of its cluster.
     pub recovery: LastRecovery,
     /// Opens its own copy of some keyspaces, given by name and number.

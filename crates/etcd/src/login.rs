@@ -55,9 +55,9 @@ pub(crate) enum Caller {
 /// What a client shows. It is checked where the request is carried out, if there are users.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {
-    token: Option<Arc<str>>,
+    pub(crate) token: Option<Arc<str>>,
     /// The name in its certificate.
-    name: Option<Arc<str>>,
+    pub(crate) name: Option<Arc<str>>,
 }
 
 impl Caller {

@@ -1,10 +1,14 @@
 //! The metrics that tools for etcd read, under their names there. Those of Holm are at the admin
-//! port.
+//! port, but for one about this API.
 
 use std::fmt::Write;
 
 use crate::VERSION;
+use crate::relay::Relay;
 use crate::services::Api;
+
+/// Requests that this server has given to the one at the leader.
+const RELAYED: &str = "holm_etcd_requests_relayed_total";
 
 /// Returns the metrics as text.
 pub(crate) async fn page(api: &Api) -> String {
@@ -24,6 +28,8 @@ pub(crate) async fn page(api: &Api) -> String {
         // Writing to a string never fails.
         let _ = write!(page, "# TYPE {name} gauge\n{name} {figure}\n");
     }
+    let relayed = api.writer.relay.as_ref().map_or(0, Relay::count);
+    let _ = write!(page, "# TYPE {RELAYED} counter\n{RELAYED} {relayed}\n");
     page
 }
 

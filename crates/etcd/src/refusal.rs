@@ -59,6 +59,19 @@ refusals! {
 /// The beginning of the errors of [`foreign`].
 const FOREIGN: &str = "there is a row that the etcd API has not written";
 
+/// The beginning of the status of a server whose own user the database refuses.
+const NO_LOGIN: &str = "etcdserver: Holm refuses the user of this API";
+
+/// Returns true if nothing was done for a reason that another server may not have.
+pub(crate) fn is_of_this_server(status: &Status) -> bool {
+    status.message().starts_with(NO_LOGIN)
+}
+
+/// Returns true if a request has failed because of an outage, and may have taken place.
+pub(crate) fn is_unavailable(status: &Status) -> bool {
+    status.code() == Code::Unavailable
+}
+
 /// Returns the error for a row that was written past this API.
 pub(crate) fn foreign(what: &str) -> Error {
     Error::Invalid(format!("{FOREIGN}: {what}"))
@@ -70,8 +83,7 @@ pub(crate) fn failed(error: &Error) -> Status {
         Error::TooOld { .. } => COMPACTED.into(),
         Error::TooLarge { .. } => REQUEST_TOO_LARGE.into(),
         Error::Denied(_) => Status::permission_denied(format!(
-            "etcdserver: Holm refuses the user of this API: {error}; restart the server with \
-             HOLM_USER and HOLM_PASSWORD_FILE"
+            "{NO_LOGIN}: {error}; restart the server with HOLM_USER and HOLM_PASSWORD_FILE"
         )),
         // Clients repeat a call that is unavailable, at once and for ever.
         Error::Invalid(what) if what.starts_with(FOREIGN) => {

@@ -23,6 +23,7 @@ use crate::login::Caller;
 use crate::proto::etcdserverpb::{self as pb, ResponseHeader};
 use crate::recovery::Recoveries;
 use crate::refusal::{self, failed};
+use crate::relay;
 use crate::row::Head;
 use crate::span::Span;
 use crate::store::Store;
@@ -82,12 +83,18 @@ impl Api {
         store.note_recovery(is_older && store.was_served().await?).await?;
         store.join(&member).await?;
         let writer = match &server {
-            Some(server) => Writer::start_in_line(store.clone(), server.has_shards.clone()),
+            Some(server) => {
+                let writer = Writer::start_in_line(store.clone(), server.has_shards.clone());
+                writer.among(server.peers.clone(), store.rivals.clone())
+            }
             None => Writer::start(store.clone()),
         };
         let feed = Feed::default();
         let (leases, renewals) = Leases::open(&store).await?;
         // Nothing can fail any more.
+        if let Some(server) = &server {
+            server.peers.take_relayed(relay::taker(writer.clone())).await;
+        }
         let (read_from, told) = (store.clone(), feed.clone());
         let contact = Contact::start(move || probe(read_from.clone(), told.clone()));
         tokio::spawn(compaction::resume(store.clone()));

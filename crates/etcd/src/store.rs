@@ -12,6 +12,7 @@ use crate::accounts::Accounts;
 use crate::pages::Pages;
 use crate::recovery::Recoveries;
 use crate::refusal::foreign;
+use crate::relay::Rivals;
 use crate::row::{Head, Lease, Node, Record, Revisions};
 use crate::span::{is_too_long, row_key};
 
@@ -43,6 +44,7 @@ pub(crate) struct Store {
     /// The accounts that were read last, and which those were.
     known: Arc<Mutex<KnownAccounts>>,
     pub(crate) pages: Arc<Pages>,
+    pub(crate) rivals: Arc<Rivals>,
     /// `None` if the database is not that of this server.
     pub(crate) recoveries: Option<Arc<Recoveries>>,
 }
@@ -93,6 +95,7 @@ impl Store {
             accounts: db.keyspace("etcd-accounts").await?,
             known: Arc::default(),
             pages: Arc::default(),
+            rivals: Arc::default(),
             recoveries: None,
             db,
         })

@@ -22,6 +22,7 @@ use crate::known::{Decided, Known, Wanted};
 use crate::line::{HasShards, Line};
 use crate::login::Caller;
 use crate::refusal::{self, failed};
+use crate::relay::{Peers, Relay, Rivals};
 use crate::store::{HEAD, Store};
 use crate::turn::{Ask, Asked, Reply, Stop, Turn};
 
@@ -63,14 +64,15 @@ enum Queue {
     Renewals,
 }
 
-type Outcome = std::result::Result<Reply, Status>;
+pub(crate) type Outcome = std::result::Result<Reply, Status>;
 
 /// The answers to the first requests; `None` for those that have to wait for the next transaction.
 type Replies = Vec<Option<Outcome>>;
 
 struct Job {
     request: Request,
-    reply: oneshot::Sender<Outcome>,
+    /// Gets `None` if it was left out, because it is not wanted any more.
+    reply: oneshot::Sender<Option<Outcome>>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
@@ -98,6 +100,8 @@ pub(crate) struct Writer {
     renewals: mpsc::Sender<Job>,
     /// Kilobytes of requests that may wait.
     room: Arc<Semaphore>,
+    /// `None` if the database is not that of this server.
+    pub(crate) relay: Option<Relay>,
 }
 
 impl Writer {
@@ -116,19 +120,30 @@ impl Writer {
         };
         let jobs = start(Queue::All, has_shards);
         let room = Arc::new(Semaphore::new(QUEUE_KB));
-        Writer { jobs, renewals: start(Queue::Renewals, Arc::new(|| false)), room }
+        Writer { jobs, renewals: start(Queue::Renewals, Arc::new(|| false)), room, relay: None }
+    }
+
+    /// Has it give its requests to the writer of the leader while other servers write, too.
+    pub(crate) fn among(self, peers: Arc<dyn Peers>, rivals: Arc<Rivals>) -> Writer {
+        Writer { relay: Some(Relay::start(peers, rivals)), ..self }
     }
 
     /// Returns one that carries out nothing.
     #[cfg(test)]
     pub(crate) fn stopped() -> Writer {
         let room = Arc::new(Semaphore::new(QUEUE_KB));
-        Writer { jobs: mpsc::channel(1).0, renewals: mpsc::channel(1).0, room }
+        Writer { jobs: mpsc::channel(1).0, renewals: mpsc::channel(1).0, room, relay: None }
     }
 
     /// Waits until a request is carried out, and durable.
-    pub(crate) async fn ask(&self, caller: Caller, ask: Ask) -> std::result::Result<Reply, Status> {
-        self.ask_for(None, caller, ask).await
+    pub(crate) async fn ask(&self, caller: Caller, ask: Ask) -> Outcome {
+        let asked = Asked { caller, ask };
+        if let Some(relay) = &self.relay
+            && let Some(outcome) = relay.pass(&asked).await
+        {
+            return outcome;
+        }
+        self.ask_for(None, asked.caller, asked.ask).await
     }
 
     /// The same in a task for a client: a write that still waits is dropped once that is gone.
@@ -138,27 +153,41 @@ impl Writer {
         caller: Caller,
         ask: Ask,
     ) -> Outcome {
-        let bytes = match &ask {
+        or_stopped(self.ask_here(client, Asked { caller, ask }).await)
+    }
+
+    /// Carries out a request at this server; `None` if it has not been, and never will be.
+    pub(crate) async fn ask_here(&self, client: Option<Weak<()>>, asked: Asked) -> Option<Outcome> {
+        let bytes = match &asked.ask {
             Ask::Put(request) => request.encoded_len(),
             Ask::Txn(request) => request.encoded_len(),
             _ => 0,
         };
         let room = self.room.clone().acquire_many_owned((bytes >> 10) as u32).await;
-        ask_in(&self.jobs, Asked { caller, ask }, client, room.ok()).await
+        ask_in(&self.jobs, asked, client, room.ok()).await
     }
 
     /// Renews a lease, also while earlier requests wait.
     pub(crate) async fn renew(&self, caller: Caller, id: i64) -> Outcome {
-        let asked = Asked { caller, ask: Ask::Renew(id) };
+        let asked = Asked { caller: caller.clone(), ask: Ask::Renew(id) };
         let aside = async {
             tokio::time::sleep(RENEWAL_TIME).await;
-            ask_in(&self.renewals, asked.clone(), None, None).await
+            or_stopped(ask_in(&self.renewals, asked, None, None).await)
         };
         tokio::select! {
-            outcome = ask_in(&self.jobs, asked.clone(), None, None) => outcome,
+            // After the answer of another node was lost, the second queue may well succeed.
+            Some(outcome) = self.ask(caller, Ask::Renew(id)).map(unless_unavailable) => outcome,
             outcome = aside => outcome,
         }
     }
+}
+
+fn or_stopped(outcome: Option<Outcome>) -> Outcome {
+    outcome.unwrap_or_else(|| Err(refusal::STOPPED.into()))
+}
+
+fn unless_unavailable(outcome: Outcome) -> Option<Outcome> {
+    Some(outcome).filter(|outcome| !outcome.as_ref().is_err_and(refusal::is_unavailable))
 }
 
 async fn ask_in(
@@ -166,13 +195,13 @@ async fn ask_in(
     asked: Asked,
     client: Option<Weak<()>>,
     room: Option<OwnedSemaphorePermit>,
-) -> Outcome {
+) -> Option<Outcome> {
     let (reply, answer) = oneshot::channel();
-    let is_over = || Status::from(refusal::STOPPED);
     let waiting = Arc::new(());
     let request = Request { asked, client: client.unwrap_or_else(|| Arc::downgrade(&waiting)) };
-    queue.send(Job { request, reply, _room: room }).await.map_err(|_| is_over())?;
-    answer.await.map_err(|_| is_over())?
+    queue.send(Job { request, reply, _room: room }).await.ok()?;
+    // The writer may have been ended during the commit.
+    answer.await.unwrap_or_else(|_| Some(Err(refusal::STOPPED.into())))
 }
 
 async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiver<Job>) {
@@ -195,7 +224,11 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         {
             waiting.push_back(job);
         }
-        waiting.retain(|job| job.request.is_wanted());
+        if !waiting.iter().all(|job| job.request.is_wanted()) {
+            let unwanted: VecDeque<Job>;
+            (waiting, unwanted) = waiting.into_iter().partition(|job| job.request.is_wanted());
+            unwanted.into_iter().for_each(|job| _ = job.reply.send(None));
+        }
         if waiting.is_empty() {
             continue;
         }
@@ -236,7 +269,7 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         for reply in replies {
             match (waiting.pop_front(), reply) {
                 // Fails if the client has given up.
-                (Some(job), Some(reply)) => _ = job.reply.send(reply),
+                (Some(job), reply @ Some(_)) => _ = job.reply.send(reply),
                 (job, _) => later.extend(job),
             }
         }
@@ -271,7 +304,7 @@ async fn decide(
             known.read(store, std::mem::take(&mut wanted)).await?;
         }
         // After the read, which may have waited for it. The check of the head fails then.
-        store.follow_recovery_from(known.head()).await?;
+        store.follow_recovery_from(known.head().map(|head| &head[..])).await?;
         match draft(store, known, waiting, &mut wanted) {
             Ok((_, decided)) if decided.len() > OPERATIONS_MAX => return Ok(None),
             Ok((replies, mut decided)) => {
@@ -279,8 +312,12 @@ async fn decide(
                 if kind == Queue::Renewals {
                     decided.ignore_head();
                 }
+                let head = known.head().cloned();
                 if known.commit(store, decided).await? {
                     return Ok(Some(replies));
+                }
+                if known.head() != head.as_ref() {
+                    store.rivals.has_lost();
                 }
             }
             Err(Stop::Unknown) => rounds += 1,

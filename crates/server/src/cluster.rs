@@ -34,6 +34,7 @@ pub(crate) use self::watches::move_watches;
 use crate::deadlocks::keep_last;
 use crate::host::Host;
 use crate::observe::Operation;
+use crate::relay;
 use crate::route::{Route, Served, no_leader};
 
 /// Time limit for a change of the cluster.
@@ -291,6 +292,11 @@ impl Cluster for ClusterCalls {
         };
         let survey = recovery.step_here(&request).await?.encode().into();
         Ok(Response::new(v1::RecoverNodeResponse { survey }))
+    }
+
+    async fn relay(&self, request: Request<v1::RelayRequest>) -> Answered<v1::RelayResponse> {
+        let asked = self.host.admit(Operation::Relay, request)?;
+        relay::answer(&self.host, asked).await.map_err(|error| to_status(&error))
     }
 }
 

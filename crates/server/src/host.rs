@@ -27,6 +27,7 @@ use crate::identity::{Asks, Users};
 use crate::idle::IdleTimeouts;
 use crate::observe::{Observe, Operation};
 use crate::options::{Holding, Limits, ServerOptions};
+use crate::relay::Relayed;
 
 /// Ticks of the connection clock per lease of a lock.
 const TICKS_PER_LEASE: u32 = 10;
@@ -64,6 +65,8 @@ pub(crate) struct Host {
     pub(crate) gaps: Gaps,
     /// The node, if the server is one of a cluster.
     pub(crate) node: OnceLock<Weak<node::Node>>,
+    /// What takes the requests that other nodes relay, if the process has other APIs.
+    pub(crate) relayed: OnceLock<Arc<Relayed>>,
     /// The way to all shards, if the database has several.
     gateway: Mutex<Weak<Gateway>>,
     /// Signals that the last connection and the last call have ended.
@@ -176,6 +179,7 @@ impl Host {
             deadlocks: Deadlocks::default(),
             gaps: Gaps::default(),
             node: OnceLock::new(),
+            relayed: OnceLock::new(),
             gateway: Mutex::default(),
             gone: Some(gone),
         };

@@ -260,10 +260,12 @@ fn audit(
     access: Access,
     may: Result<(), Status>,
 ) -> Result<Caller, Status> {
+    // There are thousands of these a second.
+    let is_routine = operation == Operation::Relay && matches!(caller, Caller::Node);
     let (user, operation) = (caller.name(), operation.name());
     if let Err(refusal) = &may {
         tracing::warn!(event = "audit", user, operation, code = ?refusal.code());
-    } else if matches!(access, Access::Administer | Access::FirstUser) {
+    } else if matches!(access, Access::Administer | Access::FirstUser) && !is_routine {
         tracing::info!(event = "audit", user, operation);
     }
     may.map(|()| caller)

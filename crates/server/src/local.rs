@@ -12,6 +12,7 @@ use std::future::{poll_fn, ready};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use http::{Extensions, HeaderMap};
@@ -33,6 +34,7 @@ use crate::health::Health;
 use crate::host::Host;
 use crate::http_call::panicked;
 use crate::last_state::{Copies, LastState};
+use crate::relay::{Relayed, TakeRelayed, to_leader};
 use crate::route::{Route, Served, elsewhere};
 use crate::server::Running;
 use crate::service::{Service, going_down};
@@ -49,6 +51,7 @@ const MESSAGES_AHEAD: usize = 4;
 pub struct LocalCalls {
     target: Arc<Mutex<Option<Target>>>,
     health: Arc<Health>,
+    relayed: Arc<Relayed>,
 }
 
 /// The server, while it runs.
@@ -69,7 +72,7 @@ struct Arrived {
 
 impl LocalCalls {
     pub(crate) fn new(health: Arc<Health>) -> LocalCalls {
-        LocalCalls { target: Arc::default(), health }
+        LocalCalls { target: Arc::default(), health, relayed: Arc::default() }
     }
 
     /// Has the status of the server warn that some work of this process fails, or no longer.
@@ -97,11 +100,34 @@ impl LocalCalls {
         target.as_ref()?.copies.as_ref()?.node.upgrade()
     }
 
+    fn route(&self) -> Option<Arc<Route>> {
+        self.target.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.route.upgrade()
+    }
+
+    /// Returns true if this node knows that another one leads the cluster.
+    pub fn leads_elsewhere(&self) -> bool {
+        self.route().is_some_and(|route| route.leader().is_some())
+    }
+
+    /// Passes requests to what [takes](LocalCalls::take_relayed) them at the leader of the cluster.
+    /// Returns an answer for each, or none at all if nothing was done.
+    ///
+    /// # Errors
+    /// If the answers were lost. The requests may have been carried out.
+    pub async fn relay(&self, requests: Vec<Bytes>) -> Result<Vec<Bytes>, Status> {
+        let Some(route) = self.route() else { return Ok(Vec::new()) };
+        to_leader(&route, requests).await
+    }
+
+    /// Has a function answer what other nodes relay to this one from now on, or none. Waits until
+    /// the earlier function has answered all that it was given.
+    pub async fn take_relayed(&self, take: Option<TakeRelayed>) {
+        self.relayed.turn_to(take).await;
+    }
+
     /// Returns true if the database is in several shards.
     pub fn has_shards(&self) -> bool {
-        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
-        let route = target.as_ref().and_then(|target| target.route.upgrade());
-        route.is_some_and(|route| match &**route.now() {
+        self.route().is_some_and(|route| match &**route.now() {
             Served::Split(split) => split.gateway.shards().len() > 1,
             _ => false,
         })
@@ -120,6 +146,9 @@ impl LocalCalls {
     /// Leads to a server from now on, which is the node with this number, or none.
     pub(crate) fn lead_to(&self, running: &Running, node: Option<(NodeId, Copies)>) {
         let (host, route, phase) = (running.host(), running.route(), running.phase());
+        if let Some(host) = host.upgrade() {
+            host.relayed.get_or_init(|| self.relayed.clone());
+        }
         let (node, copies) = node.unzip();
         let target = Target { host, route, phase, node: node.map_or(0, |node| node.0), copies };
         *self.target.lock().unwrap_or_else(PoisonError::into_inner) = Some(target);
@@ -161,9 +190,7 @@ impl LocalServer for LocalCalls {
     }
 
     fn leads(&self, address: &str) -> bool {
-        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
-        let route = target.as_ref().and_then(|target| target.route.upgrade());
-        route.is_none_or(|route| route.now().is_led_at(address))
+        self.route().is_none_or(|route| route.now().is_led_at(address))
     }
 
     fn ask(&self, call: Call) -> Later<(Answer, Option<LedShard>)> {

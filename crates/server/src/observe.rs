@@ -152,6 +152,7 @@ operations! {
     PlanRecovery "plan_recovery",
     Recover "recover",
     RecoverNode "recover_node",
+    Relay "relay",
 }
 
 impl Operation {

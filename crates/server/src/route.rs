@@ -298,7 +298,7 @@ impl Leader {
     }
 
     /// Returns a client for calls about the cluster.
-    fn cluster(&self) -> ClusterClient<Marked> {
+    pub(crate) fn cluster(&self) -> ClusterClient<Marked> {
         ClusterClient::with_interceptor(self.connections().channel.clone(), self.mark.clone())
             .max_decoding_message_size(usize::MAX)
     }
@@ -471,15 +471,18 @@ impl Leader {
     /// status says that a retry is safe.
     fn failed(&self, error: &(dyn std::error::Error + 'static)) -> Status {
         let address = &self.address;
-        let mut source = Some(error);
-        while let Some(error) = source {
-            if error.is::<ConnectError>() {
-                return no_leader(format!("the leader at {address} cannot be reached: {error}"));
-            }
-            source = error.source();
+        if let Some(error) = connect_error(error) {
+            return no_leader(format!("the leader at {address} cannot be reached: {error}"));
         }
         Status::unavailable(format!("the connection to the leader at {address} broke: {error}"))
     }
+}
+
+/// Returns why there was no connection, if that is the cause of an error: nothing was sent then.
+pub(crate) fn connect_error<'e>(
+    error: &'e (dyn std::error::Error + 'static),
+) -> Option<&'e ConnectError> {
+    std::iter::successors(Some(error), |error| (*error).source()).find_map(|it| it.downcast_ref())
 }
 
 impl Route {

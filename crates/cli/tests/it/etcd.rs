@@ -1,13 +1,16 @@
 //! The API of etcd on a node of a cluster of real processes, through its JSON gateway.
 
+use std::collections::HashSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 
 use crate::bed::Bed;
 use crate::cluster::{can_lose, lead, node, three_in, until, wait_for};
+use crate::served::page;
 use crate::sharded::leaders;
 
 fn post(address: &str, path: &str, body: &Value) -> Value {
@@ -79,9 +82,16 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
     }
 }
 
+/// Returns how many requests a node has given to the leader.
+fn relayed(address: &str) -> u64 {
+    let (_, page) = page(address, "/metrics");
+    let count = page.lines().find_map(|it| it.strip_prefix("holm_etcd_requests_relayed_total "));
+    count.unwrap().parse().unwrap()
+}
+
 #[test]
-fn with_several_shards_no_node_keeps_the_others_from_writing() {
-    const PUTS: usize = 600;
+fn no_node_keeps_the_others_from_writing() {
+    const PUTS: usize = 300;
     let bed = Bed::new();
     let first = node(&bed, "n1", &["--etcd", "127.0.0.1:0"]);
     let join = ["--etcd", "127.0.0.1:0", "--join", &first.address];
@@ -91,24 +101,34 @@ fn with_several_shards_no_node_keeps_the_others_from_writing() {
     let urls =
         nodes.each_mut().map(|it| it.log_to("etcd")["address"].as_str().unwrap().to_string());
     let addresses = urls.each_ref().map(|url| url.strip_prefix("http://").unwrap());
-    let put = json!({"key": "YQ==", "value": "MQ=="});
-    addresses.iter().for_each(|address| _ = post(address, "kv/put", &put));
+    let put = |address, key| {
+        let done = post(address, "kv/put", &json!({"key": key, "value": "MQ=="}));
+        done["header"]["revision"].as_str().map(String::from)
+    };
+    addresses.iter().for_each(|address| _ = put(address, "YQ=="));
+    let write_at_all = || {
+        let (counts, revisions) = ([0, 0, 0].map(AtomicUsize::new), &Mutex::new(HashSet::new()));
+        let all = || counts.iter().map(|count| count.load(Ordering::Relaxed));
+        std::thread::scope(|threads| {
+            for (client, key) in ["YWFh", "YmJi", "Y2Nj", "ZGRk", "ZWVl", "ZmZm"].iter().enumerate()
+            {
+                let (address, count) = (addresses[client % 3], &counts[client % 3]);
+                threads.spawn(move || {
+                    while all().sum::<usize>() < PUTS {
+                        let Some(revision) = put(address, key) else { continue };
+                        assert!(revisions.lock().unwrap().insert(revision));
+                        count.fetch_add(1, Ordering::Relaxed);
+                    }
+                });
+            }
+        });
+        assert!(all().all(|count| count > PUTS / 15), "{counts:?}");
+        addresses.map(relayed).iter().sum::<u64>()
+    };
+    let in_one_shard = write_at_all();
     bed.ok(&["--db", &nodes[0].url(), "--keyspace", "etcd-revisions", "cluster", "split"]);
     leaders(&bed, &nodes[0], 2);
-    let counts = [0, 0, 0].map(AtomicUsize::new);
-    let all = || counts.iter().map(|count| count.load(Ordering::Relaxed));
-    std::thread::scope(|threads| {
-        for (client, key) in ["YWFh", "YmJi", "Y2Nj", "ZGRk", "ZWVl", "ZmZm"].iter().enumerate() {
-            let (address, count) = (addresses[client % 3], &counts[client % 3]);
-            threads.spawn(move || {
-                while all().sum::<usize>() < PUTS {
-                    let done = post(address, "kv/put", &json!({"key": key, "value": "MQ=="}));
-                    count.fetch_add(usize::from(done["header"].is_object()), Ordering::Relaxed);
-                }
-            });
-        }
-    });
-    assert!(all().all(|count| count > PUTS / 15), "{counts:?}");
+    assert!(in_one_shard > 0 && write_at_all() > in_one_shard);
 }
 
 /// Revisions that only the lost nodes had were given a second time.

@@ -122,7 +122,7 @@ impl Drop for Served {
     }
 }
 
-fn page(admin: &str, path: &str) -> (u16, String) {
+pub(crate) fn page(admin: &str, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(admin).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();

@@ -87,6 +87,21 @@ async fn leases_that_were_renewed_elsewhere_are_read_again_together() {
     }
 }
 
+/// Each of them cost an attempt, and then the server locked all others out.
+#[tokio::test]
+async fn so_are_keys_that_were_written_elsewhere() {
+    let (_directory, store, writer) = start().await;
+    let asks = || (0..2 * ATTEMPTS).map(|number| put(&number.to_string(), 0));
+    let (jobs, mut known) = (asks().map(job).collect::<Vec<_>>(), Known::default());
+    for _ in 0..2 {
+        for ask in asks() {
+            writer.ask(Caller::Server, ask).await.unwrap();
+        }
+        let replies = decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap();
+        assert_eq!(replies.expect("it needs the lock").len(), jobs.len());
+    }
+}
+
 /// Another server renewed it between the transactions that delete its keys.
 #[tokio::test]
 async fn a_lease_that_has_lost_some_keys_is_over() {
@@ -154,7 +169,7 @@ async fn so_is_one_whose_client_gives_up_while_its_rows_are_read() {
     assert!(store.record(&now, b"b").await.unwrap().is_some());
 }
 
-/// The lock of a server that has frozen lasts for ten seconds, and clients wait for five.
+/// The lock of a server that has frozen may last longer than clients wait.
 #[tokio::test]
 async fn so_is_one_whose_client_gives_up_while_the_lock_is_awaited() {
     let (_directory, store) = open().await;

@@ -64,7 +64,7 @@ asks! {
     Administer: SetHoldRequest, ReleaseHoldRequest, FlushRequest, CompactRequest, VerifyRequest,
     CheckpointRequest, FoundRequest, LeadRequest, DrainRequest, RemoveRequest, SplitRequest,
     MergeRequest, MoveRequest, ExplainRequest, TransactionsRequest, PlanRecoveryRequest,
-    RecoverRequest, RecoverNodeRequest, CreateTokenRequest, ListUsersRequest,
+    RecoverRequest, RecoverNodeRequest, RelayRequest, CreateTokenRequest, ListUsersRequest,
 }
 
 asks! { FirstUser: ChangeUserRequest }

@@ -8,7 +8,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use etcd::Member;
+use futures_util::future::BoxFuture;
 use holm_client::{Admin, Database, Error};
 use server::LocalCalls;
 use server::config::Config;
@@ -27,6 +29,9 @@ const STARTED_AFTER: Duration = Duration::from_secs(40);
 
 /// How often it looks whether the server takes its user.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// How long requests of other nodes may still take when the process is to end.
+const RELAYED_TIME: Duration = Duration::from_secs(1);
 
 /// How often certificate files are looked at.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
@@ -54,6 +59,8 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
                 () = serve_on(&port, &config, listen, &calls) => {}
                 () = stopped() => {}
             }
+            // Their clients would get errors, although their own servers go on.
+            _ = tokio::time::timeout(RELAYED_TIME, calls.take_relayed(None)).await;
         });
         // Clients go to another server at once, and this one need not wait for them.
         drop(port);
@@ -146,6 +153,7 @@ async fn attempt(
         node: Arc::new(move || own.node()),
         term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
+        peers: Arc::new(Nodes(calls.clone())),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
     let served = tokio::select! {
@@ -155,6 +163,26 @@ async fn attempt(
     };
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
+}
+
+/// The way between the nodes, for their servers of this API.
+struct Nodes(LocalCalls);
+
+impl etcd::Peers for Nodes {
+    fn leads_elsewhere(&self) -> bool {
+        self.0.leads_elsewhere()
+    }
+
+    fn relay(
+        &self,
+        requests: Vec<Bytes>,
+    ) -> BoxFuture<'_, std::result::Result<Vec<Bytes>, String>> {
+        Box::pin(async { self.0.relay(requests).await.map_err(|lost| lost.message().to_string()) })
+    }
+
+    fn take_relayed(&self, take: etcd::TakeRelayed) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.take_relayed(Some(take)))
+    }
 }
 
 /// Has the status warn while the server refuses the user of this API.
