@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use crate::contact::{Contact, Period};
 use crate::feed::is_over;
 use crate::login::Caller;
+use crate::relay::Relay;
 use crate::row::Lease;
 use crate::store::{Store, read};
 use crate::turn::{Ask, Reply};
@@ -28,6 +29,10 @@ use crate::writer::Writer;
 
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+/// How long a server that relays its writes leaves the end of a lease to the leader. It would need
+/// the lock to get between the leader's transactions.
+const LEFT_TO_LEADER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 struct Known {
@@ -115,8 +120,8 @@ impl Leases {
         }
     }
 
-    /// Returns the leases whose whole time has passed in this period.
-    fn due(&self, period: Period) -> Vec<(i64, Lease)> {
+    /// Returns the leases whose whole time has passed in this period, and so much more.
+    fn due(&self, period: Period, more: Duration) -> Vec<(i64, Lease)> {
         let mut due = Vec::new();
         let mut counted = self.stalled.lock().unwrap_or_else(PoisonError::into_inner);
         let stalled = period.stalled - std::mem::replace(&mut *counted, period.stalled);
@@ -124,7 +129,7 @@ impl Leases {
         for (id, known) in self.lock().iter_mut() {
             let time = time_of(known.lease);
             known.until = (known.until + stalled).min(now + time).max(period.since + time);
-            if known.until <= period.until {
+            if known.until + more <= period.until {
                 due.push((*id, known.lease));
             }
         }
@@ -134,7 +139,8 @@ impl Leases {
     async fn end_some(self, writer: Writer, mut period: watch::Receiver<Period>) {
         while period.changed().await.is_ok() {
             let newest = *period.borrow_and_update();
-            let due = self.due(newest);
+            let is_relaying = writer.relay.as_ref().is_some_and(Relay::is_on);
+            let due = self.due(newest, if is_relaying { LEFT_TO_LEADER } else { Duration::ZERO });
             let ended = due.into_iter().map(|(id, lease)| {
                 let writer = &writer;
                 async move {
@@ -174,7 +180,7 @@ mod tests {
             std::future::ready(if is_then { shown } else { Some(Renewals::Here) })
         };
         let mut period = Contact::start(read).period();
-        period.wait_for(|period| !leases.due(*period).is_empty()).await.unwrap();
+        period.wait_for(|period| !leases.due(*period, Duration::ZERO).is_empty()).await.unwrap();
         start.elapsed().as_secs()
     }
 
@@ -186,6 +192,15 @@ mod tests {
         assert_eq!(end_with(9..11).await, 11);
         assert_eq!(end_with(2..9).await, 19);
         assert_eq!(end_with(9..60).await, 70);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_that_is_left_to_the_leader_is_ended_here_a_little_later() {
+        let (start, leases) = (Instant::now(), Leases::default());
+        leases.set(1, Some(Lease::new(10)));
+        let mut period = Contact::start(|| std::future::ready(Some(Renewals::Here))).period();
+        period.wait_for(|period| !leases.due(*period, LEFT_TO_LEADER).is_empty()).await.unwrap();
+        assert_eq!(start.elapsed().as_secs(), 11);
     }
 
     /// Leases ended while their renewals waited for a frozen leader.
@@ -200,7 +215,7 @@ mod tests {
             Some(Renewals::Here)
         };
         let mut period = Contact::start(read).period();
-        period.wait_for(|period| !leases.due(*period).is_empty()).await.unwrap();
+        period.wait_for(|period| !leases.due(*period, Duration::ZERO).is_empty()).await.unwrap();
         assert_eq!(start.elapsed().as_secs(), 12);
     }
 

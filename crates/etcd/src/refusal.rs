@@ -62,7 +62,7 @@ const FOREIGN: &str = "there is a row that the etcd API has not written";
 /// The beginning of the status of a server whose own user the database refuses.
 const NO_LOGIN: &str = "etcdserver: Holm refuses the user of this API";
 
-/// Returns true if nothing was done for a reason that another server may not have.
+/// Returns true for a refusal that another server may not get. A lease may have ended in part.
 pub(crate) fn is_of_this_server(status: &Status) -> bool {
     status.message().starts_with(NO_LOGIN)
 }

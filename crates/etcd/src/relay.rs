@@ -37,7 +37,7 @@ use crate::writer::{Outcome, Writer};
 /// A server begins to relay when it has lost to others twice in this time.
 const LOST_WITHIN: Duration = Duration::from_secs(1);
 
-/// It then does so for this long. To find out anew that others write delays a few requests.
+/// It then does so for this long. To find out anew that others write costs a few attempts.
 const RELAYED_FOR: Duration = Duration::from_secs(10);
 
 /// Calls under way. With one, the requests that arrive meanwhile would miss each second commit.
@@ -92,7 +92,7 @@ impl Rivals {
         }
     }
 
-    fn are_there(&self) -> bool {
+    pub(crate) fn are_there(&self) -> bool {
         self.losses().twice.is_some_and(|twice| twice.elapsed() < RELAYED_FOR)
     }
 
@@ -134,11 +134,18 @@ impl Relay {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Has the leader carry out a request if that pays; `None` if it is left to this server.
+    /// Returns true if a request could be relayed now.
+    pub(crate) fn can_take(&self, asked: &Asked) -> bool {
+        wire::has_form_for(asked) && self.peers.leads_elsewhere()
+    }
+
+    /// Returns true while this server leaves its writes to the leader.
+    pub(crate) fn is_on(&self) -> bool {
+        self.rivals.are_there() && self.peers.leads_elsewhere()
+    }
+
+    /// Has the leader carry out a request; `None` if it is left to this server.
     pub(crate) async fn pass(&self, asked: &Asked) -> Option<Outcome> {
-        if !self.rivals.are_there() || !self.peers.leads_elsewhere() {
-            return None;
-        }
         let (request, (reply, answer)) = (wire::encode_request(asked)?, oneshot::channel());
         self.queue.send(Waiting { request, reply }).ok()?;
         let outcome = answer.await.unwrap_or_else(|_| Some(Err(lost("the server is ending"))))?;

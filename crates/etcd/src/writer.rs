@@ -71,7 +71,7 @@ type Replies = Vec<Option<Outcome>>;
 
 struct Job {
     request: Request,
-    /// Gets `None` if it was left out, because it is not wanted any more.
+    /// Gets `None` if it was left out, and will not be carried out here.
     reply: oneshot::Sender<Option<Outcome>>,
     _room: Option<OwnedSemaphorePermit>,
 }
@@ -81,9 +81,15 @@ struct Request {
     asked: Asked,
     /// Is there as long as the client waits.
     client: Weak<()>,
+    /// True if it is to be left out once other servers write, too: it is relayed then.
+    may_leave: bool,
 }
 
 impl Request {
+    fn leaves(&self, store: &Store) -> bool {
+        self.may_leave && store.rivals.are_there()
+    }
+
     /// Returns false for a write whose client has given up. After an outage it would come minutes
     /// late, and undo what was written at other servers. A lease may have ended in part.
     fn is_wanted(&self) -> bool {
@@ -138,10 +144,15 @@ impl Writer {
     /// Waits until a request is carried out, and durable.
     pub(crate) async fn ask(&self, caller: Caller, ask: Ask) -> Outcome {
         let asked = Asked { caller, ask };
-        if let Some(relay) = &self.relay
-            && let Some(outcome) = relay.pass(&asked).await
-        {
-            return outcome;
+        if let Some(relay) = self.relay.as_ref().filter(|relay| relay.can_take(&asked)) {
+            if !relay.is_on()
+                && let Some(outcome) = self.enqueue(None, asked.clone(), true).await
+            {
+                return outcome;
+            }
+            if let Some(outcome) = relay.pass(&asked).await {
+                return outcome;
+            }
         }
         self.ask_for(None, asked.caller, asked.ask).await
     }
@@ -158,13 +169,22 @@ impl Writer {
 
     /// Carries out a request at this server; `None` if it has not been, and never will be.
     pub(crate) async fn ask_here(&self, client: Option<Weak<()>>, asked: Asked) -> Option<Outcome> {
+        self.enqueue(client, asked, false).await
+    }
+
+    async fn enqueue(
+        &self,
+        client: Option<Weak<()>>,
+        asked: Asked,
+        may_leave: bool,
+    ) -> Option<Outcome> {
         let bytes = match &asked.ask {
             Ask::Put(request) => request.encoded_len(),
             Ask::Txn(request) => request.encoded_len(),
             _ => 0,
         };
         let room = self.room.clone().acquire_many_owned((bytes >> 10) as u32).await;
-        ask_in(&self.jobs, asked, client, room.ok()).await
+        ask_in(&self.jobs, asked, client, may_leave, room.ok()).await
     }
 
     /// Renews a lease, also while earlier requests wait.
@@ -172,7 +192,7 @@ impl Writer {
         let asked = Asked { caller: caller.clone(), ask: Ask::Renew(id) };
         let aside = async {
             tokio::time::sleep(RENEWAL_TIME).await;
-            or_stopped(ask_in(&self.renewals, asked, None, None).await)
+            or_stopped(ask_in(&self.renewals, asked, None, false, None).await)
         };
         tokio::select! {
             // After the answer of another node was lost, the second queue may well succeed.
@@ -194,11 +214,13 @@ async fn ask_in(
     queue: &mpsc::Sender<Job>,
     asked: Asked,
     client: Option<Weak<()>>,
+    may_leave: bool,
     room: Option<OwnedSemaphorePermit>,
 ) -> Option<Outcome> {
     let (reply, answer) = oneshot::channel();
     let waiting = Arc::new(());
-    let request = Request { asked, client: client.unwrap_or_else(|| Arc::downgrade(&waiting)) };
+    let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
+    let request = Request { asked, client, may_leave };
     queue.send(Job { request, reply, _room: room }).await.ok()?;
     // The writer may have been ended during the commit.
     answer.await.unwrap_or_else(|_| Some(Err(refusal::STOPPED.into())))
@@ -224,10 +246,11 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         {
             waiting.push_back(job);
         }
-        if !waiting.iter().all(|job| job.request.is_wanted()) {
-            let unwanted: VecDeque<Job>;
-            (waiting, unwanted) = waiting.into_iter().partition(|job| job.request.is_wanted());
-            unwanted.into_iter().for_each(|job| _ = job.reply.send(None));
+        let stays = |job: &Job| job.request.is_wanted() && !job.request.leaves(&store);
+        if !waiting.iter().all(stays) {
+            let left: VecDeque<Job>;
+            (waiting, left) = waiting.into_iter().partition(stays);
+            left.into_iter().for_each(|job| _ = job.reply.send(None));
         }
         if waiting.is_empty() {
             continue;
@@ -318,6 +341,10 @@ async fn decide(
                 }
                 if known.head() != head.as_ref() {
                     store.rivals.has_lost();
+                }
+                // Against a busy writer, they would use up the attempts and take the lock.
+                if waiting.iter().any(|job| job.request.leaves(store)) {
+                    return Ok(Some(Replies::new()));
                 }
             }
             Err(Stop::Unknown) => rounds += 1,

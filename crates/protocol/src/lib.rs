@@ -51,8 +51,8 @@ pub const OTHER_DATABASE: &str = "this server has another database than the call
 /// split or got another leader. The call may have taken place; the node itself is well.
 pub const MOVED: &str = "another node leads the database now: ask that one";
 
-/// The lease of the locks that a node takes at another, in milliseconds. It renews them each second.
-/// If it fails, they hold others up about as long as its shards lack a leader.
+/// The lease of the locks that a node takes at another, in milliseconds. It renews them each
+/// second. If it fails, they hold others up about as long as its shards lack a leader.
 pub const NODE_LEASE_MS: u32 = 3000;
 
 /// Maximum size of a message in bytes: a transaction of the maximum size

@@ -158,7 +158,7 @@ operations! {
 impl Operation {
     /// Returns true for the calls that do something and may have a large answer.
     pub(crate) fn has_effect(self) -> bool {
-        matches!(self, Operation::Execute | Operation::LockKeys)
+        matches!(self, Operation::Execute | Operation::LockKeys | Operation::Relay)
     }
 
     /// Returns true for the calls that any node answers, because there may be no leader: a login,

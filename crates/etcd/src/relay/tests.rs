@@ -124,6 +124,18 @@ async fn only_the_revisions_of_others_are_losses() {
     assert!(pair.store.rivals.losses().last.is_none() && pair.calls() == [1]);
 }
 
+/// It made all its attempts, and then kept the leader from writing with a lock.
+#[tokio::test]
+async fn a_request_that_finds_out_that_others_write_is_relayed_itself() {
+    let pair = Pair::new(Link::Whole).await;
+    for writer in [&pair.follower, &pair.leader.writer] {
+        writer.ask(client(), Ask::Put(put("a", 0))).await.unwrap();
+    }
+    pair.store.rivals.losses().last = Some(Instant::now() + Duration::from_secs(3600));
+    pair.follower.ask(client(), Ask::Put(put("a", 0))).await.unwrap();
+    assert_eq!((pair.calls(), pair.version("a").await), (vec![1], 3));
+}
+
 #[tokio::test]
 async fn relayed_requests_have_the_same_answers() {
     let success = vec![RequestOp { request: Some(Request::RequestPut(put("b", 7))) }];

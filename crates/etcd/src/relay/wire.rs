@@ -87,7 +87,13 @@ struct LeaseAt {
     renewals: u64,
 }
 
-/// Returns `None` for what is rare, or asked by the server itself.
+/// Returns false for what is rare, or asked by the server itself.
+pub(super) fn has_form_for(Asked { caller, ask }: &Asked) -> bool {
+    matches!(caller, Caller::Client(_))
+        && !matches!(ask, Ask::Compact(_) | Ask::Expire { .. } | Ask::Change(_))
+}
+
+/// Returns `None` unless there is a [form](has_form_for) for it.
 pub(super) fn encode_request(Asked { caller, ask }: &Asked) -> Option<Bytes> {
     let Caller::Client(Client { token, name }) = caller else { return None };
     let wanted = Some(match ask {

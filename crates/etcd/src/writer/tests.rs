@@ -297,7 +297,11 @@ fn job(ask: Ask) -> Job {
     // Its client waits for ever.
     static CLIENT: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
     let (asked, client) = (Asked { caller: Caller::Server, ask }, Arc::downgrade(&CLIENT));
-    Job { request: Request { asked, client }, reply: oneshot::channel().0, _room: None }
+    Job {
+        request: Request { asked, client, may_leave: false },
+        reply: oneshot::channel().0,
+        _room: None,
+    }
 }
 
 /// Carries out requests with nothing known, as after a restart; returns how often it read.
