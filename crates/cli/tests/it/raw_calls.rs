@@ -199,7 +199,7 @@ fn a_lock_at_an_old_timestamp_is_taken_at_the_leader_only() {
     });
 }
 
-/// They held the writes at other nodes up for ten seconds, and were lost in a longer wait.
+/// Those of a frozen node held the writes at the others up for ten seconds.
 #[test]
 fn the_locks_of_operations_last_as_long_as_their_node_answers() {
     on_steady_nodes(&["h", "q"], |nodes| {
@@ -216,7 +216,6 @@ async fn lock_and_freeze(nodes: &[Served]) {
     let admin = Admin::new(&other.url()).unwrap();
     let db = Database::open(&other.url()).await.unwrap();
     let keys = db.keyspace("default").await.unwrap();
-    let holder = holding(&db, &keys, "r").await;
     let address = format!("http://{}", sender.address);
     let connection = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
     let mut client = DatabaseClient::new(connection);
@@ -224,24 +223,29 @@ async fn lock_and_freeze(nodes: &[Served]) {
         keyspace: "default".into(),
         action: Some(Action::Add(v1::Add { key: key.into(), delta: 1 })),
     };
-    // As after a conflict: it locks `b`, and waits for `r`.
-    let asked = v1::ExecuteRequest {
-        id: Some(v1::TxnId { start: now(&mut client).await, home: home_of_client(7), nonce: 1 }),
-        operations: vec![add("b"), add("r")],
-        anchored: true,
-        ..Default::default()
-    };
-    let waiting = tokio::spawn(async move { client.execute(asked).await });
-    until_waiting(&admin, 1, &waiting).await;
-    let mut put = tokio::spawn(async move { db.put(&keys, "b", "1").await });
-    // A node's lease is three seconds, and is looked at each second.
-    if timeout(Duration::from_secs(5), &mut put).await.is_ok() {
-        again("the lock was not kept");
+    for (nonce, is_frozen) in [(1, false), (2, true)] {
+        let holder = holding(&db, &keys, "r").await;
+        // As after a conflict: it locks `b`, and waits for `r`.
+        let asked = v1::ExecuteRequest {
+            id: Some(v1::TxnId { start: now(&mut client).await, home: home_of_client(7), nonce }),
+            operations: vec![add("b"), add("r")],
+            anchored: true,
+            ..Default::default()
+        };
+        let mut client = client.clone();
+        let waiting = tokio::spawn(async move { client.execute(asked).await });
+        until_waiting(&admin, 1, &waiting).await;
+        if is_frozen {
+            sender.signal("-STOP");
+            // A client's lease is ten seconds.
+            let passed = timeout(Duration::from_secs(8), db.put(&keys, "b", "1")).await;
+            sender.signal("-CONT");
+            passed.expect("the lock ends").unwrap();
+        } else if timeout(Duration::from_secs(5), db.put(&keys, "b", "1")).await.is_ok() {
+            // That of a node is three seconds, and is looked at each second.
+            again("the lock was not kept");
+        }
+        holder.rollback().await;
+        _ = waiting.await.unwrap();
     }
-    sender.signal("-STOP");
-    // With a client's lease it would be nine seconds or more.
-    let passed = timeout(Duration::from_secs(8), put).await;
-    sender.signal("-CONT");
-    passed.expect("the lock ends").unwrap().unwrap();
-    holder.rollback().await;
 }
