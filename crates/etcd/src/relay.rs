@@ -40,6 +40,9 @@ const LOST_WITHIN: Duration = Duration::from_secs(1);
 /// It then does so for this long. To find out anew that others write costs a few attempts.
 const RELAYED_FOR: Duration = Duration::from_secs(10);
 
+/// How long it does not after a call has failed. Its own writer finds a way around a broken link.
+const PAUSED_FOR: Duration = Duration::from_secs(10);
+
 /// Calls under way. With one, the requests that arrive meanwhile would miss each second commit.
 const CALLS_MAX: usize = 2;
 
@@ -79,6 +82,8 @@ struct Losses {
     twice: Option<Instant>,
     /// True if the next one may be to requests that this server has relayed.
     has_relayed: bool,
+    /// When a call has failed.
+    paused: Option<Instant>,
 }
 
 impl Rivals {
@@ -92,13 +97,22 @@ impl Rivals {
         }
     }
 
+    /// Returns true while requests are better relayed.
     pub(crate) fn are_there(&self) -> bool {
-        self.losses().twice.is_some_and(|twice| twice.elapsed() < RELAYED_FOR)
+        let Losses { twice, paused, .. } = *self.losses();
+        twice.is_some_and(|twice| twice.elapsed() < RELAYED_FOR)
+            && paused.is_none_or(|paused| paused.elapsed() >= PAUSED_FOR)
     }
 
     /// Ends the relay until there are new losses.
     fn forget(&self) {
-        *self.losses() = Losses::default();
+        let mut losses = self.losses();
+        *losses = Losses { paused: losses.paused, ..Losses::default() };
+    }
+
+    /// Ends the relay for a while, whatever is lost meanwhile.
+    fn pause(&self) {
+        self.losses().paused = Some(Instant::now());
     }
 
     fn losses(&self) -> MutexGuard<'_, Losses> {
@@ -170,7 +184,7 @@ async fn gather(
         let place = timeout(PATIENCE, calls.clone().acquire_owned()).await;
         let mut all = std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok()));
         let Ok(place) = place else {
-            rivals.forget();
+            rivals.pause();
             all.for_each(|waiting| _ = waiting.reply.send(None));
             continue;
         };
@@ -205,6 +219,9 @@ async fn call(peers: &dyn Peers, rivals: &Rivals, waiting: Vec<Waiting>) {
         answers = peers.relay(requests) => answers,
     };
     rivals.losses().has_relayed = true;
+    if answers.as_ref().ok().is_none_or(Vec::is_empty) {
+        rivals.pause();
+    }
     for (number, reply) in replies.into_iter().enumerate() {
         let outcome = match &answers {
             Ok(answers) if answers.is_empty() => Ok(None),

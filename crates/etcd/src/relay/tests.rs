@@ -70,7 +70,8 @@ impl Pair {
 
     /// Has the follower relay, however long the test takes.
     fn relay(&self) {
-        self.store.rivals.losses().twice = Some(Instant::now() + Duration::from_secs(3600));
+        let mut losses = self.store.rivals.losses();
+        (losses.twice, losses.paused) = (Some(Instant::now() + Duration::from_secs(3600)), None);
     }
 
     fn calls(&self) -> Vec<usize> {
@@ -105,6 +106,19 @@ async fn a_server_relays_for_a_while_once_it_has_lost_twice_in_a_short_time() {
     assert!(rivals.are_there());
     tokio::time::advance(RELAYED_FOR / 2).await;
     assert!(!rivals.are_there());
+}
+
+/// Behind a broken link, it would relay again after two losses, and have its requests wait again.
+#[tokio::test(start_paused = true)]
+async fn it_does_not_for_a_while_after_a_call_has_failed() {
+    let rivals = Rivals::default();
+    rivals.pause();
+    rivals.forget();
+    for expected in [false, true] {
+        tokio::time::advance(PAUSED_FOR / 2).await;
+        (0..2).for_each(|_| rivals.has_lost());
+        assert_eq!(rivals.are_there(), expected);
+    }
 }
 
 #[tokio::test]
@@ -205,6 +219,7 @@ async fn a_request_takes_place_once_whatever_becomes_of_its_call() {
         assert_eq!(outcome.map(drop).map_err(|status| status.code()), expected);
         assert_eq!(pair.version("a").await, 1);
         // The next one is not relayed.
+        assert!(pair.store.rivals.losses().paused.is_some());
         pair.follower.ask(client(), Ask::Put(put("a", 0))).await.unwrap();
         assert_eq!(pair.calls(), [1]);
     }
