@@ -607,23 +607,21 @@ fn is_lost(failure: &Meaning) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Found {
     Nothing,
-    /// A node that knows no leader. It may be the only one that is cut off.
+    /// A server that names no leader: it may stand alone, wait to join, be cut off from the other
+    /// nodes, or refuse the caller.
     Server,
-    /// A node that knows a leader, a server that is no node, or one that refuses the caller.
+    /// A node that knows a leader.
     Leader,
 }
 
 impl Server {
     async fn probe(&self) -> Found {
         let mut cluster = ClusterClient::new(self.connection.clone());
-        // Every node answers this by itself, also while there is no majority.
+        // A node that knows no leader answers this by itself.
         match timeout(PROBE_TIMEOUT, cluster.members(v1::MembersRequest {})).await {
-            Ok(Ok(answer)) => match answer.into_inner() {
-                ClusterStatus { node: 1.., leader: 0, .. } => Found::Server,
-                _ => Found::Leader,
-            },
-            Ok(Err(status)) if is_elsewhere(&meaning(&status, &self.address)) => Found::Server,
-            Ok(Err(status)) if kind_of(&status).is_some() => Found::Leader,
+            Ok(Ok(answer)) if answer.get_ref().leader != 0 => Found::Leader,
+            Ok(Ok(_)) => Found::Server,
+            Ok(Err(status)) if kind_of(&status).is_some() => Found::Server,
             Ok(Err(_)) | Err(_) => Found::Nothing,
         }
     }

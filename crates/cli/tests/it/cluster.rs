@@ -304,18 +304,27 @@ fn no_second_cluster_begins_beside_one_that_lacks_a_majority() {
 #[test]
 fn commands_for_a_cluster_go_on_to_a_node_that_knows_a_leader() {
     let bed = Bed::new();
-    let nodes = three(&bed);
-    nodes[1..].iter().for_each(|node| node.signal("-KILL"));
-    until(&bed, &nodes[0], |status| status["leader"] == 0);
-    // It stands for those that the first one cannot reach.
-    let other = node(&bed, "other", &[]);
-    let url = format!("{},{}", nodes[0].url(), other.address);
-    let ask = |command| bed.holm(&["--db", &url, command, "-o", "json"], b"").out;
-    let cluster: Value = serde_json::from_slice(&ask("cluster")).unwrap();
-    assert_eq!(cluster["members"][0]["address"], other.address, "{cluster}");
-    assert_eq!(bed.holm(&["--db", &url, "user"], b"").code, 0);
-    let status: Value = serde_json::from_slice(&ask("status")).unwrap();
-    assert_eq!(status["cluster"]["leader"], 0, "{status}");
+    let before = three(&bed);
+    bed.ok(&["--db", &before[0].url(), "put", "a", "1"]);
+    drop(before);
+    // All have new addresses, and the first one is told of none.
+    let (cut_off, second) = (node(&bed, "n1", &[]), node(&bed, "n2", &[]));
+    let _third = node(&bed, "n3", &["--join", &second.address]);
+    let ask = |next: &Served, command| {
+        let url = format!("{},{}", cut_off.url(), next.address);
+        let said = bed.holm(&["--db", &url, command, "-o", "json"], b"");
+        (said.code, serde_json::from_slice::<Value>(&said.out).unwrap_or_default())
+    };
+    wait_for(|| match ask(&second, "cluster").1 {
+        cluster if cluster["leader"].as_u64() > Some(1) => Ok(()),
+        cluster => Err(cluster),
+    });
+    assert_eq!(ask(&second, "user").0, 0);
+    // It is about the server that is named first.
+    assert_eq!(ask(&second, "status").1["cluster"]["node"], 1);
+    // A server that is no node has another database.
+    let (_, cluster) = ask(&node(&bed, "other", &[]), "cluster");
+    assert!(cluster["node"] == 1 && cluster["leader"] == 0, "{cluster}");
 }
 
 #[test]
