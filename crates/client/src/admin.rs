@@ -113,8 +113,8 @@ impl Admin {
         &self.servers[self.in_use.load(Ordering::Relaxed)]
     }
 
-    /// Returns a connection for one call. With several addresses it leads to the first server that
-    /// is as far as wanted, or else to the first that responds.
+    /// Returns a connection for one call. With several addresses it leads to the first server where
+    /// what is `wanted` is found, or else to the first that responds.
     async fn connection(&self, wanted: Found) -> Checked {
         let first = self.in_use.load(Ordering::Relaxed);
         if self.servers.len() > 1 {
@@ -133,13 +133,25 @@ impl Admin {
         self.in_use().connection.clone()
     }
 
-    async fn server(&self, wanted: Found) -> AdminClient<Checked> {
-        AdminClient::new(self.connection(wanted).await)
+    async fn server(&self) -> AdminClient<Checked> {
+        AdminClient::new(self.connection(Found::Leader).await)
             .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
     }
 
-    async fn node(&self, wanted: Found) -> ClusterClient<Checked> {
-        ClusterClient::new(self.connection(wanted).await)
+    /// For calls about the server itself.
+    async fn any_server(&self) -> AdminClient<Checked> {
+        AdminClient::new(self.connection(Found::Server).await)
+            .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
+    }
+
+    async fn node(&self) -> ClusterClient<Checked> {
+        ClusterClient::new(self.connection(Found::Leader).await)
+            .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
+    }
+
+    /// For a recovery, which needs no leader.
+    async fn any_node(&self) -> ClusterClient<Checked> {
+        ClusterClient::new(self.connection(Found::Server).await)
             .max_decoding_message_size(protocol::MESSAGE_BYTES_MAX)
     }
 
@@ -148,7 +160,7 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn status(&self) -> Result<ServerStatus> {
-        let call = || async { self.server(Found::Server).await.status(v1::StatusRequest {}).await };
+        let call = || async { self.any_server().await.status(v1::StatusRequest {}).await };
         // A cluster without a majority is to be reported soon.
         self.ask(call, |failure, passed| is_elsewhere(failure) && passed < PROBE_TIMEOUT).await
     }
@@ -158,7 +170,7 @@ impl Admin {
     /// # Errors
     /// Disk errors of the server; network errors.
     pub async fn flush(&self) -> Result<()> {
-        self.answer(|| async { self.server(Found::Leader).await.flush(v1::FlushRequest {}).await })
+        self.answer(|| async { self.server().await.flush(v1::FlushRequest {}).await })
             .await
             .map(|_| ())
     }
@@ -168,11 +180,9 @@ impl Admin {
     /// # Errors
     /// Disk errors of the server; network errors.
     pub async fn compact(&self) -> Result<()> {
-        self.answer(|| async {
-            self.server(Found::Leader).await.compact(v1::CompactRequest {}).await
-        })
-        .await
-        .map(|_| ())
+        self.answer(|| async { self.server().await.compact(v1::CompactRequest {}).await })
+            .await
+            .map(|_| ())
     }
 
     /// Reads all files of the server's database and checks them.
@@ -181,9 +191,7 @@ impl Admin {
     /// `Damaged` for the first corruption found; network errors.
     pub async fn verify(&self) -> Result<Verified> {
         let found = self
-            .answer(|| async {
-                self.server(Found::Server).await.verify(v1::VerifyRequest {}).await
-            })
+            .answer(|| async { self.any_server().await.verify(v1::VerifyRequest {}).await })
             .await?;
         Ok(Verified {
             tables: found.tables,
@@ -208,9 +216,8 @@ impl Admin {
             return Err(Error::Invalid(what));
         };
         let request = v1::CheckpointRequest { directory: text.to_string() };
-        let made = self
-            .answer(|| async { self.server(Found::Leader).await.checkpoint(request.clone()).await })
-            .await?;
+        let made =
+            self.answer(|| async { self.server().await.checkpoint(request.clone()).await }).await?;
         Ok(Checkpoint {
             timestamp: Timestamp::from_raw(made.ts),
             tables: made.tables,
@@ -224,11 +231,9 @@ impl Admin {
     /// # Errors
     /// `Denied`; network errors.
     pub async fn users(&self) -> Result<Vec<User>> {
-        self.answer(|| async {
-            self.server(Found::Leader).await.list_users(v1::ListUsersRequest {}).await
-        })
-        .await
-        .map(|listed| listed.users)
+        self.answer(|| async { self.server().await.list_users(v1::ListUsersRequest {}).await })
+            .await
+            .map(|listed| listed.users)
     }
 
     /// Adds a user, or gives one another password, which ends all its tokens. The first user is
@@ -269,11 +274,9 @@ impl Admin {
 
     async fn change(&self, user: &str, change: Change) -> Result<()> {
         let request = v1::ChangeUserRequest { user: user.to_string(), change: Some(change) };
-        self.answer(|| async {
-            self.server(Found::Leader).await.change_user(request.clone()).await
-        })
-        .await
-        .map(drop)
+        self.answer(|| async { self.server().await.change_user(request.clone()).await })
+            .await
+            .map(drop)
     }
 
     /// Makes a token for a program that is to have no password ([`Options::token`]). It ends by
@@ -284,11 +287,9 @@ impl Admin {
     pub async fn create_token(&self, user: &str, lasting: Duration) -> Result<String> {
         let lasting_ms = u64::try_from(lasting.as_millis()).unwrap_or(u64::MAX);
         let request = v1::CreateTokenRequest { user: user.to_string(), lasting_ms };
-        self.answer(|| async {
-            self.server(Found::Leader).await.create_token(request.clone()).await
-        })
-        .await
-        .map(|made| made.token)
+        self.answer(|| async { self.server().await.create_token(request.clone()).await })
+            .await
+            .map(|made| made.token)
     }
 
     /// Returns the nodes of the server's cluster, their state, and recommended actions. A
@@ -297,10 +298,7 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        self.repeat(|| async {
-            self.node(Found::Leader).await.members(v1::MembersRequest {}).await
-        })
-        .await
+        self.repeat(|| async { self.node().await.members(v1::MembersRequest {}).await }).await
     }
 
     /// Creates a new cluster whose first node is this server, if it is waiting to join one. Safe to
@@ -323,7 +321,7 @@ impl Admin {
         let request = v1::LeadRequest { node: node.unwrap_or(0) };
         let before = if node.is_none() { self.cluster().await?.leader } else { 0 };
         let call = || async {
-            let mut cluster = self.node(Found::Leader).await;
+            let mut cluster = self.node().await;
             if before != 0 {
                 // An earlier attempt may have done it, and another one could undo that.
                 let now = cluster.members(v1::MembersRequest {}).await?.into_inner().leader;
@@ -357,10 +355,7 @@ impl Admin {
             if leads().await? {
                 self.lead(None).await?;
             }
-            match self
-                .repeat(|| async { self.node(Found::Leader).await.drain(request).await })
-                .await
-            {
+            match self.repeat(|| async { self.node().await.drain(request).await }).await {
                 Ok(drained) if drained.shards.is_empty() => return Ok(()),
                 Ok(drained) => progress(&drained.shards),
                 // The node has become the leader again.
@@ -382,9 +377,7 @@ impl Admin {
         };
         let was_member = is_member().await?;
         match self
-            .repeat(|| async {
-                self.node(Found::Leader).await.remove(v1::RemoveRequest { node }).await
-            })
+            .repeat(|| async { self.node().await.remove(v1::RemoveRequest { node }).await })
             .await
         {
             // One leader has begun the removal, and the next one knows no such node.
@@ -399,11 +392,9 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn shards(&self) -> Result<Vec<Shard>> {
-        self.repeat(|| async {
-            self.node(Found::Leader).await.shards(v1::ShardsRequest { here: false }).await
-        })
-        .await
-        .map(|listed| listed.shards)
+        self.repeat(|| async { self.node().await.shards(v1::ShardsRequest { here: false }).await })
+            .await
+            .map(|listed| listed.shards)
     }
 
     /// Returns the transactions that hold locks, wait for one or keep what they read: one entry for
@@ -413,7 +404,7 @@ impl Admin {
     /// Network errors.
     pub async fn transactions(&self) -> Result<Vec<RunningTransaction>> {
         let asked = v1::TransactionsRequest::default();
-        self.repeat(|| async { self.node(Found::Leader).await.transactions(asked).await })
+        self.repeat(|| async { self.node().await.transactions(asked).await })
             .await
             .map(|listed| listed.transactions)
     }
@@ -425,7 +416,7 @@ impl Admin {
     /// Network errors.
     pub async fn deadlocks(&self) -> Result<Vec<ResolvedDeadlock>> {
         let asked = v1::TransactionsRequest { here: false, deadlocks: true };
-        self.repeat(|| async { self.node(Found::Leader).await.transactions(asked).await })
+        self.repeat(|| async { self.node().await.transactions(asked).await })
             .await
             .map(|listed| listed.deadlocks)
     }
@@ -458,10 +449,7 @@ impl Admin {
             was_lost.fetch_or(is_lost(failure), Ordering::Relaxed);
             (is_elsewhere(failure) || is_lost(failure)) && passed < LEADER_TIME
         };
-        match self
-            .ask(|| async { self.node(Found::Leader).await.split(request.clone()).await }, again)
-            .await
-        {
+        match self.ask(|| async { self.node().await.split(request.clone()).await }, again).await {
             // The attempt whose answer was lost may have made it.
             Err(error @ Error::Invalid(_)) if was_lost.load(Ordering::Relaxed) => {
                 let start = v1::Anchor { keyspace: request.keyspace, key: request.key };
@@ -492,11 +480,7 @@ impl Admin {
             })
         })?;
         let request = v1::MergeRequest { shard, next };
-        while !self
-            .repeat(|| async { self.node(Found::Leader).await.merge(request).await })
-            .await?
-            .is_done
-        {}
+        while !self.repeat(|| async { self.node().await.merge(request).await }).await?.is_done {}
         Ok(next)
     }
 
@@ -508,11 +492,7 @@ impl Admin {
     /// take it; network errors.
     pub async fn move_shard(&self, shard: u64, from: u64, to: u64) -> Result<()> {
         let request = v1::MoveRequest { shard, from, to };
-        while !self
-            .repeat(|| async { self.node(Found::Leader).await.r#move(request).await })
-            .await?
-            .is_done
-        {}
+        while !self.repeat(|| async { self.node().await.r#move(request).await }).await?.is_done {}
         Ok(())
     }
 
@@ -522,11 +502,9 @@ impl Admin {
     /// # Errors
     /// `Invalid` if there is no such shard; network errors.
     pub async fn explain_shard(&self, shard: u64) -> Result<Vec<String>> {
-        self.repeat(|| async {
-            self.node(Found::Leader).await.explain(v1::ExplainRequest { shard }).await
-        })
-        .await
-        .map(|explained| explained.sentences)
+        self.repeat(|| async { self.node().await.explain(v1::ExplainRequest { shard }).await })
+            .await
+            .map(|explained| explained.sentences)
     }
 
     /// Makes a plan to recover the shards that have lost most of their nodes for good: a text,
@@ -536,7 +514,7 @@ impl Admin {
     /// `Invalid` if the server is no node of a cluster; network errors.
     pub async fn plan_recovery(&self) -> Result<String> {
         self.answer(|| async {
-            self.node(Found::Server).await.plan_recovery(v1::PlanRecoveryRequest {}).await
+            self.any_node().await.plan_recovery(v1::PlanRecoveryRequest {}).await
         })
         .await
         .map(|planned| planned.plan)
@@ -549,7 +527,7 @@ impl Admin {
     /// `Invalid` if something has changed since the plan was made; network errors.
     pub async fn recover(&self, plan: &str) -> Result<()> {
         let request = v1::RecoverRequest { plan: plan.to_string() };
-        self.answer(|| async { self.node(Found::Server).await.recover(request.clone()).await })
+        self.answer(|| async { self.any_node().await.recover(request.clone()).await })
             .await
             .map(drop)
     }

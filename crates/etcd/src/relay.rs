@@ -170,7 +170,8 @@ impl Relay {
 
 /// Returns the status of a request that may have been carried out.
 fn lost(why: &str) -> Status {
-    Status::unavailable(format!("etcdserver: the request may have taken place or not: {why}"))
+    let what = "the request may have taken place; read its keys before you repeat it";
+    Status::unavailable(format!("etcdserver: {what}: {why}"))
 }
 
 /// Makes calls of the requests that wait.

@@ -97,7 +97,11 @@ async fn the_first_lock_call_can_shorten_the_lease() {
         let alive = KeepAliveRequest { transactions, route: None };
         for (silent, is_alive) in [(lasts - 1, true), (lasts - 1, true), (lasts + 1, false)] {
             tokio::time::advance(Duration::from_secs(silent)).await;
-            until(|| world.server.holding().sessions == usize::from(is_alive)).await;
+            // The server looks for silent transactions meanwhile.
+            for _ in 0..5 {
+                client.begin(BeginRequest::default()).await.unwrap();
+            }
+            assert_eq!(world.server.holding().sessions, usize::from(is_alive), "{leases_ms:?}");
             let answer = client.keep_alive(alive.clone()).await.unwrap().into_inner();
             assert_eq!(answer.is_alive, [is_alive], "{leases_ms:?}");
         }
