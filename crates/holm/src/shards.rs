@@ -203,6 +203,8 @@ impl Db {
             if let Some(record) = self.outcome_beside(id, anchor)? {
                 // The transaction may have committed with a weaker durability.
                 self.sync()?;
+                // On a full disk, the log that an earlier process has left may not be durable.
+                inner.shard.log().check_progress()?;
                 return Ok(record);
             }
             let key = anchor.map(|anchor| &anchor.key[..]);

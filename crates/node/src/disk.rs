@@ -121,7 +121,11 @@ impl DiskThreads {
         let mailbox = shared.mailbox.clone();
         let write = move || {
             while let Some((ticket, write)) = log.next() {
-                let result = write.run().map_err(|error| error.to_string());
+                let result = match write.run() {
+                    // The node sees that, too, and waits for space.
+                    Ok(()) | Err(storage::Error::Unconfirmed { .. }) => Ok(()),
+                    Err(error) => Err(error.to_string()),
+                };
                 mailbox.put(Event::Written { ticket, result });
             }
         };

@@ -26,7 +26,8 @@ pub enum Input {
     DiskDone {
         /// The ticket.
         ticket: u64,
-        /// The result. If the work was not done yet, the node does it now.
+        /// The result. If the work was not done yet, the node does it now, or once there is space:
+        /// `Unconfirmed` is no failure.
         result: Result<(), String>,
     },
     /// A request to a group.

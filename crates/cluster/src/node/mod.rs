@@ -32,9 +32,9 @@
 //!
 //! # What can fail
 //! A failed write or sync of the log stops the node until it is opened again ([`Node::failure`]),
-//! because only that shows what is on the disk. So does an entry that cannot be applied. A flush or
-//! compaction that fails is tried again; if memory runs out meanwhile, commits are answered with
-//! `Busy`.
+//! because only that shows what is on the disk. So does an entry that cannot be applied. A write
+//! that finds no space waits for some. A flush or compaction that fails is tried again; if memory
+//! runs out meanwhile, commits are answered with `Busy`.
 //!
 //! Damage that keeps the node from opening, applying or flushing ends it ([`Node::is_damaged`]): it
 //! may have lost entries that it acknowledged, and a voter that forgets can lose commits. Its
@@ -68,6 +68,7 @@ mod recovery;
 mod replicas;
 mod snapshots;
 mod time;
+mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -75,7 +76,7 @@ use std::task::Waker;
 
 use base::{KeyRange, Timestamp};
 use raft::{ReplicaId, Ticks};
-use storage::{Engine, LogWrite};
+use storage::Engine;
 
 use self::agenda::Agenda;
 pub use self::background::Flush;
@@ -96,6 +97,7 @@ use self::pairs::Pairs;
 use self::replicas::Replicas;
 use self::time::Questions;
 pub use self::time::{TIME, ask_time, told_time};
+use self::writes::PendingWrite;
 use crate::options::{FIRST_GROUP, ReplicaOptions};
 use crate::refusal::Refusal;
 use crate::replica::{LeaseClock, Replica, Teller};
@@ -104,14 +106,6 @@ use crate::request::{Request, Response};
 /// Election timeouts after which idle replicas give the memory of their buffers back. Most groups
 /// fall idle after each commit, and would allocate it all again for the next one.
 const IDLE_TIMEOUTS: u64 = 4;
-
-/// A write that was handed over and may not be durable yet.
-struct PendingWrite {
-    ticket: u64,
-    work: LogWrite,
-    /// The groups with records in it.
-    groups: Vec<u64>,
-}
 
 /// A node with its replicas.
 pub struct Node {
@@ -150,6 +144,8 @@ pub struct Node {
     has_news: bool,
     writes: VecDeque<PendingWrite>,
     next_ticket: u64,
+    /// When the node looks whether there is space, if those writes wait for some.
+    space_at: Option<Ticks>,
     /// Sealed memtables that are not in tables yet.
     seals: VecDeque<Seal>,
     /// A flush runs on another thread.
@@ -225,6 +221,7 @@ impl Node {
             Input::Timer => {
                 self.tick(out);
                 self.compare(out);
+                self.look_for_space(out);
             }
             Input::Message { group: TIME, from, bytes } if compare::is_about(&bytes) => {
                 self.receive_comparison(from, &bytes, out);
@@ -420,43 +417,6 @@ impl Node {
         is_any
     }
 
-    /// Hands over everything that the replicas have appended, as one write.
-    fn write_log(&mut self, out: &mut Vec<Output>) {
-        let (ticket, mut groups) = (self.next_ticket, Vec::new());
-        for group in &self.touched {
-            if self.replicas.get_mut(group).is_some_and(|replica| replica.hand_over(ticket)) {
-                groups.push(*group);
-            }
-        }
-        let new = (!groups.is_empty()).then_some(ticket);
-        if new.is_some() {
-            self.next_ticket += 1;
-            self.writes.push_back(PendingWrite { ticket, work: self.engine.log_write(), groups });
-        }
-        self.write_together(new, out);
-    }
-
-    fn disk_done(&mut self, ticket: u64, result: Result<(), String>, out: &mut Vec<Output>) {
-        if let Err(what) = result {
-            return self.fail(format!("the log could not be written: {what}"));
-        }
-        let Some(at) = self.writes.iter().position(|write| write.ticket == ticket) else {
-            return;
-        };
-        let writes: Vec<_> = self.writes.drain(..=at).collect();
-        // A write that was done long ago returns at once.
-        if !cfg!(mutant = "acknowledges_before_sync")
-            && let Some(Err(error)) = writes.last().map(|write| write.work.run())
-        {
-            return self.fail(error.to_string());
-        }
-        for group in writes.iter().flat_map(|write| &write.groups) {
-            if let Some(replica) = self.touch(*group) {
-                replica.written(ticket, out);
-            }
-        }
-    }
-
     /// Raises the watermark of the engine to that of the cluster.
     fn collect(&mut self) {
         let watermark = self.replicas.get(&FIRST_GROUP).map(Replica::gc_timestamp);
@@ -535,14 +495,9 @@ impl Node {
             self.ends.next_deadline(),
             self.pairs.next_deadline(),
             self.compare_deadline(),
+            self.space_at,
         ];
         own.into_iter().flatten().min()
-    }
-
-    /// Returns the work of a ticket, for any thread to do. None if it is known to be done.
-    pub fn log_work(&self, ticket: u64) -> Option<LogWrite> {
-        let found = self.writes.iter().find(|write| write.ticket == ticket);
-        found.map(|write| write.work.clone())
     }
 
     /// Returns its id.

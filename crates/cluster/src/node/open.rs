@@ -98,6 +98,7 @@ impl Node {
             touched: Vec::new(),
             has_news: true,
             writes: VecDeque::new(),
+            space_at: None,
             next_ticket: 1,
             seals: VecDeque::new(),
             is_flushing: false,

@@ -128,8 +128,12 @@ impl Node {
             return self.postpone(group, id, &error, out);
         }
         // The term must be durable first, because the snapshot may be of that term.
-        if let Err(error) = self.engine.log_write().run() {
-            return self.fail(error.to_string());
+        match self.engine.log_write().run() {
+            Ok(()) => {}
+            Err(error @ storage::Error::Unconfirmed { .. }) => {
+                return self.postpone(group, id, &error, out);
+            }
+            Err(error) => return self.fail(error.to_string()),
         }
         // The first group's watermark is that of the cluster: `collect` raises the floor to it.
         let floor = match group {

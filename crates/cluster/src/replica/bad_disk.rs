@@ -6,7 +6,8 @@
 //! leadership comes back, the others have none either, and it stays for a while.
 //!
 //! A follower drops entries that its log has no room for, as if they had been lost on their way. It
-//! gets them again when there is space, and votes meanwhile. Nor does it take snapshots.
+//! gets them again when there is space. Nor does it take snapshots. It votes meanwhile, until the
+//! room for votes is used up: then it drops the messages of elections and of later terms, too.
 //!
 //! Both also hold if the memory is full because flushes fail, for whatever reason. Entries are also
 //! dropped if flushes are only too slow.
@@ -96,13 +97,26 @@ impl Replica {
         left_at.is_some_and(|at| self.now < at.after(patience))
     }
 
-    /// Returns true if a message has entries or rows that the disk or the memory has no room for.
+    /// Returns true if the disk or the memory has no room for what a message would change.
     pub(super) fn lacks_room_for(&self, message: &Message, bytes: usize) -> bool {
+        let may_vote = message.term > self.raft.term()
+            || matches!(
+                message.body,
+                Body::PreVoteReply { .. }
+                    | Body::Vote { .. }
+                    | Body::VoteReply { .. }
+                    | Body::TimeoutNow
+            );
+        if may_vote && !self.engine.has_log_room_for_election() {
+            return true;
+        }
         match &message.body {
             Body::Append { entries, .. } if !entries.is_empty() => {
                 let lacks_memory = self.engine.no_room().is_some() || self.engine.is_overfull();
                 lacks_memory || !self.engine.has_log_room(bytes)
             }
+            // The answer would say that the log is durable.
+            Body::Append { .. } => !self.engine.has_log_room_for_election(),
             Body::Snapshot { .. } => self.engine.is_short_of_space(),
             _ => false,
         }

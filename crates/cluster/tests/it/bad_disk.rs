@@ -100,3 +100,32 @@ fn a_full_leader_hands_on_to_a_replica_that_answers() {
     group.run(5 * ELECTION_TICKS);
     assert_ne!(group.elect(), first);
 }
+
+/// Makes commits while others take all space, until a write of a node's log finds none.
+fn fill_to_the_brim(group: &mut Group, id: ReplicaId) {
+    group.stage.disk(id).set_copy_on_write(true);
+    let waits = (0..10).any(|nonce| {
+        let disk = group.stage.disk(id);
+        disk.set_capacity_bytes(disk.allocated_bytes());
+        leaders(group, nonce..nonce + 1);
+        group.stage.node(id).unwrap().node().engine().log_waits_for_space()
+    });
+    assert!(waits, "the log has space");
+}
+
+/// The node ended, and again after each start. The stage fails if one does.
+#[test]
+fn a_write_that_finds_no_space_waits_for_some() {
+    for is_leader in [true, false] {
+        let mut group = Group::new(3, 5, options());
+        let first = group.elect();
+        let full = if is_leader { first } else { group.others(first)[0] };
+        fill_to_the_brim(&mut group, full);
+        let last = *leaders(&mut group, 10..50).last().unwrap();
+        let applied = |group: &Group, id| group.replica(id).unwrap().applied().index;
+        assert!(applied(&group, full) < applied(&group, last), "the others go on");
+        group.stage.disk(full).set_capacity_bytes(u64::MAX);
+        group.run(20 * ELECTION_TICKS);
+        assert_eq!(applied(&group, full), applied(&group, last));
+    }
+}

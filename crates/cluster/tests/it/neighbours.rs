@@ -91,6 +91,88 @@ fn a_node_with_many_groups_survives_a_full_disk() {
     nodes.nodes[at].flush(&mut Vec::new()).unwrap();
 }
 
+/// The node ended at the first vote that had no room, and again after each start.
+#[test]
+fn a_node_with_a_full_disk_survives_any_number_of_elections() {
+    let mut nodes = without_flushes();
+    let at = (nodes.leader() + 1) % 3;
+    nodes.disks[at].set_capacity_bytes(nodes.disks[at].allocated_bytes());
+    let first = |nodes: &Nodes, at: usize| {
+        let replica = nodes.nodes[at].replica(FIRST_GROUP).unwrap();
+        (replica.term().0, replica.applied().index.0)
+    };
+    let is_full = (1..2000).any(|nonce| {
+        commit(&mut nodes, FIRST_GROUP, "a", nonce);
+        first(&nodes, at).1 + 10 < first(&nodes, nodes.leader()).1
+    });
+    assert!(is_full);
+    let has_no_room = (0..1000).any(|_| {
+        let other = nodes.nodes[3 - at - nodes.leader()].id();
+        nodes.call(FIRST_GROUP, Request::Transfer(other));
+        nodes.run(100);
+        assert_eq!(nodes.nodes[at].failure(), None);
+        first(&nodes, at).0 + 10 < first(&nodes, nodes.leader()).0
+    });
+    assert!(has_no_room);
+    nodes.disks[at].set_capacity_bytes(u64::MAX);
+    nodes.nodes[at].engine().look_after_disk(&|| ());
+    nodes.run(2000);
+    assert_eq!(first(&nodes, at).0, first(&nodes, nodes.leader()).0);
+}
+
+#[test]
+fn a_write_without_space_is_handed_over_again_once_there_is_some() {
+    let mut nodes = Nodes::open(1, |options| options);
+    let put = put(&mut nodes, "a", 1, 2000);
+    let (disk, engine) = (nodes.disks[0].clone(), nodes.nodes[0].engine().clone());
+    disk.set_copy_on_write(true);
+    // The space of the reserve is not enough.
+    disk.set_capacity_bytes(0);
+    assert_eq!(nodes.call(FIRST_GROUP, put), None);
+    nodes.run(100);
+    assert!(engine.log_waits_for_space() && !nodes.replies.contains_key(&1));
+    disk.set_capacity_bytes(u64::MAX);
+    nodes.run(100);
+    assert!(matches!(nodes.replies.get(&1), Some(Response::Committed { .. })));
+}
+
+/// Where overwriting takes space, the log may only be in the system's cache then. A commit had one
+/// durable copy.
+#[test]
+fn a_node_that_opens_on_a_full_disk_vouches_for_no_entry() {
+    let mut nodes = without_flushes();
+    let (leader, at) = (nodes.leader(), (nodes.leader() + 1) % 3);
+    let put = put(&mut nodes, "a", 1, 100);
+    nodes.deaf = vec![(3 - at - leader, FIRST_GROUP)];
+    // Its entry is written, and its answer lost.
+    nodes.loses = Box::new(move |to, _| to == leader);
+    assert_eq!(nodes.call(FIRST_GROUP, put), None);
+    let disk = nodes.disks[at].crash(CrashMode::LoseUnsynced);
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(0);
+    let options = ReplicaOptions::small(nodes.nodes[at].id(), &[1, 2, 3], 7);
+    let opened = Node::open(Arc::new(disk.clone()), Path::new("node"), options, Ticks(nodes.now));
+    nodes.nodes[at] = opened.unwrap();
+    nodes.loses = Box::new(|_, _| false);
+    nodes.run(1000);
+    assert_eq!(nodes.replies.get(&1), None);
+    disk.set_capacity_bytes(u64::MAX);
+    nodes.run(1000);
+    assert!(matches!(nodes.replies.get(&1), Some(Response::Committed { .. })));
+}
+
+/// It ended, and made its reserve again at the next start. So it met the same entry the same way.
+#[test]
+fn a_follower_survives_an_entry_for_which_its_reserve_is_not_enough() {
+    let mut nodes = without_flushes();
+    let at = (nodes.leader() + 1) % 3;
+    nodes.disks[at].set_capacity_bytes(0);
+    assert!(!nodes.nodes[at].engine().is_short_of_space());
+    (1..20).for_each(|nonce| commit(&mut nodes, FIRST_GROUP, "a", nonce));
+    assert!(nodes.nodes[at].engine().is_short_of_space());
+    assert_eq!(nodes.nodes[at].failure(), None);
+}
+
 #[test]
 fn a_follower_whose_flush_hangs_does_not_fill_its_memory() {
     let mut nodes = without_flushes();

@@ -443,6 +443,26 @@ fn a_full_disk_can_be_opened_read_and_deleted_from() {
     }
 }
 
+/// It was called final, though the record may have been in the system's cache only.
+#[test]
+fn no_outcome_is_settled_until_the_log_that_was_found_is_durable() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));
+    let db = open(&disk, &clock, &tiny()).unwrap();
+    let (keyspace, id) =
+        (db.keyspace("k").unwrap(), holm::TxnId { start: db.now(), home: 1, nonce: 1 });
+    let mut txn = db.transaction().id(id).begin();
+    txn.put(&keyspace, "a", "1").unwrap();
+    let committed = holm::Outcome::Committed(txn.commit().unwrap());
+    let disk = disk.crash(CrashMode::LoseUnsynced);
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(0);
+    let db = open(&disk, &clock, &tiny()).unwrap();
+    assert!(db.settle(id).unwrap_err().is_disk_full());
+    disk.set_capacity_bytes(u64::MAX);
+    db.maintain();
+    assert_eq!(db.settle(id).unwrap(), committed);
+}
+
 #[test]
 fn commits_that_found_no_space_take_place_once_there_is_some() {
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));

@@ -107,9 +107,12 @@ impl<N: Node> World<N> {
                 self.trace.line(now, Who::Node(node), || "= a write will fail".to_owned());
             }
             Fault::FullDisk => {
-                self.machines[node].fill_disk(4096 * random.below(3));
-                self.trace.line(now, Who::Node(node), || "= its disk is nearly full".to_owned());
-                let after = random.below(5 * SECOND);
+                let (free_bytes, after) = (4096 * random.below(3), random.below(5 * SECOND));
+                let copies_on_write = after.is_multiple_of(3);
+                self.machines[node].fill_disk(free_bytes, copies_on_write);
+                let also = if copies_on_write { ", and overwriting takes space" } else { "" };
+                self.trace
+                    .line(now, Who::Node(node), || format!("= its disk is nearly full{also}"));
                 self.queue.push(now.after(after), Event::FreeDisk { node });
             }
             Fault::Rot => {

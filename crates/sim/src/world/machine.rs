@@ -178,8 +178,9 @@ impl<N: Node> Machine<N> {
         self.disk.stop_at(self.disk.operations() + within);
     }
 
-    pub(crate) fn fill_disk(&mut self, free_bytes: u64) {
+    pub(crate) fn fill_disk(&mut self, free_bytes: u64, copies_on_write: bool) {
         self.is_full = true;
+        self.disk.set_copy_on_write(copies_on_write);
         self.disk.set_capacity_bytes(self.disk.allocated_bytes() + free_bytes);
     }
 

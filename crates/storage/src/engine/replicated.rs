@@ -48,7 +48,7 @@ impl LogWrite {
     /// Blocks until all of them are durable.
     ///
     /// # Errors
-    /// `LogFailed`, or the error that made the log fail now.
+    /// `LogFailed`, or the error that made the log fail now. `Unconfirmed` on a full disk.
     ///
     /// # Durability
     /// Everything appended before this was created survives a crash once this returns.

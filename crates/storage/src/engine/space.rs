@@ -29,6 +29,10 @@ const ADDED_BYTES_MAX: usize = 256;
 const SMALL_RECORDS_BYTES: u64 = 4 << 10;
 const VOTE_BYTES: u64 = 80;
 
+/// Bytes that one message of an election makes a replica append, at most: a vote, and the first
+/// entry of a leader.
+const ELECTION_BYTES: u64 = 512;
+
 impl Engine {
     /// Runs `f`, and if the disk is full once more with the space of the reserve.
     pub(super) fn with_reserve<T>(&self, mut f: impl FnMut() -> Result<T>) -> Result<T> {
@@ -109,6 +113,10 @@ impl Engine {
     /// total, for the votes that a flush repeats, and for new ones. Always true unless the disk is
     /// full.
     pub fn has_log_room(&self, payload_bytes: usize) -> bool {
+        if !self.is_short_of_space() {
+            // The append must not be the first to find that out. It reports other errors.
+            let _ = self.with_reserve(|| self.wal.make_room(payload_bytes as u64));
+        }
         let votes = self.groups.load(Ordering::Relaxed) * VOTE_BYTES;
         self.has_room_beside_votes(votes + 2 * payload_bytes as u64)
     }
@@ -116,6 +124,13 @@ impl Engine {
     /// The same for the votes that a flush repeats.
     pub fn has_log_room_for_votes(&self, count: usize) -> bool {
         self.has_room_beside_votes(count as u64 * VOTE_BYTES)
+    }
+
+    /// The same for one step of an election, which may use the room that is kept for votes. False,
+    /// too, while a full disk keeps the log that was found at the opening from being durable.
+    pub fn has_log_room_for_election(&self) -> bool {
+        let made = self.with_reserve(|| self.wal.make_room_behind(ELECTION_BYTES));
+        !made.is_err_and(|error| error.is_disk_full())
     }
 
     /// Sets the number of groups that have their votes in the log.

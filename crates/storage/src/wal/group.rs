@@ -344,7 +344,10 @@ impl Wal {
         if let Some(cause) = &queue.failed {
             return Err(Error::LogFailed { cause: cause.clone() });
         }
-        queue.check_space()?;
+        match what {
+            Appended::Embedded { .. } => queue.check_space()?,
+            Appended::Replicated { .. } => queue.check_end()?,
+        }
         if space == Space::Own && self.is_short_of_space() {
             return Err(Error::DiskFull { path: queue.active.path.clone() });
         }

@@ -410,12 +410,12 @@ pub(super) fn wipe_remains(disk: &dyn Disk, recovered: &Recovered) -> Result<()>
 /// Overwrites some bytes of a file with zeros, durably, up to the end of their block.
 fn wipe(disk: &dyn Disk, path: &Path, remains: Range<u64>, file_bytes: u64) -> Result<()> {
     let until = remains.end.next_multiple_of(WRITE_ALIGN as u64).min(file_bytes);
-    if until <= remains.start {
-        return Ok(());
-    }
     let file = disk.open(path, OpenMode::Write).map_err(Error::io(path, "open"))?;
-    let zeros = vec![0; (until - remains.start) as usize];
-    file.write_at(&zeros, remains.start).map_err(Error::io(path, "write"))?;
+    if until > remains.start {
+        let zeros = vec![0; (until - remains.start) as usize];
+        file.write_at(&zeros, remains.start).map_err(Error::io(path, "write"))?;
+    }
+    // Also without remains: a process may have died between its zeros and their sync.
     file.sync().map_err(Error::io(path, "sync"))
 }
 

@@ -173,6 +173,28 @@ fn remains_of_an_unsynced_write_are_not_brought_back_by_later_records() {
 }
 
 #[test]
+fn zeros_that_were_not_synced_bring_no_remains_back() {
+    let disk = new_disk();
+    let open = |disk: &SimDisk| open_with(disk, Lsn(0), WalOptions::default()).unwrap();
+    // Each record is one block, and none vouches for another.
+    let append = |wal: &Wal, byte: u8| {
+        wal.append(Timestamp::from_raw(1), &[byte; 4040], checksum::of(&[&[byte; 4040]])).unwrap()
+    };
+    let (wal, _) = open(&disk);
+    append(&wal, 1);
+    wal.sync_to(append(&wal, 2)).unwrap();
+    drop(wal);
+    // As if the first was torn, and the next process was killed while it wiped the second.
+    let file = disk.open(&folder().join(segment_name(1)), env::OpenMode::Write).unwrap();
+    file.write_at(&[0; 4096], 4096).unwrap();
+    file.sync().unwrap();
+    file.write_at(&[0; 4096], 8192).unwrap();
+    let (wal, _) = open(&disk);
+    wal.sync_to(append(&wal, 3)).unwrap();
+    assert_eq!(open(&disk.crash(CrashMode::LoseUnsynced)).1, [[3; 4040]]);
+}
+
+#[test]
 fn every_flipped_bit_below_a_voucher_is_damage() {
     let disk = new_disk();
     let (wal, _) = open(&disk, Lsn(0)).unwrap();
@@ -763,6 +785,24 @@ fn records_that_found_no_space_are_durable_once_there_is_some() {
     expect_prefix(&payloads, acked, acked, "there was space again");
 }
 
+/// A replica that had asked for room found none, because a write had failed in between.
+#[test]
+fn records_of_groups_wait_behind_those_that_found_no_space() {
+    let disk = new_disk();
+    let (wal, _) = open(&disk, Lsn(0)).unwrap();
+    let vote = |term| wal.append_of_group(RecordKind::HardState, 2, term, 0, b"vote").unwrap();
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    assert!(matches!(wal.sync_to(vote(1)), Err(Error::Unconfirmed { .. })));
+    assert!(wal.make_room(1).is_err() && wal.make_room_behind(1).is_ok());
+    let end = vote(2);
+    assert!(matches!(wal.sync_to(end), Err(Error::Unconfirmed { .. })));
+    disk.set_capacity_bytes(u64::MAX);
+    wal.sync_to(end).unwrap();
+    let (wal, _) = open(&disk.crash(CrashMode::LoseUnsynced), Lsn(0)).unwrap();
+    assert_eq!(wal.next(), end);
+}
+
 /// Opens a log with a torn end on a full disk: opening cannot wipe it. Returns what was
 /// acknowledged.
 fn open_untidy(disk: &SimDisk) -> (Wal, u64) {
@@ -775,6 +815,7 @@ fn open_untidy(disk: &SimDisk) -> (Wal, u64) {
     let (wal, payloads) = open(disk, Lsn(0)).unwrap();
     expect_prefix(&payloads, acked, acked, "opened on a full disk");
     assert!(matches!(append(&wal, acked + 1), Err(Error::DiskFull { .. })));
+    assert!(wal.append_of_group(RecordKind::HardState, 2, 1, 0, b"vote").is_err());
     disk.set_capacity_bytes(u64::MAX);
     (wal, acked)
 }

@@ -394,6 +394,7 @@ impl Node for ClusterNode {
             NodeInput::DiskWork(ticket) => {
                 if let Some(work) = self.node.log_work(ticket)
                     && let Err(error) = work.run()
+                    && !self.node.engine().log_waits_for_space()
                 {
                     self.stop(error.to_string(), out);
                 }

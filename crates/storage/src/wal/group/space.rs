@@ -16,9 +16,10 @@
 //! to be durable. This also holds after a failed sync, which may have dropped the data it should
 //! have written.
 //!
-//! Until then nothing is appended, and commits waiting for these records get
+//! Until then no commit is appended, and those waiting for these records get
 //! [`Error::Unconfirmed`]: the records become durable once there is space, or are lost with the
-//! process.
+//! process. Records of replicated groups still are, as behind a slow write: a replica has asked for
+//! room before, and cannot take back what it has decided since.
 
 use std::sync::Arc;
 
@@ -58,6 +59,11 @@ impl Queue {
             false => Err(Error::DiskFull { path: self.active.path.clone() }),
         }
     }
+
+    /// Fails if the end of the log still has to be cleaned up, which would wipe new records.
+    pub(super) fn check_end(&self) -> Result<()> {
+        self.unwritten.end.as_ref().map_or(Ok(()), |_| self.check_space())
+    }
 }
 
 impl Wal {
@@ -70,6 +76,13 @@ impl Wal {
     /// Returns true if records wait for space on the disk.
     pub fn waits_for_space(&self) -> bool {
         !lock(&self.queue).unwritten.is_empty()
+    }
+
+    /// As [`Wal::make_room`], for records of groups that may wait behind others for space.
+    pub(crate) fn make_room_behind(&self, bytes: u64) -> Result<()> {
+        let queue = lock(&self.queue);
+        queue.check_end()?;
+        self.make_room_in(queue, bytes).map(|_| ())
     }
 
     /// Tries to write the batches that are waiting for space; `on_durable` as for
