@@ -138,14 +138,14 @@ impl Options {
     /// Sets the size at which a memtable is written to tables, in bytes. By default a share of the
     /// memory budget.
     pub fn memtable_bytes(mut self, bytes: usize) -> Options {
-        self.memory.memtable_bytes = bytes;
+        self.memory.memtable_bytes = (bytes as u64).min(BYTES_MAX) as usize;
         self
     }
 
     /// Sets when tables are compacted, and how large they get. The default suits the memtable's
-    /// size.
+    /// size. Sizes count up to 1 TiB, and other numbers but the age up to 65,536.
     pub fn compaction(mut self, compaction: CompactionOptions) -> Options {
-        self.compaction = Some(compaction);
+        self.compaction = Some(within_bounds(compaction));
         self
     }
 
@@ -225,8 +225,9 @@ impl Options {
         self
     }
 
-    /// Sets the sizes of the log's first and longest segment, in bytes.
+    /// Sets the sizes of the log's first and longest segment, in bytes: from 4 KiB to 1 GiB.
     pub fn segment_bytes(mut self, first: u64, longest: u64) -> Options {
+        let [first, longest] = [first, longest].map(|bytes| bytes.clamp(4 << 10, 1 << 30));
         self.segment_bytes = Some((first, longest));
         self
     }
@@ -275,6 +276,30 @@ impl Options {
             compaction: CompactionOptions { expires_records: true, ..compaction },
             log_bytes_max: self.log_bytes,
         }
+    }
+}
+
+/// Limits of sizes and of other numbers, so that their products fit into 64 bits.
+const BYTES_MAX: u64 = 1 << 40;
+const COUNT_MAX: u64 = 1 << 16;
+
+/// Replaces numbers that stand for "no limit" by some that can be calculated with.
+fn within_bounds(set: CompactionOptions) -> CompactionOptions {
+    CompactionOptions {
+        table_bytes: set.table_bytes.clamp(1, BYTES_MAX),
+        flush_bytes: set.flush_bytes.min(BYTES_MAX),
+        base_bytes: set.base_bytes.min(BYTES_MAX),
+        small_values_bytes: set.small_values_bytes.min(BYTES_MAX),
+        multiplier: set.multiplier.min(COUNT_MAX),
+        l0_share_percent: set.l0_share_percent.min(COUNT_MAX),
+        l0_runs_max: set.l0_runs_max.min(COUNT_MAX as usize),
+        l0_pieces: set.l0_pieces.min(COUNT_MAX),
+        garbage_percent: set.garbage_percent.min(COUNT_MAX),
+        values_garbage_percent: set.values_garbage_percent.min(COUNT_MAX),
+        grandparent_tables_max: set.grandparent_tables_max.min(COUNT_MAX),
+        tiered_runs_max: set.tiered_runs_max.min(COUNT_MAX as usize),
+        tiered_space_percent: set.tiered_space_percent.min(COUNT_MAX),
+        ..set
     }
 }
 

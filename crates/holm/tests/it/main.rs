@@ -8,6 +8,7 @@
 
 mod bank;
 mod compact;
+mod extremes;
 mod found;
 mod hashed;
 mod idle;
