@@ -89,7 +89,7 @@ fn create(
     let copy = out.join("ca.crt");
     match copy.exists() {
         true => Ok(()),
-        false => fs::write(&copy, trusted).map_err(|error| Error::new(&copy, error)),
+        false => write_new(&copy, &trusted, 0o644),
     }
 }
 
@@ -139,10 +139,18 @@ fn write(folder: &Path, name: &str, certificate: &str, key: &KeyPair) -> Result<
         );
         return Err(Error::new(path, what));
     }
-    for (path, text, mode) in files {
-        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path);
-        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-        written.map_err(|error| Error::new(&path, error))?;
+    files.iter().try_for_each(|(path, text, mode)| write_new(path, text.as_bytes(), *mode))
+}
+
+/// Writes a file durably: a key that was lost cannot be made again.
+fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    let written = file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
+    written.map_err(|error| Error::new(path, error))?;
+    // Its folder may be new. Not every folder can be opened or synced.
+    let whole = std::path::absolute(path).map_err(|error| Error::new(path, error))?;
+    for folder in whole.ancestors().skip(1).take(2) {
+        let _ = fs::File::open(folder).and_then(|folder| folder.sync_all());
     }
     Ok(())
 }
