@@ -7,6 +7,7 @@
 //!
 //! Keys keep their revisions and versions, so programs that remember them go on. The head is
 //! written last, and each import leaves what the source has, whatever an interrupted one has left.
+//! From its first row until then, clients cannot change keys.
 //!
 //! # Not here
 //! Earlier revisions, as if etcd had been compacted; users and roles, whose passwords it hashes in
@@ -243,8 +244,37 @@ impl Target<'_> {
         self.apply(gone).await
     }
 
+    /// Returns the head, and a batch that commits only if that stays as it is. Users may have been
+    /// changed since the import began, but no keys.
+    async fn unchanged(&self) -> Result<(Head, Batch)> {
+        let (revisions, key) = (&self.store.revisions, typed::encode(&HEAD));
+        let bytes = self.store.db.get(revisions, &key).await?;
+        let head: Head = bytes.as_deref().map_or(Ok(Head::default()), read)?;
+        if head.revision != self.head.revision {
+            return Err(ImportError::HasData { revision: head.revision });
+        }
+        let batch = Batch::new().label("import").durability(Durability::Sync);
+        Ok((head, batch.check(revisions, key, bytes.as_deref())))
+    }
+
+    /// Keeps clients from changing keys until an import has ended.
+    async fn begin(&mut self) -> Result<()> {
+        while !self.head.is_importing() {
+            let (head, batch) = self.unchanged().await?;
+            let head = Head { importing: head.revision, ..head };
+            let batch = batch.put(&self.store.revisions, typed::encode(&HEAD), write(&head)?);
+            if self.store.db.execute(batch).await?.is_committed() {
+                self.head = head;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes changes, a few calls at once. Each key is there once.
     async fn apply(&mut self, changes: Vec<Change>) -> Result<()> {
+        if !changes.is_empty() {
+            self.begin().await?;
+        }
         let (mut parts, mut bytes) = (vec![Vec::new()], 0);
         for change in changes {
             self.note_newest(&change);
@@ -356,27 +386,19 @@ impl Target<'_> {
         self.write_leases(leases.clone()).await?;
         let store = &self.store;
         let done = loop {
-            // Users may have been changed meanwhile, but no keys.
-            let now = store.db.snapshot().await?;
-            let bytes = now.get(&store.revisions, typed::encode(&HEAD)).await?;
-            let head: Head = bytes.as_deref().map_or(Ok(Head::default()), read)?;
-            if head.revision != self.head.revision {
-                return Err(ImportError::HasData { revision: head.revision });
-            }
+            let (head, batch) = self.unchanged().await?;
             let replaced = head.replaced + i64::from(head.imported > 0 && !self.is_continued);
             let head = Head {
                 revision,
                 compacted: revision,
                 imported: revision,
+                importing: 0,
                 restored: 0,
                 replaced,
                 ..head
             };
             let revisions = Revisions { last: revision, deleted: Vec::new() };
-            let batch = Batch::new()
-                .label("import")
-                .durability(Durability::Sync)
-                .check(&store.revisions, typed::encode(&HEAD), bytes.as_deref())
+            let batch = batch
                 .delete_range(&store.revisions, revisions_between(1, i64::MAX - 1))
                 .put(&store.revisions, typed::encode(&(revision as u64)), write(&revisions)?)
                 .put(&store.revisions, typed::encode(&HEAD), write(&head)?);

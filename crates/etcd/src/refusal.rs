@@ -51,6 +51,7 @@ refusals! {
     WRONG_PASSWORD InvalidArgument "authentication failed, invalid user ID or password"
     BAD_TOKEN Unauthenticated "invalid auth token"
     DENIED PermissionDenied "permission denied"
+    IMPORTING FailedPrecondition "an import has not ended: wait for it, or run `holm import` again"
     TOO_MANY_REQUESTS ResourceExhausted "too many requests"
     NO_LEADER Unavailable "no leader"
     STOPPED Unavailable "server stopped"

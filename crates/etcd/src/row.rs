@@ -50,6 +50,9 @@ pub(crate) struct Head {
     /// The revision at which the data was imported; zero if it was not.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) imported: i64,
+    /// The newest revision when an import began that has not ended; zero if there is none.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) importing: i64,
     /// The revision at which the rows were found without their past; zero if they never were.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) restored: i64,
@@ -68,7 +71,12 @@ impl Head {
     /// Returns true if nothing was written since an import: clients may still use the etcd that the
     /// data is from.
     pub(crate) fn is_as_imported(self) -> bool {
-        self.imported == self.revision
+        self.imported == self.revision || self.is_importing()
+    }
+
+    /// Returns true while the rows are those of no revision. One more would make that last.
+    pub(crate) fn is_importing(self) -> bool {
+        self.importing == self.revision
     }
 
     /// Returns the first revision whose changes are kept: none of what was imported or restored.
@@ -88,6 +96,7 @@ impl Default for Head {
             accounts: 0,
             guarded: false,
             imported: 0,
+            importing: 0,
             restored: 0,
             replaced: 0,
             recovery: 0,

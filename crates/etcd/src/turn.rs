@@ -238,6 +238,9 @@ impl<'t, A: Access> Turn<'t, A> {
         let is_again = self.changing.iter().any(|key| self.changed.contains(key))
             || self.deleted.len() > DELETED_MAX && !self.changed.is_empty();
         let reply = match done {
+            Ok(_) if self.head.is_importing() && !self.changing.is_empty() => {
+                Ok(Some(Err(refusal::IMPORTING.into())))
+            }
             Ok(reply) if !is_again => {
                 if !self.changing.is_empty() {
                     self.head.revision += 1;

@@ -207,6 +207,36 @@ async fn a_source_that_was_restored_is_imported_anew() {
     assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&source).await));
 }
 
+/// One put made the rows of several revisions last, and no import was taken any more.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_key_is_changed_until_an_interrupted_import_has_ended() {
+    for is_first in [true, false] {
+        let (server, target) = (Server::start().await, Target::new().await);
+        fill(&server).await;
+        let (source, db) = (from(&server), target.db.clone());
+        if !is_first {
+            target.import(&source).await.unwrap();
+        }
+        put(&server, "other", "1", 0).await;
+        let (imported, expected) = (target.serve().await, all(&server).await);
+        let mut stop = |_| panic!("interrupted");
+        assert!(AssertUnwindSafe(import(&db, &source, &mut stop)).catch_unwind().await.is_err());
+        for call in ["kv/put", "kv/deleterange"] {
+            let said = imported.call(call, None, json!({ "key": "k1" })).await;
+            assert!(said["message"].as_str().is_some_and(|it| it.contains("import")), "{said}");
+        }
+        // If the source is lost, a snapshot saves what there is.
+        let (mut file, other) = (tempfile::NamedTempFile::new().unwrap(), Target::new().await);
+        file.write_all(&imported.snapshot().await).unwrap();
+        other.import(&Source::File(file.path().to_path_buf())).await.unwrap();
+        assert_eq!(in_order(&all(&other.serve().await).await), in_order(&expected));
+
+        import(&db, &source, &mut |_| {}).await.unwrap();
+        let said = imported.call("kv/put", None, json!({ "key": "k1" })).await;
+        assert_eq!(said["header"]["revision"], "45");
+    }
+}
+
 /// What it had written stayed if the source was restored to a state without that.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_of_changes_that_fails_is_followed_by_a_whole_one() {
