@@ -219,7 +219,9 @@ impl Backups {
             let Some(to) = found.to.parse().ok().map(Timestamp::from_raw) else { continue };
             let is_wanted = options.only.as_ref().is_none_or(|only| only.into == name);
             let is_then = options.to.is_none_or(|wanted| wanted == to);
-            if is_wanted && is_then && self.note(&name, options, to).goes_on_as(&found) {
+            let goes_on = is_wanted && is_then && self.note(&name, options, to).goes_on_as(&found);
+            // Its rows are deleted if it was given up.
+            if goes_on && has_rows(db, &name).await? {
                 return Ok(Some((to, found.base.map(Timestamp::from_raw))));
             }
         }
@@ -260,18 +262,22 @@ impl Backups {
         // All are checked before anything is noted: a note lets the next restore write over rows.
         for (name, _, into, _) in &wanted {
             let begun = if options.is_new { None } else { noted(db, into).await? };
-            if let Some(found) = db.find_keyspace(into).await?
-                && !begun.as_ref().is_some_and(|begun| begun.goes_on_as(&note(into)))
-                && db.snapshot().await?.scan(&found, ..).limit(1).try_next().await?.is_some()
+            if !begun.as_ref().is_some_and(|begun| begun.goes_on_as(&note(into)))
+                && has_rows(db, into).await?
             {
                 return invalid(match begun {
                     None => format!(
                         "the keyspace {into:?} has rows: restore into a new one (--only {name} \
                          --into NAME), or into a new directory"
                     ),
+                    Some(Note { to: then, is_newest, .. }) if then != to.to_string() => format!(
+                        "the keyspace {into:?} is left of a restore to another moment: delete its \
+                         rows, or go on with that one ({})",
+                        if is_newest { "without --to".into() } else { format!("--to @{then}") }
+                    ),
                     Some(_) => format!(
-                        "the keyspace {into:?} is left of a restore to another moment, or from a \
-                         backup that is gone: delete its rows, or restore the same moment"
+                        "the keyspace {into:?} is left of another restore, or of one from a \
+                         backup that is gone: delete its rows, or restore the same again"
                     ),
                 });
             }
@@ -345,6 +351,11 @@ impl Backups {
 fn based_on(mut sets: Vec<Set>, base: Timestamp) -> Vec<Set> {
     sets.retain(|set| set.kind != Kind::Full || set.through <= base);
     sets
+}
+
+async fn has_rows(db: &Database, keyspace: &str) -> Result<bool> {
+    let Some(found) = db.find_keyspace(keyspace).await? else { return Ok(false) };
+    Ok(db.snapshot().await?.scan(&found, ..).limit(1).try_next().await?.is_some())
 }
 
 async fn noted(db: &Database, target: &str) -> Result<Option<Note>> {

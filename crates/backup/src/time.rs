@@ -17,7 +17,7 @@ pub fn show(ts: Timestamp) -> String {
 pub fn parse(text: &str) -> Option<Timestamp> {
     let date = DateTime::parse_from_rfc3339(text).ok()?;
     let ms = u64::try_from(date.timestamp_millis()).ok()?;
-    Some(Timestamp::from_parts(ms.checked_add(1)?, 0).prev())
+    Some(Timestamp::from_parts(ms.min(Timestamp::MAX.wall_ms()), u64::MAX))
 }
 
 /// Returns the timestamp of some time ago, by this machine's clock.
@@ -39,6 +39,7 @@ mod tests {
         assert_eq!(parse(&show(ts)), Some(ts));
         assert_eq!(parse("2026-12-18T10:30:00+01:00"), Some(ts));
         assert!(ts > Timestamp::from_parts(ts.wall_ms(), 0));
+        assert_eq!(parse("9999-12-31T00:00:00Z"), Some(Timestamp::MAX));
         for wrong in ["2026-12-18", "2026-12-18T09:30:00", "yesterday", "1960-01-01T00:00:00Z"] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }

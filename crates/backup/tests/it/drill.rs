@@ -309,6 +309,35 @@ async fn a_restore_goes_on_from_its_full_backup_after_a_later_one_has_appeared()
     assert!(rows(&db, None).await == rows(&world.db, None).await);
 }
 
+/// Days later the same command restored its old moment, and did not say so.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_was_given_up_decides_nothing_for_the_next() {
+    let mut world = World::new(9).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    let mut sets = Vec::new();
+    for _ in 0..2 {
+        world.work(50).await;
+        sets.push(backups.save(&world.db, &SaveOptions::default()).await.unwrap());
+    }
+    let db = Database::open(&world.target("restored")).await.unwrap();
+    let to = |to| RestoreOptions { to, ..RestoreOptions::default() };
+    let changes = world.target(&format!("b/parts/{}-000000", sets[1].id));
+    for moment in [Some(sets[1].through), None] {
+        std::fs::rename(&changes, world.target("aside")).unwrap();
+        backups.restore(&db, &to(moment)).await.unwrap_err();
+        std::fs::rename(world.target("aside"), &changes).unwrap();
+        let said = backups.restore(&db, &to(Some(sets[0].through))).await.unwrap_err().to_string();
+        let advice = moment.map_or("(without --to)".into(), |at| format!("(--to @{at})"));
+        assert!(said.contains(&advice), "{said}");
+        for (keyspace, key) in rows(&db, None).await.into_keys() {
+            db.delete(&db.find_keyspace(&keyspace).await.unwrap().unwrap(), key).await.unwrap();
+        }
+    }
+    world.work(50).await;
+    let newest = backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    assert_eq!(backups.restore(&db, &to(None)).await.unwrap().timestamp, newest.through);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_that_is_stopped_before_its_end_says_so() {
     let world = World::new(10).await;

@@ -70,6 +70,7 @@ enum Change {
     /// Merges a shard with the next one: the keys of both are in the first one then.
     ///
     /// If they are on different nodes, the second one is moved first. Transactions go on meanwhile.
+    /// If this command is ended, the merge may go on, and a repetition would merge a third shard.
     Merge {
         /// The number of the shard, as `holm cluster shards` shows it.
         shard: u64,

@@ -93,7 +93,7 @@ fn list(context: &mut Context, holds: &[Hold]) -> Result {
         let state = match (hold.is_kept, hold.until_ms) {
             (false, _) => "has ended".to_string(),
             (true, Some(until_ms)) => {
-                let until = Timestamp::from_parts(until_ms, 0);
+                let until = Timestamp::from_parts(until_ms.min(Timestamp::MAX.wall_ms()), 0);
                 format!("until @{until} ({})", time::show(until))
             }
             (true, None) => "until released".to_string(),

@@ -189,8 +189,12 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if args.continues
         && let Some(found) = notes.read()?
     {
-        note = found.continued(&note, &file)?;
-        source.pass_over(note.place)?;
+        if found.records > 0 && is_empty(&db, &keyspace)? {
+            say("the rows of the interrupted import are gone: this one begins anew");
+        } else {
+            note = found.continued(&note, &file)?;
+            source.pass_over(note.place)?;
+        }
     }
     let already = note.records;
     let is_new = already == 0 && note.place.offset == 0 && !args.batches;
