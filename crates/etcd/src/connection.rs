@@ -57,10 +57,16 @@ pub(crate) async fn accept(
     let connections = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
     let mut is_full = false;
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
             // No more files can be opened, for example.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
+            Err(error) => {
+                if !std::mem::replace(&mut is_full, true) {
+                    warn!(event = "etcd_connections_refused", %error, "none can be taken now");
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
         };
         let Ok(permit) = connections.clone().try_acquire_owned() else {
             // Only the first of a series is logged.

@@ -14,7 +14,6 @@ use server::config::Config;
 use tracing::{info, warn};
 
 use super::own::{self, Failing};
-use crate::store::runtime;
 
 /// The longest interval at which every change is kept, and not only what has changed altogether.
 const FOLLOWED_MAX: Duration = Duration::from_secs(60);
@@ -34,8 +33,9 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
         return;
     }
     let (config, url) = (config.clone(), own::url(config, listen));
-    let run = move || {
-        let Ok(runtime) = runtime() else { return };
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.worker_threads(1);
+    own::start(("backup", "holm-backups"), calls, runtime, move |runtime, calls| {
         runtime.block_on(async {
             let mut failing = Failing::new(calls, "backup");
             loop {
@@ -50,11 +50,7 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         });
-    };
-    let started = std::thread::Builder::new().name("holm-backups".into()).spawn(run);
-    if let Err(error) = started {
-        warn!(event = "backup_failed", error = error.to_string(), "no thread was started");
-    }
+    });
 }
 
 /// Makes backups as long as this node leads.

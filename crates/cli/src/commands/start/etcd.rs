@@ -48,12 +48,9 @@ pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
 /// Serves the API from now on, in threads of its own.
 pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, calls: LocalCalls) {
     let config = config.clone();
-    let run = move || {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .thread_name("holm-etcd-calls")
-            .enable_all()
-            .build();
-        let Ok(runtime) = runtime else { return };
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.thread_name("holm-etcd-calls");
+    own::start(("etcd", "holm-etcd-calls"), calls, runtime, move |runtime, calls| {
         runtime.block_on(async {
             tokio::select! {
                 () = serve_on(&port, &config, listen, &calls) => {}
@@ -65,11 +62,7 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
         // Clients go to another server at once, and this one need not wait for them.
         drop(port);
         runtime.shutdown_background();
-    };
-    let started = std::thread::Builder::new().name("holm-etcd-calls".into()).spawn(run);
-    if let Err(error) = started {
-        warn!(event = "etcd_failed", error = error.to_string(), "no thread was started");
-    }
+    });
 }
 
 /// Serves, and tries again after each failure.

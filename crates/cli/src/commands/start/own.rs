@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use holm_client::Options;
 use server::LocalCalls;
 use server::config::Config;
+use tokio::runtime::Runtime;
 
 use crate::login::log_in;
 
@@ -32,6 +33,29 @@ pub(super) fn options(config: &Config) -> Result<Options, String> {
         None => Options::new(),
     };
     log_in(options, None).map_err(|failure| failure.message().to_string())
+}
+
+/// Runs work of the server in a thread with a runtime of its own. If there is none to be had, the
+/// status and the log say so: the server goes on without it.
+pub(super) fn start(
+    (work, thread): (&'static str, &str),
+    calls: LocalCalls,
+    mut runtime: tokio::runtime::Builder,
+    run: impl FnOnce(Runtime, LocalCalls) + Send + 'static,
+) {
+    let failed = move |calls: &LocalCalls, error: std::io::Error| {
+        let why = format!("{work} could not be started: {error}; restart the server");
+        tracing::warn!(event = format!("{work}_failed"), error = why, "no thread was started");
+        calls.set_failure(work, Some(why));
+    };
+    let own = calls.clone();
+    let run = move || match runtime.enable_all().build() {
+        Ok(runtime) => run(runtime, own),
+        Err(error) => failed(&own, error),
+    };
+    if let Err(error) = std::thread::Builder::new().name(thread.into()).spawn(run) {
+        failed(&calls, error);
+    }
 }
 
 /// Time for which work has to fail before the status warns: longer than a start or an election.
