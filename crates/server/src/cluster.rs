@@ -237,11 +237,15 @@ impl Cluster for ClusterCalls {
     async fn r#move(&self, request: Request<v1::MoveRequest>) -> Answered<v1::MoveResponse> {
         let v1::MoveRequest { shard, from, to } = self.host.admit(Operation::Move, request)?;
         let [from, to] = [from, to].map(NodeId);
-        let is_done =
-            self.with_node(move |node| node.move_shard(shard, from, to, CHANGE_TIME)).await?;
-        if let Some(first) = self.route.service().filter(|_| is_done) {
-            shards::keep_apart(first.db.clone(), shard).await?;
-        }
+        let route = Arc::downgrade(&self.route);
+        // Both on the thread, since the move goes on if the client leaves.
+        let work = move |node: &Node| {
+            let is_done = node.move_shard(shard, from, to, CHANGE_TIME)?;
+            let first = route.upgrade().and_then(|route| route.service());
+            let kept = first.map_or(Ok(()), |first| shards::keep_apart(&first.db, shard));
+            Ok(kept.map(|()| is_done))
+        };
+        let is_done = self.with_node(work).await??;
         Ok(Response::new(v1::MoveResponse { is_done }))
     }
 

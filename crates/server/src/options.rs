@@ -137,6 +137,25 @@ impl Default for Limits {
     }
 }
 
+/// A time that stands for any longer one, which could not be added to the present.
+pub(crate) const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+impl Limits {
+    /// Replaces numbers that stand for "no limit" by some that can be calculated with.
+    pub(crate) fn within_bounds(self) -> Limits {
+        Limits {
+            requests: self.requests.min(usize::MAX >> 8),
+            // The most that HTTP/2 allows.
+            connection_window_bytes: self.connection_window_bytes.min(i32::MAX as u32),
+            lease: self.lease.clamp(Duration::from_millis(1), FOR_EVER),
+            idle: self.idle.min(FOR_EVER),
+            patience: self.patience.min(FOR_EVER),
+            ping_every: self.ping_every.min(FOR_EVER),
+            ..self
+        }
+    }
+}
+
 /// The resources that a server holds for its clients now. Each has its limit in [`Limits`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Holding {

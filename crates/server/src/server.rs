@@ -98,11 +98,12 @@ impl Server {
     /// it. `nodes` receives the connections of other nodes.
     pub(crate) fn listen(
         listener: TcpListener,
-        options: ServerOptions,
+        mut options: ServerOptions,
         health: Arc<Health>,
         part: Part,
         nodes: Option<TakeNode>,
     ) -> Result<Running, StartError> {
+        options.limits = options.limits.within_bounds();
         let fail = |cause| StartError::Listen { address: options.address, cause };
         let address = listener.local_addr().map_err(fail)?;
         let advertised = options.advertised.clone().unwrap_or_else(|| address.to_string());
@@ -236,7 +237,7 @@ impl Running {
     /// # Errors
     /// As [`Db::close`]. All commits acknowledged as durable are safe.
     pub async fn drain(self, limit: Duration) -> holm::Result<()> {
-        let deadline = Instant::now() + limit;
+        let deadline = Instant::now() + limit.min(crate::options::FOR_EVER);
         self.begin_draining();
         let is_busy = || match self.route.service() {
             Some(service) => service.has_transactions(),

@@ -35,8 +35,8 @@ use crate::admission::{Permit, Semaphore};
 /// How long the server remembers that a transaction has expired, in leases.
 const REMEMBERED_LEASES: u32 = 6;
 
-/// Number of ended transactions that are remembered. A lock call that arrives even later holds its
-/// locks for a lease. Each takes about 100 bytes.
+/// Number of ended transactions that are remembered, for as long. A lock call that arrives even
+/// later holds its locks for a lease. Each takes about 100 bytes.
 const ENDED_MAX: usize = 16 << 10;
 
 /// All sessions.
@@ -54,8 +54,8 @@ pub(crate) struct Sessions {
 #[derive(Default)]
 pub(crate) struct Ended {
     calls: HashMap<TxnId, u32>,
-    /// The oldest first.
-    order: VecDeque<TxnId>,
+    /// When they have ended, the oldest first.
+    order: VecDeque<(TxnId, Instant)>,
 }
 
 impl Ended {
@@ -71,14 +71,23 @@ impl Ended {
             }
             Entry::Vacant(new) => {
                 new.insert(call);
-                self.order.push_back(id);
+                self.order.push_back((id, Instant::now()));
                 if self.order.len() > ENDED_MAX
-                    && let Some(oldest) = self.order.pop_front()
+                    && let Some((oldest, _)) = self.order.pop_front()
                 {
                     self.calls.remove(&oldest);
                 }
             }
         }
+    }
+
+    /// Forgets the old ones, and gives their memory back: a node may lead thousands of shards.
+    fn forget(&mut self, is_old: impl Fn(Instant) -> bool) {
+        while let Some((id, _)) = self.order.pop_front_if(|(_, ended)| is_old(*ended)) {
+            self.calls.remove(&id);
+        }
+        self.calls.shrink_to(2 * self.calls.len());
+        self.order.shrink_to(2 * self.order.len());
     }
 }
 
@@ -348,6 +357,7 @@ impl Sessions {
             !was_over
         });
         drop(by_id);
+        self.ended().forget(|ended| ended + self.lease * REMEMBERED_LEASES <= now);
         // This wakes the transactions that wait for the locks.
         drop(given_up);
     }
@@ -358,5 +368,24 @@ impl Sessions {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<TxnId, Session>> {
         self.by_id.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each shard kept up to two megabytes for as long as its node led it.
+    #[tokio::test(start_paused = true)]
+    async fn transactions_that_have_ended_are_forgotten() {
+        let lease = Duration::from_secs(10);
+        let sessions = Sessions::new(lease, 10);
+        let id = |nonce| TxnId { start: Timestamp::ZERO, home: 1, nonce };
+        (0..1000).for_each(|nonce| sessions.roll_back(&id(nonce)));
+        sessions.give_up(Instant::now() + lease * (REMEMBERED_LEASES - 1));
+        assert!(sessions.ended().has(&id(0)));
+        sessions.give_up(Instant::now() + lease * REMEMBERED_LEASES);
+        let ended = sessions.ended();
+        assert_eq!((ended.calls.capacity(), ended.order.capacity()), (0, 0));
     }
 }

@@ -25,15 +25,15 @@ pub(super) async fn log_in(host: &Host, request: LoginRequest) -> Result<LoginRe
         return Ok(LoginResponse { token: "none".into(), lasting_ms });
     }
     let pass = host.semaphores.logins.enter(1).map_err(|error| to_status(&error))?;
-    let name = user.clone();
     let checking = tokio::task::spawn_blocking(move || {
         let _pass = pass;
-        users.token_for(&name, &password, LASTS)
+        let token = users.token_for(&user, &password, LASTS);
+        // On the thread, because the client may have left.
+        let (user, is_right) = (crate::identity::logged_name(&user), token.is_some());
+        tracing::info!(event = "audit", user, operation = "login", is_right);
+        token
     });
-    let token = checking.await.map_err(|failed| Status::internal(failed.to_string()))?;
-    let (user, is_right) = (crate::identity::logged_name(&user), token.is_some());
-    tracing::info!(event = "audit", user, operation = "login", is_right);
-    match token {
+    match checking.await.map_err(|failed| Status::internal(failed.to_string()))? {
         Some(token) => Ok(LoginResponse { token, lasting_ms: LASTS.as_millis() as u64 }),
         None => Err(to_status(&Error::Denied("the user or the password is wrong".into()))),
     }

@@ -136,7 +136,7 @@ pub(super) async fn split(
     let Some(db) = first else { return Err(no_leader("another node leads now".into())) };
     if let Some(shard) = beginning_at(route, &at).filter(|_| !request.may_merge) {
         // So a long list of splits can be repeated.
-        return keep_apart(db, shard).await.map(|()| shard);
+        return blocking(move || keep_apart(&db, shard)).await?.map(|()| shard);
     }
     if !node.commits_widely() && db.id_of(LIFETIMES).is_some() {
         let what = "keys have lifetimes, and some nodes of the cluster run a program without them \
@@ -213,18 +213,15 @@ fn beginning_at(route: &Route, at: &Bytes) -> Option<u64> {
 
 /// Keeps the cluster from merging a shard into the one before, because an operator wants it as it
 /// is. `first` is the first shard.
-pub(super) async fn keep_apart(first: Db, shard: u64) -> Result<(), Status> {
-    let forget = move || {
-        let forgotten = first.mergeable_shards().and_then(|all| match all.contains(&shard) {
-            true => first.forget_shards(&[shard]),
-            false => Ok(()),
-        });
-        forgotten.map_err(|error| match first.has_moved() {
-            true => no_leader("another node leads the first shard now: ask again".into()),
-            false => to_status(&error),
-        })
-    };
-    blocking(forget).await?
+pub(super) fn keep_apart(first: &Db, shard: u64) -> Result<(), Status> {
+    let forgotten = first.mergeable_shards().and_then(|all| match all.contains(&shard) {
+        true => first.forget_shards(&[shard]),
+        false => Ok(()),
+    });
+    forgotten.map_err(|error| match first.has_moved() {
+        true => no_leader("another node leads the first shard now: ask again".into()),
+        false => to_status(&error),
+    })
 }
 
 /// Returns true if there is a shard with this number.

@@ -1,9 +1,10 @@
 //! The gRPC service for administration.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{KeyspaceId, Timestamp, quantity};
-use holm::{Error, KeyspaceOptions, Result};
+use holm::{Db, Error, KeyspaceOptions, Result};
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
 use protocol::v1::admin_server::Admin;
@@ -41,9 +42,7 @@ impl Admin for Service {
         request: Request<v1::CompactRequest>,
     ) -> Answered<Response<v1::CompactResponse>> {
         let (_, mut call) = self.enter(Operation::Compact, Needs::New, request)?;
-        let db = self.db.clone();
-        let compacted = self.run_blocking(&mut call, move || db.compact()).await;
-        self.host.look_for_damage(&compacted);
+        let compacted = self.read_files(&mut call, Db::compact).await;
         call.end(compacted.map(|()| v1::CompactResponse {}))
     }
 
@@ -52,9 +51,7 @@ impl Admin for Service {
         request: Request<v1::VerifyRequest>,
     ) -> Answered<Response<v1::VerifyResponse>> {
         let (_, mut call) = self.enter(Operation::Verify, Needs::New, request)?;
-        let db = self.db.clone();
-        let verified = self.run_blocking(&mut call, move || db.verify()).await;
-        self.host.look_for_damage(&verified);
+        let verified = self.read_files(&mut call, Db::verify).await;
         call.end(verified.map(|verified| to_verified(&verified)))
     }
 
@@ -115,6 +112,21 @@ impl Admin for Service {
 }
 
 impl Service {
+    /// Runs work that may find damage. The node learns of that even if the client has left.
+    async fn read_files<R: Send + 'static>(
+        &self,
+        call: &mut Call,
+        work: fn(&Db) -> Result<R>,
+    ) -> Result<R> {
+        let (db, host) = (self.db.clone(), Arc::downgrade(&self.host));
+        let read = move || {
+            let done = work(&db);
+            host.upgrade().inspect(|host| host.look_for_damage(&done));
+            done
+        };
+        self.run_blocking(call, read).await
+    }
+
     /// Makes sure that this node has the newest state, before work that is not to be done twice.
     async fn confirmed(&self, mut call: Call) -> Answered<Call> {
         if self.db.confirm_newest().await.is_err() {

@@ -222,6 +222,10 @@ impl Service {
                     trial.interrupt = Some(interrupt);
                     // The call counts all of this as work.
                     let attempt = trial.attempt(txn, &keys, &mut Clock::start(false));
+                    if matches!(&attempt, Ok(Attempt::Ordered(_, it, _)) if !it.is_done()) {
+                        // The call may have been dropped, and would never do that.
+                        trial.db.bring_to_disk();
+                    }
                     Ok((attempt, trial))
                 })
                 .await?;

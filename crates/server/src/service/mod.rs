@@ -8,6 +8,8 @@
 
 mod admin;
 mod database;
+#[cfg(test)]
+mod dropped;
 mod execute;
 mod holding;
 mod load;

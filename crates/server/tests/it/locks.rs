@@ -144,6 +144,20 @@ async fn the_calls_of_a_frozen_node_leave_the_queue_long_before_those_of_a_clien
     assert_eq!(world.server.holding().connections, 2);
 }
 
+#[tokio::test]
+async fn limits_may_be_as_large_as_their_types() {
+    let world = World::with(|options| {
+        let (limits, time) = (&mut options.limits, std::time::Duration::MAX);
+        (limits.lease, limits.idle, limits.patience, limits.ping_every) = (time, time, time, time);
+        (limits.requests, limits.connection_window_bytes) = (usize::MAX, u32::MAX);
+    });
+    let world = world.await;
+    let (mut client, id) = (world.client.clone(), world.id());
+    client.lock_keys(lock(id, &["a"])).await.unwrap();
+    client.commit(CommitRequest { id, ..world.put("a", "1") }).await.unwrap();
+    assert_eq!(world.get("a").await.as_deref(), Some("1"));
+}
+
 /// A lock call that was delayed or sent twice would block others for a lease.
 #[tokio::test]
 async fn a_call_that_arrives_when_its_client_has_gone_on_locks_nothing() {
