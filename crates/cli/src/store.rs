@@ -55,7 +55,7 @@ pub(crate) enum Snapshot {
 
 /// A transaction of a store.
 pub(crate) enum Transaction {
-    Directory(holm::Transaction),
+    Directory(Box<holm::Transaction>),
     Server(Waiting<holm_client::Transaction>),
 }
 
@@ -318,7 +318,7 @@ impl Store {
             }};
         }
         match self {
-            Store::Directory(db) => Transaction::Directory(begun!(db)),
+            Store::Directory(db) => Transaction::Directory(Box::new(begun!(db))),
             Store::Server(server) => Transaction::Server(server.with(begun!(server.db))),
         }
     }

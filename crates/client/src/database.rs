@@ -284,6 +284,8 @@ impl Database {
                     None | Some(Err(Error::ClockSetBack { .. } | Error::TooOld { .. })) => {
                         remote.now().await?
                     }
+                    // Any age will do, and nothing was there when time began.
+                    Some(Ok(then)) if then.wall_ms() == 0 => remote.now().await?,
                     Some(then) => remote::as_asked(then?),
                 };
                 let moment = Moment::at(remote.clone(), then).nearby();

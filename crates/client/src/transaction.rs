@@ -142,10 +142,6 @@ pub struct Transaction {
     must_retry: Mutex<Option<Error>>,
 }
 
-#[cfg_attr(
-    all(feature = "embedded", feature = "remote"),
-    expect(clippy::large_enum_variant, reason = "to begin one in this process allocates nothing")
-)]
 pub(crate) enum Core {
     #[cfg(feature = "embedded")]
     Embedded(embedded::Transaction),

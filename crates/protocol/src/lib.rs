@@ -51,6 +51,10 @@ pub const OTHER_DATABASE: &str = "this server has another database than the call
 /// split or got another leader. The call may have taken place; the node itself is well.
 pub const MOVED: &str = "another node leads the database now: ask that one";
 
+/// In the text of a `NotLeader`, before the address of a node that may reach the leader when this
+/// one does not. The field `leader` stays empty: clients follow that even if they cannot reach it.
+pub const THROUGH: &str = "; it may be reached through ";
+
 /// The lease of the locks that a node takes at another, in milliseconds. It renews them each
 /// second. If it fails, they hold others up about as long as its shards lack a leader.
 pub const NODE_LEASE_MS: u32 = 3000;

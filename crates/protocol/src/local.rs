@@ -45,6 +45,12 @@ pub trait LocalServer: Send + Sync {
     /// Returns false if the node at an address leads nothing, as far as this server knows.
     fn leads(&self, address: &str) -> bool;
 
+    /// Returns true if this server is as good as any for all calls: it has the database, or reaches
+    /// the leaders of all its shards.
+    fn reaches_all(&self) -> bool {
+        true
+    }
+
     /// Makes a small call. Returns its answer, with the shard of another node that has given it.
     fn ask(&self, call: Call) -> Later<(Answer, Option<v1::LedShard>)>;
 

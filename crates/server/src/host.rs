@@ -21,7 +21,7 @@ use transaction::WAITING_BYTES_MAX;
 use crate::admission::Semaphore;
 use crate::connections::Connections;
 use crate::deadlocks::Deadlocks;
-use crate::gateway::{Gaps, Gateway};
+use crate::gateway::{Copying, Gaps, Gateway};
 use crate::health::Health;
 use crate::identity::{Asks, Users};
 use crate::idle::IdleTimeouts;
@@ -69,6 +69,7 @@ pub(crate) struct Host {
     pub(crate) relayed: OnceLock<Arc<Relayed>>,
     /// The way to all shards, if the database has several.
     gateway: Mutex<Weak<Gateway>>,
+    pub(crate) copies: Copying,
     /// Signals that the last connection and the last call have ended.
     gone: Option<oneshot::Sender<()>>,
 }
@@ -181,6 +182,7 @@ impl Host {
             node: OnceLock::new(),
             relayed: OnceLock::new(),
             gateway: Mutex::default(),
+            copies: Copying::default(),
             gone: Some(gone),
         };
         (Arc::new(host), is_gone)

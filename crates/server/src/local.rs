@@ -193,6 +193,14 @@ impl LocalServer for LocalCalls {
         self.route().is_none_or(|route| route.now().is_led_at(address))
     }
 
+    fn reaches_all(&self) -> bool {
+        self.route().is_some_and(|route| match &**route.now() {
+            Served::Split(split) => split.gateway.reaches_all(),
+            Served::Here(_) => true,
+            Served::Away(_) => false,
+        })
+    }
+
     fn ask(&self, call: Call) -> Later<(Answer, Option<LedShard>)> {
         let not_taken = || Box::pin(ready((Answer::NotTaken(NotTaken {}), None)));
         let Some(Arrived { host, route, mut phase }) = self.enter() else { return not_taken() };

@@ -60,9 +60,9 @@ pub(crate) async fn answer(
     Ok(response)
 }
 
-/// Has the leader answer requests; there are no answers if this node leads, or knows no leader.
+/// Has the leader answer requests; there are no answers if this node leads, or reaches none.
 pub(crate) async fn to_leader(route: &Route, requests: Vec<Bytes>) -> Result<Vec<Bytes>, Status> {
-    let Some(leader) = route.leader() else { return Ok(Vec::new()) };
+    let Some(leader) = route.leader().filter(|it| !it.is_lost()) else { return Ok(Vec::new()) };
     let mut client = leader.cluster();
     let leads = |address: &str| route.now().is_led_at(address);
     match leader.while_leading(leads, client.relay(RelayRequest { requests })).await? {

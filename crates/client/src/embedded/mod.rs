@@ -11,7 +11,8 @@ pub(crate) mod batch;
 pub(crate) mod scan;
 
 use std::future::poll_fn;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
@@ -39,10 +40,15 @@ pub(crate) async fn run_blocking<R: Send + 'static>(
 
 /// A transaction of the library, shared by reads that run at the same time.
 pub(crate) struct Transaction {
-    /// Taken while a blocking thread uses it. Lost if the future that waits for the thread is
-    /// dropped.
-    txn: Mutex<Option<holm::Transaction>>,
+    txn: Arc<Shared>,
     settings: Settings,
+}
+
+/// Also used by threads that may block, until its commit takes it.
+type Shared = Mutex<Option<holm::Transaction>>;
+
+fn lock(txn: &Shared) -> MutexGuard<'_, Option<holm::Transaction>> {
+    txn.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Transaction {
@@ -69,17 +75,11 @@ impl Transaction {
         if let Some(age) = settings.age {
             builder = builder.age(age);
         }
-        Transaction { txn: Mutex::new(Some(builder.begin())), settings }
+        Transaction { txn: Arc::new(Mutex::new(Some(builder.begin()))), settings }
     }
 
     fn with<R>(&self, f: impl FnOnce(&mut holm::Transaction) -> Result<R>) -> Result<R> {
-        let mut txn = self.txn.lock().unwrap_or_else(PoisonError::into_inner);
-        f(txn.as_mut().ok_or(Error::Finished)?)
-    }
-
-    fn with_mut<R>(&mut self, f: impl FnOnce(&mut holm::Transaction) -> Result<R>) -> Result<R> {
-        let txn = self.txn.get_mut().unwrap_or_else(PoisonError::into_inner);
-        f(txn.as_mut().ok_or(Error::Finished)?)
+        f(lock(&self.txn).as_mut().ok_or(Error::Finished)?)
     }
 
     pub(crate) fn read_timestamp(&self) -> Result<Timestamp> {
@@ -101,27 +101,30 @@ impl Transaction {
         key: &[u8],
     ) -> Result<Option<Bytes>> {
         let (keyspace, key) = (keyspace.embedded()?.clone(), Bytes::copy_from_slice(key));
-        let txn = self.txn.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let in_line = InLine(txn.as_mut().ok_or(Error::Finished)?);
-        poll_fn(|cx| in_line.0.poll_lock(&keyspace, &key, cx)).await?;
+        let in_line = InLine(self);
+        poll_fn(|cx| match lock(&self.txn).as_mut() {
+            Some(txn) => txn.poll_lock(&keyspace, &key, cx),
+            None => Poll::Ready(Err(Error::Finished)),
+        })
+        .await?;
         drop(in_line);
         self.with_blocking(move |txn| txn.get_for_update(&keyspace, &key)).await
     }
 
-    /// Runs a call that may wait for the disk.
+    /// Runs a call that may wait for the disk. If it is given up, it is made before the next one or
+    /// not at all.
     async fn with_blocking<R: Send + 'static>(
         &mut self,
         call: impl FnOnce(&mut holm::Transaction) -> Result<R> + Send + 'static,
     ) -> Result<R> {
-        let txn = self.txn.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let mut moved = txn.take().ok_or(Error::Finished)?;
-        let (back, done) = run_blocking(move || {
-            let done = call(&mut moved);
-            Ok((moved, done))
+        let waiting = Arc::new(());
+        let (txn, caller) = (Arc::downgrade(&self.txn), Arc::downgrade(&waiting));
+        run_blocking(move || {
+            let txn = txn.upgrade().ok_or(Error::Finished)?;
+            let mut txn = lock(&txn);
+            call(txn.as_mut().filter(|_| caller.strong_count() > 0).ok_or(Error::Finished)?)
         })
-        .await?;
-        *txn = Some(back);
-        done
+        .await
     }
 
     pub(crate) async fn set_lifetime(
@@ -136,26 +139,26 @@ impl Transaction {
 
     pub(crate) fn put(&mut self, keyspace: &Keyspace, key: &[u8], value: &[u8]) -> Result<()> {
         let keyspace = keyspace.embedded()?;
-        self.with_mut(|txn| txn.put(keyspace, key, value))
+        self.with(|txn| txn.put(keyspace, key, value))
     }
 
     pub(crate) fn delete(&mut self, keyspace: &Keyspace, key: &[u8]) -> Result<()> {
         let keyspace = keyspace.embedded()?;
-        self.with_mut(|txn| txn.delete(keyspace, key))
+        self.with(|txn| txn.delete(keyspace, key))
     }
 
     pub(crate) fn delete_range(&mut self, keyspace: &Keyspace, range: KeyRange) -> Result<u64> {
         let keyspace = keyspace.embedded()?;
-        self.with_mut(|txn| txn.delete_range(keyspace, range))
+        self.with(|txn| txn.delete_range(keyspace, range))
     }
 
     pub(crate) fn savepoint(&mut self) -> Savepoint {
         // A finished transaction returns a savepoint that it cannot be rolled back to.
-        self.with_mut(|txn| Ok(txn.savepoint())).unwrap_or_else(|_| WriteSet::default().savepoint())
+        self.with(|txn| Ok(txn.savepoint())).unwrap_or_else(|_| WriteSet::default().savepoint())
     }
 
     pub(crate) fn rollback_to(&mut self, savepoint: Savepoint) -> Result<()> {
-        self.with_mut(|txn| txn.rollback_to(savepoint))
+        self.with(|txn| txn.rollback_to(savepoint))
     }
 
     /// Reads the next page of a range, without adding it to the transaction's read set.
@@ -181,7 +184,7 @@ impl Transaction {
     }
 
     pub(crate) async fn commit(self) -> Result<Timestamp> {
-        let txn = self.txn.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let txn = lock(&self.txn).take();
         let mut tried = txn.ok_or(Error::Finished)?.try_commit()?;
         loop {
             match tried {
@@ -202,10 +205,10 @@ impl Transaction {
 }
 
 /// A transaction that waits for a lock, and stops doing so if its caller gives up.
-struct InLine<'t>(&'t mut holm::Transaction);
+struct InLine<'t>(&'t Transaction);
 
 impl Drop for InLine<'_> {
     fn drop(&mut self) {
-        self.0.stop_waiting();
+        lock(&self.0.txn).iter_mut().for_each(holm::Transaction::stop_waiting);
     }
 }

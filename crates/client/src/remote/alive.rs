@@ -72,6 +72,8 @@ pub(crate) struct Kept {
     alive: Arc<Alive>,
     number: u64,
     pub(crate) id: TxnId,
+    /// The reader, while a call ends it. It is not reported then, which would bring it back.
+    ending: Option<Reader>,
 }
 
 impl Kept {
@@ -89,7 +91,7 @@ impl Kept {
         let reader = Reader { id, read_ts, since: Instant::now(), is_known, was_reported: false };
         let number = remote.next_number();
         remote.alive.state().readers.insert(number, reader);
-        Kept { alive: remote.alive.clone(), number, id }
+        Kept { alive: remote.alive.clone(), number, id, ending: None }
     }
 
     /// Records that the server now keeps state for the reader, and its new read timestamp.
@@ -108,6 +110,13 @@ impl Kept {
         }
     }
 
+    /// Unregisters the reader while a call rolls it back. If that is given up, the background does.
+    pub(crate) async fn end_by(mut self, rollback: impl Future) {
+        self.ending = self.alive.state().readers.remove(&self.number);
+        rollback.await;
+        self.ending = None;
+    }
+
     /// Unregisters the reader without a message, because the server has already dropped its state.
     pub(crate) fn forget(self) {
         self.alive.state().readers.remove(&self.number);
@@ -117,7 +126,8 @@ impl Kept {
 impl Drop for Kept {
     fn drop(&mut self) {
         let mut state = self.alive.state();
-        if state.readers.remove(&self.number).is_some_and(|reader| reader.is_known) {
+        let reader = state.readers.remove(&self.number).or(self.ending.take());
+        if reader.is_some_and(|reader| reader.is_known) {
             state.gone.push(self.id);
             state.in_use.extend(Some(self.id).filter(|id| !ids::is_of_client(id.home)));
             self.alive.left.notify_one();

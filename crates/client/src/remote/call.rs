@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use protocol::LEADER;
 use protocol::local::until_deposed;
 use protocol::small::LedShards;
+use protocol::{LEADER, THROUGH};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 use tracing::Instrument;
@@ -135,6 +135,11 @@ impl Remote {
         if matches!(failed, Meaning::Silent(_)) {
             self.nodes.turn_to(Whom::Next, node);
         }
+        if let (Meaning::Elsewhere(..), Some((_, better))) =
+            (&failed, status.message().rsplit_once(THROUGH))
+        {
+            self.hear_of_leader(better);
+        }
         failed
     }
 
@@ -166,7 +171,7 @@ impl Remote {
         // What is rare is boxed, because the future of each call has room for all of it.
         let answered = async {
             loop {
-                let node = pending.near.take().unwrap_or_else(|| self.nodes.in_use());
+                let node = pending.near.take().unwrap_or_else(|| self.nodes.for_call());
                 pending.begin_attempt();
                 let met = match node.is_known.load(Ordering::Acquire) {
                     true => Ok(()),
@@ -221,6 +226,10 @@ impl Remote {
             self.shards.forget(|near| near.address == node.address);
         }
         pending.note_absence(&failed);
+        if matches!(failed, Meaning::Unsent(_)) {
+            // Also for the next call, if this one has no time left.
+            self.nodes.turn_to(Whom::Next, node);
+        }
         let left = match failed {
             Meaning::Busy(..) => pending.busy_max.saturating_sub(pending.began.elapsed()),
             _ => pending.left(),

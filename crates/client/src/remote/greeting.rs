@@ -79,7 +79,8 @@ impl Remote {
         let client = concat!("holm-client ", env!("CARGO_PKG_VERSION")).to_string();
         let mut to = node.client();
         let asked = to.hello(v1::HelloRequest { client });
-        let hello = self.answer(node, self.options.answer_timeout.min(left), asked).await?;
+        let answered = self.answer(node, self.options.answer_timeout.min(left), asked);
+        let hello = node.greeted(answered).await?;
         let known = self.database.get_or_init(|| Database {
             id: hello.database_id.clone(),
             address: node.address.clone(),

@@ -11,7 +11,8 @@
 //!
 //! A forwarded call costs twice the work and another hop. But clients may be unable to reach the
 //! address that the nodes use for the leader, so the client tries it in the background. The same
-//! holds for the leaders of single shards ([`protocol::shards`]).
+//! holds for the leaders of single shards ([`protocol::shards`]), and for the node that one names
+//! which does not reach a leader itself ([`protocol::THROUGH`]).
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -27,6 +28,9 @@ use super::nodes::Node;
 
 /// Time after which an unreachable address is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
+
+/// Interval at which a client looks whether the server in its own process can take its calls again.
+const BACK_EVERY: Duration = Duration::from_secs(5);
 
 /// What an answer has told of the node that gave it in truth.
 pub(super) enum Heard {
@@ -54,6 +58,15 @@ pub(super) async fn follow(remote: Weak<Remote>, mut heard: mpsc::Receiver<Heard
             tracing::debug!(address, "a leader is asked through another node");
             unreachable.insert(address, Instant::now());
         }
+    }
+}
+
+/// Brings calls back to the server in this process, for as long as the database is open.
+pub(super) async fn come_back(remote: Weak<Remote>) {
+    loop {
+        tokio::time::sleep(BACK_EVERY).await;
+        let Some(remote) = remote.upgrade() else { return };
+        remote.nodes.come_back();
     }
 }
 

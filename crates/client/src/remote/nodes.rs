@@ -11,7 +11,7 @@
 //! connection as a whole.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use protocol::MESSAGE_BYTES_MAX;
@@ -62,6 +62,8 @@ pub(crate) struct Node {
     pub(crate) is_known: Arc<AtomicBool>,
     /// When a call to the server was last lost or not answered.
     failed_at: Mutex<Option<Instant>>,
+    /// When the first and the last greeting have begun since one has ended.
+    greetings: Mutex<Option<(Instant, Instant)>>,
 }
 
 /// A connection for streamed answers.
@@ -153,6 +155,7 @@ impl Node {
             turn: AtomicUsize::new(0),
             is_known,
             failed_at: Mutex::default(),
+            greetings: Mutex::default(),
         }))
     }
 
@@ -166,6 +169,24 @@ impl Node {
     pub(crate) fn failed_within(&self, time: Duration) -> bool {
         let failed_at = *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
         failed_at.is_some_and(|failed_at| failed_at.elapsed() < time)
+    }
+
+    /// Waits for the end of a greeting.
+    pub(crate) async fn greeted<T>(&self, greeting: impl Future<Output = T>) -> T {
+        let now = Instant::now();
+        self.greetings().get_or_insert((now, now)).1 = now;
+        let ended = greeting.await;
+        *self.greetings() = None;
+        ended
+    }
+
+    /// Returns true, once, if greetings were begun again and again for long, and none has ended.
+    fn ignores_greetings(&self) -> bool {
+        self.greetings().take_if(|(first, last)| *last - *first >= PING_TIMEOUT).is_some()
+    }
+
+    fn greetings(&self) -> MutexGuard<'_, Option<(Instant, Instant)>> {
+        self.greetings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a connection for a call, in turn.
@@ -281,6 +302,25 @@ impl Nodes {
         state.all[state.in_use].clone()
     }
 
+    /// The same for a new call. Callers with short time limits of their own never see a call fail,
+    /// and would stay with a frozen server for good.
+    pub(crate) fn for_call(&self) -> Arc<Node> {
+        let node = self.in_use();
+        if node.is_known.load(Ordering::Acquire) || !node.ignores_greetings() {
+            return node;
+        }
+        self.turn_to(Whom::Next, &node);
+        self.in_use()
+    }
+
+    /// Sends calls to the server in this process again, if it can answer all of them.
+    pub(crate) fn come_back(&self) {
+        let first = self.state.read().unwrap_or_else(PoisonError::into_inner).all[0].clone();
+        if first.options.local.as_ref().is_some_and(|server| server.reaches_all()) {
+            self.state.write().unwrap_or_else(PoisonError::into_inner).in_use = 0;
+        }
+    }
+
     /// Returns another server than that, and each of them in turn.
     pub(crate) fn other(&self, turn: usize) -> Option<Arc<Node>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
@@ -345,6 +385,13 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
+    use protocol::local::{Later, Opened};
+    use protocol::v1;
+    use protocol::v1::numbered_answer::Answer;
+    use protocol::v1::numbered_call::Call;
+
     use super::*;
 
     #[tokio::test]
@@ -360,6 +407,46 @@ mod tests {
         open.clear();
         drop(node.stream_client().unwrap());
         assert_eq!(connections(), 1);
+    }
+
+    /// A server with users, which only tells whether it reaches all leaders.
+    struct Local(bool);
+
+    impl LocalServer for Local {
+        fn is_open(&self) -> bool {
+            false
+        }
+
+        fn reaches_all(&self) -> bool {
+            self.0
+        }
+
+        fn leads(&self, _: &str) -> bool {
+            true
+        }
+
+        fn ask(&self, _: Call) -> Later<(Answer, Option<v1::LedShard>)> {
+            Box::pin(pending())
+        }
+
+        fn watch(&self, _: v1::WatchRequest) -> Later<Opened<v1::WatchResponse>> {
+            Box::pin(pending())
+        }
+
+        fn scan(&self, _: v1::ScanRequest) -> Later<Opened<v1::ScanResponse>> {
+            Box::pin(pending())
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_come_back_to_the_server_in_this_process_once_it_can_answer_them() {
+        for (reaches_all, asked) in [(true, "a:1"), (false, "b:2")] {
+            let options = Options::new().local_server(Arc::new(Local(reaches_all)));
+            let nodes = Nodes::new(&["a:1".into(), "b:2".into()], options).unwrap();
+            nodes.turn_to(Whom::Next, &nodes.in_use());
+            nodes.come_back();
+            assert_eq!(nodes.in_use().address, asked);
+        }
     }
 
     #[tokio::test]

@@ -262,6 +262,18 @@ async fn a_server_that_has_gone_is_waited_for_as_long_as_was_said() {
     assert!(error.to_string().contains("holm start"), "{error}");
 }
 
+/// Every call went to the server that had gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_waits_for_no_server_goes_on_to_the_next() {
+    let (gone, next) = (start(ServerOptions::new(), 7).await, start(ServerOptions::new(), 7).await);
+    let addresses = [&gone, &next].map(|server| server.address().to_string());
+    let options = Options::new().reconnect_timeout(Duration::ZERO);
+    let remote = Remote::open(&addresses, options).await.unwrap();
+    gone.shutdown().await.unwrap();
+    let _may_fail = remote.now().await;
+    remote.now().await.unwrap();
+}
+
 #[tokio::test]
 async fn nobody_there_is_told_at_once_and_what_to_do() {
     // Port 1 belongs to tcpmux, which is no longer in use.
@@ -498,6 +510,63 @@ async fn a_server_that_answers_no_ping_is_left_at_once_and_a_slow_one_is_not() {
     let silence = async { Err(tonic::Status::from_error("keep-alive timed out".into())) };
     assert!(remote.answer::<()>(&node, Duration::ZERO, silence).await.is_err());
     assert_eq!(remote.nodes.in_use().address, addresses[1]);
+}
+
+/// Each of its calls greeted the frozen server, and was given up before that had failed.
+#[tokio::test(start_paused = true)]
+async fn a_caller_with_a_short_time_limit_leaves_a_frozen_server() {
+    let ports = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let addresses = ports.each_ref().map(|port| port.local_addr().unwrap().to_string());
+    let nodes = nodes::Nodes::new(&addresses, Options::new()).unwrap();
+    let mut asked = Vec::new();
+    for _ in 0..8 {
+        let node = nodes.for_call();
+        asked.push(addresses.iter().position(|it| *it == node.address).unwrap());
+        let answered = async {
+            if node.address == addresses[0] {
+                std::future::pending::<()>().await;
+            }
+        };
+        _ = tokio::time::timeout(Duration::from_millis(100), node.greeted(answered)).await;
+        tokio::time::sleep(Duration::from_millis(1000)).await;
+    }
+    assert_eq!(asked, [0, 0, 0, 0, 1, 1, 1, 1]);
+}
+
+/// A node that does not reach a leader names another one.
+#[tokio::test]
+async fn a_client_with_one_address_goes_to_the_node_that_a_refusal_names() {
+    let (_first, remote) = serve(Options::new()).await;
+    let other = start(ServerOptions::new(), 7).await;
+    let (cut_off, other) = (remote.nodes.in_use().address.clone(), other.address().to_string());
+    let asked = remote.call("get", |node| {
+        let what = format!("no answer{}{other}", protocol::THROUGH);
+        let kind = v1::error::Kind::NotLeader(v1::NotLeader::default());
+        std::future::ready(match node.address == cut_off {
+            true => Err(protocol::error::status(Code::Unavailable, what, kind)),
+            false => Ok(tonic::Response::new(node.address.clone())),
+        })
+    });
+    assert_eq!(asked.await.unwrap(), other);
+}
+
+/// Others waited for them for a lease.
+#[tokio::test]
+async fn a_rollback_that_is_given_up_frees_the_locks() {
+    let (server, remote) = serve(Options::new()).await;
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let id = TxnId { start: remote.now().await.unwrap(), home: 7, nonce: 1 };
+    let settings = crate::transaction::Settings { id: Some(id), ..Default::default() };
+    let mut txn = transaction::Transaction::new(remote.clone(), settings);
+    txn.get_for_update(&keys, b"a").await.unwrap();
+    // The greeting comes first, so nothing else is sent.
+    remote.nodes.in_use().has_failed();
+    let mut rollback = txn.rollback();
+    let mut nowhere = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(rollback.as_mut().poll(&mut nowhere).is_pending());
+    drop(rollback);
+    remote.until_rolled_back(id).await;
+    assert_eq!(server.holding().sessions, 0);
 }
 
 /// It ended for good while the server still counted it on a connection that had gone silent.

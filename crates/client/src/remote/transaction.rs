@@ -490,8 +490,7 @@ impl Transaction {
                 && let Some(kept) = kept.take_if(|_| self.settings.id.and(held).is_some())
             {
                 // Not in the background, where it could end the next attempt under this name.
-                kept.forget();
-                let _ = remote.roll_back(id).await;
+                kept.end_by(remote.roll_back(id)).await;
             }
             let v1::CommitResponse { commit_ts, pause_ms } = answer.map_err(lifetimes::explain)?;
             if let Some(kept) = kept.filter(|kept| kept.id == id && !self.is_lock_unanswered) {
@@ -526,9 +525,8 @@ impl Transaction {
             let kept = self.moment.kept.take();
             if let Some(kept) = kept.filter(|_| self.may_have_locks()) {
                 let id = kept.id;
-                kept.forget();
                 // If the call fails, the locks expire with their lease.
-                let _ = self.moment.remote().roll_back(id).await;
+                kept.end_by(self.moment.remote().roll_back(id)).await;
             }
         })
     }

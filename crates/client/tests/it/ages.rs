@@ -32,6 +32,8 @@ async fn what_may_be_old_is_not_older_than_that() {
     everywhere(|db: Database| async move {
         let rows = db.keyspace("rows").await.unwrap();
         db.put(&rows, "a", "1").await.unwrap();
+        let any = db.recent(Duration::MAX).await.unwrap();
+        assert_eq!(any.get(&rows, "a").await.unwrap().unwrap(), "1");
         let recent = db.recent(Duration::ZERO).await.unwrap();
         assert_eq!(recent.get(&rows, "a").await.unwrap().unwrap(), "1");
         db.put(&rows, "a", "2").await.unwrap();

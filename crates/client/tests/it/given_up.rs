@@ -98,3 +98,25 @@ fn more_tasks_than_threads_can_wait_for_a_lock() {
         assert!(tasks.join_all().await.iter().all(Result::is_ok));
     });
 }
+
+/// The transaction was lost with the call, and all later ones ended with `Finished`.
+#[test]
+fn a_call_that_is_given_up_before_it_has_a_thread_leaves_its_transaction() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
+        let world = World::new(Target::Embedded).await;
+        let db = &world.client;
+        let (rows, mut txn) = (db.keyspace("rows").await.unwrap(), db.begin());
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        txn.put(&rows, "a", "1").unwrap();
+        assert!(at_once(txn.get_for_update(&rows, "free")).await.is_none());
+        assert!(at_once(txn.set_lifetime(&rows, "a", Duration::from_secs(1))).await.is_none());
+        txn.put(&rows, "a", "2").unwrap();
+        drop(release);
+        txn.get_for_update(&rows, "other").await.unwrap();
+        txn.commit().await.unwrap();
+        assert_eq!(db.get(&rows, "a").await.unwrap().unwrap(), "2");
+        assert_eq!(db.lifetime(&rows, "a").await.unwrap(), None);
+    });
+}

@@ -12,9 +12,10 @@
 //! Shards may be split, merged or led by other nodes meanwhile. Then the rest is read from where
 //! they are now.
 
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use base::range::successor;
@@ -101,6 +102,7 @@ macro_rules! ask {
 /// Copies everything that is committed now to a new database in a directory that is empty or does
 /// not exist.
 pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Checkpoint> {
+    let _running = host.copies.begin(&directory).map_err(|error| to_status(&error))?;
     let unfinished = unfinished(&directory).map_err(|error| to_status(&error))?;
     let mut source = Source { host, head: Head::default(), failing_since: None };
     let ts = ask!(source, gateway => gateway.now(&source.head));
@@ -285,6 +287,25 @@ impl Hold {
     }
 }
 
+/// The directories to which copies are being made. A copy goes on if its client leaves.
+#[derive(Default)]
+pub(crate) struct Copying(Mutex<HashMap<PathBuf, Weak<()>>>);
+
+impl Copying {
+    /// Records a copy, for as long as the result is kept.
+    fn begin(&self, directory: &Path) -> Result<Arc<()>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, running| running.strong_count() > 0);
+        if all.contains_key(directory) {
+            let what = "a copy to there is still being made: it appears when it is whole";
+            return Err(Error::Invalid(format!("{}: {what}", directory.display())));
+        }
+        let running = Arc::new(());
+        all.insert(directory.into(), Arc::downgrade(&running));
+        Ok(running)
+    }
+}
+
 /// Returns where the new database is put together.
 fn unfinished(directory: &Path) -> Result<PathBuf> {
     let wrong = |what: &str| {
@@ -382,4 +403,20 @@ fn copy(
 
 fn interrupted() -> Status {
     to_status(&Error::Server { what: "the copy was interrupted: begin again".into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It was called interrupted, with the advice to remove what it was writing.
+    #[test]
+    fn a_copy_is_not_begun_while_one_to_the_same_place_goes_on() {
+        let (copying, directory) = (Copying::default(), Path::new("a"));
+        let running = copying.begin(directory).unwrap();
+        let refused = copying.begin(Path::new("a/")).unwrap_err().to_string();
+        assert!(refused.contains("still being made") && copying.begin(Path::new("b")).is_ok());
+        drop(running);
+        copying.begin(directory).unwrap();
+    }
 }

@@ -95,6 +95,9 @@ impl Gateway {
         check_items("operations", asked.operations.len()).map_err(|error| to_status(&error))?;
         let written = of_operations(&asked.operations);
         let writes_any = written.is_some();
+        if writes_any {
+            self.map.check_ways(shards)?;
+        }
         let anchor = self.anchor(asked.id.as_ref(), asked.anchored, written).await?;
         let Admitted { message: asked, mut call } =
             self.admit(head, Operation::Execute, Needs::New, asked)?;

@@ -30,6 +30,14 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
+    /// Returns the way to its leader, if that is another node.
+    fn way(&self) -> Option<&Arc<Leader>> {
+        match &self.at {
+            At::There(leader) => Some(leader),
+            At::Here(_) | At::Nowhere => None,
+        }
+    }
+
     /// Says in an answer where calls about this shard are better sent, if another node leads it.
     pub(super) fn tell_leader<A>(&self, answer: &mut Response<A>) {
         if let At::There(leader) = &self.at {
@@ -88,6 +96,27 @@ impl Map {
             }
             leaders.into_values().collect()
         })
+    }
+
+    /// Refuses a call for a shard whose leader does not answer this node, and names a node that may
+    /// reach it. The first leader does, or the other gives its shards away.
+    pub(super) fn check_way(&self, shard: &Shard) -> Answered<()> {
+        let Some(lost) = shard.way().filter(|leader| leader.is_lost()) else { return Ok(()) };
+        let better = self.first()?.way().and_then(|first| {
+            std::iter::once(first).chain(self.other_leaders()).find(|it| !it.is_lost())
+        });
+        Err(lost.refusal(better.map(Arc::as_ref)))
+    }
+
+    /// The same for a commit in several shards, which also needs the time of the first one.
+    pub(super) fn check_ways(&self, shards: &[&Shard]) -> Answered<()> {
+        shards.iter().copied().chain(self.shards.first()).try_for_each(|it| self.check_way(it))
+    }
+
+    /// Has it found out whether the leaders of such a commit still answer.
+    pub(super) fn doubt_ways(&self, shards: &[&Shard]) {
+        let shards = shards.iter().copied().chain(self.shards.first());
+        shards.filter_map(Shard::way).for_each(Leader::doubt);
     }
 
     pub(super) fn shards(&self) -> &[Shard] {
@@ -240,6 +269,33 @@ mod tests {
         assert_eq!(within(("a".."m\0").into()), 0..2);
         assert_eq!(within(("m"..).into()), 1..2);
         assert_eq!(map.within(&ORDERS.range(&(..).into())).unwrap(), 1..3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_for_a_lost_leader_is_sent_to_a_node_that_may_reach_it() {
+        let (_ports, leaders): (Vec<_>, Vec<_>) = (0..3).map(|_| Leader::silent()).unzip();
+        let mut shards = map().shards;
+        for ((shard, leader), number) in shards.iter_mut().zip(&leaders).zip([3, 2, 1]) {
+            (shard.at, shard.leader) = (At::There(leader.clone()), number);
+        }
+        let map = Map::new(shards);
+        let [first, second, third] = [0, 1, 2].map(|at| &map.shards[at]);
+        let better = |checked: Answered<()>| {
+            let refusal = checked.err()?;
+            Some(refusal.message().split(protocol::THROUGH).nth(1).unwrap_or("").to_string())
+        };
+        let wait = || tokio::time::sleep(std::time::Duration::from_secs(3));
+        leaders[1].doubt();
+        wait().await;
+        assert_eq!(better(map.check_ways(&[first, third])), None);
+        assert_eq!(better(map.check_ways(&[third, second])).unwrap(), leaders[0].address());
+        map.doubt_ways(&[]);
+        wait().await;
+        assert_eq!(better(map.check_way(third)), None);
+        assert_eq!(better(map.check_ways(&[third])).unwrap(), leaders[2].address());
+        map.doubt_ways(&[third]);
+        wait().await;
+        assert_eq!(better(map.check_way(third)).unwrap(), "");
     }
 
     #[test]

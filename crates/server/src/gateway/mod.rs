@@ -60,7 +60,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status};
 
 use self::asked::{Asked, Moment};
-pub(crate) use self::copy::copy_to;
+pub(crate) use self::copy::{Copying, copy_to};
 pub(crate) use self::lifetimes::Ending;
 pub(crate) use self::locks::Lockers;
 pub(crate) use self::lost::Gaps;
@@ -310,10 +310,15 @@ impl Gateway {
         self.map.other_leaders().iter().any(|leader| leader.address() == address)
     }
 
+    /// Returns false if one of those nodes does not answer this one.
+    pub(crate) fn reaches_all(&self) -> bool {
+        !self.map.other_leaders().iter().any(|leader| leader.is_lost())
+    }
+
     /// Waits for the answer of another node, until that leads no shard any more.
     async fn await_leader<A>(
         &self,
-        leader: &Leader,
+        leader: &Arc<Leader>,
         answer: impl Future<Output = Answered<A>>,
     ) -> Answered<A> {
         let leads = |at: &str| self.host.gateway().is_none_or(|now| now.is_led_at(at));
@@ -343,6 +348,7 @@ impl Gateway {
         match &shard.at {
             At::Here(led) => self.answer(led, head, message).await,
             At::There(leader) if !head.was_forwarded() => {
+                self.map.check_way(shard)?;
                 let answered = self.await_leader(leader, M::there(leader, head, message)).await;
                 let mut answer = answered.map_err(|it| leader.explain_for(shard.place, &it))?;
                 shard.tell_leader(&mut answer);

@@ -97,6 +97,7 @@ impl Gateway {
             return Some(rows);
         }
         let At::There(leader) = &shard.at else { return None };
+        self.map.check_way(shard).ok()?;
         let asked = CloseRequest { shard: place.shard, epoch: place.epoch, ts: ts.raw() };
         let CloseResponse { entry, ts: closed } =
             self.await_leader(leader, leader.close(asked)).await.ok()?;

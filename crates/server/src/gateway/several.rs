@@ -118,6 +118,7 @@ impl Gateway {
         asked: v1::CommitRequest,
     ) -> Answered<Response<v1::CommitResponse>> {
         named(asked.id).map_err(|error| to_status(&error))?;
+        self.map.check_ways(shards)?;
         let anchor = self.anchor(asked.id.as_ref(), asked.anchored, of_writes(&asked.writes));
         let anchor = anchor.await?;
         if asked.has_locks {
@@ -196,7 +197,10 @@ impl Gateway {
         let outcome = loop {
             match timeout(SLOW, &mut told).await {
                 Ok(outcome) => break outcome.unwrap_or(WideOutcome::Unknown),
-                Err(_) => awaited = self.awaited_by(id).await.or(awaited),
+                Err(_) => {
+                    self.map.doubt_ways(shards);
+                    awaited = self.awaited_by(id).await.or(awaited);
+                }
             }
         };
         if !matches!(outcome, WideOutcome::NotDone) {
