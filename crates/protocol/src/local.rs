@@ -42,14 +42,9 @@ pub trait LocalServer: Send + Sync {
     /// Returns true if calls can take this way now. Otherwise they need a connection.
     fn is_open(&self) -> bool;
 
-    /// Returns false if the node at an address leads nothing, as far as this server knows.
+    /// Returns false if the node at an address leads nothing, as far as this server knows, or does
+    /// not answer it.
     fn leads(&self, address: &str) -> bool;
-
-    /// Returns true if this server is as good as any for all calls: it has the database, or reaches
-    /// the leaders of all its shards.
-    fn reaches_all(&self) -> bool {
-        true
-    }
 
     /// Makes a small call. Returns its answer, with the shard of another node that has given it.
     fn ask(&self, call: Call) -> Later<(Answer, Option<v1::LedShard>)>;

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   client ──► [`LocalCalls`] ──► the database here, or the gateway to its shards
-//!                    └─ another node has the database, or there are users: over a connection
+//!                    └─ another node has the database, a leader is out of reach, or there are
+//!                       users: over a connection
 //! ```
 //!
 //! # Invariants
@@ -186,19 +187,19 @@ macro_rules! streams {
 
 impl LocalServer for LocalCalls {
     fn is_open(&self) -> bool {
-        self.enter().is_some_and(|arrived| !matches!(&**arrived.route.now(), Served::Away(_)))
+        self.enter().is_some_and(|arrived| match &**arrived.route.now() {
+            Served::Here(_) => true,
+            // Otherwise another node may do better.
+            Served::Split(split) => split.gateway.reaches_all(),
+            Served::Away(_) => false,
+        })
     }
 
     fn leads(&self, address: &str) -> bool {
-        self.route().is_none_or(|route| route.now().is_led_at(address))
-    }
-
-    fn reaches_all(&self) -> bool {
-        self.route().is_some_and(|route| match &**route.now() {
-            Served::Split(split) => split.gateway.reaches_all(),
-            Served::Here(_) => true,
-            Served::Away(_) => false,
-        })
+        let Some(route) = self.route() else { return true };
+        // It is asked because a call waits, whose connection takes the same way as this node's.
+        let served = route.now();
+        served.leader_at(address).inspect(|it| it.doubt()).is_some_and(|it| !it.is_lost())
     }
 
     fn ask(&self, call: Call) -> Later<(Answer, Option<LedShard>)> {

@@ -64,7 +64,7 @@ pub(crate) async fn answer(
 pub(crate) async fn to_leader(route: &Route, requests: Vec<Bytes>) -> Result<Vec<Bytes>, Status> {
     let Some(leader) = route.leader().filter(|it| !it.is_lost()) else { return Ok(Vec::new()) };
     let mut client = leader.cluster();
-    let leads = |address: &str| route.now().is_led_at(address);
+    let leads = |address: &str| route.now().leader_at(address).is_some();
     match leader.while_leading(leads, client.relay(RelayRequest { requests })).await? {
         Ok(answered) => Ok(answered.into_inner().answers),
         Err(status) if was_not_taken(&status) => Ok(Vec::new()),

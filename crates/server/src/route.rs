@@ -91,12 +91,12 @@ impl Served {
         if path.starts_with(DATABASE) { self } else { self.first() }
     }
 
-    /// Returns true if the other node at an address leads the database, or one of its shards.
-    pub(crate) fn is_led_at(&self, address: &str) -> bool {
+    /// Returns the other node at an address, if it leads the database or one of its shards.
+    pub(crate) fn leader_at(&self, address: &str) -> Option<&Arc<Leader>> {
         match self {
-            Served::Here(_) | Served::Away(None) => false,
-            Served::Away(Some(leader)) => leader.address() == address,
-            Served::Split(split) => split.gateway.is_led_at(address),
+            Served::Here(_) | Served::Away(None) => None,
+            Served::Away(Some(leader)) => Some(leader).filter(|it| it.address() == address),
+            Served::Split(split) => split.gateway.leader_at(address),
         }
     }
 
@@ -206,7 +206,7 @@ impl Route {
             Ok(Served::Here(here)) => serve(here, request).await,
             // Other calls, such as a checkpoint, go on at a node that leads no more.
             Ok(Served::Away(Some(leader))) if !was_handed_on && path.starts_with(DATABASE) => {
-                let leads = |address: &str| self.now().is_led_at(address);
+                let leads = |address: &str| self.now().leader_at(address).is_some();
                 let answered = leader.while_leading(leads, leader.answer(request)).await;
                 answered.unwrap_or_else(Status::into_http)
             }

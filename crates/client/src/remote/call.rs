@@ -104,7 +104,7 @@ impl Remote {
             answered = timeout(limit, asked) => answered,
             () = deposed => {
                 self.nodes.turn_to(Whom::Next, node);
-                let what = "it does not answer, and leads no more".to_string();
+                let what = "it does not answer, and leads no more or is cut off".to_string();
                 let address = node.address.clone();
                 return Err(Meaning::Silent(Error::Unreachable { address, what }));
             }

@@ -29,9 +29,6 @@ use super::nodes::Node;
 /// Time after which an unreachable address is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// Interval at which a client looks whether the server in its own process can take its calls again.
-const BACK_EVERY: Duration = Duration::from_secs(5);
-
 /// What an answer has told of the node that gave it in truth.
 pub(super) enum Heard {
     /// The address of the one that leads the database.
@@ -58,15 +55,6 @@ pub(super) async fn follow(remote: Weak<Remote>, mut heard: mpsc::Receiver<Heard
             tracing::debug!(address, "a leader is asked through another node");
             unreachable.insert(address, Instant::now());
         }
-    }
-}
-
-/// Brings calls back to the server in this process, for as long as the database is open.
-pub(super) async fn come_back(remote: Weak<Remote>) {
-    loop {
-        tokio::time::sleep(BACK_EVERY).await;
-        let Some(remote) = remote.upgrade() else { return };
-        remote.nodes.come_back();
     }
 }
 

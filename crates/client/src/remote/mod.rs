@@ -155,9 +155,6 @@ impl Remote {
             });
             tokio::spawn(leader::follow(Arc::downgrade(&remote), heard));
             remote.reach_any().await?;
-            if remote.options.local.is_some() {
-                tokio::spawn(leader::come_back(Arc::downgrade(&remote)));
-            }
             let lease = remote.database.get().map_or(Duration::from_secs(10), |known| known.lease);
             tokio::spawn(alive::keep(Arc::downgrade(&remote), remote.alive.clone(), lease));
             Ok(remote)

@@ -213,7 +213,8 @@ impl Node {
         }
     }
 
-    /// Returns the way to a server in this process, if calls can take it now.
+    /// Returns the way to a server in this process, if calls can take it now. That also stands in
+    /// for the leaders that answers have named: it passes calls on to them.
     fn local(&self) -> Option<&Arc<dyn LocalServer>> {
         self.options.local.as_ref().filter(|server| server.is_open())
     }
@@ -313,14 +314,6 @@ impl Nodes {
         self.in_use()
     }
 
-    /// Sends calls to the server in this process again, if it can answer all of them.
-    pub(crate) fn come_back(&self) {
-        let first = self.state.read().unwrap_or_else(PoisonError::into_inner).all[0].clone();
-        if first.options.local.as_ref().is_some_and(|server| server.reaches_all()) {
-            self.state.write().unwrap_or_else(PoisonError::into_inner).in_use = 0;
-        }
-    }
-
     /// Returns another server than that, and each of them in turn.
     pub(crate) fn other(&self, turn: usize) -> Option<Arc<Node>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
@@ -385,13 +378,6 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-
-    use protocol::local::{Later, Opened};
-    use protocol::v1;
-    use protocol::v1::numbered_answer::Answer;
-    use protocol::v1::numbered_call::Call;
-
     use super::*;
 
     #[tokio::test]
@@ -407,46 +393,6 @@ mod tests {
         open.clear();
         drop(node.stream_client().unwrap());
         assert_eq!(connections(), 1);
-    }
-
-    /// A server with users, which only tells whether it reaches all leaders.
-    struct Local(bool);
-
-    impl LocalServer for Local {
-        fn is_open(&self) -> bool {
-            false
-        }
-
-        fn reaches_all(&self) -> bool {
-            self.0
-        }
-
-        fn leads(&self, _: &str) -> bool {
-            true
-        }
-
-        fn ask(&self, _: Call) -> Later<(Answer, Option<v1::LedShard>)> {
-            Box::pin(pending())
-        }
-
-        fn watch(&self, _: v1::WatchRequest) -> Later<Opened<v1::WatchResponse>> {
-            Box::pin(pending())
-        }
-
-        fn scan(&self, _: v1::ScanRequest) -> Later<Opened<v1::ScanResponse>> {
-            Box::pin(pending())
-        }
-    }
-
-    #[tokio::test]
-    async fn calls_come_back_to_the_server_in_this_process_once_it_can_answer_them() {
-        for (reaches_all, asked) in [(true, "a:1"), (false, "b:2")] {
-            let options = Options::new().local_server(Arc::new(Local(reaches_all)));
-            let nodes = Nodes::new(&["a:1".into(), "b:2".into()], options).unwrap();
-            nodes.turn_to(Whom::Next, &nodes.in_use());
-            nodes.come_back();
-            assert_eq!(nodes.in_use().address, asked);
-        }
     }
 
     #[tokio::test]

@@ -305,14 +305,15 @@ impl Gateway {
         self.map.other_leaders().to_vec()
     }
 
-    /// Returns true if the other node at an address leads a shard.
-    pub(crate) fn is_led_at(&self, address: &str) -> bool {
-        self.map.other_leaders().iter().any(|leader| leader.address() == address)
+    /// Returns the other node at an address, if it leads a shard.
+    pub(crate) fn leader_at(&self, address: &str) -> Option<&Arc<Leader>> {
+        self.map.other_leaders().iter().find(|leader| leader.address() == address)
     }
 
-    /// Returns false if one of those nodes does not answer this one.
+    /// Returns false if one of those nodes does not answer this one, or the first shard has none.
     pub(crate) fn reaches_all(&self) -> bool {
-        !self.map.other_leaders().iter().any(|leader| leader.is_lost())
+        self.map.first().is_ok_and(|first| !matches!(first.at, At::Nowhere))
+            && !self.map.other_leaders().iter().any(|leader| leader.is_lost())
     }
 
     /// Waits for the answer of another node, until that leads no shard any more.
@@ -321,7 +322,7 @@ impl Gateway {
         leader: &Arc<Leader>,
         answer: impl Future<Output = Answered<A>>,
     ) -> Answered<A> {
-        let leads = |at: &str| self.host.gateway().is_none_or(|now| now.is_led_at(at));
+        let leads = |at: &str| self.host.gateway().is_none_or(|now| now.leader_at(at).is_some());
         leader.while_leading(leads, answer).await?
     }
 

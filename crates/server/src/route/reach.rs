@@ -11,7 +11,7 @@
 //! shards would block its keys in the others meanwhile.
 //!
 //! # Invariants
-//! * Only speed depends on this: no call that was sent is given up for it.
+//! * Only speed depends on this: no forwarded call is given up for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

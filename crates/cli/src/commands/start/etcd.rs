@@ -2,7 +2,7 @@
 //!
 //! It is a client of the server: with the certificate for clients in the same folder, and with
 //! users as the one that the environment names (`login`). Its calls need no connection, unless
-//! another node has the database, or there are users.
+//! another node has the database, a leader is out of reach, or there are users.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
