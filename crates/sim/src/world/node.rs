@@ -102,6 +102,12 @@ pub trait Node: Sized {
         1
     }
 
+    /// Returns true if the last `DiskWork` has found no space. No `DiskDone` follows then: the node
+    /// asks for the work again.
+    fn has_put_work_off(&self) -> bool {
+        false
+    }
+
     /// Returns true if nodes understand [`super::request::ReplicaRequest`]: clients then retry
     /// commits, query their outcome, and read at other nodes.
     fn remembers_names(config: &Self::Config) -> bool {

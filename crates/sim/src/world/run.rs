@@ -621,6 +621,11 @@ impl<N: Node> World<N> {
         if machine.life != life {
             return;
         }
+        machine.is_disk_busy = false;
+        machine.asked = machine.asked.filter(|asked| *asked > ticket);
+        if machine.node.as_ref().is_some_and(Node::has_put_work_off) {
+            return self.start_work(index);
+        }
         if let Some(node) = machine.node.as_ref() {
             for group in node.groups_here() {
                 if let Some(judge) = self.judges.get_mut(&group) {
@@ -628,8 +633,6 @@ impl<N: Node> World<N> {
                 }
             }
         }
-        machine.is_disk_busy = false;
-        machine.asked = machine.asked.filter(|asked| *asked > ticket);
         let news = 5 + machine.random.below(50);
         let done = Event::DiskDone { node: index, life, ticket };
         self.queue.push(self.now.after(news), done);

@@ -102,6 +102,8 @@ const FOUND_AT_REPLICAS: [&str; 10] = [
     // the same three. Its promise never ended.
     "23054374:workload=list-append,calm=1639,\
      faults=reorder+slow-link+partition+kill+bad-write+membership+transfer",
+    // A bug of the judge: it took a write that waited for space for a durable one.
+    "30001246:clients=1,workload=register,ms=5069,faults=loss+power+blackout+full-disk",
 ];
 
 #[test]

@@ -160,6 +160,7 @@ pub struct ClusterNode {
     /// The traces of the node, once [`ClusterNode::take_traces`] was called.
     traces: Option<Vec<String>>,
     has_stopped: bool,
+    has_put_work_off: bool,
     /// A flush that runs in the background, and when it ends.
     flushing: Option<(Ticks, Flush)>,
     /// A snapshot chunk that is read in the background, and when the read ends.
@@ -257,6 +258,7 @@ impl Node for ClusterNode {
             led: Vec::new(),
             traces: None,
             has_stopped: false,
+            has_put_work_off: false,
             flushing: None,
             reading: None,
             writing: None,
@@ -340,6 +342,10 @@ impl Node for ClusterNode {
         self.node.replica(group_id(group)).map(Replica::raft)
     }
 
+    fn has_put_work_off(&self) -> bool {
+        self.has_put_work_off
+    }
+
     fn remembers_names(_: &ClusterNodeConfig) -> bool {
         true
     }
@@ -392,13 +398,13 @@ impl Node for ClusterNode {
                 }
             }
             NodeInput::DiskWork(ticket) => {
-                if let Some(work) = self.node.log_work(ticket)
-                    && let Err(error) = work.run()
-                    && !self.node.engine().log_waits_for_space()
-                {
+                let failure = self.node.log_work(ticket).and_then(|work| work.run().err());
+                self.has_put_work_off =
+                    failure.is_some() && self.node.engine().log_waits_for_space();
+                if let Some(error) = failure.filter(|_| !self.has_put_work_off) {
                     self.stop(error.to_string(), out);
                 }
-                None
+                self.has_put_work_off.then_some(Input::DiskDone { ticket, result: Ok(()) })
             }
             NodeInput::DiskDone(ticket) => Some(Input::DiskDone { ticket, result: Ok(()) }),
             NodeInput::Request { id, bytes } => Some(self.admit(group, id, &bytes, out)),
