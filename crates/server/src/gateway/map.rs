@@ -105,7 +105,8 @@ impl Map {
         let better = self.first()?.way().and_then(|first| {
             std::iter::once(first).chain(self.other_leaders()).find(|it| !it.is_lost())
         });
-        Err(lost.refusal(better.map(Arc::as_ref)))
+        let why = lost.refusal(better.map(Arc::as_ref));
+        Err(no_leader(format!("shard {}: {why}", shard.place.shard)))
     }
 
     /// The same for a commit in several shards, which also needs the time of the first one.
@@ -287,6 +288,7 @@ mod tests {
         let wait = || tokio::time::sleep(std::time::Duration::from_secs(3));
         leaders[1].doubt();
         wait().await;
+        assert!(map.check_way(second).unwrap_err().message().starts_with("shard 3: "));
         assert_eq!(better(map.check_ways(&[first, third])), None);
         assert_eq!(better(map.check_ways(&[third, second])).unwrap(), leaders[0].address());
         map.doubt_ways(&[]);

@@ -178,11 +178,11 @@ impl Leader {
         self.reach.is_lost()
     }
 
-    /// Returns the refusal of a call that is not sent because of that. `other` may reach the node.
-    pub(crate) fn refusal(&self, other: Option<&Leader>) -> Status {
+    /// Returns why a call is not sent then. `other` may reach the node.
+    pub(crate) fn refusal(&self, other: Option<&Leader>) -> String {
         let through = other.map(|other| format!("{}{}", protocol::THROUGH, other.address));
         let (address, through) = (&self.address, through.unwrap_or_default());
-        no_leader(format!("the leader at {address} does not answer this node{through}"))
+        format!("the leader at {address} does not answer this node{through}")
     }
 
     /// Returns the connections, new ones if the certificates have been renewed.
@@ -331,7 +331,7 @@ impl Leader {
     /// Forwards a call as it is.
     pub(super) async fn answer(&self, mut request: http::Request<Body>) -> http::Response<Body> {
         if self.is_lost() {
-            return self.refusal(None).into_http();
+            return no_leader(self.refusal(None)).into_http();
         }
         let is_stream = STREAMS.iter().any(|method| request.uri().path().ends_with(method));
         let mut channel = {
