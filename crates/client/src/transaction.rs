@@ -286,7 +286,7 @@ impl Transaction {
     ///
     /// Call it after [`Transaction::put`] for a new value, or alone to renew the lifetime of a key.
     /// Reads at earlier timestamps still find the key after its end, and watches return the
-    /// deletion.
+    /// deletion. If the future is dropped, the key may have got the lifetime or not.
     ///
     /// # Errors
     /// As [`Transaction::put`], and for a server also when the transaction commits; `TooLarge` for

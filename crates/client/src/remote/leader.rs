@@ -11,8 +11,8 @@
 //!
 //! A forwarded call costs twice the work and another hop. But clients may be unable to reach the
 //! address that the nodes use for the leader, so the client tries it in the background. The same
-//! holds for the leaders of single shards ([`protocol::shards`]), and for the node that one names
-//! which does not reach a leader itself ([`protocol::THROUGH`]).
+//! holds for the leaders of single shards ([`protocol::shards`]), and for an address in the refusal
+//! of a node that does not reach a leader ([`protocol::THROUGH`]).
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
