@@ -73,7 +73,7 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 10] = [
+const FOUND_AT_REPLICAS: [&str; 11] = [
     // A snapshot was refused for ever, because one absorbed group waited for the next one.
     "8076565",
     // A bug of the judge: it held a commit against members that were proposed right after it.
