@@ -220,9 +220,16 @@ impl Backups {
             let is_wanted = options.only.as_ref().is_none_or(|only| only.into == name);
             let is_then = options.to.is_none_or(|wanted| wanted == to);
             let goes_on = is_wanted && is_then && self.note(&name, options, to).goes_on_as(&found);
-            // Its rows are deleted if it was given up.
-            if goes_on && has_rows(db, &name).await? {
-                return Ok(Some((to, found.base.map(Timestamp::from_raw))));
+            if !goes_on {
+                continue;
+            }
+            // Its rows are deleted if it was given up. A user who may only write cannot tell.
+            match has_rows(db, &name).await {
+                Ok(false) => {}
+                Ok(true) | Err(Error::Database(holm_client::Error::Denied(_))) => {
+                    return Ok(Some((to, found.base.map(Timestamp::from_raw))));
+                }
+                Err(error) => return Err(error),
             }
         }
         Ok(None)

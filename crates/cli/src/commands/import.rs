@@ -189,7 +189,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if args.continues
         && let Some(found) = notes.read()?
     {
-        if found.records > 0 && is_empty(&db, &keyspace)? {
+        if found.records > 0 && is_known_empty(&db, &keyspace)? {
             say("the rows of the interrupted import are gone: this one begins anew");
         } else {
             note = found.continued(&note, &file)?;
@@ -208,7 +208,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let sink = if let (Store::Directory(local), Keyspace::Directory(into)) = (&db, &keyspace)
         && into.buckets().is_none()
         && is_new
-        && is_empty(&db, &keyspace)?
+        && is_known_empty(&db, &keyspace)?
     {
         Sink::Bulk(Box::new(Bulk::new(local, into, &folder, sort_bytes)))
     } else {
@@ -237,9 +237,13 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     report(context, &imported, already)
 }
 
-fn is_empty(db: &Store, keyspace: &Keyspace) -> Result<bool> {
+/// Returns true if a keyspace has no rows; false, too, if the user may only write it.
+fn is_known_empty(db: &Store, keyspace: &Keyspace) -> Result<bool> {
     let first = Span { limit: Some(1), ..Span::all() };
-    Ok(db.snapshot()?.rows(keyspace, &first).next().transpose()?.is_none())
+    match db.snapshot().and_then(|now| now.rows(keyspace, &first).next().transpose()) {
+        Err(holm::Error::Denied(_)) => Ok(false),
+        row => Ok(row?.is_none()),
+    }
 }
 
 /// The result of an import.

@@ -173,6 +173,15 @@ fn who_may_write_a_keyspace_may_import_into_it() {
     assert!(text(&said).contains("imported 2 records into fresh"), "{said:?}");
     let said = by(&bed, "ada", &served, "--keyspace other import a.csv --key id");
     assert!(said.code == 1 && text(&said).contains("may not write all of other"), "{said:?}");
+    // To continue an import takes no right to read its rows.
+    for right in ["read", "write"] {
+        assert_eq!(by(&bed, "root", &served, &format!("grant ada {right} holm.imports")).code, 0);
+    }
+    bed.write("a.csv", "id,name\n1,Anna\n2,Ben,too many\n");
+    assert_eq!(by(&bed, "ada", &served, import).code, 1);
+    bed.write("a.csv", "id,name\n1,Anna\n2,Ben\n");
+    let said = by(&bed, "ada", &served, &format!("{import} --continue"));
+    assert!(text(&said).contains("1 of them before"), "{said:?}");
 }
 
 /// Makes a folder with the certificate of a client that has ended.
