@@ -5,7 +5,7 @@ use std::time::Duration;
 use holm_client::{Batch, Options};
 
 use crate::bed::Bed;
-use crate::cluster::five;
+use crate::cluster::{five, node};
 use crate::moves::put_on;
 
 #[test]
@@ -78,6 +78,14 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         };
         checkpoint();
 
+        // If its last leader has long been silent, nothing is promised. So the shard stops anew.
+        nodes[3] = node(&bed, "n4", &[]);
+        let is_back = tokio::time::timeout(Duration::from_secs(60), async {
+            while db.get(&keys, "r").await.is_err() {}
+        });
+        is_back.await.expect("the shard goes on");
+        nodes[3].signal("-KILL");
+        nodes[3].wait();
         // Its record belongs beside "r", and was written by the shard of "a".
         let batch = Batch::new().delete_range(&keys, "r".."r").put(&keys, "a", "1");
         assert!(db.execute(batch).await.is_err());
