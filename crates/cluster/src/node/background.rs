@@ -268,7 +268,7 @@ impl Node {
         let mut old: Vec<_> = self.replicas.values_mut().filter(is_old).collect();
         let mut lacks_room = !old.is_empty() && !self.engine.has_log_room_for_votes(old.len());
         if !lacks_room {
-            match old.iter_mut().try_for_each(|replica| replica.append_hard_state()) {
+            match old.iter_mut().try_for_each(|replica| replica.repeat_hard_state()) {
                 Ok(()) => {}
                 Err(error) if error.is_disk_full() => lacks_room = true,
                 Err(error) => {

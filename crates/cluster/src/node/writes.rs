@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   appended ──► Disk {ticket} ──► DiskDone ──► durable: the replicas are told
-//!                     ▲               │ no space, where overwriting takes some
+//!                     ▲               │ no space
 //!                     └─ there is ◄───┘
 //! ```
 //!

@@ -21,6 +21,9 @@ use crate::state::state_key;
 /// The part of the memory that entries for slow replicas may take in all groups, as a divisor.
 const KEPT_SHARE: usize = 8;
 
+/// One of the engine's ways to append a record.
+type Append = fn(&Engine, RecordKind, u64, u64, u64, &[u8]) -> storage::Result<Lsn>;
+
 /// An appended write that may not be durable yet.
 pub(super) struct Write {
     /// The write of the node that contains it; none until the end of the step.
@@ -68,10 +71,10 @@ impl Replica {
             let base = self.raft.base();
             if from < first && base.index.0 > 0 {
                 let (term, index) = (base.term.0, base.index.0);
-                self.engine.append_record(RecordKind::Snapshot, group, term, index, &[])?;
+                self.engine.append_decided(RecordKind::Snapshot, group, term, index, &[])?;
             } else if !cfg!(mutant = "truncates_silently") {
                 let term = self.raft.term().0;
-                self.engine.append_record(RecordKind::Truncate, group, term, from.0, &[])?;
+                self.engine.append_decided(RecordKind::Truncate, group, term, from.0, &[])?;
             }
         }
         if let Some(hard_state) = hard_state {
@@ -84,23 +87,27 @@ impl Replica {
             let payload = encode_entry(&entry.payload);
             let (term, index) = (entry.term.0, entry.index.0);
             let engine = &self.engine;
-            let begin = engine.append_record(RecordKind::Entry, group, term, index, &payload)?;
+            let begin = engine.append_decided(RecordKind::Entry, group, term, index, &payload)?;
             self.positions.push_back((entry.index, begin));
         }
         Ok(())
     }
 
-    /// Appends the current hard state, with the applied index.
+    /// Appends the current hard state, with the applied index. On a full disk it waits for space.
     pub(crate) fn append_hard_state(&mut self) -> storage::Result<()> {
-        self.append_vote(&encode_vote(&self.hard_state, self.id))
+        self.append_vote(&encode_vote(&self.hard_state, self.id), Engine::append_decided)
     }
 
-    fn append_vote(&mut self, vote: &[u8]) -> storage::Result<()> {
+    /// Appends it again, so that the log before can be released. A full disk refuses that.
+    pub(crate) fn repeat_hard_state(&mut self) -> storage::Result<()> {
+        self.append_vote(&encode_vote(&self.hard_state, self.id), Engine::append_record)
+    }
+
+    fn append_vote(&mut self, vote: &[u8], append: Append) -> storage::Result<()> {
         // Not the commit index: the entries up to there may be a part of this very write.
         let (term, index) = (self.hard_state.term.0, self.state.applied.index.0);
         let (engine, group) = (&self.engine, self.group);
-        self.hard_state_at =
-            engine.append_record(RecordKind::HardState, group, term, index, vote)?;
+        self.hard_state_at = append(engine, RecordKind::HardState, group, term, index, vote)?;
         Ok(())
     }
 
@@ -122,7 +129,7 @@ impl Replica {
         let Some(entries) = self.unapplied_entries() else { return };
         let mut vote = encode_vote(&self.hard_state, self.id);
         encode_repeated(&entries, &mut vote);
-        if self.append_vote(&vote).is_ok() {
+        if self.append_vote(&vote, Engine::append_record).is_ok() {
             self.positions.iter_mut().for_each(|(_, begin)| *begin = self.hard_state_at);
         }
     }

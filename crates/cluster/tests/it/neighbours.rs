@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::{Commit, FIRST_GROUP, Input, Node, ReplicaOptions, Request, Response, TxnId};
-use env::{CrashMode, SeededRandom};
+use env::{CrashMode, SeededRandom, SimDisk};
 use raft::Ticks;
 
 use crate::calm::Nodes;
@@ -147,18 +147,58 @@ fn a_node_that_opens_on_a_full_disk_vouches_for_no_entry() {
     // Its entry is written, and its answer lost.
     nodes.loses = Box::new(move |to, _| to == leader);
     assert_eq!(nodes.call(FIRST_GROUP, put), None);
-    let disk = nodes.disks[at].crash(CrashMode::LoseUnsynced);
-    disk.set_copy_on_write(true);
-    disk.set_capacity_bytes(0);
-    let options = ReplicaOptions::small(nodes.nodes[at].id(), &[1, 2, 3], 7);
-    let opened = Node::open(Arc::new(disk.clone()), Path::new("node"), options, Ticks(nodes.now));
-    nodes.nodes[at] = opened.unwrap();
+    let disk = open_full(&mut nodes, at);
     nodes.loses = Box::new(|_, _| false);
     nodes.run(1000);
     assert_eq!(nodes.replies.get(&1), None);
     disk.set_capacity_bytes(u64::MAX);
     nodes.run(1000);
     assert!(matches!(nodes.replies.get(&1), Some(Response::Committed { .. })));
+}
+
+/// Opens a node again after a loss of power, on a disk that has no space even to overwrite.
+fn open_full(nodes: &mut Nodes, at: usize) -> SimDisk {
+    let disk = nodes.disks[at].crash(CrashMode::LoseUnsynced);
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(0);
+    let members: Vec<_> = nodes.nodes.iter().map(|node| node.id().0).collect();
+    let options = ReplicaOptions::small(nodes.nodes[at].id(), &members, 7);
+    let opened = Node::open(Arc::new(disk.clone()), Path::new("node"), options, Ticks(nodes.now));
+    nodes.nodes[at] = opened.unwrap();
+    disk
+}
+
+/// It ended at its own vote.
+#[test]
+fn a_lone_node_that_opens_on_a_full_disk_leads_once_there_is_space() {
+    let mut nodes = Nodes::open(1, |options| options);
+    commit(&mut nodes, FIRST_GROUP, "a", 1);
+    let term = |nodes: &Nodes| nodes.nodes[0].replica(FIRST_GROUP).unwrap().term().0;
+    let (before, disk) = (term(&nodes), open_full(&mut nodes, 0));
+    nodes.run(1000);
+    assert_eq!((nodes.nodes[0].failure(), term(&nodes)), (None, before + 1));
+    disk.set_capacity_bytes(u64::MAX);
+    nodes.run(1000);
+    commit(&mut nodes, FIRST_GROUP, "a", 2);
+}
+
+/// It did not open: the split and the merge are applied again, and each appends to the log.
+#[test]
+fn a_node_opens_on_a_full_disk_after_a_split_and_a_merge() {
+    let mut nodes = without_flushes();
+    nodes.split([key("m"), key("g")]);
+    nodes.call(FIRST_GROUP, Request::Merge { at: key("g") });
+    nodes.run(1000);
+    commit(&mut nodes, FIRST_GROUP, "a", 1);
+    let at = (nodes.leader() + 1) % 3;
+    let disk = open_full(&mut nodes, at);
+    assert_eq!(nodes.nodes[at].groups().collect::<Vec<_>>(), [FIRST_GROUP, SECOND_GROUP]);
+    nodes.run(1000);
+    commit(&mut nodes, SECOND_GROUP, "z", 2);
+    disk.set_capacity_bytes(u64::MAX);
+    nodes.run(1000);
+    let applied = |at: usize| nodes.nodes[at].replica(SECOND_GROUP).unwrap().applied();
+    assert_eq!(applied(at), applied(nodes.leader_of(SECOND_GROUP)));
 }
 
 /// It ended, and made its reserve again at the next start. So it met the same entry the same way.

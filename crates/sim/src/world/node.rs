@@ -102,6 +102,11 @@ pub trait Node: Sized {
         1
     }
 
+    /// Returns true if a full disk is no reason for a running node to end.
+    fn waits_for_space() -> bool {
+        false
+    }
+
     /// Returns true if the last `DiskWork` has found no space. No `DiskDone` follows then: the node
     /// asks for the work again.
     fn has_put_work_off(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use super::clock::{MS, SECOND};
 use super::judge::Violation;
-use super::machine::End;
+use super::machine::{End, Machine};
 use super::node::{Host, Node, NodeInput, Order};
 use super::run::{Event, World};
 use super::trace::Who;
@@ -14,7 +14,8 @@ impl<N: Node> World<N> {
         if self.machines[index].is_rotten {
             return self.give_up(index, reason);
         }
-        if !self.machines[index].may_fail() {
+        let Machine { is_write_bad, is_full, .. } = self.machines[index];
+        if !is_write_bad && (!is_full || N::waits_for_space()) {
             let detail = format!("n{} ended without a fault of its disk: {reason}", index + 1);
             self.violation.get_or_insert(Violation::new("node", detail));
         }

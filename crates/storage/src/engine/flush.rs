@@ -75,6 +75,7 @@ impl Engine {
             return Ok(false);
         };
         // Otherwise a crash could leave a log that ends before the position at which replay begins.
+        self.wal.sync_recovered()?;
         self.wal.sync_to(oldest.log_end)?;
         let watermark = self.pins.watermark();
         let written = write_memtable(

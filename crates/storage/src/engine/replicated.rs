@@ -95,9 +95,35 @@ impl Engine {
         payload: &[u8],
     ) -> Result<Lsn> {
         let append = || self.wal.append_of_group(kind, group, term, index, payload);
-        let end = self.with_reserve(append)?;
+        Ok(self.note_appended(self.with_reserve(append)?, payload))
+    }
+
+    /// As [`Engine::append_record`], for a record that cannot be refused. On a full disk it waits
+    /// in memory, and nothing becomes durable until there is space.
+    ///
+    /// # Errors
+    /// As [`Engine::append_record`], except for `DiskFull`.
+    pub fn append_decided(
+        &self,
+        kind: RecordKind,
+        group: u64,
+        term: u64,
+        index: u64,
+        payload: &[u8],
+    ) -> Result<Lsn> {
+        match self.append_record(kind, group, term, index, payload) {
+            Err(crate::Error::DiskFull { .. }) => {
+                let end = self.wal.hold_of_group(kind, group, term, index, payload);
+                Ok(self.note_appended(end, payload))
+            }
+            appended => appended,
+        }
+    }
+
+    /// Records where the log ends now; returns where its last record begins.
+    fn note_appended(&self, end: Lsn, payload: &[u8]) -> Lsn {
         self.log_next.store(end.0, Ordering::Relaxed);
-        Ok(Lsn(end.0 - wal::record_bytes(payload.len())))
+        Lsn(end.0 - wal::record_bytes(payload.len()))
     }
 
     /// Returns the work that makes everything appended so far durable.
@@ -235,6 +261,66 @@ pub(super) mod tests {
         found.retain(|(kind, _)| *kind != RecordKind::Next);
         assert_eq!(found, (13..=20).map(|index| (RecordKind::Entry, index)).collect::<Vec<_>>());
         assert_eq!((get(&engine, "k12"), get(&engine, "k13")), (Some(12), None));
+    }
+
+    /// With `is_untidy`, the engine is opened on the full disk, and cannot clean its log up.
+    #[test]
+    fn decided_records_wait_for_space_and_then_are_where_they_were_said_to_be() {
+        for (is_untidy, count) in [(false, 40), (true, 1), (true, 40)] {
+            let disk = SimDisk::new();
+            let (mut engine, _) = open(&disk);
+            append(&engine, RecordKind::Entry, 1);
+            engine.log_write().run().unwrap();
+            disk.set_capacity_bytes(0);
+            if is_untidy {
+                drop(engine);
+                disk.set_copy_on_write(true);
+                engine = open(&disk).0;
+            }
+            let decided = |index| {
+                engine.append_decided(RecordKind::Entry, GROUP, 1, index, &[7; 900]).unwrap()
+            };
+            let begins: Vec<Lsn> = (2..=count + 1).map(decided).collect();
+            let write = engine.log_write();
+            assert!(matches!(write.run(), Err(Error::Unconfirmed { .. })));
+            assert!(engine.log_waits_for_space() && !engine.has_log_room_for_election());
+            let refused = engine.append_record(RecordKind::HardState, GROUP, 1, 0, &[]);
+            assert!(matches!(refused, Err(Error::DiskFull { .. })), "it would overtake them");
+
+            disk.set_capacity_bytes(u64::MAX);
+            write.run().unwrap();
+            assert_eq!(engine.log_next(), write.end);
+            // The log is read from the last of them on.
+            put(&engine, "key", 1);
+            engine.seal_applied(Timestamp::from_raw(1), *begins.last().unwrap());
+            let entries = |disk: &SimDisk| {
+                let found = open(&disk.crash(CrashMode::LoseUnsynced)).1.into_iter();
+                let found = found.filter(|(kind, _)| *kind == RecordKind::Entry);
+                found.map(|(_, index)| index).collect::<Vec<_>>()
+            };
+            assert_eq!(entries(&disk), (1..=count + 1).collect::<Vec<_>>());
+            assert!(engine.flush_next(Timestamp::MAX).unwrap());
+            assert_eq!(entries(&disk), [count + 1]);
+        }
+    }
+
+    /// The manifest named a position that the log would not reach after a loss of power.
+    #[test]
+    fn a_flush_makes_the_log_durable_that_the_opening_could_not() {
+        let disk = SimDisk::new();
+        let (engine, _) = open(&disk);
+        append(&engine, RecordKind::Entry, 1);
+        engine.log_write().run().unwrap();
+        drop(engine);
+        disk.set_copy_on_write(true);
+        disk.set_capacity_bytes(0);
+        let (engine, _) = open(&disk);
+        put(&engine, "key", 1);
+        engine.seal_applied(Timestamp::from_raw(1), engine.log_next());
+        assert!(engine.wal.waits_for_space());
+        disk.set_capacity_bytes(u64::MAX);
+        assert!(engine.flush_next(Timestamp::MAX).unwrap());
+        assert!(!engine.wal.waits_for_space());
     }
 
     #[test]

@@ -13,8 +13,8 @@
 //! two could reach the disk last. So batches to be written in parallel end with a record that fills
 //! their last block, and share none.
 //!
-//! Writes that fail on a full disk are handled in [`space`]; [`segments`] has the files come and
-//! go.
+//! Writes that fail on a full disk are handled in [`space`], and records without a place in
+//! [`held`]; [`segments`] has the files come and go.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -35,6 +35,7 @@ use crate::sync::{
 use crate::{Error, Result};
 
 mod batch;
+mod held;
 mod segments;
 mod space;
 
@@ -569,7 +570,7 @@ impl Wal {
 
     /// Returns the position of the next record.
     pub fn next(&self) -> Lsn {
-        lock(&self.queue).next
+        lock(&self.queue).end()
     }
 
     /// Returns the index of the last record.

@@ -342,6 +342,10 @@ impl Node for ClusterNode {
         self.node.replica(group_id(group)).map(Replica::raft)
     }
 
+    fn waits_for_space() -> bool {
+        true
+    }
+
     fn has_put_work_off(&self) -> bool {
         self.has_put_work_off
     }

@@ -161,7 +161,7 @@ impl Wal {
                 // where the stream continues, and that is written with its first records.
                 let durable = self.durable();
                 let Some(oldest) = queue.older.front() else { return Ok(()) };
-                if oldest.end > position || oldest.end >= durable {
+                if oldest.end > position || oldest.end >= durable || !queue.is_tidy() {
                     return Ok(());
                 }
                 let oldest = oldest.clone();

@@ -23,6 +23,7 @@
 
 use std::sync::Arc;
 
+use super::held::Held;
 use super::{Batch, Queue, Taken, Wal};
 use crate::reserve::Reserve;
 use crate::sync::{MutexGuard, lock};
@@ -35,11 +36,12 @@ pub(super) struct Unwritten {
     batches: Vec<Taken>,
     /// The end of the log as it was read, if opening could not clean it up.
     end: Option<Box<Recovered>>,
+    pub(super) held: Held,
 }
 
 impl Unwritten {
     pub(super) fn is_empty(&self) -> bool {
-        self.batches.is_empty() && self.end.is_none()
+        self.batches.is_empty() && self.end.is_none() && self.held.is_empty()
     }
 
     pub(super) fn add(&mut self, taken: Taken) {
@@ -47,11 +49,16 @@ impl Unwritten {
     }
 
     pub(super) fn with_end(end: Recovered) -> Unwritten {
-        Unwritten { batches: Vec::new(), end: Some(Box::new(end)) }
+        Unwritten { end: Some(Box::new(end)), ..Unwritten::default() }
     }
 }
 
 impl Queue {
+    /// Returns true if the log that the opening found is durable.
+    pub(super) fn is_tidy(&self) -> bool {
+        self.unwritten.end.is_none()
+    }
+
     /// Fails if earlier records are still waiting for space on the disk.
     pub(super) fn check_space(&self) -> Result<()> {
         match self.unwritten.is_empty() {
@@ -60,9 +67,13 @@ impl Queue {
         }
     }
 
-    /// Fails if the end of the log still has to be cleaned up, which would wipe new records.
+    /// Fails if the end of the log still has to be cleaned up, which would wipe new records, or if
+    /// held records have to come first.
     pub(super) fn check_end(&self) -> Result<()> {
-        self.unwritten.end.as_ref().map_or(Ok(()), |_| self.check_space())
+        match self.is_tidy() && self.unwritten.held.is_empty() {
+            true => Ok(()),
+            false => self.check_space(),
+        }
     }
 }
 
@@ -94,35 +105,54 @@ impl Wal {
         }
     }
 
+    /// Makes the log that the opening found durable, if it had no space for that. Until then
+    /// [`Wal::durable`] counts it, though it may only be in the system's cache.
+    pub(crate) fn sync_recovered(&self) -> Result<()> {
+        let mut queue = lock(&self.queue);
+        self.tidy_up_end(&mut queue);
+        match (&queue.failed, &queue.unwritten.end) {
+            (_, None) => Ok(()),
+            (Some(cause), _) => Err(Error::LogFailed { cause: cause.clone() }),
+            (None, Some(_)) => queue.check_space(),
+        }
+    }
+
+    /// Cleans the end of the log up, if that is still to be done; returns true if it is clean.
+    /// Under the lock, because a record that another thread appends would be wiped with the rest.
+    fn tidy_up_end(&self, queue: &mut Queue) -> bool {
+        if let Some(end) = queue.unwritten.end.as_ref().filter(|_| queue.failed.is_none()) {
+            match tidy_up(&*self.disk, end) {
+                Ok(()) => queue.unwritten.end = None,
+                Err(Error::DiskFull { .. }) => {}
+                Err(error) => queue.failed = Some(error.to_string()),
+            }
+        }
+        queue.is_tidy()
+    }
+
     /// Returns true if only records that make the database smaller are accepted.
     pub(super) fn is_short_of_space(&self) -> bool {
         self.reserve.as_ref().is_some_and(|reserve| reserve.is_given_up())
     }
 
-    /// Writes a batch, and if the disk is full once more with the space of the reserve.
     pub(super) fn write_batch(&self, batch: &mut Batch) -> Result<u64> {
-        match batch.write() {
-            Err(Error::DiskFull { .. }) if self.reserve.as_ref().is_some_and(|r| r.give_up()) => {
-                batch.write()
-            }
-            written => written,
+        self.or_with_reserve(|| batch.write())
+    }
+
+    /// Runs `f`, and if the disk is full once more with the space of the reserve.
+    pub(super) fn or_with_reserve<T>(&self, mut f: impl FnMut() -> Result<T>) -> Result<T> {
+        match f() {
+            Err(Error::DiskFull { .. }) if self.reserve.as_ref().is_some_and(|r| r.give_up()) => f(),
+            done => done,
         }
     }
 
     /// Tries again to write the batches that are waiting for space.
     pub(super) fn write_again(&self, mut queue: MutexGuard<'_, Queue>, on_durable: &dyn Fn()) {
-        // Under the lock, because a record that another thread appends would be wiped with the
-        // rest.
-        if let Some(end) = &queue.unwritten.end {
-            match tidy_up(&*self.disk, end) {
-                Ok(()) => queue.unwritten.end = None,
-                Err(Error::DiskFull { .. }) => return,
-                Err(error) => {
-                    queue.failed = Some(error.to_string());
-                    return;
-                }
-            }
+        if !self.tidy_up_end(&mut queue) {
+            return;
         }
+        let mut queue = self.append_held(queue);
         let batches = std::mem::take(&mut queue.unwritten.batches);
         drop(queue);
         for mut taken in batches {
