@@ -214,7 +214,11 @@ impl Driver {
             return Some(Failed { what, cause: Cause::GivenUp });
         }
         let what = self.node.failure()?.to_string();
-        let cause = if self.node.is_damaged() { Cause::Damage } else { Cause::Failure };
+        let cause = match () {
+            () if self.node.is_contradicted() => Cause::GivenUp,
+            () if self.node.is_damaged() => Cause::Damage,
+            () => Cause::Failure,
+        };
         Some(Failed { what, cause })
     }
 

@@ -41,7 +41,8 @@ pub enum Error {
     /// The cluster refuses this node, or a change that was requested.
     #[error("{0}")]
     Refused(String),
-    /// The cluster has removed this node, or was recovered without it.
+    /// The directory is of no member: the cluster has removed this node, was recovered without it,
+    /// or has another history.
     #[error("{0}")]
     Left(String),
     /// The leadership changes, or has changed. The same request may succeed in a moment.

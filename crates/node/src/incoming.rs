@@ -27,6 +27,9 @@ const READ_BYTES: usize = 64 << 10;
 /// Longest time that a joining node waits for an answer. It asks again after that.
 const JOIN_TIME: Duration = Duration::from_secs(30);
 
+/// In the refusal of a node that has the number of the one that it asks.
+pub(crate) const COPIED: &str = "its directory was copied";
+
 /// Open connections from other nodes.
 #[derive(Default)]
 pub(crate) struct Incoming {
@@ -186,8 +189,8 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
     }
     if hello.from == Some(node) {
         return Some(Frame::Refused(format!(
-            "node {node} runs at {place} already: its directory was copied; remove the copy, and \
-             have it join as a new node with --join"
+            "node {node} runs at {place} already: {COPIED}; remove the copy, and have it join as a \
+             new node with --join"
         )));
     }
     let status = shared.status();
@@ -206,7 +209,7 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
                  new node"
             ),
             false => format!(
-                "node {from} was removed from the cluster: remove its directory; with --join it \
+                "node {from} was removed from the cluster: move its directory away; with --join it \
                  comes back as a new node"
             ),
         };

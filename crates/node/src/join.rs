@@ -104,7 +104,7 @@ impl Listening {
     }
 
     /// Returns true if a connection leads to this very node.
-    fn is_own(&self, stream: &TcpStream) -> bool {
+    pub(crate) fn is_own(&self, stream: &TcpStream) -> bool {
         let (Ok(there), Ok(here)) = (stream.peer_addr(), stream.local_addr()) else { return false };
         self.listens_at(here.ip(), there)
     }
@@ -283,17 +283,25 @@ fn ask_to_join(
     }
 }
 
-/// Answers a node that has connected to a server which is not part of a cluster yet. Returns true
-/// if that node wants to join, and is of no cluster yet.
-pub fn answer_later(link: &mut Link, what: &str) -> bool {
-    let Ok(Some(hello)) = read_hello(link) else { return false };
+/// A node that has connected to a server which is not part of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Caller {
+    /// It wants to join, and is of no cluster yet.
+    New,
+    /// It is, or was, of the cluster of this database.
+    Of([u8; 16]),
+}
+
+/// Answers such a node, and returns what it has introduced itself as.
+pub fn answer_later(link: &mut Link, what: &str) -> Option<Caller> {
+    let hello = read_hello(link).ok()??;
     let frame = match hello.from {
         None => Frame::Later { what: what.to_string(), ask: None },
         Some(_) => Frame::Refused(what.to_string()),
     };
     // If the connection is lost, the node asks again.
     let _ = answer(link, &frame);
-    hello.from.is_none() && hello.database.is_none()
+    hello.database.map(Caller::Of).or(hello.from.is_none().then_some(Caller::New))
 }
 
 /// Returns the options for the replica of a node.

@@ -55,7 +55,7 @@ pub use cluster::{Awaited, DAMAGED, RowCopy};
 pub use commits::{CommitMode, WideCommit, WideOutcome};
 pub use error::{Error, Result};
 pub use identity::{Identity, Recovery};
-pub use join::{Listening, NOT_JOINED, answer_later, found, founds, join};
+pub use join::{Caller, Listening, NOT_JOINED, answer_later, found, founds, join};
 pub use link::Link;
 pub use placement::{
     ALL_PROCESSORS, Addresses, NodeId, Place, Room, ShardUsage, ShardView, UNKNOWN_SHARD, Usage,

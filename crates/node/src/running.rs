@@ -29,6 +29,7 @@ use crate::join::{Listening, replica_options};
 use crate::link::Link;
 use crate::mailbox::Event;
 use crate::outbox::WAIT_TICKS;
+use crate::seeking::check_has_moved;
 use crate::shared::Shared;
 use crate::status::Status;
 
@@ -111,7 +112,8 @@ pub enum Cause {
     Failure,
     /// Its data is damaged. It can join anew.
     Damage,
-    /// The cluster has removed it, or was recovered without it. An operator decides about its data.
+    /// The cluster has removed it, was recovered without it, or has lost commits that it has. An
+    /// operator decides about its data.
     GivenUp,
 }
 
@@ -150,7 +152,8 @@ impl Node {
     /// Starts the node of a directory.
     ///
     /// # Errors
-    /// `Forgotten` if its data is gone; `BadIdentity`; those of the disk and of the system.
+    /// `Forgotten` if its data is gone; `BadIdentity`; `Refused` for a copy of a running node;
+    /// those of the disk and of the system.
     pub fn start(options: Options) -> Result<Node> {
         let Options { disk, clock, directory, .. } = &options;
         let Some(mut identity) = Identity::read(&**disk, directory)? else {
@@ -188,7 +191,12 @@ impl Node {
         // There may be no way to the old addresses any more.
         let ways = known.into_iter().chain(options.seeds.iter().map(String::as_str));
         if let Some(address) = options.listening.address_towards(ways) {
+            let before = identity.addresses.of(identity.node).filter(|it| it.address != address);
+            let before = before.map(|place| place.address.clone());
             identity.addresses.claim(identity.node, Place { address, since_ms: clock.wall_ms() });
+            if let Some(before) = before {
+                check_has_moved(&before, &identity, options.certs.as_deref(), &options.listening)?;
+            }
             match identity.write(&**disk, directory) {
                 // The others hear of the address all the same, and the node has to vote and delete.
                 Err(Error::Storage(error)) if error.is_disk_full() => {}

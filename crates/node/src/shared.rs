@@ -26,7 +26,7 @@ use crate::mailbox::{Event, Mailbox};
 use crate::outgoing::Peers;
 use crate::status::Status;
 use crate::time::Questions;
-use crate::wire::{Frame, Hello, VERSION};
+use crate::wire::{Frame, Hello};
 
 pub(crate) struct Shared {
     pub(crate) node: NodeId,
@@ -294,13 +294,6 @@ impl Shared {
 
     /// Introduces this node to another one.
     pub(crate) fn hello(&self, to: Option<NodeId>) -> Frame {
-        Frame::Hello(Hello {
-            version: VERSION,
-            database: Some(self.database),
-            from: Some(self.node),
-            to,
-            place: self.own_place(),
-            program: env!("CARGO_PKG_VERSION").to_string(),
-        })
+        Frame::Hello(Hello::of(self.database, self.node, to, self.own_place()))
     }
 }

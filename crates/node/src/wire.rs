@@ -67,6 +67,14 @@ pub(crate) struct Hello {
     pub(crate) program: String,
 }
 
+impl Hello {
+    /// Returns the introduction of a member of a cluster.
+    pub(crate) fn of(database: [u8; 16], from: NodeId, to: Option<NodeId>, place: Place) -> Hello {
+        let program = env!("CARGO_PKG_VERSION").to_string();
+        Hello { version: VERSION, database: Some(database), from: Some(from), to, place, program }
+    }
+}
+
 /// A frame between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Frame {

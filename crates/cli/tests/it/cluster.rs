@@ -17,6 +17,9 @@ use crate::served::Served;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);
 
+/// Any free port.
+const ANY: &str = "127.0.0.1:0";
+
 /// Starts a node in a directory of the bed.
 pub(crate) fn node(bed: &Bed, name: &str, arguments: &[&str]) -> Served {
     let listen = ["--listen", &bed.address()];
@@ -440,6 +443,29 @@ fn a_node_without_its_data_gets_it_from_the_others() {
     let numbers: Vec<_> =
         whole["members"].as_array().unwrap().iter().map(|member| &member["node"]).collect();
     assert_eq!(numbers, [1, 2, 5]);
+}
+
+/// The others took the copy for the node. The one from before the cluster served clients alone.
+#[test]
+fn a_copy_of_a_directory_does_not_serve_beside_the_cluster() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "n1", "put", "a", "1"]);
+    assert!(bed.sh("cp -R n1 alone").status.success());
+    let mut nodes = three(&bed);
+    let start = |name: &str, address: &str| {
+        let said = bed.holm(&["--db", name, "start", "--listen", address, "--admin", ANY], b"");
+        assert_ne!(said.code, 0, "{said:?}");
+        said.err
+    };
+    nodes[2].signal("-STOP");
+    assert!(bed.sh("cp -R n3 copy").status.success());
+    nodes[2].signal("-CONT");
+    let said = start("copy", ANY);
+    assert!(said.contains("node 3 runs at") && said.contains("was copied"), "{said}");
+    nodes[0].signal("-KILL");
+    nodes[0].wait();
+    let said = start("alone", &nodes[0].address);
+    assert!(said.contains("a copy from before there was a cluster"), "{said}");
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Nodes are taken out of clusters of real processes: never one that a shard needs. A shard that
 //! has stopped is reported, and not waited for.
 
+use serde_json::Value;
+
 use crate::bed::Bed;
 use crate::cluster::{can_lose, five, lead, node, three, until, wait_for};
 use crate::moves::shards;
@@ -70,10 +72,9 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     assert_eq!(run(&["scan"]), "r\t1\ns\t2\n");
 }
 
-#[test]
-fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
-    let bed = Bed::new();
-    let mut nodes = five(&bed);
+/// Starts five nodes, and puts the shard with the row `r` on 4, 5 and the node that is returned.
+fn five_with_a_shard_on_the_last(bed: &Bed) -> (Vec<Served>, u64) {
+    let nodes = five(bed);
     let url = nodes[0].url();
     let run = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
     run(&["put", "r", "1"]);
@@ -81,7 +82,7 @@ fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
     for to in [4, 5] {
         // The shard may just be going to its first nodes.
         wait_for(|| {
-            let on = until_on(&bed, &nodes[0], |nodes| nodes.len() == 3);
+            let on = until_on(bed, &nodes[0], |nodes| nodes.len() == 3);
             if on.contains(&to) {
                 return Ok(());
             }
@@ -90,8 +91,38 @@ fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
             Err(bed.holm(&order, b"").err.into())
         });
     }
-    let left = until_on(&bed, &nodes[0], |nodes| nodes.len() == 3)[0];
-    until(&bed, &nodes[0], can_lose(1));
+    let left = until_on(bed, &nodes[0], |nodes| nodes.len() == 3)[0];
+    until(bed, &nodes[0], can_lose(1));
+    (nodes, left)
+}
+
+/// The new nodes took their places, and the shard had no majority for good.
+#[test]
+fn nodes_that_a_shard_needs_stay_when_their_machines_start_without_the_volumes() {
+    let bed = Bed::new();
+    let (mut nodes, _) = five_with_a_shard_on_the_last(&bed);
+    let (first, url) = (nodes[0].address.clone(), nodes[0].url());
+    let start = |nodes: &mut [Served], names: [&str; 2]| {
+        nodes[3..].iter_mut().for_each(kill);
+        for (old, name) in nodes[3..].iter_mut().zip(names) {
+            *old = node(&bed, name, &["--listen", &old.address, "--join", &first]);
+        }
+    };
+    start(&mut nodes, ["e4", "e5"]);
+    let members = |status: &Value| status["members"].as_array().unwrap().clone();
+    let is_long_away = |member: &&Value| member["silent_ms"].as_u64() > Some(2000);
+    let status = until(&bed, &nodes[0], |status| {
+        members(status).iter().filter(is_long_away).count() == 2 || members(status)[3]["node"] != 4
+    });
+    assert_eq!(members(&status).len(), 7, "{status}");
+    start(&mut nodes, ["n4", "n5"]);
+    assert_eq!(bed.ok(&["--db", &url, "get", "r"]), "1\n");
+}
+
+#[test]
+fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
+    let bed = Bed::new();
+    let (mut nodes, left) = five_with_a_shard_on_the_last(&bed);
     nodes[3..].iter_mut().for_each(kill);
     until(&bed, &nodes[0], can_lose(0));
     for gone in [left, 4] {

@@ -542,6 +542,12 @@ impl Node {
         self.is_damaged
     }
 
+    /// Returns true if the failure is that other nodes have lost commits which this one has.
+    /// Opening it again does not help, and its directory must be kept.
+    pub fn is_contradicted(&self) -> bool {
+        self.replicas.values().any(|replica| replica.is_contradicted)
+    }
+
     /// Reads everything that the node has on the disk. Damage ends the node ([`Node::failure`]).
     ///
     /// # Errors

@@ -58,6 +58,18 @@ impl Replica {
         message.to == self.id && message.term >= self.raft.term() && commit > last
     }
 
+    /// Returns true if a leader has another entry where this replica has a committed one: most of
+    /// the group has forgotten it.
+    pub(super) fn is_contradicted_by(&self, message: &Message) -> bool {
+        let Body::Append { previous, entries, .. } = &message.body else { return false };
+        let theirs = entries.iter().map(|entry| (entry.index, entry.term));
+        let mut committed = std::iter::once((previous.index, previous.term))
+            .chain(theirs)
+            .take_while(|(index, _)| *index <= self.raft.commit_index());
+        let differs = |(index, term)| self.raft.entry(index).is_some_and(|own| own.term != term);
+        message.to == self.id && message.term >= self.raft.term() && committed.any(differs)
+    }
+
     /// Hands the leadership on, if this disk is full.
     pub(super) fn leave_if_full(&mut self) {
         let heir = self.heir();

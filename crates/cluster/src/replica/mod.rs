@@ -188,6 +188,8 @@ pub struct Replica {
     spoiled: Option<Spoiled>,
     failure: Option<String>,
     is_damaged: bool,
+    /// The failure is that a leader lacks committed entries.
+    pub(crate) is_contradicted: bool,
     /// A call to the disk has failed since the replica was opened.
     pub(crate) has_disk_failed: bool,
     /// The cluster version that this program does not understand, if that is the failure.
@@ -295,6 +297,7 @@ impl Replica {
             spoiled: None,
             failure: None,
             is_damaged: false,
+            is_contradicted: false,
             has_disk_failed: false,
             newer_version: None,
             raft,
@@ -409,6 +412,16 @@ impl Replica {
                 self.fail(format!(
                     "its log of shard {} lacks entries that it has acknowledged: the directory is \
                      an older copy, or the disk has lost what it had written",
+                    self.group
+                ));
+            }
+            Ok(message) if self.is_contradicted_by(&message) => {
+                self.is_contradicted = true;
+                self.fail(format!(
+                    "the leader of shard {} lacks commits that this node has: most other nodes \
+                     were started from older copies of their directories, or their disks have \
+                     lost what they had written. Keep this directory: it may be the only one with \
+                     those commits",
                     self.group
                 ));
             }

@@ -201,6 +201,28 @@ fn a_node_opens_on_a_full_disk_after_a_split_and_a_merge() {
     assert_eq!(applied(at), applied(nodes.leader_of(SECOND_GROUP)));
 }
 
+/// It panicked at each start, as if the program had a bug, and the advice was to replace it.
+#[test]
+fn a_node_whose_commits_the_others_have_forgotten_ends_and_is_not_damaged() {
+    let mut nodes = without_flushes();
+    let good = nodes.leader();
+    let old: Vec<_> = nodes.disks.iter().map(|disk| disk.crash(CrashMode::LoseUnsynced)).collect();
+    (1..4).for_each(|nonce| commit(&mut nodes, FIRST_GROUP, "a", nonce));
+    nodes.deaf = vec![(good, FIRST_GROUP)];
+    nodes.run(1000);
+    for at in (0..3).filter(|at| *at != good) {
+        let options = ReplicaOptions::small(nodes.nodes[at].id(), &[1, 2, 3], at as u64);
+        let (disk, now) = (Arc::new(old[at].clone()), Ticks(nodes.now));
+        nodes.nodes[at] = Node::open(disk, Path::new("node"), options, now).unwrap();
+    }
+    nodes.run(5000);
+    nodes.deaf.clear();
+    nodes.run(1000);
+    let node = &nodes.nodes[good];
+    assert!(node.failure().is_some_and(|what| what.contains("Keep this directory")));
+    assert!(node.is_contradicted() && !node.is_damaged());
+}
+
 /// It ended, and made its reserve again at the next start. So it met the same entry the same way.
 #[test]
 fn a_follower_survives_an_entry_for_which_its_reserve_is_not_enough() {

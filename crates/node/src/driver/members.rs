@@ -126,6 +126,12 @@ impl Driver {
         let has_enough = self.replica().commit_index().0.saturating_sub(LAG_MAX);
         let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
         let answers = |heard_at: Ticks| heard_at.after(silent_ticks) > now;
+        let is_there = |node: NodeId| {
+            let mut others = self.replica().raft().others();
+            node == self.shared.node || others.any(|it| it.id.0 == node.0 && answers(it.heard_at))
+        };
+        // Its machine may have been started without its volume, and the data be there still.
+        let is_needed = |node| self.shared.placement().needs(node, is_there, |_| false).is_some();
         let others = self.replica().raft().others().map(|other| Member {
             id: other.id,
             is_ready: other.matched >= LogIndex(has_enough.max(1))
@@ -133,7 +139,9 @@ impl Driver {
                 && !self.shared.placement().is_drained(NodeId(other.id.0))
                 && answers(other.heard_at),
             // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
-            is_gone: addresses.is_taken(NodeId(other.id.0)) && !answers(other.heard_at),
+            is_gone: addresses.is_taken(NodeId(other.id.0))
+                && !answers(other.heard_at)
+                && !is_needed(NodeId(other.id.0)),
         });
         let others: Vec<_> = others.collect();
         let ready = others.iter().filter(|it| it.is_ready).map(|it| NodeId(it.id.0));

@@ -147,20 +147,22 @@ impl Recovery {
                 let removed = blocking(move || node.remove(left, CHANGE_TIME)).await;
                 removed.map_err(|status| status.message().to_string()).flatten()
             }
-            Some(leader) => {
-                let address = node.address_of(leader);
-                match address.and_then(|it| Leader::new(&it, self.certs.as_ref(), &self.users)) {
-                    Some(leader) => {
-                        let removed = leader.remove(left.0).await;
-                        removed.map_err(|status| status.message().to_string())
-                    }
-                    None => Err(format!("the address of node {leader} is not known")),
+            Some(leader) => match self.way_to(leader) {
+                Some(leader) => {
+                    let removed = leader.remove(left.0).await;
+                    removed.map_err(|status| status.message().to_string())
                 }
-            }
+                None => Err(format!("the address of node {leader} is not known")),
+            },
             None => Err("the first shard has no leader".into()),
         };
         let what = removed.err().map_or(String::new(), |what| format!(": {what}"));
         Some(format!("node {left} is still a member of the cluster{what}"))
+    }
+
+    fn way_to(&self, node: NodeId) -> Option<Leader> {
+        let address = self.node.address_of(node)?;
+        Leader::new(&address, self.node.database(), self.certs.as_ref(), &self.users)
     }
 
     /// Returns the request for what a node has.
@@ -184,9 +186,7 @@ impl Recovery {
             return Ok(self.step_here(request).await?);
         }
         let away = |what: &str| Absence::Away(what.to_string());
-        let address = self.node.address_of(node);
-        let other = address.and_then(|it| Leader::new(&it, self.certs.as_ref(), &self.users));
-        let other = other.ok_or_else(|| away("its address is not known"))?;
+        let other = self.way_to(node).ok_or_else(|| away("its address is not known"))?;
         let answer = tokio::time::timeout(ANSWER_TIME, other.recover(request.clone())).await;
         let answer = answer.map_err(|_| away("it does not answer in time"))??;
         let survey = Survey::decode(&answer.survey).map_err(Absence::Unable)?;

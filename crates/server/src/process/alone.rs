@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holm::{Db, Options};
-use node::{Identity, Link, answer_later};
+use node::{Caller, Identity, Link, answer_later};
 use tokio::sync::mpsc;
 
 use super::{Addresses, Ended, Process, ProcessError, run_blocking};
@@ -23,6 +23,11 @@ const SWITCH_TIME: Duration = Duration::from_secs(2);
 pub(super) const ATTEMPTS: u32 = 100;
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
+/// Why a server ends when a node of its own database calls. Clients cannot tell the two apart.
+const OUTDATED: &str = "a node of a cluster that has this database has called: the directory is a \
+    copy from before there was a cluster. Move it away, and start with --join; or, to go on with \
+    the copy, stop the nodes of that cluster";
+
 impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     /// Serves the directory until the process gets a signal to stop, or another node wants to join.
     pub(super) async fn serve_alone(&mut self) -> Result<Ended, ProcessError> {
@@ -30,16 +35,18 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         // If the users were unknown, every caller could do everything.
         self.options.users.learn(&db.accounts()?);
         let (wants, mut wanted) = mpsc::unbounded_channel();
-        let listening = self.listening();
+        let (listening, database) = (self.listening(), db.id());
         let take: TakeNode = Arc::new(move |mut link: Link| {
             let (wants, listening) = (wants.clone(), listening.clone());
             // The node's introduction may take a while to arrive.
             tokio::task::spawn_blocking(move || {
                 let own = link.local_addr().map(|own| listening.address(own.ip()));
                 let what = "it becomes the first node of a cluster; ask again";
-                if let (true, Ok(own)) = (answer_later(&mut link, what), own) {
-                    // Only the first request matters.
-                    let _ = wants.send(own);
+                // Only the first one matters.
+                match (answer_later(&mut link, what), own) {
+                    (Some(Caller::New), Ok(own)) => _ = wants.send(Ok(own)),
+                    (Some(Caller::Of(id)), _) if id == database => _ = wants.send(Err(OUTDATED)),
+                    _ => {}
                 }
             });
         });
@@ -70,6 +77,13 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             }
             // `wants` is a sender in this scope, so the channel stays open.
             Some(address) = wanted.recv() => address,
+        };
+        let address = match address {
+            Ok(address) => address,
+            Err(what) => {
+                drop(running.shutdown().await);
+                return Err(node::Error::Left(what.into()).into());
+            }
         };
         tracing::info!(
             event = "becomes_node",

@@ -336,10 +336,9 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             Leadership::Here(shard) => shard,
             Leadership::At(leader) => {
                 tracing::info!(event = "follows", leader = leader.0, "another node leads");
-                let certs = self.options.certs.as_ref();
+                let (certs, users) = (self.options.certs.as_ref(), &self.options.users);
                 let address = node.address_of(leader);
-                let leader =
-                    address.and_then(|address| Leader::new(&address, certs, &self.options.users));
+                let leader = address.and_then(|it| Leader::new(&it, node.database(), certs, users));
                 running.turn_to(Served::Away(leader.map(Arc::new)));
                 return Ok(());
             }

@@ -172,7 +172,8 @@ impl Known {
         if let Some(known) = self.leaders.get(&address) {
             return Some(known.clone());
         }
-        let new = Arc::new(Leader::new(&address, self.certs.as_ref(), &self.users)?);
+        let new = Leader::new(&address, self.node.database(), self.certs.as_ref(), &self.users)?;
+        let new = Arc::new(new);
         self.leaders.insert(address, new.clone());
         Some(new)
     }

@@ -59,6 +59,9 @@ const STREAMS: [&str; 2] = ["/Scan", "/Watch"];
 /// Contains the leader's address, for clients.
 const LEADER: HeaderName = HeaderName::from_static(protocol::LEADER);
 
+/// Contains the id of the database that a call is meant for.
+const DATABASE: HeaderName = HeaderName::from_static(protocol::DATABASE);
+
 /// The way to the node that leads.
 pub(crate) struct Leader {
     address: String,
@@ -117,13 +120,18 @@ impl Connections {
 
 /// Marks a call as forwarded, with the proof that a node sends it.
 #[derive(Clone)]
-pub(crate) struct Mark(Arc<Users>);
+pub(crate) struct Mark {
+    users: Arc<Users>,
+    /// The id of the database: a server of another one may have the leader's address by now.
+    database: HeaderValue,
+}
 
 impl Interceptor for Mark {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(HANDED_ON, MetadataValue::from_static("1"));
-        let proof = self.0.proof().and_then(|it| MetadataValue::try_from(it.as_bytes()).ok());
+        metadata.as_mut().insert(DATABASE, self.database.clone());
+        let proof = self.users.proof().and_then(|it| MetadataValue::try_from(it.as_bytes()).ok());
         if let Some(proof) = proof {
             metadata.insert(NODE, proof);
         }
@@ -145,11 +153,14 @@ impl Leader {
     /// invalid address.
     pub(crate) fn new(
         address: &str,
+        database: [u8; 16],
         certs: Option<&Arc<NodeCerts>>,
         users: &Arc<Users>,
     ) -> Option<Leader> {
         let header = HeaderValue::from_str(address).ok()?;
-        let (address, certs, mark) = (address.to_string(), certs.cloned(), Mark(users.clone()));
+        let database = format!("{:032x}", u128::from_be_bytes(database)).try_into().ok()?;
+        let mark = Mark { users: users.clone(), database };
+        let (address, certs) = (address.to_string(), certs.cloned());
         let connections = Connections::new(&address, certs.as_deref(), &mark)?;
         let connections = ArcSwap::from_pointee(connections);
         Some(Leader { address, header, certs, connections, mark, reach: Arc::default() })
@@ -339,6 +350,7 @@ impl Leader {
             if is_stream { connections.streams.clone() } else { connections.channel.clone() }
         };
         request.headers_mut().insert(HANDED_ON, HeaderValue::from_static("1"));
+        request.headers_mut().insert(DATABASE, self.mark.database.clone());
         if let Err(refusal) = self.name_user(&mut request) {
             return refusal.into_http();
         }
@@ -362,7 +374,7 @@ impl Leader {
     /// # Errors
     /// If the leader would refuse the call for that.
     fn name_user(&self, request: &mut http::Request<Body>) -> Result<(), Status> {
-        let Mark(users) = &self.mark;
+        let users = &self.mark.users;
         let is_local = request.extensions().get::<Peer>().is_none_or(|peer| peer.is_local);
         if !users.are_there() {
             let adds_user = request.uri().path().ends_with("/ChangeUser");
@@ -413,13 +425,37 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::{Server, ServerOptions};
 
     impl Leader {
         /// Returns a port that takes connections and says nothing, and the way to it.
         pub(crate) fn silent() -> (TcpListener, Arc<Leader>) {
             let port = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = port.local_addr().unwrap().to_string();
-            (port, Arc::new(Leader::new(&address, None, &Arc::default()).unwrap()))
+            (port, Arc::new(Leader::new(&address, [0; 16], None, &Arc::default()).unwrap()))
+        }
+    }
+
+    /// A shard had lost its majority, and a node of another cluster got the address of its last
+    /// leader. Reads and writes went to that cluster.
+    #[tokio::test]
+    async fn a_server_of_another_database_takes_no_forwarded_call() {
+        let disk = Arc::new(env::SimDisk::new());
+        let environment = holm::Environment { disk, ..holm::Environment::system() };
+        let db = holm::Options::new().open_in(environment, "db").unwrap();
+        let (own, options) = (db.id(), ServerOptions::new().address(([127, 0, 0, 1], 0).into()));
+        let running = Server::start(db, options).await.unwrap();
+        for database in [own, [7; 16]] {
+            let address = running.address().to_string();
+            let leader = Leader::new(&address, database, None, &Arc::default()).unwrap();
+            let alone = leader.client().begin(v1::BeginRequest::default()).await.err();
+            let small = leader.ask(v1::BeginRequest::default()).await.err();
+            let asked = http::Request::post("/holm.v1.Database/Begin").body(Body::empty());
+            let whole = Status::from_header_map(leader.answer(asked.unwrap()).await.headers());
+            let is_refused = |it: Option<Status>| {
+                it.is_some_and(|status| status.message() == protocol::OTHER_DATABASE)
+            };
+            assert_eq!([alone, small, whole].map(is_refused), [database != own; 3]);
         }
     }
 

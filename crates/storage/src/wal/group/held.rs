@@ -20,10 +20,10 @@
 use base::checksum;
 
 use super::{Appended, NEXT_RECORD_BYTES, Queue, Wal};
+use crate::Error;
 use crate::sync::{MutexGuard, lock, wait};
 use crate::wal::Lsn;
 use crate::wal::record::{RecordKind, record_bytes};
-use crate::Error;
 
 /// The held records, in order.
 #[derive(Default)]

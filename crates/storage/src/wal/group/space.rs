@@ -142,7 +142,9 @@ impl Wal {
     /// Runs `f`, and if the disk is full once more with the space of the reserve.
     pub(super) fn or_with_reserve<T>(&self, mut f: impl FnMut() -> Result<T>) -> Result<T> {
         match f() {
-            Err(Error::DiskFull { .. }) if self.reserve.as_ref().is_some_and(|r| r.give_up()) => f(),
+            Err(Error::DiskFull { .. }) if self.reserve.as_ref().is_some_and(|r| r.give_up()) => {
+                f()
+            }
             done => done,
         }
     }
