@@ -65,7 +65,7 @@ impl Db {
     /// Opens the first of several shards, as [`Db::of_leader`].
     pub fn of_first_shard(
         shard: Arc<Shard>,
-        options: Options,
+        options: impl Into<Arc<Options>>,
         environment: Environment,
     ) -> Result<Db> {
         let mut inner = Inner::new(shard, None, options, environment);
@@ -74,7 +74,11 @@ impl Db {
     }
 
     /// Opens a shard other than the first on the leader of its group, until the leadership ends.
-    pub fn of_shard(shard: Arc<Shard>, options: Options, environment: Environment) -> Db {
+    pub fn of_shard(
+        shard: Arc<Shard>,
+        options: impl Into<Arc<Options>>,
+        environment: Environment,
+    ) -> Db {
         let mut inner = Inner::new(shard, None, options, environment);
         (inner.is_part, inner.takes_time) = (true, true);
         Db::of_open(Arc::new(Open { inner: Arc::new(inner), background: Background::default() }))

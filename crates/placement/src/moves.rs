@@ -379,7 +379,7 @@ impl Placement {
         }
         self.layout.has_gap = has_gap(all);
         let mut before = std::mem::take(&mut self.layout.shards);
-        for view in all.iter().filter(|view| view.group != FIRST_GROUP) {
+        let shards = all.iter().filter(|view| view.group != FIRST_GROUP).map(|view| {
             let voters: Vec<_> = view.voters.iter().map(|(node, _)| *node).collect();
             let missing = view.voters.iter().filter(|(_, is_ready)| !is_ready);
             let missing = missing.map(|(node, _)| *node).collect();
@@ -389,9 +389,10 @@ impl Placement {
             // A new leader has not measured it yet.
             let usage = told.and_then(|told| told.shards.get(&view.group).cloned());
             let usage = usage.or_else(|| before.remove(&view.group)?.usage);
-            let placed = Placed { voters, leader: view.leader, missing, plan, usage };
-            self.layout.shards.insert(view.group, placed);
-        }
+            (view.group, Placed { voters, leader: view.leader, missing, plan, usage })
+        });
+        // A tree that is made at once has full nodes. One by one, a third would stay empty.
+        self.layout.shards = shards.collect();
         self.facts.plans.retain(|group, _| self.layout.shards.contains_key(group));
         self.held_until.retain(|group, _| self.facts.plans.contains_key(group));
     }

@@ -57,7 +57,8 @@ pub(crate) enum Feeding {
         asked: Option<(LogIndex, usize)>,
     },
     Replicate,
-    Snapshot(Transfer),
+    /// Boxed, because it is large and rare.
+    Snapshot(Box<Transfer>),
 }
 
 /// One chunk is read and sent while the replica writes the one before.

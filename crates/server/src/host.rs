@@ -28,6 +28,7 @@ use crate::idle::IdleTimeouts;
 use crate::observe::{Observe, Operation};
 use crate::options::{Holding, Limits, ServerOptions};
 use crate::relay::Relayed;
+use crate::service::Service;
 
 /// Ticks of the connection clock per lease of a lock.
 const TICKS_PER_LEASE: u32 = 10;
@@ -69,6 +70,8 @@ pub(crate) struct Host {
     pub(crate) relayed: OnceLock<Arc<Relayed>>,
     /// The way to all shards, if the database has several.
     gateway: Mutex<Weak<Gateway>>,
+    /// Also those of copies, and those that only a call still has.
+    services: Mutex<Vec<Weak<Service>>>,
     pub(crate) copies: Copying,
     /// Signals that the last connection and the last call have ended.
     gone: Option<oneshot::Sender<()>>,
@@ -182,6 +185,7 @@ impl Host {
             node: OnceLock::new(),
             relayed: OnceLock::new(),
             gateway: Mutex::default(),
+            services: Mutex::default(),
             copies: Copying::default(),
             gone: Some(gone),
         };
@@ -216,6 +220,18 @@ impl Host {
 
     pub(crate) fn turn_to(&self, gateway: &Arc<Gateway>) {
         *self.gateway.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(gateway);
+    }
+
+    /// Has a service be among [`Host::services`] for as long as it exists.
+    pub(crate) fn add_service(&self, service: &Arc<Service>) {
+        self.services.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(service));
+    }
+
+    /// Returns all services that exist.
+    pub(crate) fn services(&self) -> Vec<Arc<Service>> {
+        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        services.retain(|service| service.strong_count() > 0);
+        services.iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Counts a call that has arrived.

@@ -131,6 +131,8 @@ impl Server {
         let (phase, phases) = watch::channel(Phase::Serving);
         let accepting = tokio::spawn(accept(listener, dispatch, nodes, phases));
         let _tasks = Tasks { accepting, looking_after: tokio::spawn(host.look_after()) };
+        // Not aborted with those: while the server ends, calls may wait for locks to expire.
+        tokio::spawn(Service::look_after(Arc::downgrade(&host)));
         let calls = Arc::downgrade(&calls);
         Ok(Running { address, host, route, calls, phase, gone, _tasks })
     }
@@ -210,7 +212,6 @@ impl Running {
         if let Err(error) = service.learn_users() {
             tracing::error!(event = "users_unknown", %error, "the users cannot be read");
         }
-        tokio::spawn(Service::look_after(Arc::downgrade(&service)));
         self.turn_to(Served::Here(Here::new(service)));
     }
 

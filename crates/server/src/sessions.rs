@@ -356,6 +356,9 @@ impl Sessions {
             given_up.push((kept, session.memory.take(), session.past.take()));
             !was_over
         });
+        // A node may lead thousands of shards, and each has had a session at some time.
+        let room = 2 * by_id.len();
+        by_id.shrink_to(room);
         drop(by_id);
         self.ended().forget(|ended| ended + self.lease * REMEMBERED_LEASES <= now);
         // This wakes the transactions that wait for the locks.

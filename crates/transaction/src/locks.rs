@@ -436,6 +436,15 @@ impl Locks {
         lock(&self.table).is_empty()
     }
 
+    /// Releases the memory that is kept for more locks.
+    pub(crate) fn shrink_to_fit(&self) {
+        let mut table = lock(&self.table);
+        table.locks.shrink_to_fit();
+        table.parties.shrink_to_fit();
+        lock(&self.wakers).shrink_to_fit();
+        lock(&self.lockers).shrink_to_fit();
+    }
+
     /// Returns the transaction that another one waits for.
     #[cfg(all(test, not(shuttle)))]
     pub(crate) fn waits_for(&self, id: TransactionId) -> Option<TransactionId> {

@@ -326,6 +326,11 @@ impl Shard {
         self.sequencer.remember_at_most(bytes);
     }
 
+    /// Releases the memory that is kept for more locks, because the shard may stay idle for long.
+    pub fn shrink_to_fit(&self) {
+        self.locks.shrink_to_fit();
+    }
+
     /// Returns a snapshot at the newest visible timestamp.
     pub fn snapshot(&self) -> ReadSnapshot {
         ReadSnapshot::new(self.pin_newest())

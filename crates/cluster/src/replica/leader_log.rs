@@ -211,6 +211,13 @@ impl LeaderLog {
         self.anchored_after.store(after.raw(), Ordering::Release);
     }
 
+    /// Releases the memory of empty queues.
+    pub(super) fn shrink_to_fit(&self) {
+        let mut state = lock(&self.state);
+        state.unproposed.shrink_to_fit();
+        state.unconfirmed.shrink_to_fit();
+    }
+
     /// Asks for a step of the replica.
     fn stir(&self) {
         self.waker.wake_by_ref();

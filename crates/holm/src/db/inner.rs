@@ -34,7 +34,8 @@ pub(crate) struct Open {
 /// State shared by all handles, transactions and background threads.
 pub(crate) struct Inner {
     pub(crate) shard: Arc<Shard>,
-    pub(crate) options: Options,
+    /// The shards of a node share theirs.
+    pub(crate) options: Arc<Options>,
     pub(crate) environment: Environment,
     /// True if this database maintains its log and tables. In a replicated group, the replica does.
     pub(crate) owns_engine: bool,
@@ -86,7 +87,7 @@ impl Inner {
     pub(crate) fn new(
         shard: Arc<Shard>,
         recovery: Option<Recovery>,
-        options: Options,
+        options: impl Into<Arc<Options>>,
         environment: Environment,
     ) -> Inner {
         let past = match recovery {
@@ -98,7 +99,7 @@ impl Inner {
         let names = Names::new();
         Inner {
             shard,
-            options,
+            options: options.into(),
             owns_engine: recovery.is_some(),
             recovery: recovery.unwrap_or_default(),
             opening: names.opening,

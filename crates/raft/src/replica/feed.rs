@@ -115,7 +115,7 @@ impl Feeder<'_> {
         let is_late = |founders: &Config| previous.0 == 0 && !founders.contains(progress.id);
         let needs_state = self.founders.is_some_and(is_late);
         let Some(term) = self.log.term_at(previous).filter(|_| !needs_state) else {
-            progress.feed(Feeding::Snapshot(Transfer::from(None, 0)));
+            progress.feed(Feeding::Snapshot(Box::new(Transfer::from(None, 0))));
             progress.sent_at = self.now;
             out.push(Output::ReadSnapshot { to: progress.id, id: None, offset: 0 });
             return None;

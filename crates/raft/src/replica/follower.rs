@@ -18,7 +18,8 @@ use super::snapshots::Chunk;
 use super::{Raft, Role};
 use crate::{Body, Entry, LogIndex, Output, Payload, Position, ReplicaId, SnapshotMeta, Ticks};
 
-/// The state of a follower in its term.
+/// The state of a follower in its term. What concerns snapshots is boxed: most replicas never get
+/// one, and a node has thousands.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Following {
     pub(super) verified: LogIndex,
@@ -27,11 +28,11 @@ pub(super) struct Following {
     /// The last index that was acknowledged in this term.
     acknowledged: LogIndex,
     /// The snapshot that is arriving, and the number of bytes received.
-    pub(super) incoming: Option<(SnapshotMeta, u64)>,
+    pub(super) incoming: Option<Box<(SnapshotMeta, u64)>>,
     /// A chunk of a snapshot that has come before the one in front of it.
-    pub(super) early: Option<Chunk>,
+    pub(super) early: Option<Box<Chunk>>,
     /// The snapshot that the driver is installing.
-    pub(super) installing: Option<SnapshotMeta>,
+    pub(super) installing: Option<Box<SnapshotMeta>>,
 }
 
 impl Following {

@@ -118,7 +118,7 @@ impl Raft {
             // it. A transfer from the beginning takes a newer snapshot; this one may even be
             // invalid.
             let meta = transfer.meta.take().filter(|_| wanted > 0);
-            *transfer = Transfer::from(meta, wanted);
+            **transfer = Transfer::from(meta, wanted);
             transfer.awaits_driver = false;
         }
         if transfer.ask_ahead() {
@@ -135,7 +135,7 @@ impl Raft {
         if let Feeding::Snapshot(transfer) = &mut progress.feeding {
             let offset =
                 transfer.behind.or(transfer.sent.front().copied()).unwrap_or(transfer.offset);
-            *transfer = Transfer::from(transfer.meta.take(), offset);
+            **transfer = Transfer::from(transfer.meta.take(), offset);
             progress.sent_at = now;
             let id = transfer.meta.as_ref().map(|meta| meta.id);
             out.push(Output::ReadSnapshot { to, id, offset });
@@ -169,7 +169,7 @@ impl Raft {
             self.following.owe(self.commit);
             return self.settle_acknowledgement(out);
         }
-        let wanted = match &self.following.incoming {
+        let wanted = match self.following.incoming.as_deref() {
             Some((known, received)) if known.id == meta.id => *received,
             _ => 0,
         };
@@ -177,7 +177,7 @@ impl Raft {
         if offset != wanted {
             let reply = Body::SnapshotReply { id: chunk.meta.id, offset: wanted };
             // The network may have changed the order of two.
-            self.following.early = Some(chunk).filter(|chunk| chunk.offset > wanted);
+            self.following.early = (chunk.offset > wanted).then(|| Box::new(chunk));
             return self.send(from, reply, out);
         }
         let mut next = Some(chunk);
@@ -195,12 +195,12 @@ impl Raft {
     ) -> Option<Chunk> {
         let Chunk { meta, offset, data, is_last } = chunk;
         let (id, received) = (meta.id, offset.saturating_add(data.len() as u64));
-        let early = self.following.early.take();
+        let early = self.following.early.take().map(|early| *early);
         if is_last {
             self.following.incoming = None;
-            self.following.installing = Some(meta.clone());
+            self.following.installing = Some(Box::new(meta.clone()));
         } else {
-            self.following.incoming = Some((meta.clone(), received));
+            self.following.incoming = Some(Box::new((meta.clone(), received)));
             self.send(from, Body::SnapshotReply { id, offset: received }, out);
         }
         out.push(Output::InstallSnapshot { meta, offset, data, is_last });

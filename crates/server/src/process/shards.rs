@@ -21,7 +21,7 @@ use crate::service::{Place, Service};
 pub(super) struct Known {
     node: Arc<Node>,
     /// Those of each shard. Each unopened copy has a handle.
-    options: Arc<(Options, Environment)>,
+    options: Arc<(Arc<Options>, Environment)>,
     certs: Option<Arc<NodeCerts>>,
     users: Arc<Users>,
     led: HashMap<u64, (Arc<Led>, Arc<gateway::Led>)>,
@@ -48,7 +48,7 @@ impl Known {
         let opening = Opening::default();
         Known {
             node,
-            options: Arc::new((options, environment)),
+            options: Arc::new((Arc::new(options), environment)),
             certs,
             users,
             led,
@@ -133,7 +133,6 @@ impl Known {
         let place = Place { shard: view.group, epoch: view.epoch };
         tracing::info!(event = "leads", shard = view.group, "this node leads");
         let service = Service::new(db, place, host.clone());
-        tokio::spawn(Service::look_after(Arc::downgrade(&service)));
         let new = Arc::new(gateway::Led::new(service, led.clone(), place));
         self.led.insert(view.group, (led.clone(), new.clone()));
         Ok(Some(new))
@@ -159,7 +158,6 @@ impl Known {
             let (options, environment) = (*options).clone();
             let db = Db::of_shard(rows.clone(), options, environment);
             let service = Service::new(db, place, host.clone());
-            tokio::spawn(Service::look_after(Arc::downgrade(&service)));
             OpenCopy::new(service, rows)
         }));
         self.copies.insert(view.group, (place, view.keys.clone(), new.clone()));

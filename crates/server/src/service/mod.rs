@@ -22,7 +22,7 @@ mod writing;
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -105,8 +105,9 @@ pub(crate) struct Service {
     deadlocks_told: AtomicU64,
     /// The transactions that the host's counts include.
     counted: Mutex<ShardStats>,
-    /// False once another node serves the database.
-    is_current: watch::Sender<bool>,
+    /// False once another node serves the database. Made when it is needed: a channel is larger
+    /// than the rest of this, and most shards are never watched.
+    is_current: OnceLock<watch::Sender<bool>>,
 }
 
 /// What a call needs from the server.
@@ -120,7 +121,7 @@ pub(crate) enum Needs {
 
 impl Service {
     pub(crate) fn new(db: Db, place: Place, host: Arc<Host>) -> Arc<Service> {
-        Arc::new(Service {
+        let service = Arc::new(Service {
             db,
             place,
             sessions: Arc::new(Sessions::new(host.limits.lease, host.limits.sessions)),
@@ -131,13 +132,15 @@ impl Service {
             last_read: Mutex::default(),
             deadlocks_told: AtomicU64::new(0),
             counted: Mutex::default(),
-            is_current: watch::Sender::new(true),
-        })
+            is_current: OnceLock::new(),
+        });
+        service.host.add_service(&service);
+        service
     }
 
     /// Ends the calls that wait for events, because another node serves the database.
     pub(crate) fn retire(&self) {
-        self.is_current.send_replace(false);
+        self.current_sender().send_replace(false);
         self.sessions.close();
         self.count();
     }
@@ -154,7 +157,11 @@ impl Service {
 
     /// Returns whether this service has the database, as a channel that reports changes.
     pub(crate) fn is_current(&self) -> watch::Receiver<bool> {
-        self.is_current.subscribe()
+        self.current_sender().subscribe()
+    }
+
+    fn current_sender(&self) -> &watch::Sender<bool> {
+        self.is_current.get_or_init(|| watch::Sender::new(true))
     }
 
     /// Checks a call's permission and the limits before anything happens.
@@ -185,22 +192,24 @@ impl Service {
         call.end(answer)
     }
 
-    /// Ends expired transactions, for as long as the service exists.
-    pub(crate) async fn look_after(service: Weak<Service>) {
-        let of_host = |service: Arc<Service>| (service.host.started, service.host.limits.lease);
-        let Some((started, lease)) = service.upgrade().map(of_host) else { return };
-        // In step with all other shards, so that an idle node is woken once for them.
+    /// Ends the expired transactions of all services of a host, for as long as that exists. One
+    /// task does it, because a node may lead thousands of shards.
+    pub(crate) async fn look_after(host: Weak<Host>) {
+        let of_host = |host: Arc<Host>| (host.started, host.limits.lease);
+        let Some((started, lease)) = host.upgrade().map(of_host) else { return };
         let mut ticks = tokio::time::interval_at(started.into(), lease / SWEEPS_PER_LEASE);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
-            let Some(service) = service.upgrade() else { return };
+            let Some(services) = host.upgrade().map(|host| host.services()) else { return };
             // The tick may be late, and it returns the planned time.
             let now = tokio::time::Instant::now();
-            service.sessions.give_up(now);
-            service.has_read_lately(now);
-            // The client of the transaction that was ended may have gone.
-            service.tell_deadlocks();
+            for service in services {
+                service.sessions.give_up(now);
+                service.has_read_lately(now);
+                // The client of the transaction that was ended may have gone.
+                service.tell_deadlocks();
+            }
         }
     }
 

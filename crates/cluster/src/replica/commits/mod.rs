@@ -90,6 +90,8 @@ impl Leading {
         self.rounds.shrink_to_fit();
         self.ordered.shrink_to_fit();
         self.blocked.requests.shrink_to_fit();
+        self.log.shrink_to_fit();
+        self.shard.shrink_to_fit();
     }
 
     /// Returns true if commits wait until the cluster's time has reached their timestamps.
