@@ -124,6 +124,8 @@ impl Shard {
                 Ok(None)
             };
         };
+        // After an opening on a full disk, the record may only be in the system's cache.
+        self.log.check_progress()?;
         let decoded = Outcome::decode(&bytes, ts);
         let path = self.engine.directory().path();
         Ok(Some(decoded.map_err(|what| storage::Error::damaged(path, 0, what))?))

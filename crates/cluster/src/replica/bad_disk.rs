@@ -125,7 +125,8 @@ impl Replica {
         match &message.body {
             Body::Append { entries, .. } if !entries.is_empty() => {
                 let lacks_memory = self.engine.no_room().is_some() || self.engine.is_overfull();
-                lacks_memory || !self.engine.has_log_room(bytes)
+                // With a cut and a hard state.
+                lacks_memory || !self.engine.has_log_room(entries.len() + 2, bytes)
             }
             // The answer would say that the log is durable.
             Body::Append { .. } => !self.engine.has_log_room_for_election(),

@@ -156,6 +156,16 @@ fn a_node_that_opens_on_a_full_disk_vouches_for_no_entry() {
     assert!(matches!(nodes.replies.get(&1), Some(Response::Committed { .. })));
 }
 
+/// It waited for three times its size, and so did the deletes behind it.
+#[test]
+fn the_commit_that_finds_the_disk_full_takes_place_if_the_reserve_has_room_for_it() {
+    let mut nodes = Nodes::open(1, |options| options);
+    let put = put(&mut nodes, "a", 1, 100_000);
+    nodes.disks[0].set_capacity_bytes(nodes.disks[0].allocated_bytes());
+    let answer = nodes.call(FIRST_GROUP, put);
+    assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
+}
+
 /// Opens a node again after a loss of power, on a disk that has no space even to overwrite.
 fn open_full(nodes: &mut Nodes, at: usize) -> SimDisk {
     let disk = nodes.disks[at].crash(CrashMode::LoseUnsynced);

@@ -25,7 +25,7 @@ use crate::{Error, Result};
 const ADDED_BYTES_MAX: usize = 256;
 
 /// Bytes kept free in the log for the votes of groups while the disk is full, and for one vote of
-/// each group beyond that.
+/// each group beyond that. No record takes more beside its payload.
 const SMALL_RECORDS_BYTES: u64 = 4 << 10;
 const VOTE_BYTES: u64 = 80;
 
@@ -109,16 +109,19 @@ impl Engine {
         }
     }
 
-    /// Returns true if a node's log has room for records with `payload_bytes` bytes of payload in
-    /// total, for the votes that a flush repeats, and for new ones. Always true unless the disk is
-    /// full.
-    pub fn has_log_room(&self, payload_bytes: usize) -> bool {
+    /// Returns true if a node's log has room for some records with `payload_bytes` bytes of payload
+    /// in total. Once the disk is full, there also has to be room for the votes that a flush
+    /// repeats, and for new ones.
+    pub fn has_log_room(&self, records: usize, payload_bytes: usize) -> bool {
+        let bytes = records as u64 * VOTE_BYTES + payload_bytes as u64;
         if !self.is_short_of_space() {
-            // The append must not be the first to find that out. It reports other errors.
-            let _ = self.with_reserve(|| self.wal.make_room(payload_bytes as u64));
+            // The records that find the disk full may use the reserve: they are ordered already,
+            // and deletes would wait behind them. The append reports other errors.
+            let made = self.with_reserve(|| self.wal.make_room(bytes));
+            return !made.is_err_and(|error| error.is_disk_full());
         }
         let votes = self.groups.load(Ordering::Relaxed) * VOTE_BYTES;
-        self.has_room_beside_votes(votes + 2 * payload_bytes as u64)
+        self.has_room_beside_votes(votes + bytes + payload_bytes as u64)
     }
 
     /// The same for the votes that a flush repeats.

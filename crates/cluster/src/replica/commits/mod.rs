@@ -423,7 +423,7 @@ impl Replica {
     /// Proposes commands in this term. Returns the index of the first one; none if the protocol
     /// refuses them for now.
     pub(super) fn propose(&mut self, commands: Vec<Bytes>) -> Option<LogIndex> {
-        if !self.engine.has_log_room(commands.iter().map(Bytes::len).sum()) {
+        if !self.engine.has_log_room(commands.len(), commands.iter().map(Bytes::len).sum()) {
             // They are tried again with each heartbeat, so the group must not stay quiet.
             self.raft_step(raft::Input::Wake);
             return None;
