@@ -46,6 +46,9 @@ pub trait LocalServer: Send + Sync {
     /// not answer it.
     fn leads(&self, address: &str) -> bool;
 
+    /// Has this server find out whether that node still answers, because a call waits for it.
+    fn doubt(&self, address: &str);
+
     /// Makes a small call. Returns its answer, with the shard of another node that has given it.
     fn ask(&self, call: Call) -> Later<(Answer, Option<v1::LedShard>)>;
 

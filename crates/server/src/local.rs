@@ -197,9 +197,13 @@ impl LocalServer for LocalCalls {
 
     fn leads(&self, address: &str) -> bool {
         let Some(route) = self.route() else { return true };
-        // It is asked because a call waits, whose connection takes the same way as this node's.
-        let served = route.now();
-        served.leader_at(address).inspect(|it| it.doubt()).is_some_and(|it| !it.is_lost())
+        route.now().leader_at(address).is_some_and(|it| !it.is_lost())
+    }
+
+    fn doubt(&self, address: &str) {
+        // The connection of the call takes the same way as this node's.
+        let Some(route) = self.route() else { return };
+        route.now().leader_at(address).into_iter().for_each(|it| it.doubt());
     }
 
     fn ask(&self, call: Call) -> Later<(Answer, Option<LedShard>)> {

@@ -17,6 +17,7 @@ use super::Remote;
 use super::failure::{Meaning, Next, Progress, Whom, meaning};
 use super::greeting::silence;
 use super::nodes::Node;
+use super::stream::Patience;
 use crate::observe::Call;
 use crate::options::Options;
 
@@ -86,28 +87,35 @@ impl Pending<'_> {
 }
 
 impl Remote {
+    /// Waits until a server in this process knows that a node leads no more, which is sooner than
+    /// any timeout does. Calls then go to the next one.
+    pub(super) async fn deposed(&self, node: &Node, patience: Patience) -> Meaning {
+        let Some(local) = self.options.local.as_ref().filter(|_| !self.nodes.is_first(node)) else {
+            return std::future::pending().await;
+        };
+        let leads = || {
+            // The silence of a watch is no sign of anything.
+            if patience == Patience::Answer {
+                local.doubt(&node.address);
+            }
+            local.leads(&node.address)
+        };
+        Box::pin(until_deposed(leads)).await;
+        self.nodes.turn_to(Whom::Next, node);
+        let what = "it does not answer, and leads no more or is cut off".to_string();
+        Meaning::Silent(Error::Unreachable { address: node.address.clone(), what })
+    }
+
     pub(super) async fn answer<A>(
         &self,
         node: &Node,
         limit: Duration,
         asked: impl Future<Output = std::result::Result<Response<A>, Status>>,
     ) -> std::result::Result<A, Meaning> {
-        // A server in this process knows sooner than any timeout that another node leads.
-        let deposed = async {
-            match self.options.local.as_ref().filter(|_| !self.nodes.is_first(node)) {
-                Some(local) => Box::pin(until_deposed(|| local.leads(&node.address))).await,
-                None => std::future::pending().await,
-            }
-        };
         let answered = tokio::select! {
             biased;
             answered = timeout(limit, asked) => answered,
-            () = deposed => {
-                self.nodes.turn_to(Whom::Next, node);
-                let what = "it does not answer, and leads no more or is cut off".to_string();
-                let address = node.address.clone();
-                return Err(Meaning::Silent(Error::Unreachable { address, what }));
-            }
+            silent = self.deposed(node, Patience::Answer) => return Err(silent),
         };
         match answered {
             Ok(Ok(answer)) => {

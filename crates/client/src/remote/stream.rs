@@ -79,8 +79,15 @@ impl Remote {
             let asked = Instant::now();
             let limit = pending.patience.min(pending.left());
             let message = match patience {
-                Patience::Answer => timeout(limit, messages.next()).await,
-                Patience::Endless => Ok(messages.next().await),
+                Patience::Answer => {
+                    let message = timeout(limit, messages.next()).await;
+                    message.map_err(|_| Meaning::silent(&node.address, limit))
+                }
+                Patience::Endless => tokio::select! {
+                    biased;
+                    message = messages.next() => Ok(message),
+                    silent = self.deposed(node, patience) => Err(silent),
+                },
             };
             // However a stream ends that was open for long, the next one has all the time.
             if asked.elapsed() > OPEN_LONG
@@ -93,11 +100,73 @@ impl Remote {
                 Ok(None) => return Ok(None),
                 Ok(Some(Ok(message))) => return Ok(Some(message)),
                 Ok(Some(Err(status))) => self.failed_at(node, &status),
-                Err(_) => Meaning::silent(&node.address, limit),
+                Err(silent) => silent,
             };
             let node = node.clone();
             *open = None;
             self.recover(pending, &node, failed).await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use protocol::local::{Later, LocalServer, Opened};
+    use protocol::v1;
+    use protocol::v1::numbered_answer::Answer;
+    use protocol::v1::numbered_call::Call;
+
+    use super::*;
+    use crate::Options;
+    use crate::remote::failure::Whom;
+    use crate::remote::tests::serve;
+
+    /// A server in this process that takes no calls, and knows whether the other node leads.
+    struct Knows(AtomicBool);
+
+    impl LocalServer for Knows {
+        fn is_open(&self) -> bool {
+            false
+        }
+
+        fn leads(&self, _: &str) -> bool {
+            self.0.load(Ordering::Relaxed)
+        }
+
+        fn doubt(&self, _: &str) {}
+
+        fn ask(&self, _: Call) -> Later<(Answer, Option<v1::LedShard>)> {
+            unreachable!("it is not open")
+        }
+
+        fn watch(&self, _: v1::WatchRequest) -> Later<Opened<v1::WatchResponse>> {
+            unreachable!("it is not open")
+        }
+
+        fn scan(&self, _: v1::ScanRequest) -> Later<Opened<v1::ScanResponse>> {
+            unreachable!("it is not open")
+        }
+    }
+
+    /// It waited for the pings of its connection, seconds after writes had gone on.
+    #[tokio::test]
+    async fn a_watch_leaves_a_silent_node_once_that_leads_no_more() {
+        let local = Arc::new(Knows(AtomicBool::new(true)));
+        let (_server, remote) = serve(Options::new().local_server(local.clone())).await;
+        remote.nodes.turn_to(Whom::Leader("127.0.0.1:9".into()), &remote.nodes.in_use());
+        let messages: Messages<u8> = Box::pin(tokio_stream::pending());
+        let silent = Open { node: remote.nodes.in_use(), messages, _lease: Lease::default() };
+        let (mut pending, mut open) = (remote.begin_call("watch"), Some(silent));
+        let again =
+            |_| async { Ok(Response::new(Box::pin(tokio_stream::once(Ok(7u8))) as Messages<u8>)) };
+        let next = remote.next_message(&mut pending, &mut open, Patience::Endless, again);
+        let mut next = std::pin::pin!(next);
+        tokio::time::pause();
+        assert!(timeout(Duration::from_secs(3), &mut next).await.is_err());
+        local.0.store(false, Ordering::Relaxed);
+        let next = timeout(Duration::from_secs(1), next).await;
+        assert_eq!(next.expect("it stays").unwrap(), Some(7));
     }
 }

@@ -13,7 +13,7 @@ use super::failure::Whom;
 use super::*;
 
 /// Serves a new database, with a keyspace `k`.
-async fn serve(options: Options) -> (server::Running, Arc<Remote>) {
+pub(super) async fn serve(options: Options) -> (server::Running, Arc<Remote>) {
     serve_with(ServerOptions::new(), options).await
 }
 
