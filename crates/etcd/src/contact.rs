@@ -9,12 +9,13 @@
 //! Streams with the metadata `hasleader`, which the client of Go sends for the watches of
 //! Kubernetes and for renewals of leases, therefore end, and their clients go to another node.
 //! Leases do not expire meanwhile, because they cannot be renewed ([`crate::leases`]). Nor do they
-//! while only their own shard has no leader, or while clients renew them at an etcd that they were
-//! imported from.
+//! while only their own shard has no leader, while a full disk refuses changes, or while clients
+//! renew them at an etcd that they were imported from.
 //!
 //! A read is the test, and not the state of the cluster, because that asks every node, and says
 //! nothing about the shard with the revisions.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -51,7 +52,8 @@ pub(crate) async fn probe(store: Store, feed: Feed) -> Option<Renewals> {
     feed.notice(head);
     store.doubt_recovery(head);
     let has_leases = matches!(timeout(LOST_AFTER / 2, store.lease(&now, 0)).await, Ok(Ok(_)));
-    Some(if has_leases && !head.is_as_imported() { Renewals::Here } else { Renewals::NotHere })
+    let can_renew = has_leases && !store.was_full.swap(false, Ordering::Relaxed);
+    Some(if can_renew && !head.is_as_imported() { Renewals::Here } else { Renewals::NotHere })
 }
 
 /// The newest period in which leases could be renewed.

@@ -51,9 +51,14 @@ pub(crate) struct Event {
     previous: OnceCell<Option<KeyValue>>,
 }
 
-#[cfg(test)]
 impl Event {
+    /// Returns true if the key had a row before, which has not been read yet.
+    pub(crate) fn lacks_previous(&self) -> bool {
+        self.row.version != 1 && !self.previous.initialized()
+    }
+
     /// Returns a put of a key.
+    #[cfg(test)]
     pub(crate) fn put(key: &str) -> Event {
         let row = KeyValue { key: key.into(), ..KeyValue::default() };
         Event { row, is_delete: false, order: 0, previous: OnceCell::new() }
@@ -72,12 +77,12 @@ pub(crate) struct Commit {
 impl Commit {
     /// Returns the row that a key had before; `None` if there was none, or it is not kept. The feed
     /// counts it, because the commit may be one of those that it keeps.
-    pub(crate) async fn previous(
+    pub(crate) async fn previous<'e>(
         &self,
         store: &Store,
         feed: &Feed,
-        event: &Event,
-    ) -> Option<KeyValue> {
+        event: &'e Event,
+    ) -> Option<&'e KeyValue> {
         let find = || async {
             if event.row.version == 1 {
                 return None;
@@ -92,7 +97,7 @@ impl Commit {
             feed.count(self, row.key.len() + row.value.len());
             Some(row)
         };
-        event.previous.get_or_init(find).await.clone()
+        event.previous.get_or_init(find).await.as_ref()
     }
 }
 

@@ -1,5 +1,6 @@
 //! The keyspaces, and the rows that tell where the revisions are.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use base::{KeyRange, Timestamp};
@@ -45,6 +46,8 @@ pub(crate) struct Store {
     known: Arc<Mutex<KnownAccounts>>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) rivals: Arc<Rivals>,
+    /// A full disk has refused a change since the last [probe](crate::contact::probe).
+    pub(crate) was_full: Arc<AtomicBool>,
     /// `None` if the database is not that of this server.
     pub(crate) recoveries: Option<Arc<Recoveries>>,
 }
@@ -96,6 +99,7 @@ impl Store {
             known: Arc::default(),
             pages: Arc::default(),
             rivals: Arc::default(),
+            was_full: Arc::default(),
             recoveries: None,
             db,
         })

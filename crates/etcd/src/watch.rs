@@ -13,15 +13,16 @@
 //! * What is said about progress is true for all watches of the stream: nothing comes later with
 //!   that revision or an earlier one. So nothing is said while one of them catches up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use holm_client::{Error, WatchFrom};
 use prost::Message;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
 use crate::accounts::Right;
@@ -53,6 +54,15 @@ const REFUSALS_MAX: u32 = 300;
 /// Length above which an answer is divided: between revisions, and within one if the watch wants
 /// fragments.
 const ANSWER_BYTES: usize = 2 << 20;
+
+/// Previous rows that one stream reads at once.
+const PREVIOUS_AT_ONCE: usize = 64;
+
+/// Questions for progress that may wait for the feed. Further ones are not answered.
+const QUESTIONS_MAX: usize = 1024;
+
+/// Time for which such a question waits for the newest revision. Events wait with it.
+const HEAD_TIME: Duration = Duration::from_millis(500);
 
 /// The id in answers that are for no single watch.
 const NO_WATCH: i64 = -1;
@@ -107,10 +117,11 @@ impl Watcher {
 
     /// Sends what a transaction has changed; returns whether there was anything.
     async fn tell(&mut self, api: &Api, out: &Out, commit: &Commit) -> Result<bool, Gone> {
+        find_previous(api, &[&*self], &[commit]).await;
         let mut events = Vec::new();
         for event in commit.events.iter().filter(|event| self.wants(event)) {
             let prev_kv = match self.wants_previous {
-                true => commit.previous(&api.store, &api.feed, event).await,
+                true => commit.previous(&api.store, &api.feed, event).await.cloned(),
                 false => None,
             };
             events.push(mvccpb::Event {
@@ -136,6 +147,26 @@ impl Watcher {
         }
         Ok(any)
     }
+}
+
+/// Reads the previous rows that some watches want, many at once: at a node that does not lead, each
+/// takes two calls.
+async fn find_previous(api: &Api, watchers: &[&Watcher], commits: &[&Commit]) {
+    if !watchers.iter().any(|it| it.wants_previous) {
+        return;
+    }
+    let mut finding = Vec::new();
+    for commit in commits {
+        for event in commit.events.iter().filter(|event| event.lacks_previous()) {
+            if watchers.iter().any(|it| it.wants_previous && it.wants(event)) {
+                finding.push(commit.previous(&api.store, &api.feed, event));
+            }
+            if finding.len() == PREVIOUS_AT_ONCE {
+                join_all(std::mem::take(&mut finding)).await;
+            }
+        }
+    }
+    join_all(finding).await;
 }
 
 /// Returns a refusal as clients of the protocol print it, which compare this text.
@@ -181,6 +212,8 @@ pub(crate) struct Watchers {
     /// [`Head::replaced`] of the history that this revision is of.
     replaced: i64,
     next_id: i64,
+    /// For each question for progress that waits: the newest revision when it came.
+    questions: VecDeque<i64>,
     /// Told of changes that concern one of the watches.
     wake: Arc<Notify>,
 }
@@ -203,6 +236,7 @@ impl Watchers {
             seen,
             replaced,
             next_id: 0,
+            questions: VecDeque::new(),
             wake: Arc::default(),
         }
     }
@@ -215,7 +249,7 @@ impl Watchers {
         let mut progress = interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_asking = true;
-        let out = self.out.sender.clone();
+        let (out, mut news) = (self.out.sender.clone(), self.api.feed.news());
         loop {
             let done = tokio::select! {
                 () = out.closed() => return,
@@ -231,6 +265,9 @@ impl Watchers {
                 Some(caught) = self.caught_up.1.recv() => self.take_over(caught).await,
                 () = wake.notified() => self.tell_news().await,
                 _ = look.tick(), if !self.watchers.is_empty() => self.tell_news().await,
+                Ok(()) = news.changed(), if !self.questions.is_empty() => {
+                    self.answer_questions().await
+                }
                 _ = progress.tick() => self.tell_progress().await,
             };
             if done.is_err() {
@@ -253,16 +290,12 @@ impl Watchers {
                 Ok(())
             }
             Some(RequestUnion::ProgressRequest(_)) => {
-                self.tell_news().await?;
-                // A watch from the future is not told of less than where it begins.
-                let is_early = |it: &Watcher| it.next > self.seen + 1;
-                if !self.behind.is_empty() || self.watchers.values().any(is_early) {
-                    return Ok(());
+                // The feed may lack a write that the client has just been told of.
+                let head = timeout(HEAD_TIME, self.api.head()).await.ok().and_then(Result::ok);
+                if self.questions.len() < QUESTIONS_MAX {
+                    self.questions.push_back(head.map_or(0, |head| head.revision));
                 }
-                let header = Some(self.api.header(self.seen));
-                let watch_id = NO_WATCH;
-                send(&self.out, WatchResponse { header, watch_id, ..WatchResponse::default() })
-                    .await
+                self.answer_questions().await
             }
             None => Ok(()),
         }
@@ -412,15 +445,48 @@ impl Watchers {
         let replaced = self.api.feed.began().replaced;
         let Some(commits) = commits.filter(|_| replaced == self.replaced) else {
             // The client was slower than the last changes are kept, or there was an import.
-            self.replaced = replaced;
+            if std::mem::replace(&mut self.replaced, replaced) != replaced {
+                self.questions.clear();
+            }
             self.seen = *self.api.feed.news().borrow();
             for (_, watcher) in std::mem::take(&mut self.watchers) {
                 self.add(watcher).await?;
             }
             return Ok(());
         };
-        for commit in commits {
-            self.tell_all(&commit).await?;
+        let mut rest = &commits[..];
+        while !rest.is_empty() {
+            let mut events = 0;
+            let fit = rest.iter().take_while(|commit| {
+                events += commit.events.len();
+                events <= PREVIOUS_AT_ONCE
+            });
+            let next;
+            (next, rest) = rest.split_at(fit.count().max(1));
+            if next.len() > 1 {
+                let watchers: Vec<_> =
+                    self.watchers.values().filter(|it| it.wants_previous).collect();
+                let commits: Vec<&Commit> = next.iter().map(Arc::as_ref).collect();
+                find_previous(&self.api, &watchers, &commits).await;
+            }
+            for commit in next {
+                self.tell_all(commit).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the news, and answers the questions for progress that they reach.
+    async fn answer_questions(&mut self) -> Result<(), Gone> {
+        self.tell_news().await?;
+        while self.questions.pop_front_if(|revision| *revision <= self.seen).is_some() {
+            // A watch from the future is not told of less than where it begins.
+            let is_early = |it: &Watcher| it.next > self.seen + 1;
+            if self.behind.is_empty() && !self.watchers.values().any(is_early) {
+                let (header, watch_id) = (Some(self.api.header(self.seen)), NO_WATCH);
+                let response = WatchResponse { header, watch_id, ..WatchResponse::default() };
+                send(&self.out, response).await?;
+            }
         }
         Ok(())
     }

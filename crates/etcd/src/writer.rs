@@ -6,6 +6,7 @@
 //! second queue, whose transactions depend on the rows of their leases only.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -282,6 +283,7 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
                 continue;
             }
             Err(error) => {
+                store.was_full.fetch_or(error.is_disk_full(), Ordering::Relaxed);
                 let status = failed(&error);
                 jobs.iter().map(|_| Some(Err(status.clone()))).collect()
             }

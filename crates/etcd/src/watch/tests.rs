@@ -1,6 +1,5 @@
-//! Tests of answers that are divided.
+//! Tests of the answers of a stream.
 
-use futures_util::future::join_all;
 use holm_client::Database;
 
 use super::*;
@@ -108,4 +107,22 @@ async fn nothing_comes_between_the_fragments_of_a_revision() {
         ids
     };
     assert_eq!(tokio::join!(told, read).1.len(), 2);
+}
+
+/// At a node that does not lead, nearly each answer after a delete had the revision before it.
+#[tokio::test]
+async fn progress_is_not_older_than_a_write_that_was_acknowledged() {
+    let (_directory, api) = api().await;
+    let (out, mut answers) = mpsc::channel(1);
+    // The feed stays behind, because it has no listener yet.
+    let mut stream = Watchers::new(api.clone(), Caller::Server, out);
+    let put = PutRequest { key: "a".into(), ..PutRequest::default() };
+    api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+    let request_union = Some(RequestUnion::ProgressRequest(Default::default()));
+    assert!(stream.asked(WatchRequest { request_union }).await.is_ok());
+    assert!(answers.is_empty());
+    let _listener = api.feed.listen().await;
+    api.feed.news().wait_for(|last| *last == 2).await.unwrap();
+    assert!(stream.answer_questions().await.is_ok());
+    assert_eq!(answers.try_recv().unwrap().unwrap().header.unwrap().revision, 2);
 }

@@ -55,6 +55,25 @@ async fn a_lease_ends_with_its_keys_unless_it_was_renewed() {
     assert_eq!(lease(writer.ask(Caller::Server, Ask::Renew(7)).await), None);
 }
 
+/// Leases expired while their clients kept asking to renew them.
+#[tokio::test]
+async fn no_time_of_a_lease_passes_while_a_full_disk_refuses_renewals() {
+    let disk = env::SimDisk::new();
+    let environment =
+        holm::Environment { disk: Arc::new(disk.clone()), ..holm::Environment::system() };
+    let db = holm::Options::new().open_in(environment, "db").unwrap();
+    let store = Store::open(db.into()).await.unwrap();
+    let writer = Writer::start(store.clone());
+    writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+    let probed = async || probe(store.clone(), crate::feed::Feed::default()).await;
+    assert!(probed().await == Some(Renewals::Here));
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(0);
+    writer.ask(Caller::Server, Ask::Renew(7)).await.unwrap_err();
+    assert!(probed().await == Some(Renewals::NotHere));
+    assert!(probed().await == Some(Renewals::Here));
+}
+
 #[tokio::test]
 async fn a_lease_is_renewed_while_other_requests_wait() {
     let (_directory, store, writer) = start().await;
