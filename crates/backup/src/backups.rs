@@ -23,7 +23,7 @@ use crate::key::Key;
 use crate::part::{Record, Records, unpack};
 use crate::place::Place;
 use crate::save::new_id;
-use crate::set::{FORMAT, Kind, Part, Set};
+use crate::set::{FORMAT, Kind, Part, Set, lead};
 use crate::time;
 
 const ABOUT: &str = "holm-backups.json";
@@ -144,6 +144,20 @@ impl Backups {
         Ok(Ok(Backups { place: place.clone(), key: key.map(Arc::new), id: about.id }))
     }
 
+    /// Fails if the place has been emptied since it was opened.
+    pub(crate) async fn check_is_there(&self) -> Result<()> {
+        let about = self.place.get(ABOUT).await?;
+        let about = about.map(|text| from_json::<About>(&self.place.full(ABOUT), &text));
+        match about.transpose()?.is_some_and(|about| about.id == self.id) {
+            true => Ok(()),
+            false => invalid(format!(
+                "{}: the backups that were here are gone: see to it that it is the right place, \
+                 and begin anew",
+                self.place.name()
+            )),
+        }
+    }
+
     /// Writes a description.
     pub(crate) async fn write<T: Serialize>(&self, name: &str, what: &T) -> Result<()> {
         let text = to_json(what)?;
@@ -231,11 +245,13 @@ impl Backups {
     /// Reads everything back and compares it with what was noted when it was written.
     ///
     /// # Errors
-    /// `Damaged` for the first file that is not as it was; errors of the place.
+    /// `Damaged` for the first file that is not as it was; `Invalid` if there is no backup; errors
+    /// of the place.
     pub async fn verify(&self, mut progress: impl FnMut(&Checked)) -> Result<Checked> {
         let mut checked = Checked::default();
         let sets = self.sets().await?;
         self.check_chain(&sets)?;
+        lead(&sets, None)?;
         for set in sets {
             checked.sets += 1;
             let mut reads = stream::iter(set.parts.clone())
@@ -264,14 +280,17 @@ impl Backups {
     }
 
     /// Deletes what is not needed to restore any moment of the last `keep`, as far as it can be
-    /// restored now. The newest full backup always stays, with all that follows it.
+    /// restored now. The newest full backup that has all its files stays, with all that follows it.
     ///
     /// # Errors
     /// Errors of the place. It is safe to repeat.
     pub async fn prune(&self, keep: Duration) -> Result<Pruned> {
         let sets = self.sets().await?;
         let oldest = time::ago(keep);
-        let fulls = || sets.iter().filter(|set| set.kind == Kind::Full).map(|set| set.through);
+        let mut whole: Vec<_> = sets.iter().filter(|set| set.kind == Kind::Full).collect();
+        let incomplete = self.incomplete(&whole).await?;
+        whole.retain(|set| incomplete.iter().all(|it| it.id != set.id));
+        let fulls = || whole.iter().map(|set| set.through);
         let base = fulls().filter(|through| *through <= oldest).max().or(fulls().min());
         let Some(base) = base else { return Ok(Pruned::default()) };
         let is_needed =

@@ -24,10 +24,12 @@ use futures_util::{FutureExt, TryFutureExt};
 use holm_client::{Bytes, Database, Keyspace, Watch, WatchFrom};
 
 use crate::backups::{Backups, PARTS, SETS};
+use crate::chain::is_recovered_since;
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes;
 use crate::part::Contents;
 use crate::save::{SaveOptions, changed_bytes, is_worth_full, new_set, spaces};
+use crate::seen::Seen;
 use crate::set::{Kind, Set};
 use crate::time;
 
@@ -203,6 +205,8 @@ impl Backups {
                 return Ok(Some(Follower {
                     backups: self,
                     db,
+                    seen: Seen::of(&sets),
+                    full_at: full.map_or(at, |full| full.through),
                     kept_for: options.kept_for,
                     feeds: BTreeMap::new(),
                     log: Log::new(at),
@@ -230,6 +234,9 @@ impl Backups {
 struct Follower<'f> {
     backups: &'f Backups,
     db: &'f Database,
+    seen: Seen,
+    /// The moment of the full backup with which it has begun.
+    full_at: Timestamp,
     kept_for: Duration,
     /// By keyspace; that of lifetimes has no name.
     feeds: BTreeMap<String, Watch>,
@@ -328,6 +335,11 @@ impl Follower<'_> {
         keyspaces: &[Keyspace],
         told: &mut impl FnMut(std::result::Result<&Set, &Error>),
     ) -> Result<()> {
+        if is_recovered_since(self.db, self.full_at).await? {
+            let what = "the cluster was recovered, so a full backup follows".to_string();
+            return Err(Error::Place { place: self.backups.place.name().into(), what });
+        }
+        self.seen.look(self.backups, self.db).await?;
         // A backup must not have what the database can still lose.
         self.db.sync().await?;
         let Follower { backups, db, log, at, .. } = self;
@@ -345,6 +357,7 @@ impl Follower<'_> {
         backups.let_go(db, *at, self.kept_for).await?;
         self.changed_bytes += set.bytes();
         self.written = Instant::now();
+        self.seen.replace(log.written.as_ref(), &set);
         if let Some(before) = log.written.replace(set.clone()) {
             self.changed_bytes = self.changed_bytes.saturating_sub(before.bytes());
             backups.remove(&before).await?;

@@ -44,6 +44,7 @@
 #![forbid(unsafe_code)]
 
 mod backups;
+mod chain;
 mod error;
 mod follow;
 mod hex;
@@ -53,12 +54,14 @@ mod part;
 mod place;
 mod restore;
 mod save;
+mod seen;
 mod set;
 pub mod time;
 
 pub use backups::{Backups, Checked, Pruned};
+pub use chain::note_recovery;
 pub use error::{Error, Result};
 pub use key::Key;
-pub use restore::{RestoreOptions, Restored, Selection};
+pub use restore::{RestoreOptions, Restored, Selection, half_restored};
 pub use save::{KEPT_FOR, SaveOptions};
 pub use set::{Kind, Set};

@@ -354,6 +354,16 @@ impl Backups {
     }
 }
 
+/// Returns the keyspaces into which a restore has begun to write, and has not ended.
+///
+/// # Errors
+/// Those of the database.
+pub async fn half_restored(db: &Database) -> Result<Vec<String>> {
+    let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(Vec::new()) };
+    let rows = db.snapshot().await?.scan(&notes, ..).collect().await?;
+    Ok(rows.iter().map(|row| String::from_utf8_lossy(row.key()).into_owned()).collect())
+}
+
 /// Leaves out the full backups after a timestamp.
 fn based_on(mut sets: Vec<Set>, base: Timestamp) -> Vec<Set> {
     sets.retain(|set| set.kind != Kind::Full || set.through <= base);

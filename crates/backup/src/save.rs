@@ -13,19 +13,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{KeyRange, Timestamp};
+use base::Timestamp;
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt, StreamExt};
-use holm_client::{Bytes, ChangedRow, Database, Hold, Keyspace, Snapshot, WatchFrom};
+use holm_client::{Bytes, ChangedRow, Database, Keyspace, Snapshot};
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinError, JoinHandle};
 
 use crate::backups::{Backups, PARTS, SETS, UNFINISHED, sha256};
+use crate::chain::is_watch_too_old;
 use crate::error::{Error, Result, invalid};
 use crate::hex::{from_digits, to_digits};
 use crate::lifetimes;
 use crate::part::{CONTENTS_BYTES_MAX, Contents};
-use crate::set::{FORMAT, Kind, Part, Set, Space, gap};
+use crate::set::{FORMAT, Kind, Part, Set, Space};
 
 /// Bytes of rows after which a file is written.
 const PART_BYTES: usize = 16 << 20;
@@ -120,72 +121,6 @@ impl Backups {
             saved if is_too_old(&saved) => Ok(self.save_since(db, None, options).await?.0),
             saved => Ok(saved?.0),
         }
-    }
-
-    /// Returns the name of the hold that keeps what the next backup needs.
-    fn hold(&self) -> String {
-        format!("backup.{}", self.id)
-    }
-
-    /// Has the database keep only what was overwritten after a timestamp, unless another backup has
-    /// gone further.
-    pub(crate) async fn let_go(
-        &self,
-        db: &Database,
-        through: Timestamp,
-        kept_for: Duration,
-    ) -> Result<()> {
-        let held = self.held(db).await?.filter(|hold| hold.is_kept);
-        let from = held.map_or(through, |held| held.from.max(through));
-        Ok(db.hold(&self.hold(), from, Some(kept_for)).await?)
-    }
-
-    /// Returns the timestamp from which the database keeps its past for the next backup, even if it
-    /// does not any more.
-    pub(crate) async fn held(&self, db: &Database) -> Result<Option<Hold>> {
-        let name = self.hold();
-        Ok(db.holds().await?.into_iter().find(|hold| *hold.name == *name))
-    }
-
-    /// Returns the timestamp of the last backup, if the database still knows what has changed
-    /// since.
-    ///
-    /// # Errors
-    /// `Invalid` if the backups are of another database, or of one that was a copy of this one.
-    pub(crate) async fn since(&self, db: &Database, sets: &[Set]) -> Result<Option<Timestamp>> {
-        let Some(newest) = sets.last() else { return Ok(None) };
-        let (last, place) = (newest.through, self.place.name());
-        if sets.iter().any(|set| set.database != id_of(db)) {
-            return invalid(format!(
-                "{place}: these are backups of another database: name another place"
-            ));
-        }
-        // A copy of the database has the hold of its time, which has not moved with later backups.
-        let hold = self.held(db).await?;
-        let is_behind = |hold: &Hold| hold.from < last && hold.from != newest.held;
-        let mut is_copy = hold.as_ref().is_some_and(is_behind) || db.now().await? < last;
-        let kept = hold.filter(|hold| hold.is_kept && hold.from <= last);
-        if let (Some(_), Some(space)) = (&kept, spaces(db).await?.first()) {
-            // What is kept can only be too old if this copy never had it. Or an empty shard has
-            // replaced a lost one: unlike a copy, that has no rows of the time, either.
-            if is_watch_too_old(db, last).await? {
-                let nothing = KeyRange::point(&Bytes::new());
-                let rows = async { db.at(last).await?.scan(space, nothing).collect().await };
-                match rows.await {
-                    Ok(_) => is_copy = true,
-                    Err(holm_client::Error::TooOld { .. }) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-        }
-        if is_copy {
-            return invalid(format!(
-                "{place}: the database is a copy that does not have all that was backed up here: \
-                 name another place for its backups"
-            ));
-        }
-        // If the hold has not moved, a program was stopped at the last moment, or the copy is new.
-        Ok(kept.filter(|hold| hold.from == last && gap(sets).is_none()).map(|_| last))
     }
 
     /// Makes a backup, or goes on with one that was interrupted: then also returns true.
@@ -285,13 +220,6 @@ impl Backups {
     }
 }
 
-/// Returns true if the database cannot tell the changes after a timestamp.
-async fn is_watch_too_old(db: &Database, after: Timestamp) -> Result<bool> {
-    let Some(space) = spaces(db).await?.into_iter().next() else { return Ok(false) };
-    let watch = db.watch(&space, KeyRange::point(&Bytes::new()), WatchFrom::After(after)).await;
-    Ok(matches!(watch, Err(holm_client::Error::TooOld { .. })))
-}
-
 /// Returns the size of what has changed since the last full backup.
 pub(crate) fn changed_bytes(sets: &[Set]) -> u64 {
     let full = sets.iter().rfind(|set| set.kind == Kind::Full);
@@ -305,7 +233,7 @@ pub(crate) fn is_worth_full(full_bytes: u64, changed_bytes: u64) -> bool {
     changed_bytes > full_bytes.max(CHANGES_BYTES_MIN)
 }
 
-fn id_of(db: &Database) -> String {
+pub(crate) fn id_of(db: &Database) -> String {
     format!("{:032x}", db.id())
 }
 

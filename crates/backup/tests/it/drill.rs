@@ -13,16 +13,16 @@ use tempfile::TempDir;
 /// All rows of a database, by keyspace.
 type Rows = BTreeMap<(String, Bytes), Bytes>;
 
-struct World {
+pub(crate) struct World {
     folder: TempDir,
-    db: Database,
+    pub(crate) db: Database,
     random: SeededRandom,
     keyspaces: Vec<Keyspace>,
     next: u64,
 }
 
 impl World {
-    async fn new(seed: u64) -> World {
+    pub(crate) async fn new(seed: u64) -> World {
         let folder = TempDir::new().unwrap();
         let db = Database::open(folder.path().join("db").to_str().unwrap()).await.unwrap();
         let mut keyspaces = vec![db.keyspace("ordered").await.unwrap()];
@@ -31,12 +31,12 @@ impl World {
         World { folder, db, random: SeededRandom::new(seed), keyspaces, next: 0 }
     }
 
-    fn target(&self, name: &str) -> String {
+    pub(crate) fn target(&self, name: &str) -> String {
         self.folder.path().join(name).to_str().unwrap().to_string()
     }
 
     /// Commits some transactions, and returns the timestamp of the last one.
-    async fn work(&mut self, transactions: usize) -> Timestamp {
+    pub(crate) async fn work(&mut self, transactions: usize) -> Timestamp {
         let mut last = Timestamp::ZERO;
         for _ in 0..transactions {
             let mut txn = self.db.begin();
@@ -55,7 +55,7 @@ impl World {
     }
 }
 
-async fn rows(db: &Database, at: Option<Timestamp>) -> Rows {
+pub(crate) async fn rows(db: &Database, at: Option<Timestamp>) -> Rows {
     let snapshot = match at {
         Some(at) => db.at(at).await.unwrap(),
         None => db.snapshot().await.unwrap(),
@@ -72,7 +72,10 @@ async fn rows(db: &Database, at: Option<Timestamp>) -> Rows {
     rows
 }
 
-async fn restored(backups: &Backups, to: Option<Timestamp>) -> holm_backup::Result<Rows> {
+pub(crate) async fn restored(
+    backups: &Backups,
+    to: Option<Timestamp>,
+) -> holm_backup::Result<Rows> {
     let folder = TempDir::new().unwrap();
     let db = Database::open(folder.path().join("db").to_str().unwrap()).await.unwrap();
     let options = RestoreOptions { to, is_new: true, ..RestoreOptions::default() };
@@ -348,7 +351,7 @@ async fn a_backup_that_is_stopped_before_its_end_says_so() {
 }
 
 /// Copies a directory whose database is closed.
-fn copy(from: &std::path::Path, to: &std::path::Path) {
+pub(crate) fn copy(from: &std::path::Path, to: &std::path::Path) {
     std::fs::create_dir(to).unwrap();
     for file in std::fs::read_dir(from).unwrap() {
         let file = file.unwrap();

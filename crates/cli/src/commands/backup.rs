@@ -139,6 +139,7 @@ fn save(context: &mut Context, args: Args) -> Result {
         progress: Arc::new(move |_, bytes| shown.set_position(bytes)),
     };
     let backups = db.wait(Backups::open_or_create(&target, key))?;
+    db.wait(super::restore::warn_if_half_restored(&db));
     if args.follow {
         return follow(context, &db, &backups, args.every, &options);
     }

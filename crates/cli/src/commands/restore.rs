@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use base::Timestamp;
-use holm_backup::{Backups, RestoreOptions, Restored, Selection, time};
+use holm_backup::{Backups, Error, RestoreOptions, Restored, Selection, time};
 use serde_json::json;
 
 use super::Context;
 use super::backup::KeyArgs;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::form::{Text, shown};
 use crate::progress;
 use crate::table::count;
@@ -105,7 +105,12 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         false => {
             let db = context.target.open()?.asynchronous()?;
             let backups = db.wait(backups)?;
-            db.wait(backups.restore(&db, &options))?
+            let restored = db.wait(backups.restore(&db, &options));
+            // If the database has failed, asking it would take as long again.
+            if matches!(restored, Err(Error::Damaged { .. } | Error::Place { .. })) {
+                db.wait(warn_if_half_restored(&db));
+            }
+            restored?
         }
     };
     bar.finish_and_clear();
@@ -124,6 +129,16 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         count(keyspaces, "keyspace"),
         time::show(timestamp)
     ))
+}
+
+/// Says which keyspaces are left of a restore that has not ended, if the user may know that.
+pub(super) async fn warn_if_half_restored(db: &holm_client::Database) {
+    for name in holm_backup::half_restored(db).await.unwrap_or_default() {
+        say(&format!(
+            "the keyspace {name:?} is only restored in part: run the restore again before it is \
+             used. To give that up, delete its rows, and its name in the keyspace holm.restores"
+        ));
+    }
 }
 
 /// Restores into a directory that appears once it is whole.

@@ -7,7 +7,7 @@ use serde_json::json;
 use server::RecoveryPlan;
 
 use super::super::Context;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::form::shown;
 
 #[derive(Debug, clap::Subcommand)]
@@ -60,6 +60,13 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
         Step::Apply { file } => {
             let (text, plan) = read(&file)?;
             admin.recover(&text).await?;
+            if let Err(failure) = tell_backups(context).await {
+                say(&format!(
+                    "backups do not know of the recovery, and may have commits that are lost: \
+                     apply the plan again, or give them a new place ({})",
+                    failure.message()
+                ));
+            }
             let lost: Vec<_> = plan.given_up().iter().map(ToString::to_string).collect();
             let leaves_outdated = plan.leaves_outdated();
             if context.output.is_json() {
@@ -90,6 +97,11 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
             ))
         }
     }
+}
+
+async fn tell_backups(context: &Context) -> Result {
+    let db = context.target.client_options()?.open(&context.target.url()?).await?;
+    Ok(holm_backup::note_recovery(&db).await?)
 }
 
 /// Says what the plan in a file does.

@@ -98,6 +98,8 @@ async fn keep_on(
     backups: &Backups,
     failing: &mut Failing,
 ) -> holm_backup::Result<()> {
+    // Before anything is pruned.
+    backups.check_is_for(db).await?;
     let options = SaveOptions { rate: config.backup_rate, ..SaveOptions::default() };
     let no_more = async {
         // A cluster without a leader may get this one again.

@@ -1,0 +1,139 @@
+//! Files that are deleted, copies that write to the same place, and recoveries.
+
+use std::path::Path;
+use std::time::Duration;
+
+use holm_backup::{Backups, Error, Kind, RestoreOptions, SaveOptions, Set};
+use holm_client::Database;
+use tokio::sync::mpsc;
+
+use crate::drill::{World, copy, restored, rows};
+
+async fn saved(seed: u64) -> (World, Backups, Set) {
+    let mut world = World::new(seed).await;
+    world.work(20).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    let set = backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    (world, backups, set)
+}
+
+/// Follows a database that is written to. After the first log, `mishap` takes place; returns the
+/// error that follows.
+async fn error_after(backups: &Backups, db: &Database, mishap: impl AsyncFnOnce()) -> String {
+    let (tell, mut told) = mpsc::unbounded_channel();
+    let tell = |set: Result<&Set, &Error>| {
+        _ = tell.send(set.map(|set| set.kind).map_err(ToString::to_string));
+    };
+    let (every, options) = (Duration::from_millis(1), SaveOptions::default());
+    let following = backups.follow(db, every, &options, std::future::pending(), tell);
+    let mut following = std::pin::pin!(following);
+    let (keyspace, mut mishap) = (db.keyspace("ordered").await.unwrap(), Some(mishap));
+    for _ in 0..1000 {
+        db.put(&keyspace, "a", "1").await.unwrap();
+        let next = tokio::select! {
+            biased;
+            next = told.recv() => next.unwrap(),
+            ended = &mut following => return ended.unwrap_err().to_string(),
+        };
+        match next {
+            Ok(Kind::Log) if mishap.is_some() => mishap.take().unwrap()().await,
+            Ok(_) => {}
+            Err(error) => return error,
+        }
+    }
+    panic!("it goes on");
+}
+
+/// It wrote logs that nothing could be restored from, and all seemed well.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_goes_on_notices_what_is_deleted() {
+    let (world, backups, full) = saved(1).await;
+    let description = world.target(&format!("b/sets/{}.json", full.id));
+    let remove = async || std::fs::remove_file(description).unwrap();
+    let said = error_after(&backups, &world.db, remove).await;
+    assert!(said.contains("the full backup is missing"), "{said}");
+    let wipe = async || std::fs::remove_dir_all(world.target("b")).unwrap();
+    let said = error_after(&backups, &world.db, wipe).await;
+    assert!(said.contains("the backups that were here are gone"), "{said}");
+}
+
+/// Restores had rows that the cluster had lost, and lacked those whose deletion it had lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_after_a_recovery_is_full() {
+    let (world, backups, _) = saved(2).await;
+    let recover = async || holm_backup::note_recovery(&world.db).await.unwrap();
+    let said = error_after(&backups, &world.db, recover).await;
+    assert!(said.contains("was recovered"), "{said}");
+    for kind in [Kind::Full, Kind::Changes] {
+        assert_eq!(backups.save(&world.db, &SaveOptions::default()).await.unwrap().kind, kind);
+    }
+}
+
+/// Both went on, and a restore had the rows of the one that had written last.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_goes_on_notices_a_copy_that_writes_to_its_place() {
+    let (world, backups, _) = saved(6).await;
+    let (path, other) = (world.target("db"), world.target("copy"));
+    world.db.close().await.unwrap();
+    copy(Path::new(&path), Path::new(&other));
+    let original = Database::open(&path).await.unwrap();
+    let save_copy = async || {
+        let copy = Database::open(&other).await.unwrap();
+        copy.put(&copy.keyspace("ordered").await.unwrap(), "b", "1").await.unwrap();
+        backups.save(&copy, &SaveOptions::default()).await.unwrap();
+    };
+    let said = error_after(&backups, &original, save_copy).await;
+    assert!(said.contains("is a copy"), "{said}");
+}
+
+/// It was taken, and the original was refused from then on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_from_before_the_first_backup_is_refused() {
+    let mut world = World::new(3).await;
+    world.work(5).await;
+    let (path, other, place) = (world.target("db"), world.target("copy"), world.target("b"));
+    world.db.close().await.unwrap();
+    copy(Path::new(&path), Path::new(&other));
+    let backups = Backups::open_or_create(&place, None).await.unwrap();
+    let original = Database::open(&path).await.unwrap();
+    backups.save(&original, &SaveOptions::default()).await.unwrap();
+    let copy = Database::open(&other).await.unwrap();
+    copy.put(&copy.keyspace("ordered").await.unwrap(), "a", "1").await.unwrap();
+    let said = backups.check_is_for(&copy).await.unwrap_err().to_string();
+    assert!(said.contains("is a copy"), "{said}");
+    // The original may have let go.
+    for hold in original.holds().await.unwrap() {
+        original.release_hold(&hold.name).await.unwrap();
+    }
+    assert_eq!(backups.save(&original, &SaveOptions::default()).await.unwrap().kind, Kind::Full);
+}
+
+/// The last good backup was pruned, and changes were built on one without rows.
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_relies_on_a_backup_that_lacks_a_file() {
+    let (mut world, backups, good) = saved(4).await;
+    world.work(20).await;
+    let all = SaveOptions { is_full: true, ..SaveOptions::default() };
+    let bad = backups.save(&world.db, &all).await.unwrap();
+    std::fs::remove_file(world.target(&format!("b/parts/{}-000000", bad.id))).unwrap();
+    assert_eq!(backups.prune(Duration::ZERO).await.unwrap().sets, 0);
+    restored(&backups, Some(good.through)).await.unwrap();
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
+    std::fs::remove_dir_all(world.target("b/sets")).unwrap();
+    let said = backups.verify(|_| {}).await.unwrap_err().to_string();
+    assert!(said.contains("there is no backup here"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keyspaces_that_are_restored_in_part_are_named() {
+    let (world, backups, set) = saved(5).await;
+    let part = world.target(&format!("b/parts/{}-000000", set.id));
+    std::fs::rename(&part, world.target("aside")).unwrap();
+    let db = Database::open(&world.target("restored")).await.unwrap();
+    backups.restore(&db, &RestoreOptions::default()).await.unwrap_err();
+    assert_eq!(holm_backup::half_restored(&db).await.unwrap(), ["hashed", "ordered"]);
+    std::fs::rename(world.target("aside"), &part).unwrap();
+    backups.restore(&db, &RestoreOptions::default()).await.unwrap();
+    assert!(holm_backup::half_restored(&db).await.unwrap().is_empty());
+}
