@@ -164,8 +164,10 @@ impl<'t> Scan<'t> {
         self
     }
 
+    /// Lets a server leave the values out.
+    #[doc(hidden)]
     #[cfg(feature = "remote")]
-    pub(crate) fn keys_only(mut self) -> Scan<'t> {
+    pub fn keys_only(mut self) -> Scan<'t> {
         self.asked.is_keys_only = true;
         self
     }

@@ -9,8 +9,8 @@
 //! Streams with the metadata `hasleader`, which the client of Go sends for the watches of
 //! Kubernetes and for renewals of leases, therefore end, and their clients go to another node.
 //! Leases do not expire meanwhile, because they cannot be renewed ([`crate::leases`]). Nor do they
-//! while only their own shard has no leader, while a full disk refuses changes, or while clients
-//! renew them at an etcd that they were imported from.
+//! while only their own shard has no leader, while a full disk refuses renewals here, or while
+//! clients renew them at an etcd that they were imported from.
 //!
 //! A read is the test, and not the state of the cluster, because that asks every node, and says
 //! nothing about the shard with the revisions.

@@ -22,6 +22,7 @@ use holm_client::{ChangeSet, Error, Result, WatchFrom};
 use tokio::sync::{Notify, OnceCell, watch};
 use tracing::warn;
 
+use crate::ahead::Ahead;
 use crate::interests::Interests;
 use crate::proto::mvccpb::KeyValue;
 use crate::read::user_key;
@@ -71,7 +72,7 @@ pub(crate) struct Commit {
     /// The last revision.
     pub(crate) last: i64,
     ts: Timestamp,
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Commit {
@@ -103,7 +104,11 @@ impl Commit {
 
 impl Store {
     /// Returns what a transaction has changed; `None` if another program has written the rows.
-    pub(crate) async fn commit(&self, changes: ChangeSet) -> Result<Option<Commit>> {
+    pub(crate) async fn commit(
+        &self,
+        changes: ChangeSet,
+        ahead: &mut Ahead,
+    ) -> Result<Option<Commit>> {
         let (mut events, mut deleted) = (Vec::new(), Vec::new());
         let mut bytes = 0;
         for change in changes.changes {
@@ -120,15 +125,11 @@ impl Store {
             }
         }
         if !deleted.is_empty() {
-            let then = self.db.at(changes.ts).await?;
-            let last = self.head(&then).await?.revision;
-            let found = self.transaction_of(&then, last).await?;
-            let found = found.filter(|(.., ts)| *ts == changes.ts);
             let event = |key, mod_revision, order| {
                 let row = KeyValue { key, mod_revision, ..KeyValue::default() };
                 Event { row, is_delete: true, order, previous: OnceCell::new() }
             };
-            match found.map(|(_, revisions, _)| revisions) {
+            match ahead.revisions_at(self, changes.ts).await? {
                 // Too many to be listed: they all have the one revision.
                 Some(revisions) if revisions.deleted.is_empty() => {
                     let last = revisions.last;
@@ -147,6 +148,7 @@ impl Store {
         }
         events.sort_by_key(|event| (event.row.mod_revision, event.order));
         let last = events.last().map(|event| event.row.mod_revision);
+        ahead.next = last.map_or(ahead.next, |last| last + 1);
         Ok(last.map(|last| Commit { events, last, ts: changes.ts, bytes }))
     }
 }
@@ -262,10 +264,11 @@ impl Feed {
 
     /// Follows the changes until some are missing.
     async fn follow_to_gap(&self, store: &Store, mut watch: holm_client::Watch) {
+        let mut ahead = Ahead::at(*self.news.borrow() + 1);
         loop {
             let next = match watch.next_change().await {
                 Ok(changes) => loop {
-                    match store.commit(changes.clone()).await {
+                    match store.commit(changes.clone(), &mut ahead).await {
                         Err(error) if !is_over(&error) => tokio::time::sleep(AGAIN_AFTER).await,
                         done => break done,
                     }
@@ -419,6 +422,31 @@ mod tests {
         }
     }
 
+    /// Each took four calls, and a node that does not lead fell further and further behind.
+    #[tokio::test]
+    async fn the_revisions_of_deletions_that_wait_are_read_at_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let store = Store::open(db).await.unwrap();
+        let writer = Writer::start(store.clone());
+        let mut watch = Feed::default().begin_anew(&store).await.unwrap();
+        for _ in 0..20 {
+            let put = PutRequest { key: b"k".into(), ..PutRequest::default() };
+            writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+            let delete = DeleteRangeRequest { key: b"k".into(), ..DeleteRangeRequest::default() };
+            writer.ask(Caller::Server, Ask::Delete(delete)).await.unwrap();
+        }
+        let mut ahead = Ahead::at(2);
+        for revision in 2..42 {
+            let changes = watch.next_change().await.unwrap();
+            // Rows that are far ahead are found, too.
+            let far = store.commit(changes.clone(), &mut Ahead::at(-5000)).await.unwrap().unwrap();
+            let commit = store.commit(changes, &mut ahead).await.unwrap().unwrap();
+            assert_eq!((commit.last, far.last), (revision, revision));
+        }
+        assert_eq!(ahead.reads, 1);
+    }
+
     /// A deletion is short, but the row before it may be long.
     #[tokio::test]
     async fn previous_rows_count_towards_the_limit() {
@@ -438,7 +466,7 @@ mod tests {
             // The put is not kept, to have deletions alone.
             watch.next_change().await.unwrap();
             let deleted = watch.next_change().await.unwrap();
-            feed.add(store.commit(deleted).await.unwrap().unwrap());
+            feed.add(store.commit(deleted, &mut Ahead::at(1)).await.unwrap().unwrap());
         }
         let kept = || {
             let after = feed.ring.lock().unwrap().after;

@@ -14,11 +14,11 @@
 //! read as well: each change of any key also changes the row with the newest revision, so it is
 //! enough that this row is still the same.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Index, IndexMut};
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use holm_client::{Answer, Batch, Result};
 
 use crate::access::{Access, Place, Range};
@@ -32,6 +32,9 @@ const ROW_BYTES: usize = 100;
 
 /// Rows that are read in one call.
 const READ_MAX: usize = 256;
+
+/// Ranges that are read at once: each lease that ends has one, and all writes wait meanwhile.
+const SCANS_AT_ONCE: usize = 32;
 
 /// A row: its place, its key and its value. Both are shared with the call that writes them.
 type Row = (Place, Bytes, Option<Bytes>);
@@ -157,12 +160,16 @@ impl Known {
         let (place, key) = (Place::Revisions, head_key());
         let head = now.get(store.keyspace(place), &key).await?;
         self.set((place, key.into(), head));
-        for range in wanted.ranges {
-            // Several requests may want the same.
-            let Entry::Vacant(new) = self.ranges.entry(range) else { continue };
-            let (place, keys, values) = new.key();
-            let rows = values.collect(now.scan(store.keyspace(*place), keys.clone())).await?;
-            new.insert(rows);
+        // Several requests may want the same.
+        let mut new: HashSet<Range> = wanted.ranges.into_iter().collect();
+        new.retain(|range| !self.ranges.contains_key(range));
+        for some in Vec::from_iter(new).chunks(SCANS_AT_ONCE) {
+            let mut scans = Vec::new();
+            for (place, keys, values) in some {
+                scans.push(values.collect(now.scan(store.keyspace(*place), keys.clone())));
+            }
+            let rows = try_join_all(scans).await?;
+            self.ranges.extend(some.iter().cloned().zip(rows));
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ use crate::writer::Writer;
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
 
-/// How long a server that relays its writes leaves the end of a lease to the leader. It would need
+/// How long a server leaves the end of a lease to the leader. It would do the same work, and need
 /// the lock to get between the leader's transactions.
 const LEFT_TO_LEADER: Duration = Duration::from_secs(1);
 
@@ -139,8 +139,8 @@ impl Leases {
     async fn end_some(self, writer: Writer, mut period: watch::Receiver<Period>) {
         while period.changed().await.is_ok() {
             let newest = *period.borrow_and_update();
-            let is_relaying = writer.relay.as_ref().is_some_and(Relay::is_on);
-            let due = self.due(newest, if is_relaying { LEFT_TO_LEADER } else { Duration::ZERO });
+            let follows = writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
+            let due = self.due(newest, if follows { LEFT_TO_LEADER } else { Duration::ZERO });
             let ended = due.into_iter().map(|(id, lease)| {
                 let writer = &writer;
                 async move {

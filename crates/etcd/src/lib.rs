@@ -39,6 +39,7 @@
 
 mod access;
 mod accounts;
+mod ahead;
 mod auth;
 mod bolt;
 pub mod client;

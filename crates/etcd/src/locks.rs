@@ -203,16 +203,27 @@ impl Api {
                 return Ok((revision, holder.create_revision));
             }
             let own = RangeRequest { key: part.key.clone(), ..RangeRequest::default() };
-            if self.first_of(&Caller::Server, own).await?.is_none() {
+            let Some(own) = self.first_of(&Caller::Server, own).await? else {
                 // The lease has ended meanwhile.
                 return Err(Status::unknown("mutex: session is expired"));
-            }
+            };
             if listener.is_none() {
                 // Only now, because a lock that is free needs no feed.
                 listener = Some(self.feed.listen().await);
                 continue;
             }
-            let is_about = |event: &Event| event.is_delete && event.row.key.starts_with(name);
+            // Each waits for the one before it, or all would read the queue at each turn.
+            let before = RangeRequest {
+                max_create_revision: own.create_revision - 1,
+                sort_order: SortOrder::Descend.into(),
+                ..oldest_of(name)
+            };
+            let before = self.first_of(&Caller::Server, before).await?;
+            let is_about = |Event { row, is_delete, .. }: &Event| {
+                let is_before =
+                    before.as_ref().map_or(row.key.starts_with(name), |it| it.key == row.key);
+                *is_delete && (is_before || row.key == part.key)
+            };
             let changed = async {
                 while news.changed().await.is_ok() {
                     let last = *news.borrow_and_update();

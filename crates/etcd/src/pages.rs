@@ -1,7 +1,8 @@
 //! How many rows are left of a list that is read in pages.
 //!
 //! An answer with a limit says how many rows there are without it. Only the first page counts them:
-//! the next one begins behind its last key, at the same revision, and has as many less.
+//! the next one begins behind its last key, at the same revision, and has as many less. Clients
+//! with several addresses ask other servers in between; then only those pages are counted.
 //!
 //! ```text
 //!   a..z now, limit 2        a b        5 in all, at revision 9
@@ -29,15 +30,17 @@ struct Rest {
 }
 
 impl Pages {
-    /// Returns how many rows a request has without its limit, if it asks for the next page.
-    pub(crate) fn count(&self, request: &RangeRequest) -> Option<i64> {
+    /// Returns the nearest key, up to that of a request, from which on its list is counted, and
+    /// that count.
+    pub(crate) fn count(&self, request: &RangeRequest) -> Option<(Vec<u8>, i64)> {
         let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_it = |rest: &&Rest| {
             rest.revision == request.revision
-                && rest.start == request.key
+                && rest.start <= request.key
                 && rest.end == request.range_end
         };
-        lists.iter().find(is_it).map(|rest| rest.count)
+        let nearest = lists.iter().filter(is_it).max_by_key(|rest| &rest.start);
+        nearest.map(|rest| (rest.start.clone(), rest.count))
     }
 
     /// Remembers what is left behind a page.

@@ -47,24 +47,13 @@ impl Store {
         request: &RangeRequest,
     ) -> std::result::Result<RangeResponse, Status> {
         check_revision(head, request.revision)?;
-        let span = Span::new(&request.key, &request.range_end);
         let mut selection = Selection::new(request);
-        selection.continue_list(&self.pages);
         let is_plain = selection.is_plain;
         let selected = async {
-            if span.is_empty() {
-                return Ok(());
+            if selection.may_continue_list() {
+                selection.known = self.count_of_page(now, head, request).await?;
             }
-            if request.revision > 0 && request.revision < head.revision {
-                return self.select_past(now, &span, request.revision, &mut selection).await;
-            }
-            if span.is_single() {
-                if let Some(record) = self.record(now, &request.key).await? {
-                    selection.add(|| Ok(request.key.clone()), || Ok(record))?;
-                }
-                return Ok(());
-            }
-            selection.add_all(now.scan(&self.rows, span.rows())).await
+            self.select(now, head, request, &mut selection).await
         };
         selected.await.map_err(|error| failed(&error))?;
         let response = selection.answer(head.revision);
@@ -72,6 +61,48 @@ impl Store {
             self.pages.remember(request, &response);
         }
         Ok(response)
+    }
+
+    /// Returns how many rows a request has without its limit, if an earlier page tells.
+    async fn count_of_page(
+        &self,
+        now: &Snapshot,
+        head: Head,
+        request: &RangeRequest,
+    ) -> Result<Option<i64>> {
+        let Some((key, count)) = self.pages.count(request) else { return Ok(None) };
+        if Span::new(&request.key, &request.range_end).is_empty() {
+            return Ok(None);
+        }
+        let (range_end, revision) = (request.key.clone(), request.revision);
+        let between =
+            RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
+        let mut passed = Selection::new(&between);
+        self.select(now, head, &between, &mut passed).await?;
+        Ok(Some(count - passed.answer(revision).count))
+    }
+
+    async fn select(
+        &self,
+        now: &Snapshot,
+        head: Head,
+        request: &RangeRequest,
+        selection: &mut Selection<'_>,
+    ) -> Result<()> {
+        let span = Span::new(&request.key, &request.range_end);
+        if span.is_empty() {
+            return Ok(());
+        }
+        if request.revision > 0 && request.revision < head.revision {
+            return self.select_past(now, &span, request.revision, selection).await;
+        }
+        if span.is_single() {
+            if let Some(record) = self.record(now, &request.key).await? {
+                selection.add(|| Ok(request.key.clone()), || Ok(record))?;
+            }
+            return Ok(());
+        }
+        selection.add_all(now, &self.rows, span.rows()).await
     }
 
     async fn select_past(
@@ -87,7 +118,7 @@ impl Store {
         };
         let then = self.db.at(ts).await?;
         if revisions.last <= revision {
-            return selection.add_all(then.scan(&self.rows, span.rows())).await;
+            return selection.add_all(&then, &self.rows, span.rows()).await;
         }
         // No key has two of the revisions, so what is too new was before the transaction what it
         // still is at this revision.

@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use holm_client::{Result, Scan};
+use base::range::successor;
+use holm_client::{KeyRange, Keyspace, Result, Snapshot};
 
-use crate::pages::Pages;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::proto::mvccpb::KeyValue;
@@ -19,7 +19,7 @@ pub(crate) struct Selection<'r> {
     /// How many rows are looked at; the rest is only counted.
     most: usize,
     /// How many there are, if that is known.
-    known: Option<i64>,
+    pub(crate) known: Option<i64>,
     /// Whether the rows come as they are wanted.
     pub(crate) is_plain: bool,
 }
@@ -49,11 +49,9 @@ impl<'r> Selection<'r> {
         }
     }
 
-    /// Uses what is known of a list that is read in pages.
-    pub(crate) fn continue_list(&mut self, pages: &Pages) {
-        if self.is_plain && self.request.revision > 0 && self.most < usize::MAX {
-            self.known = pages.count(self.request);
-        }
+    /// Returns true if the request may be for a further page of a list.
+    pub(crate) fn may_continue_list(&self) -> bool {
+        self.is_plain && self.request.revision > 0 && self.most < usize::MAX
     }
 
     /// Adds the next row; `record` is only called if it is needed.
@@ -118,14 +116,25 @@ impl<'r> Selection<'r> {
         self.known.is_some() && self.rows.len() >= self.most
     }
 
-    /// Adds the rows of a scan.
-    pub(crate) async fn add_all(&mut self, rows: Scan<'_>) -> Result<()> {
-        let mut rows = match self.known {
-            Some(_) => rows.limit(self.most),
-            None => rows,
-        };
+    /// Adds the rows of a range. Those that are only counted come without their values.
+    pub(crate) async fn add_all(
+        &mut self,
+        at: &Snapshot,
+        keyspace: &Keyspace,
+        mut range: KeyRange,
+    ) -> Result<()> {
+        let (mut rows, mut last) = (at.scan(keyspace, range.clone()).limit(self.most), None);
         while let Some(row) = rows.try_next().await? {
             self.add(|| user_key(row.key()), || record_of(row.key(), row.value()))?;
+            last = Some(row);
+        }
+        if self.known.is_some() || self.rows.len() < self.most {
+            return Ok(());
+        }
+        range.start = last.map_or(range.start, |last| successor(last.key()));
+        let mut rest = at.scan(keyspace, range).keys_only();
+        while rest.try_next().await?.is_some() {
+            self.count += 1;
         }
         Ok(())
     }

@@ -153,6 +153,11 @@ impl Relay {
         wire::has_form_for(asked) && self.peers.leads_elsewhere()
     }
 
+    /// Returns true if another node leads the cluster.
+    pub(crate) fn leads_elsewhere(&self) -> bool {
+        self.peers.leads_elsewhere()
+    }
+
     /// Returns true while this server leaves its writes to the leader.
     pub(crate) fn is_on(&self) -> bool {
         self.rivals.are_there() && self.peers.leads_elsewhere()

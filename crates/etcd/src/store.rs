@@ -46,7 +46,7 @@ pub(crate) struct Store {
     known: Arc<Mutex<KnownAccounts>>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) rivals: Arc<Rivals>,
-    /// A full disk has refused a change since the last [probe](crate::contact::probe).
+    /// A full disk has refused a renewal since the last [probe](crate::contact::probe).
     pub(crate) was_full: Arc<AtomicBool>,
     /// `None` if the database is not that of this server.
     pub(crate) recoveries: Option<Arc<Recoveries>>,

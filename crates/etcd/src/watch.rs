@@ -26,6 +26,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
 use crate::accounts::Right;
+use crate::ahead::Ahead;
 use crate::feed::{Commit, Event, is_over};
 use crate::interests::Interest;
 use crate::login::Caller;
@@ -115,9 +116,24 @@ impl Watcher {
             && self.span.contains(&event.row.key)
     }
 
+    /// Sends what some transactions have changed.
+    async fn tell_some(
+        &mut self,
+        api: &Api,
+        out: &Out,
+        commits: &[Arc<Commit>],
+    ) -> Result<(), Gone> {
+        for commits in portions(commits) {
+            find_previous(api, &[&*self], commits).await;
+            for commit in commits {
+                self.tell(api, out, commit).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sends what a transaction has changed; returns whether there was anything.
     async fn tell(&mut self, api: &Api, out: &Out, commit: &Commit) -> Result<bool, Gone> {
-        find_previous(api, &[&*self], &[commit]).await;
         let mut events = Vec::new();
         for event in commit.events.iter().filter(|event| self.wants(event)) {
             let prev_kv = match self.wants_previous {
@@ -149,9 +165,30 @@ impl Watcher {
     }
 }
 
+/// Returns as how many events a commit counts: large ones count for more.
+fn weight(commit: &Commit) -> usize {
+    commit.events.len().max(commit.bytes * PREVIOUS_AT_ONCE / ANSWER_BYTES)
+}
+
+/// Divides commits into those whose previous rows are read together.
+fn portions(mut rest: &[Arc<Commit>]) -> Vec<&[Arc<Commit>]> {
+    let mut portions = Vec::new();
+    while !rest.is_empty() {
+        let mut sum = 0;
+        let fit = rest.iter().take_while(|commit| {
+            sum += weight(commit);
+            sum <= PREVIOUS_AT_ONCE
+        });
+        let portion;
+        (portion, rest) = rest.split_at(fit.count().max(1));
+        portions.push(portion);
+    }
+    portions
+}
+
 /// Reads the previous rows that some watches want, many at once: at a node that does not lead, each
 /// takes two calls.
-async fn find_previous(api: &Api, watchers: &[&Watcher], commits: &[&Commit]) {
+async fn find_previous(api: &Api, watchers: &[&Watcher], commits: &[Arc<Commit>]) {
     if !watchers.iter().any(|it| it.wants_previous) {
         return;
     }
@@ -416,9 +453,8 @@ impl Watchers {
                 });
                 return Ok(());
             };
-            for commit in commits.iter().filter(|commit| commit.last <= self.seen) {
-                watcher.tell(&self.api, &self.out, commit).await?;
-            }
+            let seen = commits.partition_point(|commit| commit.last <= self.seen);
+            watcher.tell_some(&self.api, &self.out, &commits[..seen]).await?;
         }
         self.watchers.insert(watcher.id, watcher);
         Ok(())
@@ -454,22 +490,10 @@ impl Watchers {
             }
             return Ok(());
         };
-        let mut rest = &commits[..];
-        while !rest.is_empty() {
-            let mut events = 0;
-            let fit = rest.iter().take_while(|commit| {
-                events += commit.events.len();
-                events <= PREVIOUS_AT_ONCE
-            });
-            let next;
-            (next, rest) = rest.split_at(fit.count().max(1));
-            if next.len() > 1 {
-                let watchers: Vec<_> =
-                    self.watchers.values().filter(|it| it.wants_previous).collect();
-                let commits: Vec<&Commit> = next.iter().map(Arc::as_ref).collect();
-                find_previous(&self.api, &watchers, &commits).await;
-            }
-            for commit in next {
+        for commits in portions(&commits) {
+            let watchers: Vec<_> = self.watchers.values().filter(|it| it.wants_previous).collect();
+            find_previous(&self.api, &watchers, commits).await;
+            for commit in commits {
                 self.tell_all(commit).await?;
             }
         }
@@ -567,12 +591,21 @@ async fn replay(
         // It would keep the past of the whole database for a client that has stopped reading.
         drop(now);
         let mut watch = store.db.watch(&store.rows, range, WatchFrom::After(from)).await?;
-        while is_wanted()
-            && let Some(changes) = watch.next_change_until(until).await?
-        {
-            if let Some(commit) = store.commit(changes).await?
-                && let Err(Gone) = watcher.tell(api, out, &commit).await
-            {
+        let (mut ahead, mut has_more) = (Ahead::at(watcher.next), true);
+        while has_more && is_wanted() {
+            // Several are gathered only for their previous rows. Few, since no limit counts those.
+            let (mut commits, mut room) = (Vec::new(), PREVIOUS_AT_ONCE / 4);
+            while room > 0 {
+                let Some(changes) = watch.next_change_until(until).await? else {
+                    has_more = false;
+                    break;
+                };
+                let commit = store.commit(changes, &mut ahead).await?;
+                let taken = commit.as_ref().filter(|_| watcher.wants_previous).map(weight);
+                room = room.saturating_sub(taken.unwrap_or(room));
+                commits.extend(commit.map(Arc::new));
+            }
+            if let Err(Gone) = watcher.tell_some(api, out, &commits).await {
                 return Ok(Err(Gone));
             }
         }

@@ -283,7 +283,8 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
                 continue;
             }
             Err(error) => {
-                store.was_full.fetch_or(error.is_disk_full(), Ordering::Relaxed);
+                let renews = jobs.iter().any(|job| matches!(job.request.asked.ask, Ask::Renew(_)));
+                store.was_full.fetch_or(renews && error.is_disk_full(), Ordering::Relaxed);
                 let status = failed(&error);
                 jobs.iter().map(|_| Some(Err(status.clone()))).collect()
             }

@@ -35,6 +35,10 @@ pub(crate) type Client = DatabaseClient<Checked>;
 /// Flow control window of a scan or a watch, in bytes: a batch or two of rows.
 const STREAM_AHEAD_BYTES: u32 = 64 << 10;
 
+/// The same for the client that a server has for itself, which reads whole ranges at the leader.
+/// With the smaller one, 20 MB took 315 round trips.
+const OWN_STREAM_AHEAD_BYTES: u32 = 1 << 20;
+
 /// Flow control window of any other answer, in bytes, so that a large value arrives without a
 /// pause.
 const ANSWER_AHEAD_BYTES: u32 = 4 << 20;
@@ -255,7 +259,9 @@ impl Node {
         if let Some(free) = all.iter().find(|it| open(it) < STREAMS_PER_CONNECTION) {
             return Ok((free.client.clone(), free.lease.clone()));
         }
-        let client = connection(&self.address, &self.is_known, &self.options, STREAM_AHEAD_BYTES)?;
+        let is_own = self.options.local.is_some();
+        let ahead_bytes = if is_own { OWN_STREAM_AHEAD_BYTES } else { STREAM_AHEAD_BYTES };
+        let client = connection(&self.address, &self.is_known, &self.options, ahead_bytes)?;
         let lease = Lease::default();
         all.push(Streams { client: client.clone(), lease: lease.clone() });
         Ok((client, lease))

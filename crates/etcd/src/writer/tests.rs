@@ -417,11 +417,35 @@ async fn many_deletions_have_one_revision() {
         panic!()
     };
     assert_eq!(done.deleted, KEYS as i64);
-    let commit = store.commit(watch.next_change().await.unwrap()).await.unwrap().unwrap();
+    let changes = watch.next_change().await.unwrap();
+    let commit = store.commit(changes, &mut crate::ahead::Ahead::at(1)).await.unwrap().unwrap();
     assert_eq!(commit.events.len(), KEYS);
     let revision = done.header.unwrap().revision;
     let is_it = |event: &Event| event.is_delete && event.row.mod_revision == revision;
     assert!(commit.events.iter().all(is_it));
+}
+
+/// Each page counted all the rest, unless this server had answered the one before.
+#[tokio::test]
+async fn pages_that_other_servers_have_answered_are_counted_in_between() {
+    let (_directory, store, writer) = start().await;
+    for number in 10..30 {
+        writer.ask(Caller::Server, put(&format!("k{number}"), 0)).await.unwrap();
+    }
+    writer.ask(Caller::Server, put("k15a", 0)).await.unwrap();
+    let now = store.db.snapshot().await.unwrap();
+    let head = store.head(&now).await.unwrap();
+    let page = |key: &str| {
+        let (key, range_end) = (key.into(), b"l".into());
+        RangeRequest { key, range_end, revision: 21, limit: 3, ..RangeRequest::default() }
+    };
+    let counted_from = |key| store.pages.count(&page(key)).map(|(key, _)| key);
+    for (key, count, from) in [("k", 20, ""), ("k12\0", 17, "k12\0"), ("k21\0", 8, "k15\0")] {
+        assert_eq!(counted_from(key).unwrap_or_default(), from.as_bytes());
+        let answer = store.range(&now, head, &page(key)).await.unwrap();
+        assert_eq!((answer.kvs.len(), answer.more, answer.count), (3, true, count), "{key}");
+    }
+    assert_eq!(store.range(&now, head, &page("m")).await.unwrap().count, 0);
 }
 
 /// Requests that share a transaction have revisions of their own, and each can be read.
