@@ -288,10 +288,10 @@ impl Backups {
         let sets = self.sets().await?;
         let oldest = time::ago(keep);
         let mut whole: Vec<_> = sets.iter().filter(|set| set.kind == Kind::Full).collect();
+        let first = whole.first().map(|set| set.through);
         let incomplete = self.incomplete(&whole).await?;
         whole.retain(|set| incomplete.iter().all(|it| it.id != set.id));
-        let fulls = || whole.iter().map(|set| set.through);
-        let base = fulls().filter(|through| *through <= oldest).max().or(fulls().min());
+        let base = whole.iter().map(|set| set.through).filter(|it| *it <= oldest).max().or(first);
         let Some(base) = base else { return Ok(Pruned::default()) };
         let is_needed =
             |set: &&Set| set.through > base || set.kind == Kind::Full && set.through == base;

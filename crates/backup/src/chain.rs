@@ -14,12 +14,12 @@ use base::{KeyRange, Timestamp};
 use holm_client::{Bytes, Database, Hold, WatchFrom};
 
 use crate::backups::{Backups, PARTS};
-use crate::error::{Result, invalid};
+use crate::error::{Error, Result, invalid};
 use crate::save::{id_of, spaces};
 use crate::set::{Set, gap, lead};
 
 /// The name of a hold that keeps nothing. Its timestamp is that of the last recovery.
-const RECOVERED: &str = "backup.recovered";
+const RECOVERED: &str = "cluster-recovered";
 
 /// Records that a cluster was recovered from the loss of a majority. Backups may have commits that
 /// it has lost, so the next one in each place has all rows.
@@ -78,41 +78,27 @@ impl Backups {
     pub(crate) async fn since(&self, db: &Database, sets: &[Set]) -> Result<Option<Timestamp>> {
         self.check_is_there().await?;
         let Some(newest) = sets.last() else { return Ok(None) };
-        let (last, place) = (newest.through, self.place.name());
         if sets.iter().any(|set| set.database != id_of(db)) {
+            let place = self.place.name();
             return invalid(format!(
                 "{place}: these are backups of another database: name another place"
             ));
         }
-        // A copy of the database has the hold of its time, which has not moved with later backups.
         let hold = self.held(db).await?;
-        let is_behind = |hold: &Hold| hold.from < last && hold.from != newest.held;
-        let mut is_copy = hold.as_ref().is_some_and(is_behind) || db.now().await? < last;
-        // One from before the first backup has none.
-        let may_be_copy = hold.is_none();
-        let kept = hold.filter(|hold| hold.is_kept && hold.from <= last);
-        if let (true, Some(space)) = (may_be_copy || kept.is_some(), spaces(db).await?.first()) {
-            // A copy has rows of a moment that it never had, and not the changes since. If that is
-            // beyond the retention, or an empty shard has replaced a lost one, it has neither.
-            if is_watch_too_old(db, last).await? {
-                let nothing = KeyRange::point(&Bytes::new());
-                let rows = async { db.at(last).await?.scan(space, nothing).collect().await };
-                match rows.await {
-                    Ok(_) => is_copy = true,
-                    Err(holm_client::Error::TooOld { .. }) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-        }
-        if is_copy {
-            return invalid(format!(
-                "{place}: the database is a copy that does not have all that was backed up here: \
-                 name another place for its backups"
-            ));
+        if is_copy(db, hold.as_ref(), newest).await? {
+            return Err(self.refusal_of_copy());
         }
         // If the hold has not moved, a program was stopped at the last moment, or the copy is new.
-        let is_kept = kept.is_some_and(|hold| hold.from == last);
-        Ok((is_kept && self.can_build_on(db, sets).await?).then_some(last))
+        let is_kept = hold.is_some_and(|hold| hold.is_kept && hold.from == newest.through);
+        Ok((is_kept && self.can_build_on(db, sets).await?).then_some(newest.through))
+    }
+
+    pub(crate) fn refusal_of_copy(&self) -> Error {
+        Error::Invalid(format!(
+            "{}: the database is a copy that does not have all that was backed up here: name \
+             another place for its backups",
+            self.place.name()
+        ))
     }
 
     /// Returns true if all files are there that the newest moment needs, and the database has all
@@ -137,6 +123,34 @@ impl Backups {
             }
         }
         Ok(incomplete)
+    }
+}
+
+/// Returns true if a database with this hold lacks some of what the newest set has.
+pub(crate) async fn is_copy(db: &Database, hold: Option<&Hold>, newest: &Set) -> Result<bool> {
+    // A copy has the hold of its time, which has not moved with later backups.
+    let last = newest.through;
+    if hold.is_some_and(|hold| hold.from < last && hold.from != newest.held)
+        || db.now().await? < last
+    {
+        return Ok(true);
+    }
+    // One from before the first backup has none. It has rows of a moment that it never had, and not
+    // the changes since. Beyond the retention, or if an empty shard has replaced a lost one, a
+    // database has neither.
+    let may_know = hold.is_none_or(|hold| hold.is_kept && hold.from <= last);
+    let Some(space) = spaces(db).await?.into_iter().next().filter(|_| may_know) else {
+        return Ok(false);
+    };
+    if !is_watch_too_old(db, last).await? {
+        return Ok(false);
+    }
+    let nothing = KeyRange::point(&Bytes::new());
+    let rows = async { db.at(last).await?.scan(&space, nothing).collect().await };
+    match rows.await {
+        Ok(_) => Ok(true),
+        Err(holm_client::Error::TooOld { .. }) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -127,15 +127,18 @@ impl Backups {
                                 told(Ok(&set));
                             }
                             // It is begun again after the next step.
-                            Err(error) => told(Err(&error)),
+                            Err(error) => {
+                                follower.needs_full = true;
+                                told(Err(&error));
+                            }
                         },
                     }
                     follower.step(is_stopping, &mut told).await?;
                     if is_stopping {
                         return Ok(());
                     }
-                    if full.is_none() && is_worth_full(follower.full_bytes, follower.changed_bytes)
-                    {
+                    let is_worth = is_worth_full(follower.full_bytes, follower.changed_bytes);
+                    if full.is_none() && (std::mem::take(&mut follower.needs_full) || is_worth) {
                         full =
                             Some(self.save_since(db, None, &all).map_ok(|saved| saved.0).boxed());
                     }
@@ -206,6 +209,7 @@ impl Backups {
                     backups: self,
                     db,
                     seen: Seen::of(&sets),
+                    needs_full: false,
                     full_at: full.map_or(at, |full| full.through),
                     kept_for: options.kept_for,
                     feeds: BTreeMap::new(),
@@ -235,6 +239,8 @@ struct Follower<'f> {
     backups: &'f Backups,
     db: &'f Database,
     seen: Seen,
+    /// True if a copy of the database may have written to the place.
+    needs_full: bool,
     /// The moment of the full backup with which it has begun.
     full_at: Timestamp,
     kept_for: Duration,
@@ -339,7 +345,7 @@ impl Follower<'_> {
             let what = "the cluster was recovered, so a full backup follows".to_string();
             return Err(Error::Place { place: self.backups.place.name().into(), what });
         }
-        self.seen.look(self.backups, self.db).await?;
+        self.needs_full |= self.seen.look(self.backups, self.db).await?;
         // A backup must not have what the database can still lose.
         self.db.sync().await?;
         let Follower { backups, db, log, at, .. } = self;

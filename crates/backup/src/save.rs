@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::{JoinError, JoinHandle};
 
 use crate::backups::{Backups, PARTS, SETS, UNFINISHED, sha256};
-use crate::chain::is_watch_too_old;
+use crate::chain::{is_recovered_since, is_watch_too_old};
 use crate::error::{Error, Result, invalid};
 use crate::hex::{from_digits, to_digits};
 use crate::lifetimes;
@@ -212,6 +212,7 @@ impl Backups {
             // A copy of the database can read that moment, but did not have it.
             if let Ok(now) = db.at(through).await
                 && !is_watch_too_old(db, through).await?
+                && !is_recovered_since(db, through).await?
             {
                 return Ok(Some((name, unfinished, now)));
             }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 type Rows = BTreeMap<(String, Bytes), Bytes>;
 
 pub(crate) struct World {
-    folder: TempDir,
+    pub(crate) folder: TempDir,
     pub(crate) db: Database,
     random: SeededRandom,
     keyspaces: Vec<Keyspace>,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holm_backup::{Backups, Error, Kind, RestoreOptions, SaveOptions, Set};
 use holm_client::Database;
+use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use crate::drill::{World, copy, restored, rows};
@@ -18,7 +19,7 @@ async fn saved(seed: u64) -> (World, Backups, Set) {
 }
 
 /// Follows a database that is written to. After the first log, `mishap` takes place; returns the
-/// error that follows.
+/// error that follows, or "full" if such a backup does.
 async fn error_after(backups: &Backups, db: &Database, mishap: impl AsyncFnOnce()) -> String {
     let (tell, mut told) = mpsc::unbounded_channel();
     let tell = |set: Result<&Set, &Error>| {
@@ -37,6 +38,7 @@ async fn error_after(backups: &Backups, db: &Database, mishap: impl AsyncFnOnce(
         };
         match next {
             Ok(Kind::Log) if mishap.is_some() => mishap.take().unwrap()().await,
+            Ok(Kind::Full) if mishap.is_none() => return "full".into(),
             Ok(_) => {}
             Err(error) => return error,
         }
@@ -69,21 +71,47 @@ async fn the_backup_after_a_recovery_is_full() {
     }
 }
 
-/// Both went on, and a restore had the rows of the one that had written last.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_goes_on_notices_a_copy_that_writes_to_its_place() {
-    let (world, backups, _) = saved(6).await;
+/// Returns a database that is backed up, and a copy of it.
+async fn twins(world: World) -> (TempDir, [Database; 2]) {
     let (path, other) = (world.target("db"), world.target("copy"));
     world.db.close().await.unwrap();
     copy(Path::new(&path), Path::new(&other));
-    let original = Database::open(&path).await.unwrap();
+    let twins = [Database::open(&path).await.unwrap(), Database::open(&other).await.unwrap()];
+    (world.folder, twins)
+}
+
+/// A restore had the rows of the copy, and the later changes of the original.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_goes_on_does_not_build_on_that_of_a_copy() {
+    let (world, backups, _) = saved(6).await;
+    let (_folder, [original, copy]) = twins(world).await;
     let save_copy = async || {
-        let copy = Database::open(&other).await.unwrap();
         copy.put(&copy.keyspace("ordered").await.unwrap(), "b", "1").await.unwrap();
         backups.save(&copy, &SaveOptions::default()).await.unwrap();
     };
-    let said = error_after(&backups, &original, save_copy).await;
-    assert!(said.contains("is a copy"), "{said}");
+    assert_eq!(error_after(&backups, &original, save_copy).await, "full");
+    assert!(restored(&backups, None).await.unwrap() == rows(&original, None).await);
+}
+
+/// Both went on, and a restore had the rows of the one that had written last.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_two_copies_that_go_on_in_one_place_is_refused() {
+    let (world, backups, _) = saved(7).await;
+    let ((_folder, [one, other]), options) = (twins(world).await, SaveOptions::default());
+    let every = Duration::from_millis(1);
+    let follow = |db| backups.follow(db, every, &options, std::future::pending(), |_| {});
+    let write = async {
+        for db in [&one, &other].into_iter().cycle().take(20_000) {
+            db.put(&db.keyspace("ordered").await.unwrap(), "a", "1").await.unwrap();
+            tokio::task::yield_now().await;
+        }
+    };
+    let ended = tokio::select! {
+        ended = follow(&one) => ended,
+        ended = follow(&other) => ended,
+        () = write => panic!("both go on"),
+    };
+    assert!(ended.unwrap_err().to_string().contains("is a copy"));
 }
 
 /// It was taken, and the original was refused from then on.
@@ -115,6 +143,10 @@ async fn nothing_relies_on_a_backup_that_lacks_a_file() {
     world.work(20).await;
     let all = SaveOptions { is_full: true, ..SaveOptions::default() };
     let bad = backups.save(&world.db, &all).await.unwrap();
+    let first = world.target(&format!("b/parts/{}-000000", good.id));
+    std::fs::rename(&first, world.target("aside")).unwrap();
+    assert_eq!(backups.prune(Duration::from_secs(3600)).await.unwrap().sets, 0, "it may return");
+    std::fs::rename(world.target("aside"), &first).unwrap();
     std::fs::remove_file(world.target(&format!("b/parts/{}-000000", bad.id))).unwrap();
     assert_eq!(backups.prune(Duration::ZERO).await.unwrap().sets, 0);
     restored(&backups, Some(good.through)).await.unwrap();

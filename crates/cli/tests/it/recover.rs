@@ -206,7 +206,7 @@ fn replace_lost(bed: &Bed, node: &Served) {
     for _ in 0..2 {
         assert!(ok(&["cluster", "recover", "apply"]).contains("empty in place of lost keys"));
     }
-    assert!(ok(&["holds"]).contains("backup.recovered"));
+    assert!(ok(&["holds"]).contains("cluster-recovered"));
     ordered(&["put", "i", "2"]);
     assert_eq!(ordered(&["scan"]), "a\t1\nb\t1\ni\t2\nq\t1\nr\t1\n");
     ok(&["--keyspace", "hashed", "scan"]);
