@@ -195,6 +195,8 @@ impl Node {
             let before = before.map(|place| place.address.clone());
             identity.addresses.claim(identity.node, Place { address, since_ms: clock.wall_ms() });
             if let Some(before) = before {
+                // The node that answers there may run in this very directory.
+                drop(Directory::open_existing(disk.clone(), directory, "a node that starts")?);
                 check_has_moved(&before, &identity, options.certs.as_deref(), &options.listening)?;
             }
             match identity.write(&**disk, directory) {

@@ -76,6 +76,7 @@ fn was_not_taken(status: &Status) -> bool {
     // An earlier program does not know the call.
     status.code() == Code::Unimplemented
         || connect_error(status).is_some()
+        || status.message() == protocol::OTHER_DATABASE
         || matches!(kind_of(status), Some(Kind::Busy(_) | Kind::NotLeader(_) | Kind::Denied(_)))
 }
 

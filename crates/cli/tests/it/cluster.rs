@@ -462,6 +462,8 @@ fn a_copy_of_a_directory_does_not_serve_beside_the_cluster() {
     nodes[2].signal("-CONT");
     let said = start("copy", ANY);
     assert!(said.contains("node 3 runs at") && said.contains("was copied"), "{said}");
+    let said = start("n3", ANY);
+    assert!(said.contains("open in another process"), "{said}");
     nodes[0].signal("-KILL");
     nodes[0].wait();
     let said = start("alone", &nodes[0].address);

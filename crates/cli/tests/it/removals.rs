@@ -115,6 +115,8 @@ fn nodes_that_a_shard_needs_stay_when_their_machines_start_without_the_volumes()
         members(status).iter().filter(is_long_away).count() == 2 || members(status)[3]["node"] != 4
     });
     assert_eq!(members(&status).len(), 7, "{status}");
+    // Other shards get their copies back meanwhile.
+    until(&bed, &nodes[0], |status| status["members"][3]["is_drained"] == true);
     start(&mut nodes, ["n4", "n5"]);
     assert_eq!(bed.ok(&["--db", &url, "get", "r"]), "1\n");
 }

@@ -66,7 +66,12 @@ impl Replica {
         let mut committed = std::iter::once((previous.index, previous.term))
             .chain(theirs)
             .take_while(|(index, _)| *index <= self.raft.commit_index());
-        let differs = |(index, term)| self.raft.entry(index).is_some_and(|own| own.term != term);
+        let base = self.raft.base();
+        let own = |index| match index == base.index {
+            true => Some(base.term),
+            false => self.raft.entry(index).map(|entry| entry.term),
+        };
+        let differs = |(index, term)| own(index).is_some_and(|own| own != term);
         message.to == self.id && message.term >= self.raft.term() && committed.any(differs)
     }
 

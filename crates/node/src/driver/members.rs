@@ -126,28 +126,37 @@ impl Driver {
         let has_enough = self.replica().commit_index().0.saturating_sub(LAG_MAX);
         let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
         let answers = |heard_at: Ticks| heard_at.after(silent_ticks) > now;
-        let is_there = |node: NodeId| {
-            let mut others = self.replica().raft().others();
-            node == self.shared.node || others.any(|it| it.id.0 == node.0 && answers(it.heard_at))
-        };
-        // Its machine may have been started without its volume, and the data be there still.
-        let is_needed = |node| self.shared.placement().needs(node, is_there, |_| false).is_some();
+        // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
         let others = self.replica().raft().others().map(|other| Member {
             id: other.id,
             is_ready: other.matched >= LogIndex(has_enough.max(1))
                 && !other.gets_snapshot
                 && !self.shared.placement().is_drained(NodeId(other.id.0))
                 && answers(other.heard_at),
-            // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
-            is_gone: addresses.is_taken(NodeId(other.id.0))
-                && !answers(other.heard_at)
-                && !is_needed(NodeId(other.id.0)),
+            is_gone: addresses.is_taken(NodeId(other.id.0)) && !answers(other.heard_at),
         });
         let others: Vec<_> = others.collect();
+        let is_there = |node: NodeId| {
+            let mut others = self.replica().raft().others();
+            node == self.shared.node || others.any(|it| it.id.0 == node.0 && answers(it.heard_at))
+        };
+        // Its machine may have been started without its volume, and the data be there still. So it
+        // stays while a shard needs it: as a learner, and drained, so that all others go on.
+        let mut kept: Vec<_> = others.iter().filter(|it| it.is_gone).map(|it| it.id).collect();
+        kept.retain(|id| {
+            self.shared.placement().needs(NodeId(id.0), is_there, |_| false).is_some()
+        });
+        kept.iter().for_each(|id| self.shared.placement().drain(NodeId(id.0), addresses));
         let ready = others.iter().filter(|it| it.is_ready).map(|it| NodeId(it.id.0));
         let ready: Vec<_> = ready.collect();
         let wanted = self.shared.placement().copies_for(config.voters.len());
-        let next = next_members(config, &others, wanted).or_else(|| {
+        let next = next_members(config, &others, wanted).map(|(voters, mut learners)| {
+            learners.extend(kept.iter().filter(|id| !voters.contains(id)));
+            learners.sort_unstable();
+            (voters, learners)
+        });
+        let next = next.filter(|next| (&next.0, &next.1) != (&config.voters, &config.learners));
+        let next = next.or_else(|| {
             self.shared
                 .placement()
                 .vote_in_zones(config, &ready)

@@ -161,7 +161,8 @@ impl Wal {
                 // where the stream continues, and that is written with its first records.
                 let durable = self.durable();
                 let Some(oldest) = queue.older.front() else { return Ok(()) };
-                if oldest.end > position || oldest.end >= durable || !queue.is_tidy() {
+                let may_be_cached = !queue.is_tidy() && queue.older.len() <= 2;
+                if oldest.end > position || oldest.end >= durable || may_be_cached {
                     return Ok(());
                 }
                 let oldest = oldest.clone();
