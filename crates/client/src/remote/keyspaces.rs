@@ -30,7 +30,7 @@ impl Remote {
                 let (mut client, request) = (node.client(), request.clone());
                 async move { client.open_keyspace(request).await }
             });
-            Ok(self.learn(answer.await?))
+            self.learn(answer.await?)
         })
     }
 
@@ -50,7 +50,7 @@ impl Remote {
                 let mut client = node.client();
                 async move { client.list_keyspaces(v1::ListKeyspacesRequest {}).await }
             });
-            Ok(answer.await?.keyspaces.into_iter().map(|keyspace| self.learn(keyspace)).collect())
+            answer.await?.keyspaces.into_iter().map(|keyspace| self.learn(keyspace)).collect()
         })
     }
 
@@ -71,15 +71,23 @@ impl Remote {
         })
     }
 
-    fn learn(&self, keyspace: v1::Keyspace) -> Keyspace {
-        if let Some(id) = protocol::keyspaces::identifier(&keyspace) {
-            self.shards.name(&keyspace.name, id);
-        }
+    fn learn(&self, keyspace: v1::Keyspace) -> Result<Keyspace> {
         let id = KeyspaceId(keyspace.id);
         let mut names = self.names.write().unwrap_or_else(PoisonError::into_inner);
-        let name = names.entry(id).or_insert_with(|| keyspace.name.into()).clone();
+        let name = names.entry(id).or_insert_with(|| keyspace.name.as_str().into()).clone();
         drop(names);
-        self.name_keyspace(id, name, keyspace.buckets)
+        // Calls name keyspaces by their numbers here, and handles of the earlier one may be in use.
+        if *name != *keyspace.name {
+            return Err(Error::Invalid(format!(
+                "the keyspace {:?} has the number that {name:?} had, as after a recovery of the \
+                 cluster: open the database again",
+                keyspace.name
+            )));
+        }
+        if let Some(identifier) = protocol::keyspaces::identifier(&keyspace) {
+            self.shards.name(&keyspace.name, identifier);
+        }
+        Ok(self.name_keyspace(id, name, keyspace.buckets))
     }
 
     /// `buckets` is 0 for a keyspace in order.
@@ -99,12 +107,10 @@ impl Remote {
         if keyspace.client == self.home {
             return true;
         }
-        let is_ours = keyspace.database == self.database_id();
-        if is_ours {
+        keyspace.database == self.database_id() && {
             let mut names = self.names.write().unwrap_or_else(PoisonError::into_inner);
-            names.entry(keyspace.id).or_insert_with(|| name.clone());
+            *names.entry(keyspace.id).or_insert_with(|| name.clone()) == *name
         }
-        is_ours
     }
 
     /// Returns a keyspace that this client has opened, for its keys. Errors also name others, such

@@ -400,6 +400,17 @@ async fn a_new_connection_writes_nothing_into_another_database() {
     assert_eq!(db.get(&keys, "a").await.unwrap(), None);
 }
 
+/// A recovery had lost the creation of a keyspace. The handle of the next one had the earlier name.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_with_the_number_of_a_lost_one_is_not_taken_for_that() {
+    let (_server, remote) = serve(Options::new()).await;
+    let next = base::KeyspaceId(remote.keyspace("k", None).await.unwrap().number() + 1);
+    remote.names.write().unwrap().insert(next, "lost".into());
+    let opened = remote.keyspace("new", Some(types::KeyspaceOptions::new())).await;
+    let said = opened.unwrap_err().to_string();
+    assert!(said.contains("open the database again"), "{said}");
+}
+
 /// An idle client connected again without a greeting, and wrote into the other database.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_another_database_gets_is_noticed_by_an_idle_client() {
