@@ -59,7 +59,7 @@ mod set;
 pub mod time;
 
 pub use backups::{Backups, Checked, Pruned};
-pub use chain::note_recovery;
+pub use chain::{RECOVERED, note_recovery};
 pub use error::{Error, Result};
 pub use key::Key;
 pub use restore::{RestoreOptions, Restored, Selection, half_restored};

@@ -488,6 +488,21 @@ fn quotes_in_a_file_with_tabs_never_swallow_rows() {
     check(name, &["--quotes", "text"], &[("1", "\"Al\" sings")], "imported 1 record");
 }
 
+/// It skipped the records that the cluster had lost.
+#[test]
+fn an_import_from_before_a_recovery_is_not_continued() {
+    let bed = Bed::new();
+    let import = ["import", "t.csv", "--key", "id", "--value", "n", "--batches"];
+    bed.write("t.csv", "id,n\na,1\nb,2\nc,3,too many\n");
+    assert_eq!(bed.holm(&import, b"").code, 1);
+    bed.ok(&["delete", "b"]);
+    bed.ok(&["holds", "set", "cluster-recovered", "--for", "1s"]);
+    bed.write("t.csv", "id,n\na,1\nb,2\nc,3\n");
+    let said = bed.holm(&[&import[..], &["--continue"]].concat(), b"");
+    assert!(said.code == 0 && said.err.contains("was recovered"), "{said:?}");
+    assert_eq!(bed.ok(&["scan"]), "a\t1\nb\t2\nc\t3\n");
+}
+
 /// It skipped their records, and said that they were imported.
 #[test]
 fn an_import_whose_rows_were_deleted_is_not_continued() {

@@ -52,6 +52,7 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     for part in ["shard 2, from the beginning to default/m", "lost: nodes 2 and 3", "up for good"] {
         assert!(planned.contains(part), "{planned}");
     }
+    assert!(planned.contains("changes of users, their rights and holds may be lost"), "{planned}");
     assert!(planned.contains(&bed.ok(&["cluster", "recover", "show", "early"])), "{planned}");
     // One of them is not lost after all.
     let address = nodes[2].address.clone();

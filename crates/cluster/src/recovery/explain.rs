@@ -97,6 +97,9 @@ impl Plan {
                         "  keyspaces that were created later are lost, or get names such as lost-7"
                             .into(),
                     );
+                    said.push(
+                        "  later changes of users, their rights and holds may be lost".into(),
+                    );
                 }
             }
             Fate::Lost => {

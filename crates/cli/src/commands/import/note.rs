@@ -169,7 +169,15 @@ impl<'a> Notes<'a> {
     pub(super) fn read(&self) -> Result<Option<Note>> {
         let Some(keyspace) = &self.keyspace else { return Ok(None) };
         let found = self.db.snapshot()?.get_versioned(keyspace, self.key.as_bytes())?;
-        let Some((_, bytes)) = found else { return Ok(None) };
+        let Some((written, bytes)) = found else { return Ok(None) };
+        // The rows may be in other shards than the note.
+        let holds = self.db.holds()?;
+        if holds.iter().any(|it| *it.name == *holm_backup::RECOVERED && it.from > written) {
+            crate::exit::say(
+                "the cluster was recovered, and may have lost rows of the last import",
+            );
+            return Ok(None);
+        }
         let note = Note::decode(&bytes).ok_or_else(|| {
             Failure::new(format!(
                 "the note in {NOTES_KEYSPACE} of how far this import came cannot be read: import \
