@@ -1,8 +1,7 @@
 //! What a backup that goes on knows of its place. It runs for months, and meanwhile files may be
 //! deleted, or a copy of the database may begin to write there, too.
 
-use std::collections::BTreeSet;
-use std::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holm_client::Database;
 
@@ -11,17 +10,18 @@ use crate::chain::is_copy;
 use crate::error::{Error, Result};
 use crate::set::{Set, gap};
 
-/// The time between two looks, as a multiple of what the last one took: there may be many sets.
-const PAUSE_FACTOR: u32 = 20;
+/// Files that an object store lists with one request. With more sets, not each log has a look.
+const LISTED_AT_ONCE: usize = 1000;
 
 /// Looks in a row that find the set of a copy, after which the backup ends. One may be wrong: two
 /// programs that back up one database can move its hold in the wrong order, until the next log.
 const DOUBTS_MAX: u32 = 3;
 
 pub(crate) struct Seen {
-    /// The files of the sets that are expected.
-    names: BTreeSet<String>,
-    next_look: Instant,
+    /// The sets that are expected, by the names of their files.
+    sets: BTreeMap<String, Set>,
+    /// Logs since the last look.
+    passed: usize,
     /// The last looks that have found the set of a copy.
     doubts: u32,
 }
@@ -32,28 +32,28 @@ fn name_of(set: &Set) -> String {
 
 impl Seen {
     pub(crate) fn of(sets: &[Set]) -> Seen {
-        Seen { names: sets.iter().map(name_of).collect(), next_look: Instant::now(), doubts: 0 }
+        let sets = sets.iter().map(|set| (name_of(set), set.clone())).collect();
+        Seen { sets, passed: 0, doubts: 0 }
     }
 
     /// Records that this program has written a set, perhaps in place of another.
     pub(crate) fn replace(&mut self, before: Option<&Set>, set: &Set) {
-        before.into_iter().for_each(|before| _ = self.names.remove(&name_of(before)));
-        self.names.insert(name_of(set));
+        before.into_iter().for_each(|before| _ = self.sets.remove(&name_of(before)));
+        self.sets.insert(name_of(set), set.clone());
     }
 
-    /// Reads the sets again if others have come or gone. Returns true if the newest one may be of a
-    /// copy: then no restore should begin with it.
+    /// Looks for sets that have come or gone, before a log is written. Returns true if the newest
+    /// one may be of a copy: then no restore should begin with it.
     ///
     /// # Errors
     /// `Invalid` if the place is no longer for this database; `Place` if a set is missing.
     pub(crate) async fn look(&mut self, backups: &Backups, db: &Database) -> Result<bool> {
-        let began = Instant::now();
-        if began < self.next_look {
+        if self.passed < self.sets.len() / LISTED_AT_ONCE {
+            self.passed += 1;
             return Ok(false);
         }
         let is_foreign = self.finds_copy(backups, db).await?;
-        self.next_look = began + began.elapsed() * PAUSE_FACTOR;
-        self.doubts = if is_foreign { self.doubts + 1 } else { 0 };
+        (self.passed, self.doubts) = (0, if is_foreign { self.doubts + 1 } else { 0 });
         match self.doubts < DOUBTS_MAX {
             true => Ok(is_foreign),
             false => Err(backups.refusal_of_copy()),
@@ -61,18 +61,30 @@ impl Seen {
     }
 
     async fn finds_copy(&mut self, backups: &Backups, db: &Database) -> Result<bool> {
-        let files = backups.place.list(SETS).await?;
-        if files.into_iter().map(|file| file.name).collect::<BTreeSet<_>>() == self.names {
+        let files = backups.place.list(SETS).await?.into_iter();
+        let names: BTreeSet<String> = files.map(|file| file.name).collect();
+        if names.iter().eq(self.sets.keys()) {
             return Ok(false);
         }
         backups.check_is_there().await?;
-        let sets = backups.sets().await?;
-        let missing = |what| Err(Error::Place { place: backups.place.full(SETS), what });
-        let Some(newest) = sets.last() else { return missing("the sets are gone".into()) };
-        if let Some(what) = gap(&sets) {
-            return missing(what);
+        self.sets.retain(|name, _| names.contains(name));
+        for name in names {
+            if !self.sets.contains_key(&name)
+                && let Some(set) = backups.read(&format!("{SETS}/{name}")).await?
+            {
+                self.sets.insert(name, set);
+            }
         }
-        self.names = Seen::of(&sets).names;
-        is_copy(db, backups.held(db).await?.as_ref(), newest).await
+        let mut sets: Vec<Set> = self.sets.values().cloned().collect();
+        if gap(&sets).is_some() {
+            // Another program may just have replaced its log.
+            sets = backups.sets().await?;
+        }
+        let missing = |what| Err(Error::Place { place: backups.place.full(SETS), what });
+        match (sets.iter().max_by_key(|set| set.through), gap(&sets)) {
+            (None, _) => missing("the sets are gone".into()),
+            (_, Some(what)) => missing(what),
+            (Some(newest), None) => is_copy(db, backups.held(db).await?.as_ref(), newest).await,
+        }
     }
 }
