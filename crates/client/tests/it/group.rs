@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::task::Wake;
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
@@ -36,7 +36,8 @@ pub(crate) struct Group {
     /// Asks the leader to transfer the leadership.
     transfers: mpsc::Sender<()>,
     is_ending: Arc<AtomicBool>,
-    is_paused: Arc<AtomicBool>,
+    /// Locked while the replicas take steps, so that none is under way once a pause has begun.
+    is_paused: Arc<Mutex<bool>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -51,7 +52,7 @@ impl Wake for Unpark {
 impl Group {
     pub(crate) fn start(seed: u64) -> Group {
         let is_ending = Arc::new(AtomicBool::new(false));
-        let is_paused = Arc::new(AtomicBool::new(false));
+        let is_paused = Arc::new(Mutex::new(false));
         let (found, leaders) = mpsc::channel();
         let (transfers, asked) = mpsc::channel();
         let thread = std::thread::spawn({
@@ -64,7 +65,7 @@ impl Group {
 
     /// Has the replicas stand still, or go on. The leader cannot tell whether it still leads.
     pub(crate) fn pause(&self, is_paused: bool) {
-        self.is_paused.store(is_paused, Ordering::Release);
+        *self.is_paused.lock().unwrap() = is_paused;
         self.thread.as_ref().unwrap().thread().unpark();
     }
 
@@ -92,7 +93,7 @@ fn run(
     found: &mpsc::Sender<Arc<Shard>>,
     transfers: &mpsc::Receiver<()>,
     is_ending: &AtomicBool,
-    is_paused: &AtomicBool,
+    is_paused: &Mutex<bool>,
 ) {
     let mut now = 0;
     let open = |id| {
@@ -109,7 +110,9 @@ fn run(
     let (mut inputs, mut outputs) = (VecDeque::<(usize, Input)>::new(), Vec::new());
     let mut last_leader = None;
     while !is_ending.load(Ordering::Acquire) {
-        if is_paused.load(Ordering::Acquire) {
+        let is_paused = is_paused.lock().unwrap();
+        if *is_paused {
+            drop(is_paused);
             std::thread::park();
             continue;
         }
@@ -133,6 +136,7 @@ fn run(
                 }
             }
         }
+        drop(is_paused);
         let replica = |at: usize| nodes[at].replica(FIRST_GROUP).expect("each node has one");
         let leaders = (0..REPLICAS.len()).filter(|at| replica(*at).shard().is_some());
         let Some(leader) = leaders.max_by_key(|at| replica(*at).term()) else {
