@@ -136,13 +136,13 @@ pub(crate) async fn is_copy(db: &Database, hold: Option<&Hold>, newest: &Set) ->
         return Ok(true);
     }
     // One from before the first backup has none. It has rows of a moment that it never had, and not
-    // the changes since. Beyond the retention, or if an empty shard has replaced a lost one, a
-    // database has neither.
+    // the changes since; so has a cluster that was recovered. Beyond the retention, or if an empty
+    // shard has replaced a lost one, a database has neither.
     let may_know = hold.is_none_or(|hold| hold.is_kept && hold.from <= last);
     let Some(space) = spaces(db).await?.into_iter().next().filter(|_| may_know) else {
         return Ok(false);
     };
-    if !is_watch_too_old(db, last).await? {
+    if !is_watch_too_old(db, last).await? || is_recovered_since(db, last).await? {
         return Ok(false);
     }
     let nothing = KeyRange::point(&Bytes::new());

@@ -18,6 +18,7 @@
 //!        13 Thaw        timestamp, group, that of its Freeze
 //!        14 Refuse      timestamp, id of a transaction: start, home, nonce
 //!        15 Piece       its offset in a long command, the length of that, the bytes, to the end
+//!        16 Recovered   the last complete moment, timestamp
 //! ```
 //!
 //! The leader decides and every replica applies: the conflict check, exactly-once names and aborts
@@ -38,6 +39,7 @@ use bytes::Bytes;
 use raft::Term;
 use storage::Value;
 use storage::batch::{decode_batch, encode_batch};
+use transaction::Gap;
 
 use crate::codec::{self, put_commit};
 use crate::request::Commit;
@@ -91,6 +93,8 @@ pub(crate) enum Body {
     Thaw { ts: Timestamp, group: u64, frozen: Timestamp },
     /// A part of a command that is too long for one entry ([`crate::pieces`]).
     Piece { at: u64, len: u64, bytes: Bytes },
+    /// The group goes on without most of its replicas, at the end of the gap.
+    Recovered(Gap),
 }
 
 impl Body {
@@ -105,7 +109,8 @@ impl Body {
             | Body::Split { ts, .. }
             | Body::Freeze { ts }
             | Body::Absorb { ts, .. }
-            | Body::Thaw { ts, .. } => Some(*ts),
+            | Body::Thaw { ts, .. }
+            | Body::Recovered(Gap { until: ts, .. }) => Some(*ts),
             Body::Ceiling { .. } | Body::Version(_) | Body::Finished(_) | Body::Piece { .. } => {
                 None
             }
@@ -149,6 +154,9 @@ impl Command {
                 encode(14, epoch, term, &[*ts, *start, home, nonce], &[])
             }
             Body::Piece { at, len, bytes } => encode_piece(epoch, term, (*at, *len), bytes),
+            Body::Recovered(Gap { after, until }) => {
+                encode(16, epoch, term, &[*after, *until], &[])
+            }
             Body::Finished(txns) => {
                 let ids = txns.iter().flat_map(|txn| [txn.start.raw(), txn.home, txn.nonce]);
                 encode(8, epoch, term, &ids.map(Timestamp::from_raw).collect::<Vec<_>>(), &[])
@@ -246,6 +254,10 @@ impl Command {
                     return Err("a piece of a command is not within it".into());
                 }
                 return Ok(Command { epoch, term, body: Body::Piece { at, len, bytes } });
+            }
+            16 => {
+                let after = Timestamp::from_raw(number()?);
+                Body::Recovered(Gap { after, until: Timestamp::from_raw(number()?) })
             }
             kind => {
                 return Err(format!("a command has kind {kind}, which this program does not know"));
@@ -351,6 +363,7 @@ mod tests {
             Body::Absorb { ts, group: 300, right: Box::new(right) },
             Body::Thaw { ts, group: 300, frozen: ts },
             Body::Piece { at: 300, len: 301, bytes: Bytes::from_static(b"x") },
+            Body::Recovered(Gap { after: ts, until: ts.next() }),
         ];
         bodies.map(|body| Command { epoch: 1, term: Term(300), body }).to_vec()
     }

@@ -23,14 +23,15 @@
 //!           | border: since, kept | keys … | as format 4
 //!           | format 6 | version | … | border | refused: crate::refused | keys … | as format 5
 //!           | format 7 | version | … | refused | pieces: crate::pieces | keys … | as format 6
+//!           | format 8 | version | … | pieces | gap: after, until | keys … | as format 7
 //!           | format 0 | replica                                   the node has left the group
 //! ```
 //!
 //! A state has format 2 from cluster version 2 on, format 3 from version 4 on, format 4 from
-//! version 5 on, format 5 from version 6 on, format 6 from version 7 on, and format 7 from version
-//! 9 on ([`crate::version`]). A promise is a timestamp and the part of a transaction
-//! ([`crate::codec`]), with its length before it; an unfinished transaction has its id, timestamp
-//! and anchor, and a key of each part.
+//! version 5 on, format 5 from version 6 on, format 6 from version 7 on, format 7 from version 9
+//! on, and format 8 from version 11 on ([`crate::version`]). A promise is a timestamp and the part
+//! of a transaction ([`crate::codec`]), with its length before it; an unfinished transaction has
+//! its id, timestamp and anchor, and a key of each part.
 //!
 //! # What is left of a replica
 //! A node that has left a group keeps the id of its replica there. Messages to it may still arrive,
@@ -47,7 +48,7 @@ use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use raft::{Config, LogIndex, Position, ReplicaId, Term};
-use transaction::record;
+use transaction::{Gap, record};
 pub use transaction::{Outcome, TxnId};
 
 use crate::codec::put_commit;
@@ -58,7 +59,7 @@ use crate::pieces::Pieces;
 use crate::recovery::Replacement;
 use crate::refused::Refused;
 use crate::request::Commit;
-use crate::version::{MERGES, ONE_ROUND, PIECES, PROMISES, SPLITS};
+use crate::version::{GAPS, MERGES, ONE_ROUND, PIECES, PROMISES, SPLITS};
 
 /// The kind byte of the state of a group.
 const STATE: u8 = 1;
@@ -105,6 +106,8 @@ pub(crate) struct ReplicaState {
     pub(crate) refused: Refused,
     /// The pieces of a long command that were applied, until the last one is.
     pub(crate) pieces: Pieces,
+    /// The moments whose commits a recovery may have lost.
+    pub(crate) gap: Gap,
     /// The engine's keys of the group's data.
     pub(crate) keys: KeyRange,
     /// The last entry that was applied to the engine.
@@ -178,6 +181,7 @@ impl ReplicaState {
             border: Border::default(),
             refused: Refused::default(),
             pieces: Pieces::default(),
+            gap: Gap::default(),
             keys,
             applied: Position::default(),
             epoch: 1,
@@ -236,6 +240,7 @@ impl ReplicaState {
             border,
             refused: self.refused.clone(),
             pieces: Pieces::default(),
+            gap: self.gap,
             keys,
             applied: FIRST_POSITION,
             epoch: self.epoch,
@@ -310,6 +315,7 @@ impl ReplicaState {
         self.unfinished.extend(right.unfinished);
         self.refused.absorb(right.refused);
         self.gc_ts = self.gc_ts.max(right.gc_ts);
+        self.gap = self.gap.join(right.gap, self.gc_ts);
         self.last_ts = ts;
         Ok(())
     }
@@ -341,7 +347,8 @@ impl ReplicaState {
             5 => 4,
             6 => 5,
             7 | 8 => 6,
-            _ => 7,
+            9 | 10 => 7,
+            _ => 8,
         }];
         if self.version > 1 {
             put_varint(&mut out, self.version);
@@ -378,6 +385,10 @@ impl ReplicaState {
             if self.version >= PIECES {
                 self.pieces.encode(&mut out);
             }
+            if self.version >= GAPS {
+                put_varint(&mut out, self.gap.after.raw());
+                put_varint(&mut out, self.gap.until.raw());
+            }
             put_bytes(&mut out, &self.keys.start);
             out.push(u8::from(self.keys.end.is_some()));
             self.keys.end.iter().for_each(|end| put_bytes(&mut out, end));
@@ -413,9 +424,10 @@ impl ReplicaState {
         let (mut promises, mut unfinished) = (BTreeMap::new(), BTreeMap::new());
         let (mut frozen, mut border) = (None, Border::default());
         let (mut refused, mut pieces) = (Refused::default(), Pieces::default());
+        let mut gap = Gap::default();
         let (version, anchored_after, keys) = match format {
             1 => (1, None, key::all_data()),
-            2..=7 => {
+            2..=8 => {
                 let version = reader.varint().map_err(cut)?;
                 let after = if format > 2 { Some(reader.varint().map_err(cut)?) } else { None };
                 let count = if format > 3 { reader.varint().map_err(cut)? } else { 0 };
@@ -442,6 +454,10 @@ impl ReplicaState {
                 if format > 6 {
                     pieces = Pieces::decode(&mut reader).map_err(cut)?;
                 }
+                if format > 7 {
+                    let mut ts = || reader.varint().map(Timestamp::from_raw).map_err(cut);
+                    gap = Gap { after: ts()?, until: ts()? };
+                }
                 let start = Bytes::copy_from_slice(reader.bytes().map_err(cut)?);
                 let end = match reader.u8().map_err(cut)? {
                     0 => None,
@@ -451,7 +467,7 @@ impl ReplicaState {
                 (version, after, KeyRange { start, end })
             }
             _ => {
-                return Err(format!("the state has format {format}, this program reads 1 to 7"));
+                return Err(format!("the state has format {format}, this program reads 1 to 8"));
             }
         };
         let term = Term(reader.varint().map_err(cut)?);
@@ -473,6 +489,7 @@ impl ReplicaState {
             border,
             refused,
             pieces,
+            gap,
             keys,
             applied,
             epoch,
@@ -543,7 +560,7 @@ mod tests {
             let mut state = ReplicaState::new(config.clone(), keys);
             state.applied = Position { term: Term(7), index: LogIndex(900) };
             state.gc_ts = Timestamp::from_raw(5);
-            for version in 2..=6 {
+            for version in 2..=crate::VERSION {
                 state.version = version;
                 let bytes = state.encode();
                 assert_eq!(ReplicaState::version_of(&bytes), Some(version));
@@ -551,6 +568,7 @@ mod tests {
                 assert!((0..bytes.len()).all(|len| ReplicaState::decode(&bytes[..len]).is_err()));
             }
             state.anchored_after = Some(Timestamp::from_raw(9));
+            state.gap = Gap { after: Timestamp::from_raw(6), until: Timestamp::from_raw(10) };
             state.frozen = Some(Timestamp::from_raw(12));
             state.border = Border { since: 3, kept: Timestamp::from_raw(11) };
             assert_eq!(ReplicaState::decode(&state.encode()), Ok(state.clone()));

@@ -12,6 +12,7 @@
 //! | 8 | idle groups fall quiet, and can have more than 32 learners |
 //! | 9 | long commands are in several entries; states of format 7; long calls are sent in parts |
 //! | 10 | a hard state in a node's log can repeat the unapplied entries of its group |
+//! | 11 | a recovered group knows which moments it may have lost; states of format 8 |
 //!
 //! Replicas that apply a command differently diverge for good. So a leader uses the additions of a
 //! version only after the group has that version, and a group gets the next one only after each
@@ -26,7 +27,7 @@
 //! A node stops before it applies anything newer than its program.
 
 /// The newest cluster version that this program understands.
-pub const VERSION: u64 = 10;
+pub const VERSION: u64 = 11;
 
 /// The first version in which every leader ends the lifetimes of keys.
 pub(crate) const LIFETIMES: u64 = 3;
@@ -63,3 +64,6 @@ pub const PIECES: u64 = 9;
 /// The first version in which a node repeats unapplied entries in its log. Only the node itself
 /// reads them, but it may go back to its earlier program until the cluster has this version.
 pub(crate) const REPEATS: u64 = 10;
+
+/// The first version in which a group records the moments whose commits a recovery may have lost.
+pub(crate) const GAPS: u64 = 11;

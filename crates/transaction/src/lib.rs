@@ -16,6 +16,7 @@
 
 mod options;
 
+mod gap;
 pub mod locks;
 mod log;
 
@@ -30,6 +31,7 @@ mod transaction;
 mod watch;
 
 pub use eval::{Footprint, Newer, Verdict, evaluate, find_newer};
+pub use gap::Gap;
 pub use locks::{Deadlock, Interrupt, Locker, Locking};
 pub use log::{Appended, CommitLog};
 pub use options::TransactionOptions;

@@ -38,6 +38,7 @@ use storage::memtable::{Collected, Memtable};
 use storage::wal::Lsn;
 use storage::{BulkTables, Engine, Result};
 
+use crate::Gap;
 use crate::record::Records;
 
 /// A log that takes the commits of one shard. See the head of this file.
@@ -125,6 +126,11 @@ pub trait CommitLog: Send + Sync {
     /// of several groups.
     fn oldest(&self) -> Timestamp {
         Timestamp::ZERO
+    }
+
+    /// Returns the moments whose commits may have been lost with other replicas.
+    fn gap(&self) -> Gap {
+        Gap::default()
     }
 
     /// Returns why no more commits will be confirmed, if the log failed.

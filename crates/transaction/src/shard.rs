@@ -102,6 +102,16 @@ impl Shard {
         options: TransactionOptions,
         read_ts: Timestamp,
     ) -> Result<Transaction> {
+        self.check_is_not_lost(read_ts)?;
+        self.begin_blind_at(options, read_ts)
+    }
+
+    /// The same for a transaction that depends on nothing that was read earlier.
+    fn begin_blind_at(
+        self: &Arc<Self>,
+        options: TransactionOptions,
+        read_ts: Timestamp,
+    ) -> Result<Transaction> {
         self.check_is_of_this_copy(read_ts)?;
         let id = TransactionId(self.next_id.fetch_add(1, Ordering::Relaxed));
         Ok(Transaction::new(self.clone(), id, self.pin_at(read_ts)?, options))
@@ -152,7 +162,8 @@ impl Shard {
     /// Aborts the transaction with this id, so that it never takes place.
     ///
     /// # Errors
-    /// `Conflict` if its outcome was recorded meanwhile; disk errors, which leave the outcome open.
+    /// `Conflict` if its outcome was recorded meanwhile; `TooOld` if that may have been lost; disk
+    /// errors, which leave the outcome open.
     ///
     /// # Durability
     /// The abort survives a crash once this returns.
@@ -162,6 +173,11 @@ impl Shard {
         anchor: Option<&[u8]>,
         wall_ms: u64,
     ) -> Result<()> {
+        // It may have committed in the gap, and other shards may have their parts of it.
+        let oldest = self.log.gap().until;
+        if id.start < oldest {
+            return Err(Error::TooOld { asked: id.start, oldest });
+        }
         match self.abort_of(id, anchor)?.commit(wall_ms) {
             Err(Error::Conflict(conflict)) => {
                 // The outcome may have its place in the log, but not be visible yet.
@@ -177,7 +193,8 @@ impl Shard {
     /// # Errors
     /// `TooOld` if it began before what is kept.
     pub fn abort_of(self: &Arc<Self>, id: &TxnId, anchor: Option<&[u8]>) -> Result<Transaction> {
-        let mut txn = self.begin_at(TransactionOptions::default(), id.start.min(self.visible()))?;
+        let start = id.start.min(self.visible());
+        let mut txn = self.begin_blind_at(TransactionOptions::default(), start)?;
         txn.after = id.start;
         let key = self.log.records().key(id, anchor);
         txn.note_read(key.clone());
@@ -661,6 +678,15 @@ impl Shard {
         match self.engine.history().elsewhere_until(ts) {
             Some(oldest) => Err(Error::TooOld { asked: ts, oldest }),
             None => Ok(()),
+        }
+    }
+
+    /// Rejects a timestamp at which a client may have seen commits that a recovery has lost.
+    pub(crate) fn check_is_not_lost(&self, ts: Timestamp) -> Result<()> {
+        let gap = self.log.gap();
+        match gap.contains(ts) {
+            true => Err(Error::TooOld { asked: ts, oldest: gap.until }),
+            false => Ok(()),
         }
     }
 

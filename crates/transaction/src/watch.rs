@@ -208,6 +208,7 @@ impl Watch {
         let pin = Arc::new(match after {
             Some(ts) => {
                 shard.check_is_of_this_copy(ts)?;
+                shard.check_is_not_lost(ts)?;
                 shard.pin_at(ts)?
             }
             None => shard.pin_newest(),

@@ -1,6 +1,6 @@
 //! Clusters of real processes that lose most of their nodes for good.
 
-use holm_client::Admin;
+use holm_client::{Admin, Database, Error, WatchFrom};
 use serde_json::Value;
 use server::RecoveryPlan;
 
@@ -63,10 +63,27 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     });
     let refused = ask(&["cluster", "recover", "apply", "early"]);
     assert!(refused.code == 1 && refused.err.contains("make a new plan"), "{refused:?}");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (mut watch, txn) = runtime.block_on(async {
+        let db = Database::open(&url).await.unwrap();
+        let rows = db.keyspace("default").await.unwrap();
+        let mut txn = db.begin();
+        txn.get(&rows, "z").await.unwrap();
+        txn.put(&rows, "a", "read z").unwrap();
+        (db.watch(&rows, .., WatchFrom::Now).await.unwrap(), txn)
+    });
+    ok(&["backup", "saved"]);
     kill(&mut nodes[2]);
 
     ok(&["cluster", "recover", "plan"]);
     ok(&["cluster", "recover", "apply"]);
+    // They may have seen commits that only the lost nodes had.
+    let committed = runtime.block_on(txn.commit());
+    assert!(matches!(committed, Err(Error::TooOld { .. })), "{committed:?}");
+    let changed = runtime.block_on(watch.next_change());
+    assert!(matches!(changed, Err(Error::TooOld { .. })), "{changed:?}");
+    ok(&["backup", "saved"]);
+    assert_eq!(bed.ok(&["backup", "list", "saved", "-o", "json"]).matches("\"full\"").count(), 2);
     assert_eq!(ok(&["scan"]), "a\t1\nb\t1\nz\t1\n");
     assert_eq!(ok(&["--keyspace", "events", "scan"]), "e\t1\n");
     assert_eq!(ok(&["keyspaces"]), "default\nevents\n", "none has lost its name");

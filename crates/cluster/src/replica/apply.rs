@@ -208,6 +208,13 @@ impl Replica {
                 self.state.last_ts = ts;
                 self.ends_log = true;
             }
+            Body::Recovered(gap) => {
+                check_order(gap.until)?;
+                self.state.gap = self.state.gap.join(gap, self.state.gc_ts);
+                // A leader begins only when the cluster has reached this time, so that no new
+                // transaction begins in the gap.
+                self.state.last_ts = gap.until;
+            }
             Body::Piece { .. } => return Err("it is a piece of a piece".into()),
         }
         Ok(())

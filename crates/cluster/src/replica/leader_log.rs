@@ -42,7 +42,7 @@ use storage::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering,
 use storage::wal::Lsn;
 use storage::{BulkTables, Engine, Error, Result};
 use transaction::record::Records;
-use transaction::{Appended, CommitLog, Part};
+use transaction::{Appended, CommitLog, Gap, Part};
 
 use crate::command::{Body, Command};
 use crate::request::{Commit, Isolation};
@@ -55,6 +55,7 @@ pub(super) struct LeaderLog {
     term: Term,
     /// The keys of the group; none if it has all.
     keys: Option<KeyRange>,
+    gap: Gap,
     state: Mutex<LogState>,
     /// Wakes threads that wait for a confirmation or a flush.
     changed: Condvar,
@@ -173,6 +174,7 @@ impl LeaderLog {
         engine: &Arc<Engine>,
         (epoch, term): (u64, Term),
         keys: Option<KeyRange>,
+        gap: Gap,
         waker: Waker,
         clock: Option<LeaseClock>,
     ) -> Arc<LeaderLog> {
@@ -181,6 +183,7 @@ impl LeaderLog {
             epoch,
             term,
             keys,
+            gap,
             state: Mutex::default(),
             changed: Condvar::new(),
             waker,
@@ -568,6 +571,10 @@ impl CommitLog for LeaderLog {
 
     fn oldest(&self) -> Timestamp {
         Timestamp::from_raw(self.oldest.load(Ordering::Acquire))
+    }
+
+    fn gap(&self) -> Gap {
+        self.gap
     }
 
     fn failure(&self) -> Option<String> {

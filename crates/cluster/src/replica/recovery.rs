@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raft::{Config, LogIndex, Payload};
 use storage::Visit;
 use storage::memtable::Direction;
+use transaction::Gap;
 
 use super::Replica;
 use crate::command::{Body, Command, Write};
@@ -14,6 +15,7 @@ use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::recovery::{Copy, Forced, Replacement};
 use crate::state::{ReplicaState, TxnId};
+use crate::version::GAPS;
 
 /// Rows of the catalogue that begin with this are no names of keyspaces, except for that of the
 /// lifetimes of keys.
@@ -67,19 +69,23 @@ impl Replica {
             return Ok(());
         }
         let Forced { term, config, time, keyspaces, .. } = forced.clone();
-        let mut commands = Vec::new();
+        let End { epoch, last_ts, .. } = self.end_of_log();
+        let until = time.max(last_ts).max(Timestamp::from_parts(self.wall_ms, 0)).next();
+        let mut bodies = Vec::new();
+        if self.state.version >= GAPS {
+            bodies.push(Body::Recovered(Gap { after: self.survey().complete_until, until }));
+        }
         if self.group == FIRST_GROUP {
             // The next leader issues what lies above the ceiling.
-            let epoch = self.end_of_log().epoch;
-            let ts = time.max(Timestamp::from_parts(self.wall_ms, 0)).next();
-            let mut bodies = vec![Body::Ceiling { ts }];
+            let ts = until.next();
+            bodies.insert(0, Body::Ceiling { ts });
             let writes = self.new_names(&keyspaces).map_err(|error| error.to_string())?;
             if !writes.is_empty() {
                 bodies.push(Body::Commit { ts, writes });
             }
-            let bodies = bodies.into_iter();
-            commands.extend(bodies.map(|body| Command { epoch, term, body }.encode()));
         }
+        let commands = bodies.into_iter().map(|body| Command { epoch, term, body }.encode());
+        let commands = commands.collect();
         self.raft_step(raft::Input::Force { term, config, commands });
         let refused = self.raft_out.iter().find_map(|output| match output {
             raft::Output::Refused(reason) => Some(reason.to_string()),

@@ -378,6 +378,83 @@ fn groups_go_on_with_the_newest_of_the_replicas_that_are_left() {
     nodes.put(SECOND, "z", "4");
 }
 
+/// Returns true if the leader of a group refuses to tell the changes after a timestamp.
+fn ends_watch(nodes: &mut Nodes, group: u64, after: Timestamp) -> bool {
+    let leader = nodes.leader(group);
+    let shard = nodes.up[&leader].replica(group).and_then(Replica::shard).unwrap();
+    let keys = shard.log().keys().cloned().unwrap_or_else(base::key::all_data);
+    match shard.watch(keys, Some(after)) {
+        Ok(_) => false,
+        Err(transaction::Error::TooOld { .. }) => true,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// A watch went on without the lost commit, and a transaction that had read it committed.
+#[test]
+fn those_that_may_have_seen_a_lost_commit_do_not_go_on() {
+    for (group, name) in [(FIRST_GROUP, "b"), (SECOND, "y")] {
+        let mut nodes = five();
+        let kept = nodes.put(group, name, "kept");
+        let early = Commit { read_ts: kept, ..nodes.writing(group, name, "early") };
+        nodes.run(100);
+        let left = nodes.up.remove(&1).unwrap();
+        let lost = nodes.put(group, name, "lost");
+        let late = Commit { points: vec![key(name)], ..nodes.writing(group, name, "late") };
+        (2..=5).for_each(|id| nodes.lose(id));
+        nodes.wire.clear();
+        nodes.up.insert(1, left);
+        // Its clock has passed what the others have issued.
+        nodes.up.get_mut(&1).unwrap().set_wall_clock(WALL_MS + 60_000);
+        nodes.run(1000);
+        let plan = nodes.plan(&[2, 3, 4, 5], WALL_MS);
+        nodes.apply(&plan);
+        nodes.run(1000);
+        nodes.crash(1);
+
+        assert!(ends_watch(&mut nodes, group, lost) && !ends_watch(&mut nodes, group, kept));
+        let refused = nodes.ask(group, Request::Commit(late.clone()));
+        assert!(matches!(refused, Response::Refused(Refusal::TooOld { .. })), "{refused:?}");
+        // A client is not told that it was aborted: other groups may have parts of it.
+        let shard = nodes.up[&1].replica(group).and_then(Replica::shard).unwrap();
+        let settled = shard.give_up(&late.txn, late.anchor.as_deref(), WALL_MS);
+        assert!(matches!(settled, Err(transaction::Error::TooOld { .. })), "{settled:?}");
+        // Groups that wait for it are, and the past stays.
+        let status = Request::Status { txn: late.txn, anchor: late.anchor, abort_if_absent: true };
+        assert_eq!(nodes.ask(group, status), Response::Ended(Some(cluster::Outcome::Aborted)));
+        let past = nodes.ask(group, Request::Get { read_ts: lost, key: key(name) });
+        assert_eq!(past, Response::Value(Some((kept, "kept".into()))));
+        let committed = nodes.ask(group, Request::Commit(early));
+        assert!(matches!(committed, Response::Committed { .. }), "{committed:?}");
+        let next = nodes.put(group, name, "next");
+        assert!(!ends_watch(&mut nodes, group, next));
+    }
+}
+
+#[test]
+fn a_gap_goes_along_with_its_keys_and_leaves_a_whole_group_alone() {
+    let mut nodes = five();
+    nodes.move_to(FIRST_GROUP, &[1]);
+    nodes.put(SECOND, "y", "2");
+    let unsure = nodes.put(FIRST_GROUP, "b", "2");
+    nodes.run(100);
+    (2..=5).for_each(|id| nodes.lose(id));
+    nodes.run(1000);
+    let plan = nodes.plan(&[2, 3, 4, 5], WALL_MS);
+    nodes.apply(&plan);
+    assert!(ends_watch(&mut nodes, SECOND, unsure) && !ends_watch(&mut nodes, FIRST_GROUP, unsure));
+    // The time of the whole group has passed the gap.
+    let Response::Begun { read_ts } = nodes.ask(FIRST_GROUP, Request::Begin) else { panic!() };
+    assert!(!ends_watch(&mut nodes, SECOND, read_ts));
+
+    let split = Request::Split { group: SECOND + 1, at: key("t") };
+    assert_eq!(nodes.ask(SECOND, split), Response::Done);
+    assert!(ends_watch(&mut nodes, SECOND + 1, unsure));
+    nodes.ask(SECOND, Request::Merge { at: key("m") });
+    nodes.run(1000);
+    assert!(nodes.up[&1].replica(SECOND).is_none() && ends_watch(&mut nodes, FIRST_GROUP, unsure));
+}
+
 #[test]
 fn a_split_that_no_survivor_has_applied_needs_a_second_plan() {
     let mut nodes = five();

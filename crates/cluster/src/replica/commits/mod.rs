@@ -274,7 +274,8 @@ impl Replica {
         let decided_in = (self.state.epoch, self.raft.term());
         let keys = Some(&self.state.keys).filter(|keys| **keys != key::all_data()).cloned();
         let clock = self.clock.clone().filter(|_| self.options.read_mode == ReadMode::Lease);
-        let log = LeaderLog::new(&self.engine, decided_in, keys, self.waker.clone(), clock);
+        let (gap, waker) = (self.state.gap, self.waker.clone());
+        let log = LeaderLog::new(&self.engine, decided_in, keys, gap, waker, clock);
         // Records below it may be gone, so none of their transactions may commit again.
         log.set_oldest(self.state.gc_ts);
         log.set_version(self.state.version, self.state.anchored_after);
