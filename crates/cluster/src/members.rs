@@ -26,6 +26,8 @@ pub struct Member {
     pub is_ready: bool,
     /// It will not come back: another replica has its address, or an operator removed it.
     pub is_gone: bool,
+    /// Another group needs its node, so it stays as a learner even if it is gone.
+    pub is_needed: bool,
 }
 
 /// Returns the voters and learners that a group should have, if they differ from the current ones.
@@ -64,11 +66,13 @@ pub fn next_members(
         ranked.sort_by_key(rank);
         if ranked[..wanted].iter().all(|id| is_ready(id) || known(*id).is_none()) {
             learners.extend(ranked.split_off(wanted));
-            learners.sort_unstable();
             voters = ranked;
         }
     }
     voters.sort_unstable();
+    learners.extend(others.iter().filter(|it| it.is_gone && it.is_needed).map(|it| it.id));
+    learners.sort_unstable();
+    learners.dedup();
     learners.retain(|id| !voters.contains(id));
     (voters != config.voters || learners != config.learners).then_some((voters, learners))
 }
@@ -76,6 +80,23 @@ pub fn next_members(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn member(id: u64, is_ready: bool) -> Member {
+        Member { id: ReplicaId(id), is_ready, is_gone: false, is_needed: false }
+    }
+
+    #[test]
+    fn a_node_that_is_gone_stays_as_a_learner_while_it_is_needed() {
+        let next = |config: &Config, is_needed| {
+            let gone = Member { is_gone: true, is_needed, ..member(3, false) };
+            let next = next_members(config, &[member(2, true), gone, member(4, true)], 3);
+            next.map(|(voters, learners)| (voters.len(), learners))
+        };
+        let (before, after) = (Config::new(&[1, 2, 3], &[4]), Config::new(&[1, 2, 4], &[3]));
+        assert_eq!(next(&before, true), Some((3, vec![ReplicaId(3)])));
+        assert_eq!(next(&after, true), None);
+        assert_eq!(next(&after, false), Some((3, vec![])));
+    }
 
     #[test]
     fn voters_come_in_pairs_and_take_the_places_of_those_that_are_gone() {
@@ -85,6 +106,7 @@ mod tests {
                 id: *id,
                 is_ready: ready.contains(&id.0),
                 is_gone: gone.contains(&id.0),
+                is_needed: false,
             };
             let others: Vec<_> = config.members().iter().map(member).collect();
             let next = next_members(&config, &others, 3);
@@ -108,8 +130,7 @@ mod tests {
     #[test]
     fn five_vote_when_that_is_wanted() {
         let config = Config::new(&[1, 2, 3], &[4, 5]);
-        let ready = |id| Member { id: ReplicaId(id), is_ready: true, is_gone: false };
-        let others: Vec<_> = (1..=5).map(ready).collect();
+        let others: Vec<_> = (1..=5).map(|id| member(id, true)).collect();
         let (voters, learners) = next_members(&config, &others, 5).unwrap();
         assert_eq!((voters.len(), learners.len()), (5, 0));
         assert_eq!(next_members(&config, &others[..4], 5), None);
@@ -119,9 +140,7 @@ mod tests {
     fn the_leader_and_two_that_are_ready_stay_when_three_are_wanted_again() {
         let config = Config::new(&[1, 2, 3, 4, 5], &[6]);
         let next = |ready: &[u64]| {
-            let member =
-                |id| Member { id: ReplicaId(id), is_ready: ready.contains(&id), is_gone: false };
-            next_members(&config, &[1, 2, 3, 4, 6].map(member), 3)
+            next_members(&config, &[1, 2, 3, 4, 6].map(|id| member(id, ready.contains(&id))), 3)
         };
         let expected = Config::new(&[2, 3, 5], &[1, 4, 6]);
         assert_eq!(next(&[2, 3, 4, 6]), Some((expected.voters, expected.learners)));

@@ -126,36 +126,34 @@ impl Driver {
         let has_enough = self.replica().commit_index().0.saturating_sub(LAG_MAX);
         let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
         let answers = |heard_at: Ticks| heard_at.after(silent_ticks) > now;
-        // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
-        let others = self.replica().raft().others().map(|other| Member {
-            id: other.id,
-            is_ready: other.matched >= LogIndex(has_enough.max(1))
-                && !other.gets_snapshot
-                && !self.shared.placement().is_drained(NodeId(other.id.0))
-                && answers(other.heard_at),
-            is_gone: addresses.is_taken(NodeId(other.id.0)) && !answers(other.heard_at),
-        });
-        let others: Vec<_> = others.collect();
         let is_there = |node: NodeId| {
             let mut others = self.replica().raft().others();
             node == self.shared.node || others.any(|it| it.id.0 == node.0 && answers(it.heard_at))
         };
-        // Its machine may have been started without its volume, and the data be there still. So it
-        // stays while a shard needs it: as a learner, and drained, so that all others go on.
-        let mut kept: Vec<_> = others.iter().filter(|it| it.is_gone).map(|it| it.id).collect();
-        kept.retain(|id| {
-            self.shared.placement().needs(NodeId(id.0), is_there, |_| false).is_some()
+        let others = self.replica().raft().others().map(|other| {
+            let (node, placement) = (NodeId(other.id.0), self.shared.placement());
+            // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
+            let is_gone = addresses.is_taken(node) && !answers(other.heard_at);
+            Member {
+                id: other.id,
+                is_ready: other.matched >= LogIndex(has_enough.max(1))
+                    && !other.gets_snapshot
+                    && !placement.is_drained(node)
+                    && answers(other.heard_at),
+                is_gone,
+                // Its machine may have been started without its volume, which still has the data.
+                is_needed: is_gone && placement.needs(node, is_there, |_| false).is_some(),
+            }
         });
-        kept.iter().for_each(|id| self.shared.placement().drain(NodeId(id.0), addresses));
+        let others: Vec<_> = others.collect();
+        // Drained, so that all other shards go on without it.
+        for needed in others.iter().filter(|it| it.is_needed) {
+            self.shared.placement().drain(NodeId(needed.id.0), addresses);
+        }
         let ready = others.iter().filter(|it| it.is_ready).map(|it| NodeId(it.id.0));
         let ready: Vec<_> = ready.collect();
         let wanted = self.shared.placement().copies_for(config.voters.len());
-        let next = next_members(config, &others, wanted).map(|(voters, mut learners)| {
-            learners.extend(kept.iter().filter(|id| !voters.contains(id)));
-            learners.sort_unstable();
-            (voters, learners)
-        });
-        let next = next.filter(|next| (&next.0, &next.1) != (&config.voters, &config.learners));
+        let next = next_members(config, &others, wanted);
         let next = next.or_else(|| {
             self.shared
                 .placement()
