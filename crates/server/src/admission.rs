@@ -41,6 +41,11 @@ impl Semaphore {
         Ok(pass)
     }
 
+    /// Reserves an amount for work that can do without it, if half of the limit is left then.
+    pub(crate) fn enter_if_spare(self: &Arc<Semaphore>, amount: usize) -> Option<Permit> {
+        self.enter(amount).ok().filter(|_| self.inside() <= self.limit / 2)
+    }
+
     /// Returns a pass for nothing, which may grow.
     pub(crate) fn empty(self: &Arc<Semaphore>) -> Permit {
         Permit { semaphore: self.clone(), amount: 0 }

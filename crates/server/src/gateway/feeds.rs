@@ -15,8 +15,7 @@ use std::task::Poll;
 
 use base::{KeyRange, key};
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use protocol::error::to_status;
 use protocol::v1;
 use tokio::time::{Duration, Instant, Interval, MissedTickBehavior, interval};
@@ -168,16 +167,9 @@ impl Gateway {
         head: &Head,
         requests: Vec<(usize, M)>,
     ) -> Answered<Vec<M::Answer>> {
-        let mut answers = Vec::with_capacity(requests.len());
-        let mut requests = requests.into_iter().peekable();
-        while requests.peek().is_some() {
-            let mut asked = Vec::new();
-            for (shard, request) in requests.by_ref().take(ASKED_AT_ONCE) {
-                asked.push(self.ask(&self.shards()[shard], head, request));
-            }
-            answers.extend(try_join_all(asked).await?.into_iter().map(Response::into_inner));
-        }
-        Ok(answers)
+        let ask = |(shard, request): (usize, M)| self.ask(&self.shards()[shard], head, request);
+        let asked: Vec<_> = requests.into_iter().map(ask).collect();
+        stream::iter(asked).buffered(ASKED_AT_ONCE).map_ok(Response::into_inner).try_collect().await
     }
 }
 
@@ -283,15 +275,18 @@ impl Feeds {
 
     /// Moves the feeds on that have said nothing up to a timestamp.
     async fn ask_quiet(&mut self, ts: u64) -> Answered<()> {
+        // One round is enough for all changes that wait.
+        let last = self.feeds.iter().filter_map(|feed| feed.waiting.back());
+        let read_ts = last.map(|changes| changes.ts).fold(ts, u64::max);
         let mut reads = Vec::new();
         for feed in self.feeds.iter_mut().filter(|feed| feed.told < ts && feed.asked < ts) {
-            feed.asked = ts;
+            feed.asked = read_ts;
             // The shard may have none of the keyspace's lower keys, so no key is read.
             let none = v1::KeyRange { start: Bytes::new(), end: Some(Bytes::new()) };
             let read = v1::ScanRequest {
                 keyspace: self.keyspace.clone(),
                 range: Some(none),
-                read_ts: ts,
+                read_ts,
                 ..Default::default()
             };
             reads.push((feed.shard, read));

@@ -2,21 +2,29 @@
 //!
 //! All are read at one timestamp, so it does not matter when. The next shard is asked once the rows
 //! of the one before have been taken, so a client that stops reading costs one scan.
+//!
+//! Where shards have few rows of the range, the time goes into asking them. So after each such
+//! shard, more of the next ones are asked ahead. If one of those has many rows after all, its
+//! answer and the later ones are dropped, and the scan goes on with one shard at a time.
 
+use std::collections::VecDeque;
+use std::future::ready;
 use std::time::Duration;
 
 use base::KeyRange;
 use base::key::PREFIX_BYTES;
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use protocol::v1;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
 use super::asked::Messages;
 use super::{Gateway, Head};
-use crate::service::Answered;
+use crate::admission::Permit;
+use crate::service::{Answered, EAGER};
 
 /// The positions of some shards, and their parts of a range. There may be thousands, and a scan may
 /// end in the first.
@@ -25,14 +33,32 @@ pub(super) type Parts = Box<dyn Iterator<Item = (usize, v1::KeyRange)> + Send>;
 /// Time without rows after which the client is told how far the scan has come.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
+/// Answers up to which a shard has few rows.
+const FEW_ANSWERS: usize = 2;
+
+/// Maximum number of shards that are asked ahead.
+const AHEAD_MAX: usize = 32;
+
+/// All answers of a shard; `None` if it has more than a few, or has failed.
+type Few = Option<Vec<v1::ScanResponse>>;
+
 /// A scan of several shards.
 struct Rows {
     gateway: Gateway,
     head: Head,
-    /// What is still to be read.
+    /// What is still to be read: first `next`, then `parts`.
+    next: VecDeque<(usize, v1::KeyRange)>,
     parts: Parts,
     asked: v1::ScanRequest,
     open: Option<Messages<v1::ScanResponse>>,
+    /// Number of answers of the open part.
+    answers: usize,
+    /// Number of shards in a row that had few rows.
+    small: usize,
+    /// The questions to the first shards of `next`, and one place for all of them. Each is a task,
+    /// so that it ends even if the client stops reading.
+    ahead: VecDeque<JoinSet<Few>>,
+    place: Option<Permit>,
     /// Where the open part begins, until its first answer.
     reached: Option<Bytes>,
     /// When the client got the last answer.
@@ -47,12 +73,33 @@ impl Gateway {
         asked: v1::ScanRequest,
         parts: Parts,
     ) -> Messages<v1::ScanResponse> {
-        let gateway = self.clone();
-        let rows = Rows { gateway, head, parts, asked, open: None, reached: None, told_at: None };
+        let rows = Rows {
+            gateway: self.clone(),
+            head,
+            next: VecDeque::new(),
+            parts,
+            asked,
+            open: None,
+            answers: 0,
+            small: 0,
+            ahead: VecDeque::new(),
+            place: None,
+            reached: None,
+            told_at: None,
+        };
         stream::try_unfold(rows, |mut rows| async move {
             Ok(rows.next().await?.map(|batch| (batch, rows)))
         })
         .boxed()
+    }
+
+    /// Asks a shard ahead. An error counts only if the scan gets there, and then it is asked again.
+    async fn few_rows(self, at: usize, mut head: Head, asked: v1::ScanRequest) -> Few {
+        head.metadata.insert(EAGER, MetadataValue::from(AHEAD_MAX));
+        let open = self.ask(&self.shards()[at], &head, asked).await.ok()?.into_inner();
+        let answers: Vec<_> = open.take(FEW_ANSWERS + 1).collect().await;
+        let answers = Some(answers).filter(|answers| answers.len() <= FEW_ANSWERS)?;
+        answers.into_iter().collect::<Answered<_>>().ok()
     }
 }
 
@@ -60,23 +107,21 @@ impl Rows {
     async fn next(&mut self) -> Answered<Option<v1::ScanResponse>> {
         loop {
             if self.open.is_none() {
-                let Some((at, range)) = self.parts.next() else { return Ok(None) };
-                self.reached =
-                    if self.asked.reverse { range.end.clone() } else { Some(range.start.clone()) };
-                let asked = v1::ScanRequest { range: Some(range), ..self.asked.clone() };
-                let shard = &self.gateway.shards()[at];
-                let open = self.gateway.ask(shard, &self.head, asked).await;
-                self.open = Some(open.map(Response::into_inner)?);
+                (self.open, self.answers) = (self.open_next().await?, 0);
             }
-            let Some(open) = &mut self.open else { continue };
+            let Some(open) = &mut self.open else { return Ok(None) };
             let Some(mut batch) = open.next().await.transpose()? else {
                 self.open = None;
+                self.small = if self.answers <= FEW_ANSWERS { self.small + 1 } else { 0 };
                 continue;
             };
+            self.answers += 1;
             if self.asked.limit > 0 {
-                self.asked.limit = self.asked.limit.saturating_sub(batch.rows.len() as u64);
+                // A shard that was asked ahead had the limit of that time.
+                batch.rows.truncate(usize::try_from(self.asked.limit).unwrap_or(usize::MAX));
+                self.asked.limit -= batch.rows.len() as u64;
                 if self.asked.limit == 0 {
-                    self.parts = Box::new(std::iter::empty());
+                    self.end();
                 }
             }
             batch.reached = self.reached.take().filter(|_| batch.rows.is_empty());
@@ -90,6 +135,48 @@ impl Rows {
                 return Ok(Some(batch));
             }
         }
+    }
+
+    /// Returns the answers of the next shard; `None` after the last.
+    async fn open_next(&mut self) -> Answered<Option<Messages<v1::ScanResponse>>> {
+        self.ask_ahead();
+        let Some((at, range)) = self.next.pop_front().or_else(|| self.parts.next()) else {
+            return Ok(None);
+        };
+        self.reached =
+            if self.asked.reverse { range.end.clone() } else { Some(range.start.clone()) };
+        if let Some(mut task) = self.ahead.pop_front() {
+            if let Some(Ok(Some(answers))) = task.join_next().await {
+                return Ok(Some(stream::iter(answers).map(Ok).boxed()));
+            }
+            (self.ahead, self.place, self.small) = Default::default();
+        }
+        let asked = v1::ScanRequest { range: Some(range), ..self.asked.clone() };
+        let open = self.gateway.ask(&self.gateway.shards()[at], &self.head, asked).await;
+        open.map(Response::into_inner).map(Some)
+    }
+
+    /// Asks as many shards as have just had few rows, so that half of the work at most is in vain.
+    fn ask_ahead(&mut self) {
+        if self.small > 1 && self.place.is_none() {
+            self.place = self.gateway.host.semaphores.requests.enter_if_spare(1);
+        }
+        let wanted = if self.place.is_some() { self.small.min(AHEAD_MAX) } else { 0 };
+        self.next.extend(self.parts.by_ref().take(wanted.saturating_sub(self.next.len())));
+        for (at, range) in self.next.iter().take(wanted).skip(self.ahead.len()) {
+            let asked = v1::ScanRequest { range: Some(range.clone()), ..self.asked.clone() };
+            let few = self.gateway.clone().few_rows(*at, self.head.clone(), asked);
+            self.ahead.push_back(JoinSet::from_iter([few]));
+        }
+    }
+
+    /// Ends the scan after the last row that is wanted.
+    fn end(&mut self) {
+        self.parts = Box::new(std::iter::empty());
+        (self.next, self.ahead, self.place) = Default::default();
+        // One that was asked ahead may have more. Another one ends by itself, and counts as done.
+        let open = self.open.take().map(|open| open.filter(|it| ready(it.is_err())));
+        self.open = open.map(StreamExt::boxed);
     }
 }
 

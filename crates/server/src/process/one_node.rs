@@ -184,6 +184,76 @@ async fn a_deadlock_over_shards_is_kept_with_its_cycle() {
     .await;
 }
 
+impl World {
+    /// Returns the keys of a scan.
+    async fn scan(&self, asked: ScanRequest) -> Vec<Bytes> {
+        let read = async || {
+            let (mut keys, asked) = (Vec::new(), asked.clone());
+            let mut answers = self.database.clone().scan(asked).await?.into_inner();
+            while let Some(answer) = answers.message().await? {
+                keys.extend(answer.rows.into_iter().map(|row| row.key));
+            }
+            Ok(keys)
+        };
+        led(read).await
+    }
+
+    /// Compares scans of a keyspace in both directions with its keys, at some limits.
+    async fn check_scans(&self, keyspace: &str, mut keys: Vec<Bytes>, limits: &[usize]) {
+        keys.sort();
+        for reverse in [false, true] {
+            for limit in limits.iter().copied().chain([0]) {
+                let (keyspace, wanted) =
+                    (keyspace.into(), if limit == 0 { usize::MAX } else { limit });
+                let asked =
+                    ScanRequest { keyspace, reverse, limit: limit as u64, ..Default::default() };
+                let found = self.scan(asked).await;
+                assert!(found.iter().eq(keys.iter().take(wanted)), "{limit}, {reverse}: {found:?}");
+            }
+            keys.reverse();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shards_that_are_asked_ahead_give_their_rows_once_and_within_the_limit() {
+    in_two_shards("ahead", Limits::default(), async |world| {
+        let (mut keys, value) = (vec![bytes("a"), bytes("z")], "v".repeat(10_000));
+        // With 12 rows, a shard has three answers.
+        for (shard, rows) in [0, 1, 2, 0, 3, 12, 0, 0, 5, 2, 12, 12, 1, 0].into_iter().enumerate() {
+            world.split(&format!("b{shard:02}")).await;
+            let own: Vec<_> = (0..rows).map(|row| format!("b{shard:02}-{row:02}")).collect();
+            let puts = own.iter().map(|key| put(key, &value));
+            world.commit(puts.chain([put("a", "1")]).collect()).await;
+            keys.extend(own.into_iter().map(Bytes::from));
+        }
+        let limits: Vec<_> = (1..=keys.len() + 1).collect();
+        world.check_scans("k", keys, &limits).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_of_many_buckets_has_each_row_once_however_far_it_reads_ahead() {
+    for (name, response_bytes) in [("buckets", 256 << 20), ("no-room", 0)] {
+        in_two_shards(name, Limits { response_bytes, ..Limits::default() }, async |world| {
+            let (name, buckets) = ("hashed".into(), 64);
+            let create = OpenKeyspaceRequest { name, create: true, buckets, ..Default::default() };
+            led(async || world.database.clone().open_keyspace(create.clone()).await).await;
+            // Batches end by their rows at first, and by their bytes later.
+            let keys: Vec<_> = (0..4000).map(|row| format!("{row:04}")).collect();
+            for (some, value) in keys.chunks(1000).zip([0, 0, 200, 200].map(|it| "v".repeat(it))) {
+                let put =
+                    |key: &String| Operation { keyspace: "hashed".into(), ..put(key, &value) };
+                world.commit(some.iter().map(put).collect()).await;
+            }
+            let keys = keys.into_iter().map(Bytes::from).collect();
+            world.check_scans("hashed", keys, &[1, 512, 1024, 1025, 2048, 3999, 4000]).await;
+        })
+        .await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_of_several_shards_is_one_watch() {
     let limits = Limits { watches: 2, ..Limits::default() };

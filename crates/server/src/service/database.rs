@@ -8,7 +8,7 @@ use protocol::v1::*;
 use tokio_stream::Empty;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::reading::Rows;
+use super::scanning::Rows;
 use super::watching::{Changes, EAGER};
 use super::{Needs, Service};
 use crate::observe::Operation;

@@ -16,6 +16,7 @@ mod load;
 mod locking;
 mod reading;
 mod running;
+mod scanning;
 mod users;
 mod watching;
 mod writing;
