@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
 use chrono::Utc;
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use holm_client::{Bytes, Database, Durability, Keyspace, KeyspaceOptions};
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,9 @@ const PARTS_AHEAD: usize = 3;
 
 /// Lifetimes that are set in one transaction. Each writes the value again.
 const LIFETIMES_AT_ONCE: usize = 500;
+
+/// Values of those that are read at the same time.
+const READ_AT_ONCE: usize = 16;
 
 /// What to restore.
 #[derive(Default)]
@@ -464,10 +468,20 @@ impl Filler<'_> {
         while let Some(some) = left.pop() {
             let txn = self.db.transaction().durability(self.durability).label("restore");
             let set = txn.run(async |txn| {
-                for (name, key, until_ms) in some {
-                    let Some(target) = targets.get(name) else { continue };
-                    let left = Duration::from_millis(until_ms.saturating_sub(now_ms));
-                    txn.set_lifetime(&target.keyspace, key, left).await?;
+                for few in some.chunks(READ_AT_ONCE) {
+                    let mut reads = Vec::new();
+                    for (name, key, _) in few {
+                        reads.extend(targets.get(name).map(|it| txn.get(&it.keyspace, key)));
+                    }
+                    let mut values = try_join_all(reads).await?.into_iter();
+                    for (name, key, until_ms) in few {
+                        let Some(Target { keyspace, .. }) = targets.get(name) else { continue };
+                        let Some(value) = values.next().flatten() else { continue };
+                        let left = Duration::from_millis(until_ms.saturating_sub(now_ms));
+                        // Then the lifetime needs no read of its own.
+                        txn.put(keyspace, key, value)?;
+                        txn.set_lifetime(keyspace, key, left).await?;
+                    }
                 }
                 Ok(())
             });
