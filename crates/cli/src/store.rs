@@ -118,7 +118,7 @@ impl Store {
             .reconnect_timeout(waiting::RECONNECT_TIMEOUT)
             .observer(Arc::new(waiting::Notice::default()));
         let db = runtime.block_on(options.open(url))?;
-        Ok(Store::Server(Box::new(Waiting::new(runtime, Server { db, admin }))))
+        Ok(Store::Server(Box::new(Waiting::closing(runtime, db.clone(), Server { db, admin }))))
     }
 
     /// Returns the failure of a commit, with the shard of a conflict or the cycle of a deadlock.

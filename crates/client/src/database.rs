@@ -543,7 +543,8 @@ impl Database {
     }
 
     /// Closes this handle. A database in this process is closed if this is its last handle and no
-    /// transactions, snapshots or watches are left.
+    /// transactions, snapshots or watches are left. A server is told of those that were dropped;
+    /// that takes a second at most.
     ///
     /// # Errors
     /// As [`Db::close`].
@@ -553,7 +554,7 @@ impl Database {
             Target::Embedded(db) => run_blocking(move || db.close()).await,
             #[cfg(feature = "remote")]
             Target::Remote(remote) => {
-                drop(remote);
+                remote.close().await;
                 Ok(())
             }
         }

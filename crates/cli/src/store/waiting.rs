@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm::{Error, Result};
-use holm_client::{Call, Observe, Scan};
+use holm_client::{Call, Database, Observe, Scan};
 use tokio::runtime::{Builder, Runtime};
 
 use super::Row;
@@ -25,8 +25,30 @@ const BESIDE: [&str; 2] = ["keep_alive", "rollback"];
 /// An object of a remote database, with the runtime for its calls.
 #[derive(Clone)]
 pub(crate) struct Waiting<T> {
-    runtime: Arc<Runtime>,
     of: T,
+    /// After the object, so that what its end causes is still sent.
+    runtime: Arc<Background>,
+}
+
+/// A runtime that closes the database which it has served.
+struct Background {
+    runtime: Arc<Runtime>,
+    db: Option<Database>,
+}
+
+impl Background {
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        self.runtime.block_on(future)
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        if let Some(db) = self.db.take() {
+            // For a server this cannot fail.
+            let _ = self.block_on(db.close());
+        }
+    }
 }
 
 /// Prints a notice to standard error when the server is unreachable, once until a call ends.
@@ -62,7 +84,12 @@ pub(crate) fn runtime() -> Result<Arc<Runtime>> {
 
 impl<T> Waiting<T> {
     pub(super) fn new(runtime: Arc<Runtime>, of: T) -> Waiting<T> {
-        Waiting { runtime, of }
+        Waiting { of, runtime: Arc::new(Background { runtime, db: None }) }
+    }
+
+    /// The same for an object of a server's database, which is closed after the last such object.
+    pub(super) fn closing(runtime: Arc<Runtime>, db: Database, of: T) -> Waiting<T> {
+        Waiting { of, runtime: Arc::new(Background { runtime, db: Some(db) }) }
     }
 
     /// Wraps another object of the same server.
@@ -106,9 +133,9 @@ impl<T> DerefMut for Waiting<T> {
     }
 }
 
-impl Waiting<holm_client::Database> {
+impl Waiting<Database> {
     /// Closes the database.
     pub(crate) fn close(self) -> Result<()> {
-        self.wait_for(holm_client::Database::close)
+        self.wait_for(Database::close)
     }
 }

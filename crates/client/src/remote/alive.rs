@@ -38,7 +38,7 @@ pub(crate) struct Alive {
     /// Wakes the task when a reader with server state has ended, since others may wait for its
     /// locks.
     left: Notify,
-    /// Wakes those that wait for a name in `State::in_use`.
+    /// Wakes those that wait for a rollback in the background.
     released: Notify,
 }
 
@@ -49,6 +49,8 @@ struct State {
     /// Names that a program has chosen and may use again, once for each rollback that has not
     /// returned.
     in_use: Vec<TxnId>,
+    /// Number of all rollbacks that have not returned.
+    rollbacks: usize,
 }
 
 struct Reader {
@@ -129,6 +131,7 @@ impl Drop for Kept {
         let reader = state.readers.remove(&self.number).or(self.ending.take());
         if reader.is_some_and(|reader| reader.is_known) {
             state.gone.push(self.id);
+            state.rollbacks += 1;
             state.in_use.extend(Some(self.id).filter(|id| !ids::is_of_client(id.home)));
             self.alive.left.notify_one();
         }
@@ -208,10 +211,22 @@ async fn tell_others(
 impl Alive {
     /// Records that a rollback in the background has returned.
     fn release(&self, id: TxnId) {
-        let in_use = &mut self.state().in_use;
-        if let Some(at) = in_use.iter().position(|name| *name == id) {
-            in_use.swap_remove(at);
-            self.released.notify_waiters();
+        let mut state = self.state();
+        state.rollbacks -= 1;
+        if let Some(at) = state.in_use.iter().position(|name| *name == id) {
+            state.in_use.swap_remove(at);
+        }
+        self.released.notify_waiters();
+    }
+
+    /// Waits for rollbacks in the background, until the state is as wanted.
+    async fn until(&self, is_done: impl Fn(&State) -> bool) {
+        loop {
+            let released = self.released.notified();
+            if is_done(&self.state()) {
+                return;
+            }
+            released.await;
         }
     }
 
@@ -232,17 +247,15 @@ impl Remote {
     /// Waits for the rollbacks of dropped transactions with this name: they would end the locks of
     /// the next one.
     pub(super) async fn until_rolled_back(&self, id: TxnId) {
-        let rolled_back = async {
-            loop {
-                let released = self.alive.released.notified();
-                if !self.alive.state().in_use.contains(&id) {
-                    return;
-                }
-                released.await;
-            }
-        };
+        let rolled_back = self.alive.until(|state| !state.in_use.contains(&id));
         // Without its locks, the next one is still checked when it commits.
         let _ = timeout(self.options.answer_timeout, rolled_back).await;
+    }
+
+    /// Waits a moment for the rollbacks of all that was dropped, because the program may end next.
+    /// The server would keep their locks and old versions until their leases end.
+    pub(crate) async fn close(&self) {
+        let _ = timeout(KEEP_FROM, self.alive.until(|state| state.rollbacks == 0)).await;
     }
 
     /// Makes the server drop the state of a transaction.
