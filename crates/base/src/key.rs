@@ -32,6 +32,9 @@ const DATA: u8 = 3;
 /// The name of the keyspace with the lifetimes of keys. No user's keyspace has a slash in its name.
 pub const LIFETIMES: &str = "/lifetimes";
 
+/// The beginning of the rows of the catalogue that are accounts of users.
+pub const ACCOUNTS: &[u8] = b"/hold//user/";
+
 /// Bytes in front of the user key in an ordered keyspace.
 pub const PREFIX_BYTES: usize = 5;
 

@@ -14,7 +14,7 @@ use types::{Durability, Result};
 use crate::Db;
 use crate::catalogue::catalogue;
 
-const PREFIX: &[u8] = b"/hold//user/";
+const PREFIX: &[u8] = key::ACCOUNTS;
 
 /// All accounts, by name.
 pub type Accounts = BTreeMap<String, Bytes>;

@@ -12,14 +12,14 @@
 //! An entry that changes other replicas of the node, too, is the last one that is applied until the
 //! node has done its part ([`crate::node`]).
 
-use base::{KeyRange, Timestamp};
+use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 use raft::{Entry, LogIndex, Payload, Term};
 use storage::{ReadPin, Value, Visit};
 use transaction::record;
 
 use super::{Absorbed, Offspring, Replica};
-use crate::command::{Body, Command, as_value};
+use crate::command::{Body, Command, Write, as_value};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 
@@ -118,6 +118,7 @@ impl Replica {
             Body::Commit { ts, writes } => {
                 check_order(ts)?;
                 self.note_unfinished(ts, &writes);
+                self.has_new_accounts |= self.group == FIRST_GROUP && has_account(&writes);
                 self.put_committed(
                     ts,
                     writes.iter().map(|(key, value)| (&key[..], as_value(value))),
@@ -244,4 +245,11 @@ impl Replica {
         self.engine.put_applied(ts, keys.iter().map(|key| (&key[..], Value::Tombstone)));
         Ok(())
     }
+}
+
+/// Returns true if sorted writes change the account of a user.
+fn has_account(writes: &[Write]) -> bool {
+    let rows = writes.iter().filter_map(|(row, _)| key::decode(row));
+    let mut catalogue = rows.take_while(|(keyspace, _)| *keyspace == KeyspaceId::CATALOGUE);
+    catalogue.any(|(_, name)| name.starts_with(key::ACCOUNTS))
 }

@@ -29,7 +29,8 @@ pub(super) struct Write {
     /// The write of the node that contains it; none until the end of the step.
     ticket: Option<u64>,
     pub(super) since: Ticks,
-    stamp: Stamp,
+    /// None if the protocol has not asked for it.
+    stamp: Option<Stamp>,
     /// The last entry of the log at that time.
     pub(super) last: LogIndex,
     /// When it was first seen that the other replicas have committed that without it.
@@ -50,6 +51,19 @@ impl Replica {
         if let Err(error) = self.append_records(cut_from, &entries, hard_state) {
             return self.fail(error.to_string());
         }
+        self.begin_write(Some(stamp));
+    }
+
+    /// Makes the applied index durable. Otherwise, after a restart, only a leader can tell that the
+    /// last entries were committed.
+    pub(super) fn save_applied(&mut self) {
+        match self.append_hard_state() {
+            Ok(()) => self.begin_write(None),
+            Err(error) => self.fail(error.to_string()),
+        }
+    }
+
+    fn begin_write(&mut self, stamp: Option<Stamp>) {
         let last = self.raft.last().index;
         let write = Write { ticket: None, since: self.now, stamp, last, overtaken_at: None };
         self.writes.push_back(write);
@@ -152,11 +166,11 @@ impl Replica {
         let overtaken_at = self.writes.front().and_then(|write| write.overtaken_at);
         let mut last = None;
         while let Some(write) = self.writes.pop_front_if(is_done) {
-            last = Some(write);
+            last = write.stamp.or(last);
         }
-        if let Some(write) = last {
+        if let Some(stamp) = last {
             self.note_written(overtaken_at);
-            self.raft_step(raft::Input::Persisted(write.stamp));
+            self.raft_step(raft::Input::Persisted(stamp));
             self.settle(out);
         }
     }

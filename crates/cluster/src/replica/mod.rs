@@ -144,6 +144,8 @@ pub struct Replica {
     merging: Option<Merging>,
     /// A command was applied that ends the leader's log.
     ends_log: bool,
+    /// Accounts of users have changed since the applied index was saved.
+    has_new_accounts: bool,
     /// The group goes on without this replica, for good.
     is_removed: bool,
     /// The node to ask whether that is so.
@@ -270,6 +272,7 @@ impl Replica {
             absorbed: None,
             merging: None,
             ends_log: false,
+            has_new_accounts: false,
             is_removed: false,
             asks_node: None,
             told: None,
@@ -542,6 +545,10 @@ impl Replica {
             if self.raft_out.is_empty() {
                 self.lead(out);
                 if self.raft_out.is_empty() {
+                    // A node without a leader checks logins, too, and must not go back to old ones.
+                    if std::mem::take(&mut self.has_new_accounts) {
+                        self.save_applied();
+                    }
                     return self.renew_lease();
                 }
             }

@@ -378,6 +378,22 @@ fn groups_go_on_with_the_newest_of_the_replicas_that_are_left() {
     nodes.put(SECOND, "z", "4");
 }
 
+/// Without its users, such a node let anyone make and apply a plan.
+#[test]
+fn a_node_that_starts_without_a_majority_has_the_accounts_that_it_had() {
+    let mut nodes = five();
+    let row = Bytes::from(KeyspaceId::CATALOGUE.encode(&[base::key::ACCOUNTS, b"ada"].concat()));
+    let mut commit = nodes.writing(FIRST_GROUP, "a", "2");
+    commit.writes.insert(0, (row, Some("admin".into())));
+    assert!(matches!(nodes.ask(FIRST_GROUP, Request::Commit(commit)), Response::Committed { .. }));
+    nodes.run(100);
+    for id in 1..=5 {
+        let applied = nodes.up[&id].replica(FIRST_GROUP).unwrap().applied();
+        nodes.crash(id);
+        assert_eq!(nodes.up[&id].replica(FIRST_GROUP).unwrap().applied(), applied, "node {id}");
+    }
+}
+
 /// Returns true if the leader of a group refuses to tell the changes after a timestamp.
 fn ends_watch(nodes: &mut Nodes, group: u64, after: Timestamp) -> bool {
     let leader = nodes.leader(group);
