@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use server::users::Change;
 
 use super::Context;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::form::insert_bytes;
 use crate::login;
 use crate::store::Store;
@@ -190,9 +190,13 @@ fn change_rights(
 ) -> Result {
     let grants = what.grants()?;
     let db = context.target.open()?;
-    for grant in grants {
-        db.change_user(&what.name, change(grant))?;
+    // One that is refused does not keep the others from being taken back.
+    let changed: Vec<_> =
+        grants.into_iter().map(|it| db.change_user(&what.name, change(it))).collect();
+    if changed.iter().any(|it| it.is_ok()) && changed.iter().any(|it| it.is_err()) {
+        say("only some of the rights were changed");
     }
+    changed.into_iter().try_for_each(|changed| changed.map(drop))?;
     acknowledge(context, &what.name, done)
 }
 
