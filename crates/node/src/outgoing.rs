@@ -37,6 +37,13 @@ const FULL_TICKS: u64 = 1;
 /// The end of the failure of an [`introduce`] that has got no answer in time.
 pub(crate) const SILENT: &str = "it takes the connection, and does not answer";
 
+/// A part of the failure of an [`introduce`] whose ends do not agree on TLS.
+pub(crate) const UNTRUSTED: &str = "it runs, but with other certificates, or only one of the two \
+                                    nodes has any";
+
+/// The first bytes of an alert of TLS.
+const TLS_ALERT: [u8; 2] = [21, 3];
+
 /// The connections to the other nodes, as the replica's thread keeps them.
 pub(crate) struct Outgoing {
     shared: Arc<Shared>,
@@ -219,8 +226,11 @@ impl Peer {
                 }
                 Err(what) => {
                     let mut state = self.lock();
-                    if state.failure.as_ref() != Some(&what) {
-                        tracing::debug!(event = "not_connected", node = self.node.0, what);
+                    let (is_new, node) = (state.failure.as_ref() != Some(&what), self.node.0);
+                    if is_new && what.contains(UNTRUSTED) {
+                        tracing::warn!(event = "not_trusted", node, what, "compare their --certs");
+                    } else if is_new {
+                        tracing::debug!(event = "not_connected", node, what);
                     }
                     (state.failure, state.is_unreachable) = (Some(what), true);
                 }
@@ -297,15 +307,21 @@ pub(crate) fn introduce(
         let patience = if joins { JOIN_ANSWER_TIME } else { BEGIN_TIME };
         let mut bytes = PREFACE.to_vec();
         hello.encode(&mut bytes);
+        let mut first = [0; TLS_ALERT.len()];
         let answer = link
             .begin()
             .and_then(|()| link.write_all(&bytes))
             .and_then(|()| link.flush())
             .and_then(|()| link.wait_at_most(patience))
-            .and_then(|()| Frame::read(&mut link))
+            .and_then(|()| if certs.is_none() { link.socket()?.peek(&mut first) } else { Ok(0) })
+            .and_then(|_| Frame::read(&mut link))
             .and_then(|answer| link.is_begun().map(|()| answer))
             .map_err(|error| match error.kind() {
                 ErrorKind::WouldBlock | ErrorKind::TimedOut => format!("{address}: {SILENT}"),
+                _ if first == TLS_ALERT => format!("{address}: {UNTRUSTED}"),
+                _ if error.get_ref().is_some_and(|cause| cause.is::<tls::rustls::Error>()) => {
+                    format!("{address}: {UNTRUSTED} ({error})")
+                }
                 _ => at(error),
             })?;
         let none = || format!("{address}: what answers there is no node of a cluster");

@@ -63,6 +63,12 @@ impl Node {
         self.shared.recovery().map_or(0, |recovery| recovery.plan)
     }
 
+    /// Returns why there is no connection to a node that runs, if TLS is the cause.
+    pub fn distrust_of(&self, node: NodeId) -> Option<String> {
+        let member = self.status().members.into_iter().find(|member| member.node == node)?;
+        member.distrust().map(str::to_string)
+    }
+
     /// Returns the time of its wall clock, in milliseconds since the Unix epoch.
     pub fn wall_ms(&self) -> u64 {
         self.shared.clock.wall_ms()

@@ -62,6 +62,11 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    /// Returns why there is no connection to it although it runs, if TLS is the cause.
+    pub fn distrust(&self) -> Option<&str> {
+        self.failure.as_deref().filter(|what| what.contains(crate::outgoing::UNTRUSTED))
+    }
+
     /// Returns true if it has answered the leader lately.
     pub fn answers(&self) -> bool {
         self.has_answered && self.may_answer()

@@ -51,6 +51,9 @@ use crate::socket::Socket;
 /// The first bytes of an HTTP/2 connection.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// The first byte of a connection with TLS.
+const TLS_HANDSHAKE: u8 = 22;
+
 /// The response to HTTP/1 requests.
 const WRONG_PROTOCOL: &[u8] = b"HTTP/1.1 505 HTTP Version Not Supported\r\n\
     content-type: text/plain\r\nconnection: close\r\n\r\n\
@@ -349,8 +352,9 @@ async fn greet(
             continue;
         }
         if read == 0 || preface[..len] != PREFACE[..len] {
-            if preface[..len].iter().all(|byte| byte.is_ascii_graphic() || b" \r\n".contains(byte))
-            {
+            let is_text = |byte: &u8| byte.is_ascii_graphic() || b" \r\n".contains(byte);
+            // One that speaks TLS sees by the answer that this server runs, and does not.
+            if preface[..len].iter().all(is_text) || preface[0] == TLS_HANDSHAKE {
                 stream.write_all(WRONG_PROTOCOL).await?;
                 stream.shutdown().await?;
                 // Closing with unread data would reset the connection and discard the answer.

@@ -335,6 +335,11 @@ async fn renew(certs: Arc<NodeCerts>) {
         ticks.tick().await;
         match certs.refresh() {
             Ok(false) => {}
+            Ok(true) if certs.has_only_new_authorities() => tracing::warn!(
+                event = "certificates_renewed",
+                "new ones are in use, of another authority: clients and other nodes cannot \
+                 connect until they have that, too"
+            ),
             Ok(true) => tracing::info!(event = "certificates_renewed", "new ones are in use"),
             // The files may be in the middle of being replaced.
             Err(error) => {

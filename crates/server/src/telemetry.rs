@@ -174,11 +174,11 @@ fn certificates(left: Duration) -> Finding {
     if days >= CERTIFICATE_DAYS_MIN {
         return Finding::Well;
     }
-    let when = if left.is_zero() { "has ended".into() } else { format!("ends in {days} days") };
-    Finding::Warning(format!(
-        "a certificate {when}: put another one into the folder of --certs, which is used within \
-         seconds"
-    ))
+    let what_to_do = "put another one into the folder of --certs, which is used within seconds";
+    match left.is_zero() {
+        true => Finding::Problem(format!("a certificate has ended: {what_to_do}")),
+        false => Finding::Warning(format!("a certificate ends in {days} days: {what_to_do}")),
+    }
 }
 
 fn space(disk: DiskSpace) -> Finding {
@@ -226,6 +226,7 @@ mod tests {
         assert_eq!(days(30), Finding::Well);
         assert!(days(29).text().unwrap().contains("ends in 29 days"));
         assert!(certificates(Duration::ZERO).text().unwrap().contains("has ended"));
+        assert!(certificates(Duration::ZERO).is_problem() && !days(1).is_problem());
     }
 
     #[test]

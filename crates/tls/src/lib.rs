@@ -88,7 +88,7 @@ impl Pem {
     /// Reads the files of a folder.
     ///
     /// # Errors
-    /// For the first file that cannot be read.
+    /// For the first file that cannot be read, or has no certificate or key.
     pub fn read(folder: &Path, role: Role) -> Result<Pem, Error> {
         let [authority, certificate, key] = files(folder, role);
         let read = |path: &Path| {
@@ -99,8 +99,23 @@ impl Pem {
                 _ => Error::new(path, error),
             })
         };
-        Ok(Pem { authority: read(&authority)?, certificate: read(&certificate)?, key: read(&key)? })
+        let pem = Pem {
+            authority: read(&authority)?,
+            certificate: read(&certificate)?,
+            key: read(&key)?,
+        };
+        certificates(&authority, &pem.authority)?;
+        certificates(&certificate, &pem.certificate)?;
+        PrivateKeyDer::from_pem_slice(&pem.key).map_err(|error| Error::new(&key, error))?;
+        Ok(pem)
     }
+}
+
+/// Returns the certificates in the content of a file: one at least.
+fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let all = all.map_err(|error| Error::new(path, error))?;
+    if all.is_empty() { Err(Error::new(path, "it has no certificate")) } else { Ok(all) }
 }
 
 /// Reads a file so that each block begins a line. Parsers pass over one that follows a byte-order
@@ -131,6 +146,9 @@ struct Current {
     pages: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     pem: Pem,
+    authorities: Arc<RootCertStore>,
+    /// None of them was there before the files changed.
+    is_unrelated: bool,
     ends: SystemTime,
     /// Why the authorities do not accept the certificate now.
     refusal: Option<rustls::Error>,
@@ -146,6 +164,21 @@ impl NodeCerts {
         Ok(NodeCerts { folder: folder.to_path_buf(), current })
     }
 
+    /// Returns true if the files that were read last have none of the authorities before them.
+    pub fn has_only_new_authorities(&self) -> bool {
+        self.current.load().is_unrelated
+    }
+
+    /// Returns why other nodes with these authorities would refuse the certificate.
+    pub fn refusal(&self) -> Option<Error> {
+        self.current.load().refusal.as_ref().map(|error| self.not_accepted(error))
+    }
+
+    fn not_accepted(&self, error: &rustls::Error) -> Error {
+        let what = format!("ca.crt does not accept it for a server and a client: {error}");
+        Error::new(&self.folder.join("node.crt"), what)
+    }
+
     /// Reads the files again if they have changed; returns whether they had.
     ///
     /// # Errors
@@ -155,12 +188,14 @@ impl NodeCerts {
         if self.current.load().changed == changed(&self.folder) {
             return Ok(false);
         }
-        let new = Current::read(&self.folder)?;
+        let mut new = Current::read(&self.folder)?;
+        let old = self.current.load();
         // A server by itself may never have had one that other nodes would accept.
-        if let (None, Some(error)) = (&self.current.load().refusal, &new.refusal) {
-            let what = format!("ca.crt does not accept it for a server and a client: {error}");
-            return Err(Error::new(&self.folder.join("node.crt"), what));
+        if let (None, Some(error)) = (&old.refusal, &new.refusal) {
+            return Err(self.not_accepted(error));
         }
+        new.is_unrelated =
+            !new.authorities.roots.iter().any(|it| old.authorities.roots.contains(it));
         self.current.store(Arc::new(new));
         Ok(true)
     }
@@ -175,7 +210,7 @@ impl NodeCerts {
         self.current.load().pages.clone()
     }
 
-    /// Returns when the node's certificate or the last of the authorities ends, whichever is first.
+    /// Returns when a certificate of the node's chain ends, or the last of the authorities.
     pub fn ends(&self) -> SystemTime {
         self.current.load().ends
     }
@@ -196,11 +231,6 @@ impl Current {
         let changed = changed(folder);
         let pem = Pem::read(folder, Role::Node)?;
         let [authority_path, certificate_path, key_path] = files(folder, Role::Node);
-        let certificates = |path: &Path, pem: &[u8]| {
-            let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-            let all = all.map_err(|error| Error::new(path, error))?;
-            if all.is_empty() { Err(Error::new(path, "it has no certificate")) } else { Ok(all) }
-        };
         let key = || {
             let key = PrivateKeyDer::from_pem_slice(&pem.key);
             key.map_err(|error| Error::new(&key_path, error))
@@ -247,16 +277,29 @@ impl Current {
             .with_single_cert(own.clone(), key()?)
             .map_err(wrong)?;
         pages.alpn_protocols = vec![HTTP1.to_vec()];
-        let ends = own.first().and_then(end_of).into_iter().chain(last).min();
+        // One of the chain that has ended without harm is not needed.
+        let is_needed = |end: &SystemTime| refusal.is_some() || *end > SystemTime::now();
+        let between = chain.iter().filter_map(end_of).filter(is_needed);
+        let ends = between.chain(end_of(first)).chain(last).min();
         let ends = ends.unwrap_or(SystemTime::UNIX_EPOCH);
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(wrong)?
-            .with_root_certificates(authorities)
+            .with_root_certificates(authorities.clone())
             .with_client_auth_cert(own, key()?)
             .map_err(wrong)?;
         let (server, pages, client) = (Arc::new(server), Arc::new(pages), Arc::new(client));
-        Ok(Current { changed, server, pages, client, pem, ends, refusal })
+        Ok(Current {
+            changed,
+            server,
+            pages,
+            client,
+            pem,
+            authorities,
+            is_unrelated: false,
+            ends,
+            refusal,
+        })
     }
 }
 
@@ -337,6 +380,28 @@ mod tests {
     }
 
     #[test]
+    fn the_loss_of_all_authorities_is_noticed_and_an_empty_file_named() {
+        let folder = std::env::temp_dir().join(format!("holm-strange-{}", std::process::id()));
+        let _ = std::fs::remove_dir_all(&folder);
+        let [node, new] = ["node", "new"].map(|name| folder.join(name));
+        for folder in [&node, &new] {
+            create_authority(folder).unwrap();
+            create_node(folder, &["a".into()]).unwrap();
+        }
+        let certs = NodeCerts::open(&node).unwrap();
+        assert!(certs.refusal().is_none());
+        for (from, to) in files(&new, Role::Node).iter().zip(files(&node, Role::Node)) {
+            std::fs::copy(from, &to).unwrap();
+            std::fs::File::open(to).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        assert!(certs.refresh().unwrap() && certs.has_only_new_authorities());
+        create_client(&new, "app").unwrap();
+        std::fs::write(new.join("client.key"), "").unwrap();
+        assert!(Pem::read(&new, Role::Client).is_err_and(|it| it.path.ends_with("client.key")));
+        std::fs::remove_dir_all(&folder).unwrap();
+    }
+
+    #[test]
     fn an_authority_is_replaced_in_the_right_order_only() {
         let folder = std::env::temp_dir().join(format!("holm-authority-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&folder);
@@ -366,7 +431,7 @@ mod tests {
         replace("node.key", &made);
         assert!(certs.refresh().unwrap_err().to_string().contains("does not accept it"));
         replace("ca.crt", &new);
-        assert!(certs.refresh().unwrap());
+        assert!(certs.refresh().unwrap() && !certs.has_only_new_authorities());
         assert_eq!(CertificateDer::pem_slice_iter(&certs.pem().authority).count(), 2);
         std::fs::remove_dir_all(&folder).unwrap();
     }

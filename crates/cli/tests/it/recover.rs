@@ -109,6 +109,34 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     assert_eq!(ok(&["scan"]), "a\t2\nb\t1\nz\t2\n");
 }
 
+/// Both sides then took writes.
+#[test]
+fn nodes_that_run_with_other_certificates_are_not_given_up() {
+    let bed = Bed::new();
+    for made in [&["ca"][..], &["node", "127.0.0.1"], &["client"]] {
+        bed.ok(&[&["cert", "--certs", "certs"], made].concat());
+    }
+    let mut nodes = three(&bed);
+    kill(&mut nodes[2]);
+    let address = nodes[2].address.clone();
+    nodes[2] = node(&bed, "n3", &["--listen", &address, "--certs", "certs"]);
+    for (at, certs) in [(2, &["--certs", "certs"][..]), (0, &[])] {
+        nodes[at].log_to("not_trusted");
+        let url = nodes[at].url();
+        let ask =
+            |what: &[&str]| bed.holm(&[&["--db", &url, "cluster"], what, certs].concat(), b"");
+        wait_for(|| match (ask(&["recover", "plan"]), ask(&[])) {
+            (plan, status)
+                if plan.err.contains("cannot take part")
+                    && String::from_utf8_lossy(&status.out).contains("other certificates") =>
+            {
+                Ok(())
+            }
+            said => Err(format!("{said:?}").into()),
+        });
+    }
+}
+
 /// The lost nodes could not be removed, and the buckets that were left not be read.
 #[test]
 fn the_rest_is_brought_back_when_shards_have_lost_all_copies() {

@@ -122,6 +122,10 @@ fn advice(
     for member in status.members.iter().filter(|member| !is_there(member)) {
         let (node, address) =
             (member.node, member.address.as_deref().unwrap_or("an unknown address"));
+        if let Some(what) = member.distrust() {
+            advice.push(format!("node {node} at {what}: give all nodes those of one authority"));
+            continue;
+        }
         advice.push(format!(
             "node {node} at {address} does not answer: start it again; if its machine is lost, \
              start a new node with --join, and then run `holm cluster remove {node}`"

@@ -185,6 +185,9 @@ impl Recovery {
         if node == self.node.id() {
             return Ok(self.step_here(request).await?);
         }
+        if let Some(what) = self.node.distrust_of(node) {
+            return Err(Absence::Unable(what));
+        }
         let away = |what: &str| Absence::Away(what.to_string());
         let other = self.way_to(node).ok_or_else(|| away("its address is not known"))?;
         let answer = tokio::time::timeout(ANSWER_TIME, other.recover(request.clone())).await;
