@@ -58,6 +58,10 @@ const SAVES_MAX: u32 = 3;
 /// Pause after an error that may pass.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
+/// Attempts after an interruption in which a database may look like a copy. A recovered cluster does
+/// until its hold [`crate::RECOVERED`] is set.
+const COPY_ATTEMPTS: u32 = 60;
+
 /// Keyspaces up to which each has a watch. With more, there is a backup of what has changed every
 /// minute.
 const WATCHED_MAX: usize = 500;
@@ -105,6 +109,7 @@ impl Backups {
         let mut begin = options.clone();
         let all = SaveOptions { is_full: true, ..options.clone() };
         let mut full: Full<'_> = None;
+        let (copy, mut copy_attempts) = (self.refusal_of_copy().to_string(), 0);
         loop {
             let run = async {
                 let stop = &mut stop;
@@ -153,7 +158,15 @@ impl Backups {
                     can_watch = false;
                     error
                 }
+                Err(error) if !is_stopping && copy_attempts > 0 && error.to_string() == copy => {
+                    copy_attempts -= 1;
+                    error
+                }
                 Err(error) if is_stopping || !may_pass(&error) => return Err(error),
+                Err(error @ Error::Database(_)) => {
+                    copy_attempts = COPY_ATTEMPTS;
+                    error
+                }
                 Err(error) => error,
             };
             told(Err(&error));
