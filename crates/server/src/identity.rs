@@ -159,12 +159,18 @@ impl Users {
             // Also with a token that has ended: this is how a client gets the next one.
             return Ok(Caller::Unknown);
         }
+        let is_unavailable = |refusal: &Status| refusal.code() == Code::Unavailable;
         let caller = match connection.get::<Caller>() {
             // The user of a certificate may have been added since the stream began.
             Some(known) if !matches!(known, Caller::Anybody | Caller::Unknown) => known.clone(),
             _ => match self.identify(headers, connection) {
                 Ok(caller) => caller,
-                Err(refusal) if refusal.code() == Code::Unavailable => return Err(refusal),
+                // The node that asks would take this one for lost.
+                Err(refusal) if is_unavailable(&refusal) && operation == Operation::RecoverNode => {
+                    let what = "it has users that the asked node lacks, so ask it for the plan";
+                    return Err(Status::permission_denied(what));
+                }
+                Err(refusal) if is_unavailable(&refusal) => return Err(refusal),
                 Err(refusal) => return audit(Caller::Unknown, operation, access, Err(refusal)),
             },
         };

@@ -46,6 +46,8 @@ impl Replica {
         let is_closed = ts <= closed && self.state.applied.index >= index;
         let is_here = self.state.epoch == epoch
             && !self.is_removed
+            // A node that has just joined has the keys of the first group, and none of the rows.
+            && self.state.applied.index > LogIndex(0)
             && ts >= self.state.gc_ts
             && (ts <= self.state.last_ts || is_closed);
         if !is_here || keys.iter().any(|keys| self.is_unsettled(keys, ts)) {

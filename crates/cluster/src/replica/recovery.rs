@@ -46,14 +46,16 @@ impl Replica {
     pub(crate) fn survey(&self) -> Copy {
         let End { last_ts, split_ts, promises, keys, epoch, .. } = self.end_of_log();
         let unsure = promises.values().map(|since| since.prev()).chain(split_ts);
-        let has_data = !self.state.is_blank();
+        // A node that has just joined is not blank, because it knows some of the voters.
+        let has_data = !self.state.is_blank() && self.raft.last().index > LogIndex(0);
+        let if_there = |keys: KeyRange| if has_data { keys } else { KeyRange::new("", "") };
         let config = self.raft.current_config().1;
         Copy {
             replica: self.id,
             has_data,
             is_led: self.raft.is_led(self.now),
-            keys: self.state.keys.clone(),
-            keys_left: keys,
+            keys: if_there(self.state.keys.clone()),
+            keys_left: if_there(keys),
             epoch,
             term: self.raft.term(),
             last: self.raft.last(),

@@ -378,6 +378,22 @@ fn groups_go_on_with_the_newest_of_the_replicas_that_are_left() {
     nodes.put(SECOND, "z", "4");
 }
 
+/// It answered reads with no rows, and a plan let the cluster go on empty.
+#[test]
+fn a_node_that_waits_for_its_first_snapshot_has_no_copy() {
+    let mut nodes = five();
+    (1..=5).for_each(|id| nodes.lose(id));
+    nodes.start(6, &[1, 2, 3]);
+    let all = [base::key::all_data()];
+    let node = nodes.up.get_mut(&6).unwrap();
+    assert!(node.copy_at((FIRST_GROUP, 1), &all, Timestamp::ZERO).is_none());
+    for plan in [nodes.plan(&[1, 2, 3], WALL_MS), nodes.replacing(&[1, 2, 3])] {
+        let fates: Vec<_> = plan.decide().into_iter().map(|group| group.fate).collect();
+        assert_eq!(fates, [cluster::recovery::Fate::Lost], "{}", plan.explain());
+        assert!(!plan.has_work() && plan.explain().contains("backup"), "{}", plan.explain());
+    }
+}
+
 /// Without its users, such a node let anyone make and apply a plan.
 #[test]
 fn a_node_that_starts_without_a_majority_has_the_accounts_that_it_had() {
@@ -396,6 +412,8 @@ fn a_node_that_starts_without_a_majority_has_the_accounts_that_it_had() {
 
 /// Returns true if the leader of a group refuses to tell the changes after a timestamp.
 fn ends_watch(nodes: &mut Nodes, group: u64, after: Timestamp) -> bool {
+    // It has the leader reach that time.
+    nodes.ask(group, Request::Begin);
     let leader = nodes.leader(group);
     let shard = nodes.up[&leader].replica(group).and_then(Replica::shard).unwrap();
     let keys = shard.log().keys().cloned().unwrap_or_else(base::key::all_data);

@@ -186,6 +186,17 @@ fn only_nodes_can_prove_that_they_are_nodes() {
     assert!(ask(None).is_err() && ask(Some("00".parse().unwrap())).is_err());
 }
 
+/// "Unavailable" had the other node give this one up, with all its newer commits.
+#[test]
+fn a_node_that_lacks_the_users_is_refused_for_good_in_a_recovery() {
+    let users = Users::default();
+    users.learn(&accounts(&[]));
+    let headers = HeaderMap::from_iter([(HANDED_ON.parse().unwrap(), "1".parse().unwrap())]);
+    let asked = RecoverNodeRequest::default();
+    let refused = users.admit(Operation::RecoverNode, &headers, &Extensions::default(), &asked);
+    assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
+}
+
 #[test]
 fn a_watch_ends_with_the_right_to_it() {
     let users = Arc::new(Users::default());
