@@ -179,7 +179,12 @@ impl Db {
     /// # Errors
     /// As [`Db::outcome`].
     pub fn outcome_beside(&self, id: TxnId, anchor: Option<&Anchor>) -> Result<Option<Outcome>> {
-        self.inner().shard.record(&id, anchor.map(|anchor| &anchor.key[..]))
+        let shard = &self.inner().shard;
+        let outcome = shard.record(&id, anchor.map(|anchor| &anchor.key[..]))?;
+        if outcome == Some(Outcome::Aborted) {
+            shard.check_outcome_is_kept(&id)?;
+        }
+        Ok(outcome)
     }
 
     /// Waits until it is decided how a transaction ends that has promised its part here, together

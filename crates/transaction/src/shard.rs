@@ -173,11 +173,7 @@ impl Shard {
         anchor: Option<&[u8]>,
         wall_ms: u64,
     ) -> Result<()> {
-        // It may have committed in the gap, and other shards may have their parts of it.
-        let oldest = self.log.gap().until;
-        if id.start < oldest {
-            return Err(Error::TooOld { asked: id.start, oldest });
-        }
+        self.check_outcome_is_kept(id)?;
         match self.abort_of(id, anchor)?.commit(wall_ms) {
             Err(Error::Conflict(conflict)) => {
                 // The outcome may have its place in the log, but not be visible yet.
@@ -186,6 +182,16 @@ impl Shard {
             }
             done => done.map(|_| ()),
         }
+    }
+
+    /// Fails if a recovery may have lost the commit of a transaction. Other shards may have their
+    /// parts of it then, so a client must not be told that it was aborted.
+    ///
+    /// # Errors
+    /// `TooOld`.
+    pub fn check_outcome_is_kept(&self, id: &TxnId) -> Result<()> {
+        let oldest = self.log.gap().until;
+        if id.start < oldest { Err(Error::TooOld { asked: id.start, oldest }) } else { Ok(()) }
     }
 
     /// Returns a transaction that, once it commits, keeps the one with this id from committing.

@@ -43,7 +43,7 @@ pub(super) enum Moment {
 pub(super) trait Asked: Clone + Send + Sync + 'static {
     type Answer: Send + 'static;
 
-    /// True if it leaves state behind, so that no copy may answer it, however old its timestamp is.
+    /// True if no copy may answer it, however old its timestamp is, as when it leaves state behind.
     const NEEDS_LEADER: bool = false;
 
     /// Returns its field for the shard, if it has one.
@@ -373,6 +373,9 @@ impl Asked for LockKeysRequest {
 }
 
 impl Asked for CheckRequest {
+    /// Only a leader refuses reads that a recovery may have lost.
+    const NEEDS_LEADER: bool = true;
+
     one_answer!(check, CheckResponse);
     routed!();
 
