@@ -39,8 +39,12 @@ const FEW_ANSWERS: usize = 2;
 /// Maximum number of shards that are asked ahead.
 const AHEAD_MAX: usize = 32;
 
-/// All answers of a shard; `None` if it has more than a few, or has failed.
-type Few = Option<Vec<v1::ScanResponse>>;
+/// Bytes of rows up to which it has few.
+const FEW_BYTES: usize = 128 << 10;
+
+/// All answers of a shard, and the memory for them; `None` if it has more than a few rows, or has
+/// failed.
+type Few = Option<(Vec<v1::ScanResponse>, Permit)>;
 
 /// A scan of several shards.
 struct Rows {
@@ -96,10 +100,16 @@ impl Gateway {
     /// Asks a shard ahead. An error counts only if the scan gets there, and then it is asked again.
     async fn few_rows(self, at: usize, mut head: Head, asked: v1::ScanRequest) -> Few {
         head.metadata.insert(EAGER, MetadataValue::from(AHEAD_MAX));
-        let open = self.ask(&self.shards()[at], &head, asked).await.ok()?.into_inner();
-        let answers: Vec<_> = open.take(FEW_ANSWERS + 1).collect().await;
-        let answers = Some(answers).filter(|answers| answers.len() <= FEW_ANSWERS)?;
-        answers.into_iter().collect::<Answered<_>>().ok()
+        let mut open = self.ask(&self.shards()[at], &head, asked).await.ok()?.into_inner();
+        let (mut answers, mut bytes) = (Vec::new(), 0);
+        while let Some(answer) = open.next().await.transpose().ok()? {
+            bytes += answer.rows.iter().map(|row| row.key.len() + row.value.len()).sum::<usize>();
+            answers.push(answer);
+            if answers.len() > FEW_ANSWERS || bytes > FEW_BYTES {
+                return None;
+            }
+        }
+        Some((answers, self.host.semaphores.response_bytes.enter_if_spare(bytes)?))
     }
 }
 
@@ -146,7 +156,7 @@ impl Rows {
         self.reached =
             if self.asked.reverse { range.end.clone() } else { Some(range.start.clone()) };
         if let Some(mut task) = self.ahead.pop_front() {
-            if let Some(Ok(Some(answers))) = task.join_next().await {
+            if let Some(Ok(Some((answers, _room)))) = task.join_next().await {
                 return Ok(Some(stream::iter(answers).map(Ok).boxed()));
             }
             (self.ahead, self.place, self.small) = Default::default();

@@ -235,7 +235,7 @@ async fn shards_that_are_asked_ahead_give_their_rows_once_and_within_the_limit()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_of_many_buckets_has_each_row_once_however_far_it_reads_ahead() {
-    for (name, response_bytes) in [("buckets", 256 << 20), ("no-room", 0)] {
+    for (name, response_bytes) in [("buckets", 256 << 20), ("no-room", 127 << 10)] {
         in_two_shards(name, Limits { response_bytes, ..Limits::default() }, async |world| {
             let (name, buckets) = ("hashed".into(), 64);
             let create = OpenKeyspaceRequest { name, create: true, buckets, ..Default::default() };
