@@ -38,8 +38,8 @@ const FULL_TICKS: u64 = 1;
 pub(crate) const SILENT: &str = "it takes the connection, and does not answer";
 
 /// A part of the failure of an [`introduce`] whose ends do not agree on TLS.
-pub(crate) const UNTRUSTED: &str = "it runs, but with other certificates, or only one of the two \
-                                    nodes has any";
+pub(crate) const UNTRUSTED: &str = "a program answers there, but with other certificates, or only \
+                                    one end has any";
 
 /// The first bytes of an alert of TLS.
 const TLS_ALERT: [u8; 2] = [21, 3];

@@ -63,7 +63,7 @@ impl Node {
         self.shared.recovery().map_or(0, |recovery| recovery.plan)
     }
 
-    /// Returns why there is no connection to a node that runs, if TLS is the cause.
+    /// Returns the address of a node and why there is no connection to it, if TLS is the cause.
     pub fn distrust_of(&self, node: NodeId) -> Option<String> {
         let member = self.status().members.into_iter().find(|member| member.node == node)?;
         member.distrust().map(str::to_string)

@@ -62,7 +62,7 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// Returns why there is no connection to it although it runs, if TLS is the cause.
+    /// Returns its address and why there is no connection to it, if TLS is the cause.
     pub fn distrust(&self) -> Option<&str> {
         self.failure.as_deref().filter(|what| what.contains(crate::outgoing::UNTRUSTED))
     }

@@ -16,7 +16,7 @@
 //! | `leader` | the cluster has no leader, or this node does not know it | yes | no |
 //! | `space` | little disk space is free (a warning) | yes | yes |
 //! | `place` | the directory was moved or replaced (a warning) | yes | yes |
-//! | `certificates` | one ends within a month (a warning) | yes | until it has ended |
+//! | `certificates` | one ends within a month (a warning) | yes | until its own has ended |
 //! | `backup`, `etcd` | these fail again and again (a warning) | yes | yes |
 
 use std::collections::BTreeMap;
@@ -103,7 +103,7 @@ impl Finding {
         }
     }
 
-    pub(crate) fn is_problem(&self) -> bool {
+    fn is_problem(&self) -> bool {
         matches!(self, Finding::Problem(_))
     }
 }

@@ -33,6 +33,9 @@ const FREE_SHARE_MIN: u64 = 10;
 /// Days before the end of a certificate from which on there is a warning.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
 
+/// What to do then.
+const RENEW: &str = "put another one into the folder of --certs, which is used within seconds";
+
 /// Metrics and health checks of the process.
 pub(crate) struct Telemetry {
     pub(crate) metrics: Metrics,
@@ -68,6 +71,9 @@ impl Telemetry {
     }
 
     fn certificates(&self) -> Finding {
+        if self.certs.as_ref().is_some_and(|certs| certs.has_ended()) {
+            return Finding::Problem(format!("the certificate of this server has ended: {RENEW}"));
+        }
         self.certificates_left().map_or(Finding::Well, certificates)
     }
 
@@ -174,11 +180,8 @@ fn certificates(left: Duration) -> Finding {
     if days >= CERTIFICATE_DAYS_MIN {
         return Finding::Well;
     }
-    let what_to_do = "put another one into the folder of --certs, which is used within seconds";
-    match left.is_zero() {
-        true => Finding::Problem(format!("a certificate has ended: {what_to_do}")),
-        false => Finding::Warning(format!("a certificate ends in {days} days: {what_to_do}")),
-    }
+    let when = if left.is_zero() { "has ended".into() } else { format!("ends in {days} days") };
+    Finding::Warning(format!("a certificate {when}: {RENEW}"))
 }
 
 fn space(disk: DiskSpace) -> Finding {
@@ -226,7 +229,6 @@ mod tests {
         assert_eq!(days(30), Finding::Well);
         assert!(days(29).text().unwrap().contains("ends in 29 days"));
         assert!(certificates(Duration::ZERO).text().unwrap().contains("has ended"));
-        assert!(certificates(Duration::ZERO).is_problem() && !days(1).is_problem());
     }
 
     #[test]

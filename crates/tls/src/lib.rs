@@ -150,6 +150,7 @@ struct Current {
     /// None of them was there before the files changed.
     is_unrelated: bool,
     ends: SystemTime,
+    own_end: Option<SystemTime>,
     /// Why the authorities do not accept the certificate now.
     refusal: Option<rustls::Error>,
 }
@@ -213,6 +214,11 @@ impl NodeCerts {
     /// Returns when a certificate of the node's chain ends, or the last of the authorities.
     pub fn ends(&self) -> SystemTime {
         self.current.load().ends
+    }
+
+    /// Returns true if the node's own certificate has ended. Other ones may do so without harm.
+    pub fn has_ended(&self) -> bool {
+        self.current.load().own_end.is_some_and(|end| end <= SystemTime::now())
     }
 
     /// Returns the configuration for connections to other nodes, under [`NODE_NAME`].
@@ -280,7 +286,8 @@ impl Current {
         // One of the chain that has ended without harm is not needed.
         let is_needed = |end: &SystemTime| refusal.is_some() || *end > SystemTime::now();
         let between = chain.iter().filter_map(end_of).filter(is_needed);
-        let ends = between.chain(end_of(first)).chain(last).min();
+        let own_end = end_of(first);
+        let ends = between.chain(own_end).chain(last).min();
         let ends = ends.unwrap_or(SystemTime::UNIX_EPOCH);
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -298,6 +305,7 @@ impl Current {
             authorities,
             is_unrelated: false,
             ends,
+            own_end,
             refusal,
         })
     }

@@ -111,7 +111,7 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
 
 /// Both sides then took writes.
 #[test]
-fn nodes_that_run_with_other_certificates_are_not_given_up() {
+fn a_plan_warns_of_nodes_that_run_with_other_certificates() {
     let bed = Bed::new();
     for made in [&["ca"][..], &["node", "127.0.0.1"], &["client"]] {
         bed.ok(&[&["cert", "--certs", "certs"], made].concat());
@@ -127,7 +127,7 @@ fn nodes_that_run_with_other_certificates_are_not_given_up() {
             |what: &[&str]| bed.holm(&[&["--db", &url, "cluster"], what, certs].concat(), b"");
         wait_for(|| match (ask(&["recover", "plan"]), ask(&[])) {
             (plan, status)
-                if plan.err.contains("cannot take part")
+                if String::from_utf8_lossy(&plan.out).contains("DO NOT APPLY")
                     && String::from_utf8_lossy(&status.out).contains("other certificates") =>
             {
                 Ok(())

@@ -58,8 +58,12 @@ impl Recovery {
     }
 
     async fn look(&self) -> Result<Plan, Status> {
-        let known: BTreeMap<_, _> =
-            self.node.addresses().into_iter().map(|(node, address)| (node.0, address)).collect();
+        // No reason to refuse: another program may have got the address of a lost node.
+        let describe = |(node, address): (NodeId, String)| match self.node.distrust_of(node) {
+            Some(what) => (node.0, format!("{what}. If that is the node, DO NOT APPLY this plan")),
+            None => (node.0, address),
+        };
+        let known: BTreeMap<_, _> = self.node.addresses().into_iter().map(describe).collect();
         let nodes: Vec<_> = known.keys().copied().map(NodeId).collect();
         let mut survivors = Vec::new();
         for (node, survey) in self.ask_all(&nodes, &self.request()).await {
@@ -67,8 +71,8 @@ impl Recovery {
                 Ok(survey) => survivors.push(survey),
                 Err(Absence::Unable(what)) => {
                     return Err(refused(format!(
-                        "node {node} answers, and cannot take part: {what}. Mend it, or stop it to \
-                         give it up"
+                        "node {node} answers, and cannot take part: {what}. Stop it only if its \
+                         data are to be given up"
                     )));
                 }
                 Err(Absence::Away(_)) => {}
@@ -184,9 +188,6 @@ impl Recovery {
     async fn ask(&self, node: NodeId, request: &RecoverNodeRequest) -> Result<Survey, Absence> {
         if node == self.node.id() {
             return Ok(self.step_here(request).await?);
-        }
-        if let Some(what) = self.node.distrust_of(node) {
-            return Err(Absence::Unable(what));
         }
         let away = |what: &str| Absence::Away(what.to_string());
         let other = self.way_to(node).ok_or_else(|| away("its address is not known"))?;
