@@ -221,6 +221,10 @@ impl Node {
         let node_options =
             NodeOptions { compare_ticks, postpone_ticks: WAIT_TICKS, ..replica_options.into() };
         let replicas = cluster::Node::open(disk.clone(), directory, node_options, shared.now())?;
+        // The server asks before the first step.
+        let has_data =
+            replicas.replica(cluster::FIRST_GROUP).is_some_and(cluster::Replica::has_data);
+        shared.set_status(Status { has_data, ..shared.status() });
         let (started, on_leadership) = (shared.clone(), options.on_leadership.clone());
         let engine = replicas.engine().clone();
         let commit_mode = options.commit_mode;

@@ -98,6 +98,7 @@ impl Shared {
                 differences: Vec::new(),
                 commit_rounds: [0; 2],
                 disk_problem: None,
+                has_data: false,
                 newest: Timestamp::ZERO,
             }),
             saved: Mutex::new(Saved::Identity(identity.clone())),

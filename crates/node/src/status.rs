@@ -32,6 +32,8 @@ pub struct Status {
     pub commit_rounds: [u64; 2],
     /// The damage of this node's files, or why it cannot write tables.
     pub disk_problem: Option<String>,
+    /// False until a node that has joined has its first snapshot.
+    pub has_data: bool,
     /// The newest commit in its copies.
     pub newest: Timestamp,
 }

@@ -21,6 +21,7 @@ mod asks;
 mod rights;
 mod token;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -79,6 +80,8 @@ pub(crate) struct Users {
     table: ArcSwap<Table>,
     /// Held from reading the accounts to taking them over, so that older ones never come last.
     reading: Mutex<()>,
+    /// The node has no data yet, so no users does not mean that there are none.
+    are_unknown: AtomicBool,
 }
 
 impl Users {
@@ -86,6 +89,21 @@ impl Users {
     pub(crate) fn learn(&self, accounts: &Accounts) {
         if self.table.load().source != *accounts {
             self.table.store(Arc::new(Table::new(accounts)));
+        }
+        self.are_unknown.store(false, Ordering::Release);
+    }
+
+    /// Records that the node waits for its data. The users that it knows stay.
+    pub(crate) fn wait_for_data(&self) {
+        self.are_unknown.store(true, Ordering::Release);
+    }
+
+    /// Fails if there may be users that this node does not know. Only for what it answers itself:
+    /// the other nodes check what it forwards.
+    pub(crate) fn check_are_known(&self) -> Result<(), Status> {
+        match self.are_unknown.load(Ordering::Acquire) && !self.are_there() {
+            true => Err(no_leader("this node has no data yet: ask another one".into())),
+            false => Ok(()),
         }
     }
 
@@ -144,6 +162,10 @@ impl Users {
         connection: &Extensions,
         message: &impl Asks,
     ) -> Result<Caller, Status> {
+        // Without an answer, another node would take this one for lost.
+        if operation.is_for_any() && operation != Operation::RecoverNode {
+            self.check_are_known()?;
+        }
         let table = self.table.load();
         let access = message.access();
         if table.is_empty() {

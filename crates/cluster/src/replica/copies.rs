@@ -35,6 +35,12 @@ impl RowCopy {
 }
 
 impl Replica {
+    /// Returns false while it waits for its first snapshot. A node that has just joined has the keys
+    /// of the first group, and none of the rows.
+    pub fn has_data(&self) -> bool {
+        self.state.applied.index > LogIndex(0)
+    }
+
     /// Returns the rows, if what some keys have at a timestamp is decided and here.
     pub(crate) fn copy_at(
         &mut self,
@@ -46,8 +52,7 @@ impl Replica {
         let is_closed = ts <= closed && self.state.applied.index >= index;
         let is_here = self.state.epoch == epoch
             && !self.is_removed
-            // A node that has just joined has the keys of the first group, and none of the rows.
-            && self.state.applied.index > LogIndex(0)
+            && self.has_data()
             && ts >= self.state.gc_ts
             && (ts <= self.state.last_ts || is_closed);
         if !is_here || keys.iter().any(|keys| self.is_unsettled(keys, ts)) {

@@ -123,6 +123,7 @@ impl Driver {
             differences: differences.collect(),
             commit_rounds: self.node.commit_rounds(),
             disk_problem: self.disk_problem(),
+            has_data: self.replica().has_data(),
             newest: self.newest,
         });
     }

@@ -171,6 +171,7 @@ mod tests {
         NodeStatus {
             commit_rounds: [0; 2],
             disk_problem: None,
+            has_data: true,
             newest: base::Timestamp::ZERO,
             node: NodeId(1),
             leader: Some(NodeId(1)),

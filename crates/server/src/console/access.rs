@@ -66,6 +66,7 @@ impl Access {
     /// Lets a visit pass, or returns the page that refuses it.
     pub(super) async fn check(&self, visit: &Visit<'_>) -> Result<(), Page> {
         let origin = visit.origin;
+        self.users.check_are_known().map_err(|status| refuse(status.message()))?;
         if !self.users.are_there() {
             if self.has_certs && !origin.is_local {
                 return Err(refuse(

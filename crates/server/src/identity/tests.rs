@@ -186,6 +186,20 @@ fn only_nodes_can_prove_that_they_are_nodes() {
     assert!(ask(None).is_err() && ask(Some("00".parse().unwrap())).is_err());
 }
 
+/// It took any password, and made plans for anyone.
+#[test]
+fn a_node_without_data_does_not_take_that_for_no_users() {
+    let users = Users::default();
+    let ask = |operation| {
+        users.admit(operation, &HeaderMap::new(), &Extensions::default(), &PlanRecoveryRequest {})
+    };
+    users.wait_for_data();
+    assert_eq!(ask(Operation::PlanRecovery).unwrap_err().code(), Code::Unavailable);
+    assert!(ask(Operation::RecoverNode).is_ok());
+    users.learn(&Accounts::new());
+    assert!(ask(Operation::PlanRecovery).is_ok());
+}
+
 /// "Unavailable" had the other node give this one up, with all its newer commits.
 #[test]
 fn a_node_that_lacks_the_users_is_refused_for_good_in_a_recovery() {

@@ -308,14 +308,19 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
 
     /// Reads the accounts of users now, and from now on when they change.
     async fn look_after_users(&self, node: &Arc<Node>) -> Result<(), ProcessError> {
-        let (keys, reading) = (account_keys(), node.clone());
-        let rows = run_blocking(move || reading.rows_in(&account_keys())).await??;
+        let reading = node.clone();
         let users = self.options.users.clone();
-        users.learn(&accounts_in(rows));
-        let look = move |node: &Node| {
-            // What was known before holds while the disk does not answer.
-            node.rows_in(&keys).into_iter().for_each(|rows| users.learn(&accounts_in(rows)));
+        let learn = move |node: &Node| {
+            match node.status().has_data {
+                true => users.learn(&accounts_in(node.rows_in(&account_keys())?)),
+                false => users.wait_for_data(),
+            }
+            node::Result::Ok(())
         };
+        let first = learn.clone();
+        run_blocking(move || first(&reading)).await??;
+        // What was known before holds while the disk does not answer.
+        let look = move |node: &Node| _ = learn(node);
         tokio::spawn(keep_looking(Arc::downgrade(node), LOOK_EVERY, look));
         Ok(())
     }
