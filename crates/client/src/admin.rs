@@ -371,15 +371,26 @@ impl Admin {
     /// `Invalid` if there is no such node, or if a shard would have no majority without it; network
     /// errors.
     pub async fn remove_node(&self, node: u64) -> Result<()> {
+        self.remove(v1::RemoveRequest { node, gives_shards_up: false }).await
+    }
+
+    /// As [`Admin::remove_node`], also if the node has shards none of whose nodes answers. Their
+    /// keys are lost then.
+    ///
+    /// # Errors
+    /// As [`Admin::remove_node`].
+    pub async fn remove_node_and_lose_shards(&self, node: u64) -> Result<()> {
+        self.remove(v1::RemoveRequest { node, gives_shards_up: true }).await
+    }
+
+    async fn remove(&self, request: v1::RemoveRequest) -> Result<()> {
+        let node = request.node;
         let is_member = || async {
             let members = self.cluster().await.map(|cluster| cluster.members);
             members.map(|members| members.iter().any(|member| member.node == node))
         };
         let was_member = is_member().await?;
-        match self
-            .repeat(|| async { self.node().await.remove(v1::RemoveRequest { node }).await })
-            .await
-        {
+        match self.repeat(|| async { self.node().await.remove(request).await }).await {
             // One leader has begun the removal, and the next one knows no such node.
             Err(Error::Invalid(_)) if was_member && !is_member().await? => Ok(()),
             removed => removed.map(drop),

@@ -168,6 +168,11 @@ pub fn founds() -> &'static str {
 pub(crate) const OTHER_DATABASE: &str =
     "it has another database than this node had: name a node of its own cluster with --join";
 
+/// Why a damaged node does not get its data anew.
+const GIVEN_UP_DAMAGED: &str = "this node was given up in a recovery, and its damaged files may have \
+                                commits that the cluster lacks: move its directory away, and start \
+                                it with --join";
+
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the
 /// address of a member of a cluster that has answered, if one has, and with whether a node may
@@ -185,7 +190,9 @@ pub fn join(
     mut goes_on: impl FnMut(Option<&str>, bool) -> bool,
 ) -> Result<Option<Identity>> {
     // A damaged node erases what it has, and must get that from its own cluster.
-    let earlier = Identity::read(&**disk, directory)?.map(|identity| identity.database);
+    let before = Identity::read(&**disk, directory)?;
+    let earlier = before.as_ref().map(|identity| identity.database);
+    let had_data = before.filter(|identity| identity.is_made).map(|identity| identity.node);
     let mut told = Instant::now();
     // The first warning is late enough for nodes that start at the same time as this one.
     let (mut ask, mut member): (Option<String>, Option<String>) = (None, None);
@@ -198,6 +205,12 @@ pub fn join(
             match ask_to_join(address, earlier, certs, clock, listening) {
                 Ok(Frame::Joined { database, .. }) if earlier.is_some_and(|it| it != database) => {
                     failures.push(format!("{address}: {OTHER_DATABASE}"));
+                }
+                // Its files may have commits that the cluster has lost.
+                Ok(Frame::Joined { recovery: Some(recovery), .. })
+                    if had_data.is_some_and(|node| recovery.lost.contains(&node)) =>
+                {
+                    return Err(Error::Left(GIVEN_UP_DAMAGED.into()));
                 }
                 Ok(Frame::Joined { node, database, addresses, recovery, .. }) => {
                     let is_made = false;

@@ -20,16 +20,19 @@ const PAUSE: Duration = Duration::from_millis(20);
 type Members = (Vec<NodeId>, Vec<NodeId>);
 
 impl Node {
-    /// Removes a node from the cluster, for good. Returns once that is decided.
+    /// Removes a node from the cluster, for good. Returns once that is decided. A shard none of whose
+    /// nodes answers keeps it, unless the caller `gives_shards_up`: they may only be restarting.
     ///
     /// # Errors
     /// `Refused` if there is no such node, or a shard would have no majority without it;
     /// `Unsettled` if this node does not lead.
-    pub fn remove(&self, node: NodeId, at_most: Duration) -> Result<()> {
+    pub fn remove(&self, node: NodeId, gives_shards_up: bool, at_most: Duration) -> Result<()> {
         let is_gone = || self.status().members.iter().all(|it| it.node != node);
-        let needs = |status: &Status| {
-            self.shared.placement().needs(node, |it| answers(status, it), |it| is_lost(status, it))
+        let needs_if = |status: &Status, gives_up: bool| {
+            let is_lost = |it| is_lost(status, it, gives_up);
+            self.shared.placement().needs(node, |it| answers(status, it), is_lost)
         };
+        let needs = |status: &Status| needs_if(status, gives_shards_up);
         let is_one_of_two = |status: &Status| {
             let is_pair =
                 status.members.len() == 2 && status.members.iter().all(MemberStatus::answers);
@@ -56,6 +59,13 @@ impl Node {
         let checked = |status: &Status| {
             let members = without(status, node)?;
             needs(status).map_or(Ok(members), |why| {
+                if needs_if(status, true).is_none() {
+                    return Err(format!(
+                        "node {node} cannot leave now: {why}, and no node with those keys answers. \
+                         Start them; if they are lost for good, `holm cluster remove {node} \
+                         --lose-shards` gives their keys up"
+                    ));
+                }
                 Err(format!(
                     "node {node} cannot leave now: {why}. Ask again once `holm cluster` finds \
                      nothing to do, or after `holm cluster drain {node}`; if machines are lost for \
@@ -205,9 +215,9 @@ fn answers(status: &Status, node: NodeId) -> bool {
     status.members.iter().any(|member| member.node == node && member.answers())
 }
 
-/// Returns true if a node is no member, or there is no connection to it.
-fn is_lost(status: &Status, node: NodeId) -> bool {
-    status.members.iter().all(|member| member.node != node || member.failure.is_some())
+/// Returns true if a node is no member, or there is no connection to it and that `is_enough`.
+fn is_lost(status: &Status, node: NodeId, is_enough: bool) -> bool {
+    status.members.iter().all(|member| member.node != node || is_enough && member.failure.is_some())
 }
 
 /// Returns the voters and the learners without a node.

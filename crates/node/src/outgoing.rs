@@ -141,9 +141,7 @@ impl Outgoing {
 
     /// Returns why there is no connection to a node, if there is none.
     pub(crate) fn failure(&self, node: NodeId) -> Option<String> {
-        let peers = self.shared.peers.read();
-        let state = peers.get(&node)?.lock();
-        state.failure.clone().filter(|_| state.link.is_none())
+        self.shared.peers.failure(node)
     }
 }
 
@@ -154,6 +152,18 @@ impl Drop for Outgoing {
 }
 
 impl Peers {
+    /// As [`Outgoing::failure`].
+    pub(crate) fn failure(&self, node: NodeId) -> Option<String> {
+        let peers = self.read();
+        let state = peers.get(&node)?.lock();
+        state.failure.clone().filter(|_| state.link.is_none())
+    }
+
+    /// Returns true if the connection to a node is open.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.read().get(&node).is_some_and(|peer| peer.lock().link.is_some())
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }

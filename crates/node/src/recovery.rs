@@ -21,7 +21,9 @@ use raft::{ReplicaId, Ticks};
 
 use crate::error::{Error, Result};
 use crate::identity::Recovery;
+use crate::join::NOT_JOINED;
 use crate::mailbox::Event;
+use crate::outgoing::{SILENT, UNTRUSTED};
 use crate::running::Node;
 use crate::shared::Shared;
 
@@ -63,10 +65,19 @@ impl Node {
         self.shared.recovery().map_or(0, |recovery| recovery.plan)
     }
 
-    /// Returns the address of a node and why there is no connection to it, if TLS is the cause.
-    pub fn distrust_of(&self, node: NodeId) -> Option<String> {
-        let member = self.status().members.into_iter().find(|member| member.node == node)?;
-        member.distrust().map(str::to_string)
+    /// Returns the address of a node and why there is no connection to it, if some program is there:
+    /// one with other certificates, one that hangs, or one that waits to join, as after damage.
+    pub fn sign_of_life(&self, node: NodeId) -> Option<String> {
+        let is_there =
+            |what: &String| [UNTRUSTED, SILENT, NOT_JOINED].iter().any(|it| what.contains(it));
+        let what = self.shared.peers.failure(node).filter(is_there)?;
+        let address = self.address_of(node)?;
+        Some(if what.starts_with(&address) { what } else { format!("{address}: {what}") })
+    }
+
+    /// Returns true if the connection to another node is open.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        self.shared.peers.is_linked(node)
     }
 
     /// Returns the time of its wall clock, in milliseconds since the Unix epoch.

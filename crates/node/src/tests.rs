@@ -181,7 +181,7 @@ fn the_thread_of_the_replicas_does_not_write_the_file_node() {
     let place = joined.addresses.of(joined.node);
     assert_eq!(first.identity().addresses.of(joined.node), place, "durable before the answer");
     until(&node, |status| status.members.len() == 2);
-    node.remove(joined.node, PATIENCE).unwrap();
+    node.remove(joined.node, false, PATIENCE).unwrap();
     drop(node);
     assert_eq!(first.identity().addresses.of(joined.node), None);
     let wrote: Vec<_> = wrote.try_iter().collect();
@@ -291,7 +291,7 @@ fn a_node_that_was_given_up_learns_that_from_a_seed() {
     let first = old.found();
     let number = lost.join(&old).node;
     until(&first, |status| status.members.len() == 2);
-    first.remove(number, PATIENCE).unwrap();
+    first.remove(number, false, PATIENCE).unwrap();
     first.shared.set_recovery(Recovery { plan: 1, lost: vec![number] }).unwrap();
     drop(first);
     let moved = Bed { disk: old.disk, ..Bed::new() };

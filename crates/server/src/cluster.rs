@@ -210,8 +210,9 @@ impl Cluster for ClusterCalls {
     }
 
     async fn remove(&self, request: Request<v1::RemoveRequest>) -> Answered<v1::RemoveResponse> {
-        let v1::RemoveRequest { node } = self.host.admit(Operation::Remove, request)?;
-        self.with_node(move |leader| leader.remove(NodeId(node), CHANGE_TIME)).await?;
+        let v1::RemoveRequest { node, gives_shards_up } =
+            self.host.admit(Operation::Remove, request)?;
+        self.with_node(move |it| it.remove(NodeId(node), gives_shards_up, CHANGE_TIME)).await?;
         Ok(Response::new(v1::RemoveResponse {}))
     }
 

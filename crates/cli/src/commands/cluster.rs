@@ -50,6 +50,9 @@ enum Change {
     Remove {
         /// Its number.
         node: u64,
+        /// Also if it has shards none of whose nodes answers: their keys are lost.
+        #[arg(long)]
+        lose_shards: bool,
     },
     /// Lists the shards: the first key, size and calls of each, and the node that leads it.
     Shards,
@@ -129,8 +132,11 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                     &format!("node {node} can be stopped: others have its votes and its shards"),
                 )
             }
-            Some(Change::Remove { node }) => {
-                admin.remove_node(node).await?;
+            Some(Change::Remove { node, lose_shards }) => {
+                match lose_shards {
+                    true => admin.remove_node_and_lose_shards(node).await?,
+                    false => admin.remove_node(node).await?,
+                }
                 done(context, &format!("node {node} is out: its directory can be removed"))
             }
             Some(Change::Transactions) => {

@@ -109,6 +109,38 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     assert_eq!(ok(&["scan"]), "a\t2\nb\t1\nz\t2\n");
 }
 
+/// It came back as a new node, and erased the only copy of a commit.
+#[test]
+fn a_damaged_node_that_is_given_up_keeps_its_files() {
+    let bed = Bed::new();
+    let mut nodes = three(&bed);
+    let url = nodes[0].url();
+    let ask = |step| bed.holm(&["--db", &url, "cluster", "recover", step], b"");
+    kill(&mut nodes[2]);
+    // One that only hangs is not taken for lost in silence.
+    nodes[1].signal("-STOP");
+    let said = ask("plan");
+    let is_warned = String::from_utf8_lossy(&said.out).contains("DO NOT APPLY");
+    assert!(is_warned || said.err.contains("node 2 answers, and cannot take part"), "{said:?}");
+    kill(&mut nodes[1]);
+
+    let manifest = bed.path.join("n2/MANIFEST");
+    let mut damaged = std::fs::read(&manifest).unwrap();
+    damaged[20..28].fill(b'X');
+    std::fs::write(&manifest, &damaged).unwrap();
+    let listen = &nodes[1].address;
+    let second = bed.start(&["--db", "n2", "start", "--listen", listen, "--admin", "127.0.0.1:0"]);
+    wait_for(|| match ask("plan") {
+        said if String::from_utf8_lossy(&said.out).contains("has not joined") => Ok(()),
+        said => Err(format!("{said:?}").into()),
+    });
+    assert_eq!(ask("apply").code, 0);
+    let ended = second.wait_with_output().unwrap();
+    let log = String::from_utf8(ended.stderr).unwrap();
+    assert!(ended.status.code() == Some(8) && log.contains("was given up"), "{log}");
+    assert_eq!(std::fs::read(&manifest).unwrap(), damaged);
+}
+
 /// Both sides then took writes.
 #[test]
 fn a_plan_warns_of_nodes_that_run_with_other_certificates() {
@@ -196,8 +228,15 @@ fn lose_all_copies(needs_plan: bool) {
     if needs_plan {
         ok(&["cluster", "recover", "apply"]);
     } else {
+        // They might only be restarting.
+        wait_for(|| match bed.holm(&["--db", &url, "cluster", "remove", "4"], b"") {
+            said if said.code == 0 => panic!("{said:?}"),
+            said if said.err.contains("--lose-shards") => Ok(()),
+            said => Err(said.err.into()),
+        });
         for node in ["4", "5", "6"] {
-            wait_for(|| match bed.holm(&["--db", &url, "cluster", "remove", node], b"") {
+            let remove = ["--db", &url, "cluster", "remove", node, "--lose-shards"];
+            wait_for(|| match bed.holm(&remove, b"") {
                 said if said.code == 0 => Ok(()),
                 said => Err(said.err.into()),
             });

@@ -59,7 +59,7 @@ impl Recovery {
 
     async fn look(&self) -> Result<Plan, Status> {
         // No reason to refuse: another program may have got the address of a lost node.
-        let describe = |(node, address): (NodeId, String)| match self.node.distrust_of(node) {
+        let describe = |(node, address): (NodeId, String)| match self.node.sign_of_life(node) {
             Some(what) => (node.0, format!("{what}. If that is the node, DO NOT APPLY this plan")),
             None => (node.0, address),
         };
@@ -148,7 +148,7 @@ impl Recovery {
         // Another change may be under way, or the node just removed.
         let removed = match status.leader {
             Some(leader) if leader == status.node => {
-                let removed = blocking(move || node.remove(left, CHANGE_TIME)).await;
+                let removed = blocking(move || node.remove(left, true, CHANGE_TIME)).await;
                 removed.map_err(|status| status.message().to_string()).flatten()
             }
             Some(leader) => match self.way_to(leader) {
@@ -186,6 +186,17 @@ impl Recovery {
 
     /// Has a node do its part; returns what it has then.
     async fn ask(&self, node: NodeId, request: &RecoverNodeRequest) -> Result<Survey, Absence> {
+        match self.call(node, request).await {
+            // In an outage, waiting clients may have all its connections.
+            Err(Absence::Away(what)) if self.node.is_linked(node) => Err(Absence::Unable(format!(
+                "its connection for the log is open, but a call fails ({what}); stop its clients, \
+                 or ask again in a few seconds"
+            ))),
+            answer => answer,
+        }
+    }
+
+    async fn call(&self, node: NodeId, request: &RecoverNodeRequest) -> Result<Survey, Absence> {
         if node == self.node.id() {
             return Ok(self.step_here(request).await?);
         }

@@ -298,11 +298,11 @@ impl Leader {
         client.close(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Has the node, which leads the cluster, remove another one.
+    /// Has the node, which leads the cluster, remove one that a recovery has given up.
     pub(crate) async fn remove(&self, node: u64) -> Result<(), Status> {
         let mut client = self.cluster();
         client
-            .remove(v1::RemoveRequest { node })
+            .remove(v1::RemoveRequest { node, gives_shards_up: true })
             .await
             .map(drop)
             .map_err(|status| self.explain(&status))
