@@ -58,8 +58,8 @@ const SAVES_MAX: u32 = 3;
 /// Pause after an error that may pass.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Attempts after an interruption in which a database may look like a copy. A recovered cluster does
-/// until its hold [`crate::RECOVERED`] is set.
+/// Attempts after an interruption in which a database may look like a copy. A recovered cluster
+/// does until its hold [`crate::RECOVERED`] is set.
 const COPY_ATTEMPTS: u32 = 60;
 
 /// Keyspaces up to which each has a watch. With more, there is a backup of what has changed every

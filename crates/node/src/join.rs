@@ -169,9 +169,9 @@ pub(crate) const OTHER_DATABASE: &str =
     "it has another database than this node had: name a node of its own cluster with --join";
 
 /// Why a damaged node does not get its data anew.
-const GIVEN_UP_DAMAGED: &str = "this node was given up in a recovery, and its damaged files may have \
-                                commits that the cluster lacks: move its directory away, and start \
-                                it with --join";
+const GIVEN_UP_DAMAGED: &str = "this node was given up in a recovery, and its damaged files may \
+                                have commits that the cluster lacks: move its directory away, and \
+                                start it with --join";
 
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the

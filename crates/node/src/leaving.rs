@@ -20,8 +20,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 type Members = (Vec<NodeId>, Vec<NodeId>);
 
 impl Node {
-    /// Removes a node from the cluster, for good. Returns once that is decided. A shard none of whose
-    /// nodes answers keeps it, unless the caller `gives_shards_up`: they may only be restarting.
+    /// Removes a node from the cluster, for good. Returns once that is decided. A shard none of
+    /// whose nodes answers keeps it, unless the caller `gives_shards_up`: they may be restarting.
     ///
     /// # Errors
     /// `Refused` if there is no such node, or a shard would have no majority without it;

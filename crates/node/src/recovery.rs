@@ -65,7 +65,7 @@ impl Node {
         self.shared.recovery().map_or(0, |recovery| recovery.plan)
     }
 
-    /// Returns the address of a node and why there is no connection to it, if some program is there:
+    /// Returns the address of a node and why there is no connection to it, if a program is there:
     /// one with other certificates, one that hangs, or one that waits to join, as after damage.
     pub fn sign_of_life(&self, node: NodeId) -> Option<String> {
         let is_there =

@@ -35,8 +35,8 @@ impl RowCopy {
 }
 
 impl Replica {
-    /// Returns false while it waits for its first snapshot. A node that has just joined has the keys
-    /// of the first group, and none of the rows.
+    /// Returns false while it waits for its first snapshot. A node that has just joined has the
+    /// keys of the first group, and none of the rows.
     pub fn has_data(&self) -> bool {
         self.state.applied.index > LogIndex(0)
     }

@@ -242,7 +242,8 @@ async fn a_scan_of_many_buckets_has_each_row_once_however_far_it_reads_ahead() {
             led(async || world.database.clone().open_keyspace(create.clone()).await).await;
             // Batches end by their rows at first, and by their bytes later.
             let keys: Vec<_> = (0..4000).map(|row| format!("{row:04}")).collect();
-            for (some, value) in keys.chunks(1000).zip([0, 0, 200, 200].map(|it| "v".repeat(it))) {
+            for (at, some) in keys.chunks(200).enumerate() {
+                let value = "v".repeat(at / 10 * 200);
                 let put =
                     |key: &String| Operation { keyspace: "hashed".into(), ..put(key, &value) };
                 world.commit(some.iter().map(put).collect()).await;

@@ -63,7 +63,7 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
             if let Err(failure) = tell_backups(context).await {
                 say(&format!(
                     "backups do not know of the recovery, and may have commits that are lost: \
-                     apply the plan again, or give them a new place ({})",
+                     run `holm holds set cluster-recovered --for 1s` ({})",
                     failure.message()
                 ));
             }

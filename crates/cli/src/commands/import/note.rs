@@ -174,7 +174,8 @@ impl<'a> Notes<'a> {
         let holds = self.db.holds()?;
         if holds.iter().any(|it| *it.name == *holm_backup::RECOVERED && it.from > written) {
             crate::exit::say(
-                "the cluster was recovered, and may have lost rows of the last import",
+                "the cluster was recovered, and may have lost rows of the last import: that one \
+                 cannot be continued",
             );
             return Ok(None);
         }
