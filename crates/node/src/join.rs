@@ -168,11 +168,6 @@ pub fn founds() -> &'static str {
 pub(crate) const OTHER_DATABASE: &str =
     "it has another database than this node had: name a node of its own cluster with --join";
 
-/// Why a damaged node does not get its data anew.
-const GIVEN_UP_DAMAGED: &str = "this node was given up in a recovery, and its damaged files may \
-                                have commits that the cluster lacks: move its directory away, and \
-                                start it with --join";
-
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the
 /// address of a member of a cluster that has answered, if one has, and with whether a node may
@@ -207,10 +202,14 @@ pub fn join(
                     failures.push(format!("{address}: {OTHER_DATABASE}"));
                 }
                 // Its files may have commits that the cluster has lost.
-                Ok(Frame::Joined { recovery: Some(recovery), .. })
+                Ok(Frame::Joined { node: new, recovery: Some(recovery), .. })
                     if had_data.is_some_and(|node| recovery.lost.contains(&node)) =>
                 {
-                    return Err(Error::Left(GIVEN_UP_DAMAGED.into()));
+                    return Err(Error::Left(format!(
+                        "this node was given up in a recovery, and its damaged files may have \
+                         commits that the cluster lacks: move its directory away and start it with \
+                         --join, or run `holm cluster remove {new}`"
+                    )));
                 }
                 Ok(Frame::Joined { node, database, addresses, recovery, .. }) => {
                     let is_made = false;

@@ -61,9 +61,9 @@ impl Node {
             needs(status).map_or(Ok(members), |why| {
                 if needs_if(status, true).is_none() {
                     return Err(format!(
-                        "node {node} cannot leave now: {why}, and no node with those keys answers. \
-                         Start them; if they are lost for good, `holm cluster remove {node} \
-                         --lose-shards` gives their keys up"
+                        "node {node} cannot leave now: {why}. Start the nodes that are away. If \
+                         they are lost for good, `holm cluster recover plan` says what can be \
+                         saved, and `holm cluster remove {node} --lose-shards` gives the rest up"
                     ));
                 }
                 Err(format!(

@@ -112,8 +112,9 @@ pub(crate) fn take(
             if plan.database != shared.database {
                 return Err("the plan is for another cluster".into());
             }
-            if plan.accept(&look(node)?)? == Acceptance::New {
-                let lost = plan.given_up().iter().map(|node| NodeId(node.0)).collect();
+            let now = look(node)?;
+            if plan.accept(&now)? == Acceptance::New {
+                let lost = plan.refused_after(&now).iter().map(|node| NodeId(node.0)).collect();
                 let recovery = Recovery { plan: plan.id(), lost };
                 shared.set_recovery(recovery).map_err(|error| error.to_string())?;
                 // Before any node begins an empty shard: this one would go on answering for it.

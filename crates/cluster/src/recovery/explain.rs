@@ -150,7 +150,9 @@ impl Plan {
         if !self.has_work() {
             add("Nothing is to be recovered.");
             if !self.lost.is_empty() && !self.leaves_outdated() {
-                add("`holm cluster remove NODE` takes a lost node out.");
+                let is_any_lost = groups.iter().any(|it| matches!(it.fate, Fate::Lost));
+                let flag = if is_any_lost { " --lose-shards" } else { "" };
+                add(&format!("`holm cluster remove NODE{flag}` takes a lost node out."));
             }
             return said;
         }

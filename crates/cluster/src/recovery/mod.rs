@@ -164,6 +164,16 @@ impl Plan {
         }
     }
 
+    /// Returns the nodes that a survivor refuses once it has accepted the plan. Those of earlier
+    /// plans stay among them, unless they are still members.
+    pub fn refused_after(&self, survey: &Survey) -> Vec<ReplicaId> {
+        let is_member = |node: &ReplicaId| {
+            self.lost.contains_key(node) || self.survivors.iter().any(|it| it.node == *node)
+        };
+        let earlier = survey.refuses.iter().copied().filter(|node| !is_member(node));
+        earlier.chain(self.given_up()).collect()
+    }
+
     /// Returns true if survivors are left with a group that still needs the lost nodes, and cannot
     /// go on.
     pub fn leaves_outdated(&self) -> bool {

@@ -20,6 +20,7 @@ use base::{KeyRange, Timestamp, key};
 use raft::ReplicaId;
 
 use super::{Fate, Plan, Survey};
+use crate::options::FIRST_GROUP;
 
 /// The lowest number of a group that replaces lost keys. Splits take their numbers from the first
 /// group, which a plan cannot ask, and stay below this one.
@@ -64,8 +65,11 @@ impl Plan {
         });
         let outdated = outdated.iter().map(|group| group.number).collect();
 
+        // A node that waits for its first snapshot has all keys in the first group.
         let is_in_the_way = |survey: &Survey| {
-            survey.copies.values().any(|copy| lost.iter().any(|keys| keys.overlaps(&copy.keys)))
+            let mut copies = survey.copies.values();
+            survey.copies.get(&FIRST_GROUP).is_some_and(|first| !first.has_data)
+                || copies.any(|copy| lost.iter().any(|keys| keys.overlaps(&copy.keys)))
         };
         let survivors = || self.survivors.iter();
         let node = survivors().min_by_key(|it| (is_in_the_way(it), it.copies.len(), it.node))?.node;

@@ -281,6 +281,15 @@ fn a_plan_is_refused_once_something_has_changed() {
     check("3: 2 = 1/2/3/4/5 at 7.41", 0, "node 3 is not in the plan");
 }
 
+/// A damaged node of the first plan came back after the second one, and erased its files.
+#[test]
+fn nodes_of_an_earlier_plan_stay_refused() {
+    let plan = plan(&[4, 5], &["1: 2 = 1/4/5 at 7.41"]);
+    let refuses = [1, 2, 4].map(ReplicaId).to_vec();
+    let survey = Survey { refuses, ..plan.survivors[0].clone() };
+    assert_eq!(plan.refused_after(&survey), [2, 4, 5].map(ReplicaId));
+}
+
 #[test]
 fn a_plan_that_was_not_carried_out_can_be_ended() {
     let nodes = ["1: 2 = 1/2/3 at 7.41", "3: 2 = 1/2/3 at 7.41"];
