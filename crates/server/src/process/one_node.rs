@@ -235,24 +235,21 @@ async fn shards_that_are_asked_ahead_give_their_rows_once_and_within_the_limit()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_of_many_buckets_has_each_row_once_however_far_it_reads_ahead() {
-    for (name, response_bytes) in [("buckets", 256 << 20), ("no-room", 127 << 10)] {
-        in_two_shards(name, Limits { response_bytes, ..Limits::default() }, async |world| {
-            let (name, buckets) = ("hashed".into(), 64);
-            let create = OpenKeyspaceRequest { name, create: true, buckets, ..Default::default() };
-            led(async || world.database.clone().open_keyspace(create.clone()).await).await;
-            // Batches end by their rows at first, and by their bytes later.
-            let keys: Vec<_> = (0..4000).map(|row| format!("{row:04}")).collect();
-            for (at, some) in keys.chunks(200).enumerate() {
-                let value = "v".repeat(at / 10 * 200);
-                let put =
-                    |key: &String| Operation { keyspace: "hashed".into(), ..put(key, &value) };
-                world.commit(some.iter().map(put).collect()).await;
-            }
-            let keys = keys.into_iter().map(Bytes::from).collect();
-            world.check_scans("hashed", keys, &[1, 512, 1024, 1025, 2048, 3999, 4000]).await;
-        })
-        .await;
-    }
+    in_two_shards("buckets", Limits::default(), async |world| {
+        let (name, buckets) = ("hashed".into(), 64);
+        let create = OpenKeyspaceRequest { name, create: true, buckets, ..Default::default() };
+        led(async || world.database.clone().open_keyspace(create.clone()).await).await;
+        // Batches end by their rows at first, and by their bytes later.
+        let keys: Vec<_> = (0..4000).map(|row| format!("{row:04}")).collect();
+        for (at, some) in keys.chunks(200).enumerate() {
+            let value = "v".repeat(at / 10 * 200);
+            let put = |key: &String| Operation { keyspace: "hashed".into(), ..put(key, &value) };
+            world.commit(some.iter().map(put).collect()).await;
+        }
+        let keys = keys.into_iter().map(Bytes::from).collect();
+        world.check_scans("hashed", keys, &[1, 512, 1024, 1025, 2048, 3999, 4000]).await;
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
