@@ -11,6 +11,7 @@
 
 #![forbid(unsafe_code)]
 
+mod gap;
 mod timestamp;
 
 pub mod buckets;
@@ -23,6 +24,7 @@ pub mod quantity;
 pub mod range;
 pub mod text;
 
+pub use gap::Gap;
 pub use key::KeyspaceId;
 pub use range::KeyRange;
 pub use timestamp::Timestamp;

@@ -34,12 +34,11 @@ use std::sync::Arc;
 
 use base::codec::{Reader, Truncated, put_varint};
 use base::key::{ANCHORED_RECORD, RECORD};
-use base::{Timestamp, key};
+use base::{Gap, Timestamp, key};
 use bytes::Bytes;
 use raft::Term;
 use storage::Value;
 use storage::batch::{decode_batch, encode_batch};
-use transaction::Gap;
 
 use crate::codec::{self, put_commit};
 use crate::request::Commit;

@@ -45,10 +45,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::codec::{Reader, Truncated, put_bytes, put_varint};
-use base::{KeyRange, Timestamp, key};
+use base::{Gap, KeyRange, Timestamp, key};
 use bytes::Bytes;
 use raft::{Config, LogIndex, Position, ReplicaId, Term};
-use transaction::{Gap, record};
+use transaction::record;
 pub use transaction::{Outcome, TxnId};
 
 use crate::codec::put_commit;
@@ -529,7 +529,7 @@ pub(crate) fn state_key(group: u64) -> Vec<u8> {
 
 /// Returns the keys of the states of all groups.
 pub(crate) fn state_keys() -> KeyRange {
-    KeyRange::prefix([STATE])
+    KeyRange::prefix(&[STATE])
 }
 
 /// Returns the group that a key of a state belongs to.

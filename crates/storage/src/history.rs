@@ -2,14 +2,7 @@
 //!
 //! After a directory is copied, the original and the copy take different commits. A client that
 //! follows the changes of one and is then connected to the other, as after a restore, asks for
-//! changes since a timestamp that this copy never had:
-//!
-//! ```text
-//!   original   a ── b ── c ── d ── …
-//!   copy       a ── b ·················· e ── f
-//!                   │ after     resumed │
-//!                   └ moments in between are of another copy ┘
-//! ```
+//! changes since a timestamp that this copy never had: it lies in a [`Gap`].
 //!
 //! So the file HISTORY records its own inode number and time of creation, which no copy shares. If
 //! they differ from the actual ones, the directory was copied, and new timestamps continue from the
@@ -34,7 +27,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use base::{Timestamp, checksum};
+use base::{Gap, Timestamp, checksum};
 use env::{Disk, FileIdentity, OpenMode};
 
 use crate::directory::{Directory, Replacement};
@@ -49,17 +42,10 @@ const BEGINNING: &str = "holm history 1\n";
 /// than these record.
 const BRANCHES_MAX: usize = 100;
 
-/// The point at which a copy diverged: its last shared commit and its first new timestamp.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Branch {
-    after: Timestamp,
-    resumed: Timestamp,
-}
-
 /// The branches that led to this copy, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
-    branches: Vec<Branch>,
+    branches: Vec<Gap>,
 }
 
 impl History {
@@ -93,8 +79,8 @@ impl History {
             }
         };
         if is_copy && last > Timestamp::ZERO {
-            let resumed = now.max(last.next()).max(history.resumed());
-            history.branches.push(Branch { after: last, resumed });
+            let until = now.max(last.next()).max(history.resumed());
+            history.branches.push(Gap { after: last, until });
             let surplus = history.branches.len().saturating_sub(BRANCHES_MAX);
             history.branches.drain(..surplus);
         }
@@ -121,20 +107,19 @@ impl History {
 
     /// Returns the first timestamp of the newest branch; zero if there is none.
     pub(crate) fn resumed(&self) -> Timestamp {
-        self.branches.last().map_or(Timestamp::ZERO, |branch| branch.resumed)
+        self.branches.last().map_or(Timestamp::ZERO, |branch| branch.until)
     }
 
     /// If `ts` belongs to another copy, returns the timestamp from which this copy has a history
     /// again.
     pub fn elsewhere_until(&self, ts: Timestamp) -> Option<Timestamp> {
-        let of = self.branches.iter().find(|branch| branch.after < ts && ts < branch.resumed);
-        of.map(|branch| branch.resumed)
+        self.branches.iter().find(|branch| branch.contains(ts)).map(|branch| branch.until)
     }
 
     fn encode(&self, identity: FileIdentity) -> String {
         let mut text = format!("{BEGINNING}file {} {}\n", identity.inode, identity.born_ns);
-        for Branch { after, resumed } in &self.branches {
-            let _ = writeln!(text, "branch {} {}", after.raw(), resumed.raw());
+        for Gap { after, until } in &self.branches {
+            let _ = writeln!(text, "branch {} {}", after.raw(), until.raw());
         }
         let crc = checksum::of(&[text.as_bytes()]);
         let _ = writeln!(text, "crc32c {crc:08x}");
@@ -156,7 +141,7 @@ impl History {
 /// # Errors
 /// The system's errors.
 pub fn mark_filled(disk: &dyn Disk, folder: &Path, until: Timestamp) -> Result<()> {
-    let branches = vec![Branch { after: Timestamp::ZERO, resumed: until }];
+    let branches = vec![Gap { after: Timestamp::ZERO, until }];
     History { branches }.write_copied(disk, folder)
 }
 
@@ -173,9 +158,9 @@ fn decode(bytes: &[u8]) -> Option<(History, FileIdentity)> {
         let (first, second) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         match what {
             "file" => identity = Some(FileIdentity { inode: first, born_ns: second }),
-            "branch" => history.branches.push(Branch {
+            "branch" => history.branches.push(Gap {
                 after: Timestamp::from_raw(first),
-                resumed: Timestamp::from_raw(second),
+                until: Timestamp::from_raw(second),
             }),
             _ => return None,
         }
@@ -242,7 +227,7 @@ mod tests {
 
     #[test]
     fn the_file_is_text_that_vouches_for_itself() {
-        let branch = Branch { after: Timestamp::from_raw(3), resumed: Timestamp::from_raw(9) };
+        let branch = Gap { after: Timestamp::from_raw(3), until: Timestamp::from_raw(9) };
         let history = History { branches: vec![branch] };
         let identity = FileIdentity { inode: 5, born_ns: 6 };
         let text = history.encode(identity);

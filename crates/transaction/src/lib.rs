@@ -16,7 +16,6 @@
 
 mod options;
 
-mod gap;
 pub mod locks;
 mod log;
 
@@ -31,7 +30,6 @@ mod transaction;
 mod watch;
 
 pub use eval::{Footprint, Newer, Verdict, evaluate, find_newer};
-pub use gap::Gap;
 pub use locks::{Deadlock, Interrupt, Locker, Locking};
 pub use log::{Appended, CommitLog};
 pub use options::TransactionOptions;
@@ -42,7 +40,8 @@ pub use snapshot::ReadSnapshot;
 pub use transaction::{Ordered, PendingCommit, Transaction};
 pub use types::{
     Change, ChangeSet, Conflict, Direction, Durability, Error, Isolation, KeyspaceName, Outcome,
-    ReadSet, Result, Retry, Savepoint, Touched, TxnId, WriteSet, check, record,
+    ReadSet, Result, Retry, Savepoint, Touched, TxnId, WriteSet, check, check_keyspace_name,
+    record,
 };
 pub use watch::{WAITING_BYTES_MAX, Watch, WatchCloser};
 

@@ -33,12 +33,11 @@
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use base::{KeyRange, Timestamp};
+use base::{Gap, KeyRange, Timestamp};
 use storage::memtable::{Collected, Memtable};
 use storage::wal::Lsn;
 use storage::{BulkTables, Engine, Result};
 
-use crate::Gap;
 use crate::record::Records;
 
 /// A log that takes the commits of one shard. See the head of this file.

@@ -1,15 +1,18 @@
 //! One shard: the engine for reads, the log for commits, their order, and the locks.
 
+mod moments;
+mod outcomes;
+mod promises;
+
 use std::path::Path;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 use storage::memtable::{Collected, Direction};
-use storage::sync::{AtomicU64, Mutex, Ordering, lock};
+use storage::sync::{AtomicU64, Mutex, Ordering};
 use storage::wal::Lsn;
-use storage::{BulkTables, Checkpoint, Engine, ReadPin};
+use storage::{BulkTables, Checkpoint, Engine};
 
 use crate::ReadSet;
 use crate::WriteSet;
@@ -17,16 +20,11 @@ use crate::eval::Footprint;
 use crate::locks::{Deadlock, Interrupt, Locking, Locks, TransactionId};
 use crate::log::{Appended, CommitLog};
 use crate::options::TransactionOptions;
-use crate::record::{Outcome, TxnId};
-use crate::sequencer::{Commit, Part, Placed, Promise, Request, Sequencer};
+use crate::sequencer::{Commit, Placed, Request, Sequencer};
 use crate::snapshot::ReadSnapshot;
 use crate::transaction::{PendingCommit, Transaction};
 use crate::watch::Watch;
 use crate::{Error, KeyspaceName, Result};
-
-/// One part of a transaction over several shards in so many has a key kept, up to a number of keys.
-const PARTS_SAMPLED_EVERY: u64 = 32;
-const PART_KEYS_MAX: usize = 512;
 
 /// Counts since the shard was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -115,200 +113,6 @@ impl Shard {
         self.check_is_of_this_copy(read_ts)?;
         let id = TransactionId(self.next_id.fetch_add(1, Ordering::Relaxed));
         Ok(Transaction::new(self.clone(), id, self.pin_at(read_ts)?, options))
-    }
-
-    /// Returns how the transaction with this id and anchor ended; `None` if it has not committed.
-    ///
-    /// # Errors
-    /// `TooOld` if the id is older than what is kept; disk errors.
-    pub fn record(&self, id: &TxnId, anchor: Option<&[u8]>) -> Result<Option<Outcome>> {
-        // Pinned during the lookup, so that the record does not expire meanwhile.
-        let _kept = self.pin_at(id.start.min(self.visible()))?;
-        let key = self.log.records().key(id, anchor);
-        let Some((ts, bytes)) = self.pin_newest().get(&key)? else {
-            // The log may have removed the record a moment ago.
-            let oldest = self.log.oldest();
-            return if id.start < oldest {
-                Err(Error::TooOld { asked: id.start, oldest })
-            } else {
-                Ok(None)
-            };
-        };
-        // After an opening on a full disk, the record may only be in the system's cache.
-        self.log.check_progress()?;
-        let decoded = Outcome::decode(&bytes, ts);
-        let path = self.engine.directory().path();
-        Ok(Some(decoded.map_err(|what| storage::Error::damaged(path, 0, what))?))
-    }
-
-    /// Returns when the transaction with this id and anchor has committed, and a key of each of its
-    /// parts in other shards; `None` if there is no record of its commit.
-    ///
-    /// # Errors
-    /// Disk errors.
-    pub fn parts_of(
-        &self,
-        id: &TxnId,
-        anchor: Option<&[u8]>,
-    ) -> Result<Option<(Timestamp, Vec<Bytes>)>> {
-        let found = self.pin_newest().get(&self.log.records().key(id, anchor))?;
-        let is_commit = |(ts, bytes): &(Timestamp, Bytes)| {
-            matches!(Outcome::decode(bytes, *ts), Ok(Outcome::Committed(_)))
-        };
-        let parts = |bytes| crate::record::parts_elsewhere(&bytes).unwrap_or_default().1;
-        Ok(found.filter(is_commit).map(|(ts, bytes)| (ts, parts(bytes))))
-    }
-
-    /// Aborts the transaction with this id, so that it never takes place.
-    ///
-    /// # Errors
-    /// `Conflict` if its outcome was recorded meanwhile; `TooOld` if that may have been lost; disk
-    /// errors, which leave the outcome open.
-    ///
-    /// # Durability
-    /// The abort survives a crash once this returns.
-    pub fn give_up(
-        self: &Arc<Self>,
-        id: &TxnId,
-        anchor: Option<&[u8]>,
-        wall_ms: u64,
-    ) -> Result<()> {
-        self.check_outcome_is_kept(id)?;
-        match self.abort_of(id, anchor)?.commit(wall_ms) {
-            Err(Error::Conflict(conflict)) => {
-                // The outcome may have its place in the log, but not be visible yet.
-                self.wait_visible(conflict.winner_ts)?;
-                Err(Error::Conflict(conflict))
-            }
-            done => done.map(|_| ()),
-        }
-    }
-
-    /// Fails if a recovery may have lost the commit of a transaction. Other shards may have their
-    /// parts of it then, so a client must not be told that it was aborted.
-    ///
-    /// # Errors
-    /// `TooOld`.
-    pub fn check_outcome_is_kept(&self, id: &TxnId) -> Result<()> {
-        let oldest = self.log.gap().until;
-        if id.start < oldest { Err(Error::TooOld { asked: id.start, oldest }) } else { Ok(()) }
-    }
-
-    /// Returns a transaction that, once it commits, keeps the one with this id from committing.
-    ///
-    /// # Errors
-    /// `TooOld` if it began before what is kept.
-    pub fn abort_of(self: &Arc<Self>, id: &TxnId, anchor: Option<&[u8]>) -> Result<Transaction> {
-        let start = id.start.min(self.visible());
-        let mut txn = self.begin_blind_at(TransactionOptions::default(), start)?;
-        txn.after = id.start;
-        let key = self.log.records().key(id, anchor);
-        txn.note_read(key.clone());
-        txn.put(key, Bytes::from(Outcome::Aborted.encode()))?;
-        Ok(txn)
-    }
-
-    /// Returns true if the transaction with this id has its place in the log, but is not visible
-    /// yet.
-    pub fn is_committing(&self, id: &TxnId, anchor: Option<&[u8]>) -> bool {
-        self.sequencer.hidden_write(&self.log.records().key(id, anchor)).is_some()
-    }
-
-    /// Takes over the promises of an earlier leader, before the first transaction. `driver` is
-    /// woken when [`Shard::take_wanted`] has something new.
-    pub fn adopt(&self, promises: impl Iterator<Item = Promise>, driver: &Waker) {
-        self.sequencer.adopt(promises, driver);
-    }
-
-    /// Ends the promise of a transaction, which has committed at the timestamp `at`, or not at all.
-    /// `append` adds the end to the log with the timestamp that it gets there. Returns `None` if
-    /// there is no such promise any more.
-    ///
-    /// # Errors
-    /// Errors of `append`; the promise lasts then.
-    pub fn end_promise(
-        self: &Arc<Self>,
-        txn: &TxnId,
-        at: Option<Timestamp>,
-        append: impl FnOnce(Timestamp) -> storage::Result<Appended>,
-    ) -> Result<Option<PendingCommit>> {
-        if self.parts().is_multiple_of(PARTS_SAMPLED_EVERY) {
-            self.sample_part(txn);
-        }
-        let ended = self.sequencer.end_promise(txn, at, append)?;
-        self.parts.fetch_add(u64::from(ended.is_some()), Ordering::Relaxed);
-        Ok(ended.map(|commit| PendingCommit::new(self.clone(), commit)))
-    }
-
-    /// Returns the promise of a transaction, and true if it is known to last; `None` if there is
-    /// none.
-    pub fn promise_of(&self, txn: &TxnId) -> Option<(Promise, bool)> {
-        self.has_promises().then(|| self.sequencer.promise_of(txn))?
-    }
-
-    /// Asks that a transaction with a promise here be decided at once, without the node that drives
-    /// it.
-    pub fn hurry(&self, txn: &TxnId) {
-        self.sequencer.hurry(txn);
-    }
-
-    /// Returns true if commits in this shard alone were woken by the end of a promise, since the
-    /// last call.
-    pub fn take_woken(&self) -> bool {
-        self.sequencer.take_woken()
-    }
-
-    /// Returns the transactions that are to be decided at once, each of them once.
-    pub fn take_hurried(&self) -> Vec<TxnId> {
-        self.sequencer.take_hurried()
-    }
-
-    /// Records that something waits for the ends of some promises, other than in a call of this
-    /// shard.
-    pub fn want_ends(&self, is_it: impl Fn(&Promise) -> bool) {
-        self.sequencer.want_ends(is_it);
-    }
-
-    /// Returns the promised parts for whose ends something waits, each of them once.
-    pub fn take_wanted(&self) -> Vec<Arc<Part>> {
-        self.sequencer.take_wanted()
-    }
-
-    /// Returns true if a transaction has a promise here for whose end nothing waits.
-    pub fn can_end_later(&self, txn: &TxnId) -> bool {
-        self.sequencer.can_end_later(txn)
-    }
-
-    /// Returns true if a transaction has promised its part here, with the record of its outcome.
-    pub fn has_promised_record(&self, txn: &TxnId, anchor: Option<&[u8]>) -> bool {
-        let record = || self.log.records().key(txn, anchor);
-        self.promise_of(txn).is_some_and(|(promise, _)| promise.part.writes.contains(&record()))
-    }
-
-    /// Polls until a transaction has no promise here.
-    pub fn poll_ended(&self, txn: TxnId, cx: &mut Context<'_>) -> Poll<()> {
-        self.sequencer.poll_ended(txn, cx)
-    }
-
-    /// Returns true if a transaction that writes in several shards has promised to write here, and
-    /// has not ended.
-    pub fn has_promises(&self) -> bool {
-        self.sequencer.has_promises()
-    }
-
-    /// Polls until it is decided what some ranges of keys contain at a visible timestamp:
-    /// transactions that write in several shards may have promised to write there, and turn out to
-    /// be older.
-    ///
-    /// # Errors
-    /// `LogFailed`.
-    pub fn poll_settled(
-        &self,
-        ranges: &[KeyRange],
-        ts: Timestamp,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<()>> {
-        self.sequencer.poll_settled(ranges, ts, cx)
     }
 
     /// Orders an entry that conflicts with no commit, such as a new watermark. `append` adds it to
@@ -540,26 +344,6 @@ impl Shard {
         }
     }
 
-    /// Returns how many transactions over several shards have ended their part in this one.
-    pub fn parts(&self) -> u64 {
-        self.parts.load(Ordering::Relaxed)
-    }
-
-    /// Returns a key of some of those parts since the last call, for splits by load.
-    pub fn take_part_keys(&self) -> Vec<Bytes> {
-        std::mem::take(&mut *lock(&self.part_keys))
-    }
-
-    fn sample_part(&self, txn: &TxnId) {
-        let Some((Promise { part, .. }, _)) = self.promise_of(txn) else { return };
-        let mut written = part.writes.iter().map(|(key, _)| key);
-        let mut keys = lock(&self.part_keys);
-        if keys.len() < PART_KEYS_MAX {
-            let first = written.find(|key| key::decode(key).is_some());
-            keys.extend(first.map(|key| Bytes::copy_from_slice(key)));
-        }
-    }
-
     /// Detects that the disk has space again, and writes what waited for it; also detects that the
     /// directory was removed. Call this now and then.
     pub fn look_after_disk(&self) {
@@ -672,40 +456,5 @@ impl Shard {
 
     pub(crate) fn locks(&self) -> &Locks {
         &self.locks
-    }
-
-    pub(crate) fn pin_newest(&self) -> ReadPin {
-        self.engine.pin_newest(|| self.visible())
-    }
-
-    /// Rejects a timestamp from another copy of the database that this copy never had: data read
-    /// there may not be here.
-    pub(crate) fn check_is_of_this_copy(&self, ts: Timestamp) -> Result<()> {
-        match self.engine.history().elsewhere_until(ts) {
-            Some(oldest) => Err(Error::TooOld { asked: ts, oldest }),
-            None => Ok(()),
-        }
-    }
-
-    /// Rejects a timestamp at which a client may have seen commits that a recovery has lost.
-    pub(crate) fn check_is_not_lost(&self, ts: Timestamp) -> Result<()> {
-        let gap = self.log.gap();
-        match gap.contains(ts) {
-            true => Err(Error::TooOld { asked: ts, oldest: gap.until }),
-            false => Ok(()),
-        }
-    }
-
-    pub(crate) fn pin_at(&self, ts: Timestamp) -> Result<ReadPin> {
-        let newest = self.visible();
-        if ts > newest {
-            return Err(Error::InTheFuture { asked: ts, newest });
-        }
-        let oldest = self.log.oldest();
-        if ts < oldest {
-            return Err(Error::TooOld { asked: ts, oldest });
-        }
-        let pinned = self.engine.pin_at(ts);
-        pinned.map_err(|too_old| Error::TooOld { asked: ts, oldest: too_old.floor })
     }
 }

@@ -34,7 +34,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use base::{KeyRange, Timestamp};
+use base::{Gap, KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{Term, Ticks};
 use storage::memtable::Collected;
@@ -42,7 +42,7 @@ use storage::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering,
 use storage::wal::Lsn;
 use storage::{BulkTables, Engine, Error, Result};
 use transaction::record::Records;
-use transaction::{Appended, CommitLog, Gap, Part};
+use transaction::{Appended, CommitLog, Part};
 
 use crate::command::{Body, Command};
 use crate::request::{Commit, Isolation};

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{KeyRange, KeyspaceId, Timestamp, key};
+use base::{Gap, KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 use raft::{Config, LogIndex, Payload};
 use storage::Visit;
 use storage::memtable::Direction;
-use transaction::Gap;
 
 use super::Replica;
 use crate::command::{Body, Command, Write};

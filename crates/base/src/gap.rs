@@ -1,24 +1,20 @@
-//! Moments whose commits a shard may have lost, because most of its replicas were.
+//! Moments that a database has skipped, and at which a client may have seen commits elsewhere.
 //!
 //! ```text
-//!   the lost replicas      a ── b ── c ── d
-//!   the one that is left   a ── b ················· e ── f
-//!                               │ after     until │
-//!                               └──── the gap ────┘
+//!   the original, or replicas that are lost     a ── b ── c ── d
+//!   the copy, or the replica that is left       a ── b ················· e ── f
+//!                                                    │ after     until │
+//!                                                    └──── the gap ────┘
 //! ```
-//!
-//! A client that has read at a moment in the gap may have seen c or d. So its transaction does not
-//! commit, and its watch does not go on. The rows of such a moment can still be read: they are
-//! those of b.
 
-use base::Timestamp;
+use crate::Timestamp;
 
 /// The moments between two timestamps, without either. The default has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Gap {
-    /// The shard has each commit up to here.
+    /// Each commit up to here is there.
     pub after: Timestamp,
-    /// The first moment after the recovery.
+    /// The first moment of the database's own.
     pub until: Timestamp,
 }
 
