@@ -21,25 +21,26 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use base::{Timestamp, checksum};
-use env::{AlignedBuffer, Disk, WRITE_ALIGN};
+use env::Disk;
 
-use super::reader::{Recovered, SegmentSummary};
+use super::reader::Recovered;
 use super::record::{self, EMBEDDED_GROUP, RecordKind};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::{Lsn, segment_name};
 use crate::reserve::Reserve;
 use crate::sync::{
-    AtomicU64, Condvar, Mutex, MutexGuard, Ordering, Thread, current_thread, lock, park, wait,
-    yield_now,
+    AtomicU64, Condvar, Mutex, MutexGuard, Ordering, current_thread, lock, park, wait, yield_now,
 };
 use crate::{Error, Result};
 
 mod batch;
 mod held;
+mod queue;
 mod segments;
 mod space;
 
 use batch::Batch;
+use queue::{Queue, WRITES_MAX};
 use space::Unwritten;
 
 /// The layout of the log's files.
@@ -94,56 +95,6 @@ pub struct Wal {
     reserve: Option<Arc<Reserve>>,
 }
 
-struct Queue {
-    /// The position of the next record.
-    next: Lsn,
-    /// The index of the last record.
-    last_index: u64,
-    /// True if the last record is the mark of a clean close.
-    is_marked: bool,
-    /// The batch to which records are appended.
-    filling: Batch,
-    /// Threads waiting until the log is durable up to a position. Each is unparked separately: with
-    /// one condition variable, all would queue up behind its lock: a commit of 64 threads then took
-    /// 0.9 ms and 17 µs of processor time at the median, instead of 0.5 ms and 11 µs.
-    sleeping: Vec<(Lsn, Thread)>,
-    /// True while a leader is about to take the filling batch.
-    leading: bool,
-    /// Writes that were begun and are not reported durable, in order: the position where each ends,
-    /// and whether it has returned.
-    writes: VecDeque<(Lsn, bool)>,
-    /// The end of a write that must run alone, because the next batch repeats its last block.
-    alone: Option<Lsn>,
-    /// Number of coming batches to be padded to a full block, so that others can be written in
-    /// parallel.
-    crowded: u32,
-    /// Number of commits so far: records whose writers wait, and return with the next one. Records
-    /// of replicated groups do not count.
-    commits: u64,
-    /// Number of commits in batches taken so far, and in the last batch.
-    commits_taken: u64,
-    served_last: u64,
-    /// The error that made the log fail, if any.
-    failed: Option<String>,
-    /// Batches waiting for space on the disk.
-    unwritten: Unwritten,
-    /// The segment to which records are appended.
-    active: Arc<Segment>,
-    /// The position in the stream where the active segment's records begin.
-    active_base: Lsn,
-    /// The next segment, prepared ahead.
-    prepared: Option<Segment>,
-    /// True while the background prepares the next segment.
-    preparing: bool,
-    /// Older segments that are still needed.
-    older: VecDeque<SegmentSummary>,
-    /// Segments released by a checkpoint, kept for reuse.
-    spares: Vec<(PathBuf, u64)>,
-    /// Buffers of finished writes, reused by the next batches.
-    spare_buffers: Vec<AlignedBuffer>,
-    stats: WalStats,
-}
-
 /// The kind of an appended record, and its index.
 enum Appended {
     /// A record of the embedded database: the log counts its entries.
@@ -173,15 +124,6 @@ const FIRST: Lsn = Lsn(record::ALIGN);
 
 /// Bytes kept free in each segment for the record that names the next one.
 const NEXT_RECORD_BYTES: u64 = record::record_bytes(record::NEXT_BYTES);
-
-/// Maximum number of concurrent writes. A disk answers several about as soon as one; more than a
-/// few only make the batches smaller. A slow one made 296 writes a second with one at a time, 1,547
-/// with two and 8,174 with four.
-const WRITES_MAX: usize = 4;
-
-/// Number of batches padded to a full block after a writer had to wait, so that they can be written
-/// in parallel. Limited, because padding wastes space when there is a single writer.
-const CROWDED_WRITES: u32 = 16;
 
 impl Wal {
     /// Opens the log for appending at the end that was found by reading it, and removes the remains
@@ -595,150 +537,5 @@ impl Wal {
     /// Returns the error that made the log fail, if any.
     pub fn failure(&self) -> Option<String> {
         lock(&self.queue).failed.clone()
-    }
-}
-
-impl Queue {
-    /// Returns true if the calling thread should write the filling batch now.
-    fn takes_leader(&mut self) -> bool {
-        if self.leading || !self.filling.dirty {
-            return false;
-        }
-        let under_way = self.writes.iter().filter(|(_, is_done)| !is_done).count();
-        if under_way > 0 && self.alone.is_some() {
-            self.crowded = CROWDED_WRITES;
-        }
-        match self.alone.is_some() || self.filling.begins_segment() {
-            true => under_way == 0,
-            false => under_way < WRITES_MAX,
-        }
-    }
-
-    /// Returns the end of the last batch that was taken and is not durable; zero if there is none.
-    fn taken(&self) -> Lsn {
-        self.writes.back().map_or(Lsn(0), |(end, _)| *end)
-    }
-
-    /// Takes the filling batch, to be written.
-    fn take(&mut self, durable: Lsn) -> Taken {
-        if cfg!(any(debug_assertions, shuttle)) && self.filling.begins_segment() {
-            assert!(self.writes.iter().all(|(_, is_done)| *is_done), "a segment is begun alone");
-        }
-        self.separate(durable);
-        let until = self.next;
-        self.writes.push_back((until, false));
-        self.served_last = self.commits - self.commits_taken;
-        self.commits_taken = self.commits;
-        let spare = self.spare_buffers.pop();
-        let successor = self.filling.successor(spare);
-        Taken { until, batch: std::mem::replace(&mut self.filling, successor) }
-    }
-
-    /// Removes a thread from the list whose record is in the filling batch, if that can be written
-    /// now.
-    fn next_leader(&mut self) -> Option<(Lsn, Thread)> {
-        if !self.takes_leader() {
-            return None;
-        }
-        let taken = self.taken();
-        let at = self.sleeping.iter().rposition(|(position, _)| *position > taken)?;
-        Some(self.sleeping.swap_remove(at))
-    }
-
-    /// Decides, when the filling batch is taken, whether others can be written in parallel.
-    fn separate(&mut self, durable: Lsn) {
-        let begins_segment = self.filling.begins_segment();
-        // The mark of a clean close must stay the last record.
-        if self.crowded > 0 && !begins_segment && !self.is_marked {
-            self.crowded -= 1;
-            self.fill_block(durable);
-        }
-        let is_whole = self.filling.last_piece().buffer.len().is_multiple_of(WRITE_ALIGN);
-        self.alone = (begins_segment || !is_whole).then_some(self.next);
-    }
-
-    /// Appends a record that ends at the end of a block, if the segment has room for it.
-    fn fill_block(&mut self, durable: Lsn) {
-        let len = self.filling.last_piece().buffer.len();
-        let room = len.next_multiple_of(WRITE_ALIGN) - len;
-        let bytes = match room {
-            0 => return,
-            room if room < record::HEADER_BYTES => room + WRITE_ALIGN,
-            room => room,
-        };
-        if self.has_room_for(bytes as u64 + NEXT_RECORD_BYTES) {
-            let zeros = vec![0; bytes - record::HEADER_BYTES];
-            let what = Appended::Embedded { kind: RecordKind::Fill, timestamp: Timestamp::ZERO };
-            self.push_record(what, &zeros, checksum::of(&[&zeros]), durable);
-        }
-    }
-
-    /// Marks a write as finished; returns the new durable position if it has changed.
-    fn wrote(&mut self, until: Lsn) -> Option<Lsn> {
-        if self.alone == Some(until) {
-            self.alone = None;
-        }
-        if let Some((_, is_done)) = self.writes.iter_mut().find(|(end, _)| *end == until) {
-            *is_done = true;
-        }
-        let mut durable = None;
-        while let Some((end, _)) = self.writes.pop_front_if(|(_, is_done)| *is_done) {
-            durable = Some(end);
-        }
-        durable
-    }
-
-    fn lists_current_thread(&self) -> bool {
-        let id = current_thread().id();
-        self.sleeping.iter().any(|(_, thread)| thread.id() == id)
-    }
-
-    fn has_room_for(&self, bytes: u64) -> bool {
-        self.next.0 + bytes <= self.active_base.0 + self.active.capacity()
-    }
-
-    /// Adds a record to the filling batch, which must have room for it; returns the position where
-    /// it ends.
-    fn push_record(
-        &mut self,
-        what: Appended,
-        payload: &[u8],
-        payload_crc: u32,
-        durable: Lsn,
-    ) -> Lsn {
-        let (kind, group, term, index, timestamp) = match what {
-            Appended::Embedded { kind, timestamp } => {
-                let index = self.last_index + u64::from(kind == RecordKind::Entry);
-                self.last_index = index;
-                self.commits += u64::from(kind == RecordKind::Entry);
-                (kind, EMBEDDED_GROUP, 1, index, timestamp)
-            }
-            Appended::Replicated { kind, group, term, index } => {
-                (kind, group, term, index, Timestamp::ZERO)
-            }
-        };
-        let bytes = record::record_bytes(payload.len());
-        let header = record::encode_header(
-            self.next,
-            kind,
-            group,
-            term,
-            index,
-            durable,
-            timestamp,
-            payload.len(),
-            payload_crc,
-        );
-        let piece = self.filling.last_piece();
-        let piece_end = piece.buffer.len() + bytes as usize;
-        piece.buffer.extend_from_slice(&header);
-        piece.buffer.extend_from_slice(payload);
-        piece.buffer.pad_to(piece_end);
-        self.filling.dirty = true;
-        self.is_marked = kind == RecordKind::Close;
-        self.next = Lsn(self.next.0 + bytes);
-        self.stats.records += u64::from(!matches!(kind, RecordKind::Next | RecordKind::Fill));
-        self.stats.bytes += bytes;
-        self.next
     }
 }
