@@ -94,11 +94,7 @@ impl Backups {
     }
 
     pub(crate) fn refusal_of_copy(&self) -> Error {
-        Error::Invalid(format!(
-            "{}: the database is a copy that does not have all that was backed up here: name \
-             another place for its backups",
-            self.place.name()
-        ))
+        Error::Copy { place: self.place.name().to_string() }
     }
 
     /// Returns true if all files are there that the newest moment needs, and the database has all

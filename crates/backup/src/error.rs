@@ -28,6 +28,15 @@ pub enum Error {
         /// What is wrong with it.
         what: String,
     },
+    /// The database does not go on from what was backed up.
+    #[error(
+        "{place}: the database is a copy that does not have all that was backed up here: name \
+         another place for its backups"
+    )]
+    Copy {
+        /// The name of the directory or the object store.
+        place: String,
+    },
     /// The request cannot be fulfilled. The text says what to do instead.
     #[error("{0}")]
     Invalid(String),

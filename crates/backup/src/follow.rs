@@ -109,7 +109,7 @@ impl Backups {
         let mut begin = options.clone();
         let all = SaveOptions { is_full: true, ..options.clone() };
         let mut full: Full<'_> = None;
-        let (copy, mut copy_attempts) = (self.refusal_of_copy().to_string(), 0);
+        let mut copy_attempts = 0;
         loop {
             let run = async {
                 let stop = &mut stop;
@@ -158,7 +158,7 @@ impl Backups {
                     can_watch = false;
                     error
                 }
-                Err(error) if !is_stopping && copy_attempts > 0 && error.to_string() == copy => {
+                Err(error @ Error::Copy { .. }) if !is_stopping && copy_attempts > 0 => {
                     copy_attempts -= 1;
                     error
                 }

@@ -33,7 +33,8 @@ use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::incoming::{answer, read_hello};
 use crate::link::Link;
-use crate::outgoing::{SILENT, introduce};
+use crate::no_link::{Found, NoLink};
+use crate::outgoing::introduce;
 use crate::wire::{Frame, Hello, VERSION};
 
 /// The number of a node that founds a cluster.
@@ -233,9 +234,9 @@ pub fn join(
                 Ok(_) => failures.push(format!("{address}: what answers there is no node")),
                 // The others may still take this node's earlier life for their leader.
                 Err(None) => own += usize::from(is_seed),
-                Err(Some(what)) => {
+                Err(Some(NoLink { what, found })) => {
                     // A node answers nothing while it founds, which takes long on a slow disk.
-                    another_founds |= what.ends_with(SILENT);
+                    another_founds |= found == Found::Silent;
                     failures.push(what);
                 }
             }
@@ -267,7 +268,7 @@ fn ask_to_join(
     certs: Option<&NodeCerts>,
     clock: &dyn Clock,
     listening: &Listening,
-) -> std::result::Result<Frame, Option<String>> {
+) -> std::result::Result<Frame, Option<NoLink>> {
     let is_hidden = Cell::new(false);
     let hello = |stream: &TcpStream| {
         if listening.is_own(stream) {

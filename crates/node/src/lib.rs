@@ -31,6 +31,7 @@ mod leaving;
 mod link;
 mod locks;
 mod mailbox;
+mod no_link;
 mod orders;
 mod outbox;
 mod outgoing;
@@ -57,6 +58,7 @@ pub use error::{Error, Result};
 pub use identity::{Identity, Recovery};
 pub use join::{Caller, Listening, NOT_JOINED, answer_later, found, founds, join};
 pub use link::Link;
+pub use no_link::NoLink;
 pub use placement::{
     ALL_PROCESSORS, Addresses, NodeId, Place, Room, ShardUsage, ShardView, UNKNOWN_SHARD, Usage,
     Weakest, names,

@@ -21,8 +21,10 @@ use placement::NodeId;
 use raft::Ticks;
 use tls::NodeCerts;
 
+use crate::join::NOT_JOINED;
 use crate::link::{BEGIN_TIME, JOIN_ANSWER_TIME, Link};
 use crate::mailbox::Event;
+use crate::no_link::{Found, NoLink};
 use crate::outbox::Outbox;
 use crate::shared::Shared;
 use crate::wire::{Frame, PREFACE};
@@ -33,13 +35,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Pause before bytes are sent again that did not fit into the queue of their connection.
 const FULL_TICKS: u64 = 1;
-
-/// The end of the failure of an [`introduce`] that has got no answer in time.
-pub(crate) const SILENT: &str = "it takes the connection, and does not answer";
-
-/// A part of the failure of an [`introduce`] whose ends do not agree on TLS.
-pub(crate) const UNTRUSTED: &str = "a program answers there, but with other certificates, or only \
-                                    one end has any";
 
 /// The first bytes of an alert of TLS.
 const TLS_ALERT: [u8; 2] = [21, 3];
@@ -65,7 +60,7 @@ struct Connected {
     link: Option<Link>,
     outbox: Outbox,
     /// Why there is no connection.
-    failure: Option<String>,
+    failure: Option<NoLink>,
     /// The last attempt to connect has failed.
     is_unreachable: bool,
     /// Set when an attempt to connect is worth making at once.
@@ -140,7 +135,7 @@ impl Outgoing {
     }
 
     /// Returns why there is no connection to a node, if there is none.
-    pub(crate) fn failure(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn failure(&self, node: NodeId) -> Option<NoLink> {
         self.shared.peers.failure(node)
     }
 }
@@ -153,7 +148,7 @@ impl Drop for Outgoing {
 
 impl Peers {
     /// As [`Outgoing::failure`].
-    pub(crate) fn failure(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn failure(&self, node: NodeId) -> Option<NoLink> {
         let peers = self.read();
         let state = peers.get(&node)?.lock();
         state.failure.clone().filter(|_| state.link.is_none())
@@ -234,15 +229,16 @@ impl Peer {
                     state.outbox = Outbox::default();
                     state.failure = Some("the connection has ended".into());
                 }
-                Err(what) => {
+                Err(failure) => {
                     let mut state = self.lock();
-                    let (is_new, node) = (state.failure.as_ref() != Some(&what), self.node.0);
-                    if is_new && what.contains(UNTRUSTED) {
+                    let is_new = state.failure.as_ref() != Some(&failure);
+                    let (node, what) = (self.node.0, &failure.what);
+                    if is_new && failure.is_untrusted() {
                         tracing::warn!(event = "not_trusted", node, what, "compare their --certs");
                     } else if is_new {
                         tracing::debug!(event = "not_connected", node, what);
                     }
-                    (state.failure, state.is_unreachable) = (Some(what), true);
+                    (state.failure, state.is_unreachable) = (Some(failure), true);
                 }
             }
             let state = self.lock();
@@ -258,7 +254,7 @@ impl Peer {
     }
 
     /// Makes one attempt to connect. Returns a handle of the socket, to wait for its end.
-    fn connect_once(&self, shared: &Shared) -> Result<TcpStream, String> {
+    fn connect_once(&self, shared: &Shared) -> Result<TcpStream, NoLink> {
         let place = shared.addresses().of(self.node).cloned();
         let Some(place) = place else { return Err("its address is not known".into()) };
         let hello = shared.hello(Some(self.node));
@@ -273,10 +269,14 @@ impl Peer {
             }
             Frame::GivenUp { what, .. } => {
                 shared.give_up(what.clone(), self.node);
-                return Err(what);
+                return Err(what.into());
             }
-            Frame::Refused(what) | Frame::Later { what, .. } => return Err(what),
-            _ => return Err(format!("{}: what answers there is no node", place.address)),
+            Frame::Refused(what) if what == NOT_JOINED => {
+                let what = format!("{}: {what}", place.address);
+                return Err(NoLink { what, found: Found::NotJoined });
+            }
+            Frame::Refused(what) | Frame::Later { what, .. } => return Err(what.into()),
+            _ => return Err(format!("{}: what answers there is no node", place.address).into()),
         };
         let socket = link.socket().map_err(|error| error.to_string())?;
         let mut state = self.lock();
@@ -299,10 +299,10 @@ pub(crate) fn introduce(
     address: &str,
     certs: Option<&NodeCerts>,
     hello: impl Fn(&TcpStream) -> Option<Frame>,
-) -> Result<Option<(Link, Frame)>, String> {
-    let at = |error: io::Error| format!("{address}: {error}");
+) -> Result<Option<(Link, Frame)>, NoLink> {
+    let at = |error: io::Error| NoLink::from(format!("{address}: {error}"));
     let found = address.to_socket_addrs().map_err(at)?;
-    let mut failure = format!("{address}: the name has no address");
+    let mut failure = format!("{address}: the name has no address").into();
     for found in found {
         let socket = match TcpStream::connect_timeout(&found, BEGIN_TIME) {
             Ok(socket) => socket,
@@ -327,14 +327,14 @@ pub(crate) fn introduce(
             .and_then(|_| Frame::read(&mut link))
             .and_then(|answer| link.is_begun().map(|()| answer))
             .map_err(|error| match error.kind() {
-                ErrorKind::WouldBlock | ErrorKind::TimedOut => format!("{address}: {SILENT}"),
-                _ if first == TLS_ALERT => format!("{address}: {UNTRUSTED}"),
+                ErrorKind::WouldBlock | ErrorKind::TimedOut => NoLink::silent(address),
+                _ if first == TLS_ALERT => NoLink::untrusted(address, None),
                 _ if error.get_ref().is_some_and(|cause| cause.is::<tls::rustls::Error>()) => {
-                    format!("{address}: {UNTRUSTED} ({error})")
+                    NoLink::untrusted(address, Some(&error))
                 }
                 _ => at(error),
             })?;
-        let none = || format!("{address}: what answers there is no node of a cluster");
+        let none = || format!("{address}: what answers there is no node of a cluster").into();
         return answer.map(|answer| Some((link, answer))).ok_or_else(none);
     }
     Err(failure)

@@ -21,9 +21,8 @@ use raft::{ReplicaId, Ticks};
 
 use crate::error::{Error, Result};
 use crate::identity::Recovery;
-use crate::join::NOT_JOINED;
 use crate::mailbox::Event;
-use crate::outgoing::{SILENT, UNTRUSTED};
+use crate::no_link::Found;
 use crate::running::Node;
 use crate::shared::Shared;
 
@@ -68,11 +67,7 @@ impl Node {
     /// Returns the address of a node and why there is no connection to it, if a program is there:
     /// one with other certificates, one that hangs, or one that waits to join, as after damage.
     pub fn sign_of_life(&self, node: NodeId) -> Option<String> {
-        let is_there =
-            |what: &String| [UNTRUSTED, SILENT, NOT_JOINED].iter().any(|it| what.contains(it));
-        let what = self.shared.peers.failure(node).filter(is_there)?;
-        let address = self.address_of(node)?;
-        Some(if what.starts_with(&address) { what } else { format!("{address}: {what}") })
+        self.shared.peers.failure(node).filter(|it| it.found != Found::Nothing).map(|it| it.what)
     }
 
     /// Returns true if the connection to another node is open.

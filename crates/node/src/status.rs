@@ -3,6 +3,8 @@
 use base::Timestamp;
 use placement::{NodeId, Weakest};
 
+use crate::NoLink;
+
 /// Time without an answer after which a node counts as down, in milliseconds.
 const SILENT_MS_MAX: u64 = 1000;
 
@@ -60,15 +62,10 @@ pub struct MemberStatus {
     /// True while it gets a snapshot of all the data.
     pub gets_snapshot: bool,
     /// Why there is no connection to it, if there is none.
-    pub failure: Option<String>,
+    pub failure: Option<NoLink>,
 }
 
 impl MemberStatus {
-    /// Returns its address and why there is no connection to it, if TLS is the cause.
-    pub fn distrust(&self) -> Option<&str> {
-        self.failure.as_deref().filter(|what| what.contains(crate::outgoing::UNTRUSTED))
-    }
-
     /// Returns true if it has answered the leader lately.
     pub fn answers(&self) -> bool {
         self.has_answered && self.may_answer()

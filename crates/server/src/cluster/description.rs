@@ -29,7 +29,7 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         silent_ms: if is_there(member) { 0 } else { member.silent_ms },
         behind: member.behind,
         gets_data: member.gets_snapshot,
-        problem: member.failure.clone().unwrap_or_default(),
+        problem: member.failure.as_ref().map(ToString::to_string).unwrap_or_default(),
         is_drained: member.is_drained,
         zone: member.zone.clone(),
     });
@@ -122,7 +122,7 @@ fn advice(
     for member in status.members.iter().filter(|member| !is_there(member)) {
         let (node, address) =
             (member.node, member.address.as_deref().unwrap_or("an unknown address"));
-        if let Some(what) = member.distrust() {
+        if let Some(what) = member.failure.as_ref().filter(|it| it.is_untrusted()) {
             advice.push(format!("node {node} at {what}: give all nodes those of one authority"));
             continue;
         }

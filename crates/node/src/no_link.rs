@@ -1,0 +1,63 @@
+//! Why there is no connection to another node.
+
+use std::fmt;
+
+/// Why there is no connection to a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NoLink {
+    /// The reason, for people.
+    pub(crate) what: String,
+    pub(crate) found: Found,
+}
+
+/// What was found at the node's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Found {
+    /// A program that does not agree on TLS.
+    Untrusted,
+    /// A program that takes the connection and does not answer.
+    Silent,
+    /// A node that waits to join, as after damage.
+    NotJoined,
+    /// Nothing that may be this node.
+    Nothing,
+}
+
+impl NoLink {
+    pub(crate) fn untrusted(address: &str, error: Option<&dyn fmt::Display>) -> NoLink {
+        let error = error.map(|error| format!(" ({error})")).unwrap_or_default();
+        let what = format!(
+            "{address}: a program answers there, but with other certificates, or only one end has \
+             any{error}"
+        );
+        NoLink { what, found: Found::Untrusted }
+    }
+
+    pub(crate) fn silent(address: &str) -> NoLink {
+        let what = format!("{address}: it takes the connection, and does not answer");
+        NoLink { what, found: Found::Silent }
+    }
+
+    /// Returns true if the two ends do not agree on TLS.
+    pub fn is_untrusted(&self) -> bool {
+        self.found == Found::Untrusted
+    }
+}
+
+impl From<String> for NoLink {
+    fn from(what: String) -> NoLink {
+        NoLink { what, found: Found::Nothing }
+    }
+}
+
+impl From<&str> for NoLink {
+    fn from(what: &str) -> NoLink {
+        what.to_string().into()
+    }
+}
+
+impl fmt::Display for NoLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.what)
+    }
+}
