@@ -25,7 +25,7 @@ impl Rows {
 
 /// Returns the rows that a backup needs.
 pub(crate) fn by_key() -> KeyRange {
-    KeyRange::prefix([BY_KEY])
+    KeyRange::prefix(&[BY_KEY])
 }
 
 /// Adds a lifetime, if the row is one.

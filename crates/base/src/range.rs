@@ -33,8 +33,7 @@ impl KeyRange {
     }
 
     /// Returns the range of all keys that begin with `prefix`.
-    pub fn prefix(prefix: impl AsRef<[u8]>) -> KeyRange {
-        let prefix = prefix.as_ref();
+    pub fn prefix(prefix: &[u8]) -> KeyRange {
         KeyRange { start: Bytes::copy_from_slice(prefix), end: prefix_end(prefix).map(Bytes::from) }
     }
 

@@ -286,7 +286,7 @@ impl Inner {
         let is_settled = self.shard.is_settled();
         let now_ms = self.clock.hold_ms();
         let again = |pause: Duration| now_ms + pause.as_millis() as u64;
-        let all = rows.id.range(&KeyRange::prefix([BY_TIME]));
+        let all = rows.id.range(&KeyRange::prefix(&[BY_TIME]));
         let ended = self.find_due(&rows, all, now_ms).and_then(|(due, next_ms)| {
             Ok((due.is_empty() || self.delete_due(&rows, &due)?, next_ms))
         });

@@ -170,7 +170,7 @@ impl Run<'_> {
             }
             Workload::Delete => {
                 // A transaction keeps its deletes in memory, so it deletes one part at a time.
-                let part = KeyRange::prefix([n as u8]);
+                let part = KeyRange::prefix(&[n as u8]);
                 self.db.transact(|txn| txn.delete_range(self.rows, part.clone())).unwrap();
             }
         }

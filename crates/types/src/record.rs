@@ -171,7 +171,7 @@ pub fn before(ts: Timestamp) -> Bytes {
 
 /// Returns the range of all records without an anchor.
 pub fn unanchored() -> KeyRange {
-    KeyRange::prefix([RECORD])
+    KeyRange::prefix(&[RECORD])
 }
 
 /// Returns the range of the records that are anchored in a range of keys.

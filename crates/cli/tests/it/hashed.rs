@@ -74,7 +74,7 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
 
 /// Makes each kind of call, in a part of the keyspace that is empty before and after.
 async fn calls(db: &Database, events: &Keyspace) {
-    let all = KeyRange::prefix("x/");
+    let all = KeyRange::prefix(b"x/");
     let name = |n: u32| format!("x/{n:03}");
     let mut watch = db.watch(events, all.clone(), WatchFrom::Now).await.unwrap();
     let written = db.transact(async |txn| {
@@ -105,7 +105,7 @@ async fn calls(db: &Database, events: &Keyspace) {
     let steps = Batch::new()
         .put(events, "x/0000", "1")
         .scan(events, all.clone(), 2)
-        .delete_range(events, KeyRange::prefix("x/01"))
+        .delete_range(events, KeyRange::prefix(b"x/01"))
         .add(events, name(49), 1)
         .scan(events, all.clone(), 1000);
     let answers = db.execute(steps).await.unwrap().answers;

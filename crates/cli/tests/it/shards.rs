@@ -261,7 +261,7 @@ fn names_watches_holds_and_keyspaces_work_in_shards() {
         let mut txn = db.transaction().id(id).begin();
         txn.put(&keys, "j", "4").unwrap();
         assert!(matches!(txn.commit().await, Err(Error::GivenUp)));
-        let mut watch = db.watch(&keys, KeyRange::prefix("r"), WatchFrom::Now).await.unwrap();
+        let mut watch = db.watch(&keys, KeyRange::prefix(b"r"), WatchFrom::Now).await.unwrap();
         let ts = db.put(&keys, "r", "3").await.unwrap();
         let seen = watch.next_change().await.unwrap();
         assert_eq!((seen.ts, &seen.changes[0].key[..]), (ts, &b"r"[..]));

@@ -13,7 +13,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 async fn a_key_is_deleted_when_its_lifetime_has_passed() {
     everywhere(|db: Database| async move {
         let keys = db.keyspace("keys").await.unwrap();
-        let mut watch = db.watch(&keys, KeyRange::prefix("short"), WatchFrom::Now).await.unwrap();
+        let mut watch = db.watch(&keys, KeyRange::prefix(b"short"), WatchFrom::Now).await.unwrap();
         db.transact(async |txn| {
             for (key, lifetime) in [("long", HOUR), ("short", Duration::ZERO)] {
                 txn.put(&keys, key, "1")?;

@@ -151,7 +151,7 @@ impl Script {
             writes: Vec::new(),
         };
         if flags.contains(&"range") {
-            commit.ranges.push(KeyRange::prefix(KeyspaceId(1).prefix()));
+            commit.ranges.push(KeyRange::prefix(&KeyspaceId(1).prefix()));
         }
         while let Some((key, value)) = args.next_key() {
             let value = (!value.is_empty()).then(|| Bytes::from(value.to_string()));
@@ -206,7 +206,7 @@ impl Script {
                 let request = match args.next_pos() {
                     Some(key) => Request::Get { read_ts, key: engine_key(key) },
                     None => {
-                        let range = KeyRange::prefix(KeyspaceId(1).prefix());
+                        let range = KeyRange::prefix(&KeyspaceId(1).prefix());
                         let limit = args.take_key("limit").map_or(Ok(100), str::parse)?;
                         Request::Scan { read_ts, range, limit }
                     }

@@ -36,12 +36,12 @@ pub fn row_by_time(until_ms: u64, key: &[u8]) -> Vec<u8> {
 
 /// Returns the rows by key.
 pub fn rows_by_key() -> KeyRange {
-    KeyRange::prefix([BY_KEY])
+    KeyRange::prefix(&[BY_KEY])
 }
 
 /// Returns the rows in order of time, from a time on.
 pub fn rows_from(ms: u64) -> KeyRange {
-    let mut rows = KeyRange::prefix([BY_TIME]);
+    let mut rows = KeyRange::prefix(&[BY_TIME]);
     rows.start = row_by_time(ms, &[]).into();
     rows
 }

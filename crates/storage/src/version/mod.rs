@@ -85,7 +85,7 @@ impl TreeId {
         if self == TreeId::DEFAULT {
             return KeyRange::all();
         }
-        KeyRange::prefix(KeyspaceId(self.0).prefix())
+        KeyRange::prefix(&KeyspaceId(self.0).prefix())
     }
 }
 

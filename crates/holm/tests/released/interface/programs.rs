@@ -28,6 +28,8 @@ fn keys_and_values_are_given_as_they_come() -> Result<(), Box<dyn StdError>> {
     let count = |range: KeyRange| snapshot.scan(&ks, range).count();
     assert_eq!(count((..).into()), 6);
     assert_eq!(count(("a".."b").into()), 2);
+    assert_eq!(count(KeyRange::prefix("a".as_ref())), 2);
+    assert_eq!(count(KeyRange::prefix(&Arc::new(vec![b'a']))), 2);
     assert_eq!(count((b"a1"..=b"b\x01").into()), 3);
     assert_eq!(count(KeyRange::prefix(b"a")), 2);
     assert_eq!(snapshot.scan(&ks, text..).count(), 3);
