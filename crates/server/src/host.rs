@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tonic::{Request, Status};
 use transaction::WAITING_BYTES_MAX;
 
-use crate::admission::Semaphore;
+use crate::admission::{Permit, Semaphore};
 use crate::connections::Connections;
 use crate::deadlocks::Deadlocks;
 use crate::gateway::{Copying, Gaps, Gateway};
@@ -128,6 +128,35 @@ pub(crate) struct Semaphores {
     pub(crate) feed_bytes: Arc<Semaphore>,
 }
 
+impl Semaphores {
+    fn new(limits: &Limits) -> Semaphores {
+        Semaphores {
+            connections: Semaphore::new("connections", limits.connections),
+            requests: Semaphore::new("calls at once", limits.requests),
+            request_bytes: Semaphore::new("bytes of large requests", limits.request_bytes),
+            response_bytes: Semaphore::new("bytes of large answers", limits.response_bytes),
+            waiting_threads: Semaphore::new("calls that need a thread", limits.waiting_threads),
+            lock_waits: Semaphore::new("calls that wait for locks", limits.lock_waits),
+            logins: Semaphore::new("logins at once", LOGINS_MAX),
+            throttled: Semaphore::new("writes that wait for the disk", limits.throttled),
+            watches: Semaphore::new("watches", limits.watches),
+            feed_bytes: Semaphore::new(
+                "bytes of feeds for watches of several shards",
+                limits.watches.saturating_mul(WAITING_BYTES_MAX),
+            ),
+        }
+    }
+
+    /// Reserves the memory of a transaction. One of many short keys takes several times its size,
+    /// and counts only with twice the largest size: otherwise it would never fit.
+    ///
+    /// # Errors
+    /// `Busy`.
+    pub(crate) fn enter_transaction(&self, memory_bytes: usize) -> holm::Result<Permit> {
+        self.request_bytes.enter(memory_bytes.min(2 * holm::limits::TRANSACTION_BYTES_MAX))
+    }
+}
+
 /// Counters since the server was started.
 #[derive(Default)]
 pub(crate) struct Counts {
@@ -152,21 +181,7 @@ impl Host {
     ) -> (Arc<Host>, oneshot::Receiver<()>) {
         let (gone, is_gone) = oneshot::channel();
         let limits = options.limits.clone();
-        let semaphores = Semaphores {
-            connections: Semaphore::new("connections", limits.connections),
-            requests: Semaphore::new("calls at once", limits.requests),
-            request_bytes: Semaphore::new("bytes of large requests", limits.request_bytes),
-            response_bytes: Semaphore::new("bytes of large answers", limits.response_bytes),
-            waiting_threads: Semaphore::new("calls that need a thread", limits.waiting_threads),
-            lock_waits: Semaphore::new("calls that wait for locks", limits.lock_waits),
-            logins: Semaphore::new("logins at once", LOGINS_MAX),
-            throttled: Semaphore::new("writes that wait for the disk", limits.throttled),
-            watches: Semaphore::new("watches", limits.watches),
-            feed_bytes: Semaphore::new(
-                "bytes of feeds for watches of several shards",
-                limits.watches.saturating_mul(WAITING_BYTES_MAX),
-            ),
-        };
+        let semaphores = Semaphores::new(&limits);
         let host = Host {
             idle: Arc::new(IdleTimeouts::new(limits.idle)),
             limits,
@@ -343,4 +358,19 @@ fn levels(engine: &holm::EngineStats) -> Vec<v1::Level> {
         levels[at].bytes += level.bytes;
     }
     levels
+}
+
+#[cfg(test)]
+mod tests {
+    use holm::limits::TRANSACTION_BYTES_MAX;
+
+    use super::*;
+
+    #[test]
+    fn the_largest_transaction_of_short_keys_fits_beside_its_message() {
+        let semaphores = Semaphores::new(&Limits::default());
+        let _message = semaphores.request_bytes.enter(TRANSACTION_BYTES_MAX * 3 / 2).unwrap();
+        let first = semaphores.enter_transaction(6 * TRANSACTION_BYTES_MAX);
+        assert!(first.is_ok() && semaphores.enter_transaction(6 * TRANSACTION_BYTES_MAX).is_err());
+    }
 }

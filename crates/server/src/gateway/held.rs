@@ -93,7 +93,7 @@ impl<'g> Held<'g> {
             return Ok(None);
         }
         let (mut all, bytes) = keys();
-        let room = gateway.host.semaphores.request_bytes.enter(bytes);
+        let room = gateway.host.semaphores.enter_transaction(bytes);
         let _room = room.map_err(|error| to_status(&error))?;
         // In one order, so that commits do not end each other.
         all.sort_unstable();

@@ -186,7 +186,7 @@ impl Gateway {
             return Err(several_shards(shards));
         }
         let bytes = commit.reads.memory_bytes() + commit.writes.memory_bytes();
-        let room = self.host.semaphores.request_bytes.enter(bytes);
+        let room = self.host.semaphores.enter_transaction(bytes);
         let _room = room.map_err(|error| to_status(&error))?;
         let keys: Vec<KeyRange> = shards.iter().map(|shard| shard.keys.clone()).collect();
         let (tell, mut told) = oneshot::channel();

@@ -242,7 +242,7 @@ impl Service {
 
     /// Reserves memory for a transaction that has to wait.
     fn hold_back(&self, txn: Box<Transaction>) -> Result<Waiting> {
-        let _room = self.host.semaphores.request_bytes.enter(txn.memory_bytes())?;
+        let _room = self.host.semaphores.enter_transaction(txn.memory_bytes())?;
         Ok(Waiting { txn, _room })
     }
 
