@@ -19,6 +19,7 @@ use crate::hex::from_digits;
 const KEY_BYTES: usize = 32;
 
 /// A key for backups.
+#[derive(Clone)]
 pub struct Key(LessSafeKey);
 
 impl std::fmt::Debug for Key {
@@ -34,9 +35,9 @@ impl Key {
     /// `Place` if it cannot be read, `Invalid` if it holds something else.
     pub fn read(path: &Path) -> Result<Key> {
         let place = path.display().to_string();
-        let text = std::fs::read_to_string(path)
+        let file = std::fs::read(path)
             .map_err(|error| Error::Place { place: place.clone(), what: error.to_string() })?;
-        Key::parse(text.trim()).map_err(|_| {
+        Key::parse(base::text::ascii_lines(&file).trim()).map_err(|_| {
             Error::Invalid(format!(
                 "{place}: a key is 64 hexadecimal digits: `openssl rand -hex 32` makes one"
             ))

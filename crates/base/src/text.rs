@@ -84,6 +84,33 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, BadEscape> {
     Ok(out)
 }
 
+/// Returns a text as one word of a command that a message suggests: in quotes, if a shell would
+/// make something else of it.
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "_-./:,+@%".contains(c);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => text.to_string(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+/// Returns the lines of a small file in ASCII, such as a key, however an editor has saved it: with
+/// a byte-order mark, in UTF-16, indented, or with other line ends. Each ends with a line feed.
+pub fn ascii_lines(file: &[u8]) -> String {
+    let units = |unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = file.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match file {
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => units(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => units(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(file).into_owned(),
+    };
+    // Files that were joined have a mark each.
+    let text = text.replace('\u{feff}', "").replace("\r\n", "\n");
+    text.trim().split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
+}
+
 /// Returns a number with its noun: "1 table", "2 tables", "3 entries".
 pub fn count(number: u64, thing: &str) -> String {
     format!("{number} {}", plural(number, thing))
@@ -164,6 +191,24 @@ mod tests {
         check(r"ab\", 3, r"\");
         check(r"é\x4", 2, r"\x4");
         check(r"\xzz rest", 1, r"\xzz");
+    }
+
+    #[test]
+    fn a_word_for_a_shell_is_quoted_if_it_has_to_be() {
+        let words = ["app.users-2", "grün", "app$prod", "a;b", "it's", "my plan", "~", ""];
+        let quoted = words.map(shell_word).join(" ");
+        assert_eq!(quoted, r"app.users-2 grün 'app$prod' 'a;b' 'it'\''s' 'my plan' '~' ''");
+    }
+
+    #[test]
+    fn lines_are_the_same_however_they_were_saved() {
+        let texts = ["a\n\nb", "\u{feff}a\r\n\r\nb\r\n\r\n", "\n  a \n\n\tb\n", "a\r\rb\r"];
+        for text in texts {
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+            let files: [Vec<u8>; 3] =
+                [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)];
+            files.iter().for_each(|file| assert_eq!(ascii_lines(file), "a\n\nb\n", "{file:?}"));
+        }
     }
 
     #[test]

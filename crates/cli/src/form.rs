@@ -16,6 +16,31 @@ use clap::builder::{OsStringValueParser, TryMapValueParser, TypedValueParser, Va
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Text(pub(crate) Vec<u8>);
 
+impl Text {
+    fn of_argument(text: OsString) -> Result<Text, String> {
+        match text.to_str() {
+            Some(text) => text.parse().map_err(|error: BadEscape| error.to_string()),
+            None => Err(format!(
+                r"this is not UTF-8: write other bytes as \xNN, as in {}",
+                shown(&text)
+            )),
+        }
+    }
+
+    /// Returns the parser of an item in a list with commas. It refuses what is more likely a part
+    /// of the list's layout than of the item.
+    pub(crate) fn in_list() -> <Text as ValueParserFactory>::Parser {
+        OsStringValueParser::new().try_map(|text| {
+            let raw = text.to_string_lossy();
+            if raw.trim() != raw || raw.contains(char::is_control) {
+                let what = r"put only commas between keys; in a key, write a space as \x20";
+                return Err(what.to_string());
+            }
+            Text::of_argument(text)
+        })
+    }
+}
+
 impl FromStr for Text {
     type Err = BadEscape;
 
@@ -29,13 +54,7 @@ impl ValueParserFactory for Text {
 
     fn value_parser() -> Self::Parser {
         // Otherwise clap would reject an argument that is not UTF-8 without naming it.
-        OsStringValueParser::new().try_map(|text| match text.to_str() {
-            Some(text) => text.parse().map_err(|error: BadEscape| error.to_string()),
-            None => Err(format!(
-                r"this is not UTF-8: write other bytes as \xNN, as in {}",
-                shown(&text)
-            )),
-        })
+        OsStringValueParser::new().try_map(Text::of_argument)
     }
 }
 
@@ -49,6 +68,13 @@ impl AsRef<[u8]> for Text {
 /// them can move the cursor of a terminal.
 pub(crate) fn shown(name: impl AsRef<OsStr>) -> String {
     text::escape(name.as_ref().as_encoded_bytes())
+}
+
+/// Returns a path as an argument of a command that a message suggests.
+pub(crate) fn argument(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    let here = if path.starts_with('-') { "./" } else { "" };
+    text::shell_word(&format!("{here}{path}"))
 }
 
 /// Appends a JSON string.

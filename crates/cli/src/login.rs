@@ -16,9 +16,13 @@ use std::sync::OnceLock;
 
 use crate::args::variable;
 use crate::exit::{Failure, Result};
+use crate::secret_file::SecretFile;
+use crate::text_input::{BYTE_ORDER_MARK, decoded};
 
 /// A password that was typed, for all connections of this process.
 static TYPED: OnceLock<String> = OnceLock::new();
+
+static FILE: SecretFile<String> = SecretFile::new();
 
 /// Adds what the user has named to the options of a connection.
 ///
@@ -40,7 +44,7 @@ pub(crate) fn log_in(
     };
     let password = match (text("HOLM_PASSWORD")?, variable("HOLM_PASSWORD_FILE")) {
         (Some(password), _) => password,
-        (None, Some(file)) => first_line_of(Path::new(&file))?,
+        (None, Some(file)) => FILE.get(Path::new(&file), first_line_of)?,
         (None, None) => match TYPED.get() {
             Some(typed) => typed.clone(),
             None => {
@@ -92,13 +96,31 @@ fn first_line_of(path: &Path) -> Result<String> {
     first_line(file.map_err(|error| Failure::new(format!("{place}: {error}")))?, &place)
 }
 
-fn first_line(from: impl Read, place: &str) -> Result<String> {
+fn first_line(from: impl Read + 'static, place: &str) -> Result<String> {
     let mut line = String::new();
-    let read = BufReader::new(from).read_line(&mut line);
+    let read = decoded(from).and_then(|text| BufReader::new(text).read_line(&mut line));
     read.map_err(|error| Failure::new(format!("{place}: {error}")))?;
-    let password = line.trim_end_matches(['\r', '\n']);
+    let password = line.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches(['\r', '\n']);
     match password.is_empty() {
         true => Err(Failure::usage(format!("{place} has no password in its first line"))),
         false => Ok(password.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_the_same_however_its_file_was_saved() {
+        // The first looks like the beginning of an archive. The second has a byte 10 in UTF-16.
+        for password in ["BZh91 ", "pw上"] {
+            for text in [password.to_string(), format!("\u{feff}{password}\r\nmore\r\n")] {
+                let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+                for file in [text.into_bytes(), utf16] {
+                    assert_eq!(first_line(std::io::Cursor::new(file), "").unwrap(), password);
+                }
+            }
+        }
     }
 }

@@ -14,6 +14,7 @@ mod args;
 mod commands;
 
 mod exit;
+mod secret_file;
 mod store;
 mod target;
 mod when;

@@ -136,10 +136,19 @@ fn text_of(head: &[u8], bytes: impl Read + 'static) -> io::Result<Box<dyn Read>>
     if let Some(what) = foreign::refusal(head) {
         return Err(invalid(what));
     }
-    Ok(match ByteOrder::of(head) {
+    Ok(decode(head, bytes))
+}
+
+/// Decodes what is known to be a text, though it may begin like another format.
+pub(crate) fn decoded(bytes: impl Read + 'static) -> io::Result<Box<dyn Read>> {
+    look_ahead(bytes).map(|(head, bytes)| decode(&head, bytes))
+}
+
+fn decode(head: &[u8], bytes: impl Read + 'static) -> Box<dyn Read> {
+    match ByteOrder::of(head) {
         Some(order) => Box::new(Utf16::new(bytes, order)),
         None => Box::new(bytes),
-    })
+    }
 }
 
 /// Returns as many bytes as needed to recognise the format, and a reader of the whole input.

@@ -9,11 +9,12 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
 use x509_parser::parse_x509_certificate;
 
-use crate::{Error, NODE_NAME, read_pem};
+use crate::pem::read_pem;
+use crate::{Error, NODE_NAME};
 
 /// The year in which certificates end. A private authority is replaced on purpose, not by date.
 const LAST_YEAR: i32 = 2099;
@@ -37,7 +38,8 @@ pub fn create_authority(folder: &Path) -> Result<(), Error> {
 /// `node.key`.
 ///
 /// # Errors
-/// If there is no authority, or a certificate already; those of the disk.
+/// If one is no name or address; if there is no authority, or a certificate already; those of the
+/// disk.
 pub fn create_node(folder: &Path, hosts: &[String]) -> Result<(), Error> {
     create_node_in(folder, folder, hosts)
 }
@@ -47,6 +49,14 @@ pub fn create_node(folder: &Path, hosts: &[String]) -> Result<(), Error> {
 /// # Errors
 /// As [`create_node`].
 pub fn create_node_in(out: &Path, authority: &Path, hosts: &[String]) -> Result<(), Error> {
+    let is_host = |it: &&String| ServerName::try_from(it.strip_prefix("*.").unwrap_or(it)).is_ok();
+    if let Some(wrong) = hosts.iter().find(|host| !is_host(host)) {
+        let what = format!(
+            "{wrong:?} is no name or address of a host: write each as a word of its own, without a \
+             port or brackets"
+        );
+        return Err(Error::new(&out.join("node.crt"), what));
+    }
     let names = hosts.iter().cloned().chain([NODE_NAME.to_string()]).collect();
     let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let name = hosts.first().map_or("node", String::as_str);

@@ -19,8 +19,8 @@
 #![forbid(unsafe_code)]
 
 mod create;
+mod pem;
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -36,7 +36,10 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
 use x509_parser::parse_x509_certificate;
 
+use crate::pem::{certificates, files};
+
 pub use create::{create_authority, create_client, create_client_in, create_node, create_node_in};
+pub use pem::{Pem, Role, read_certificates, read_identity};
 pub use rustls;
 
 /// A name in the certificate of each node, and in no other.
@@ -62,75 +65,6 @@ impl Error {
     fn new(path: &Path, what: impl ToString) -> Error {
         Error { path: path.to_path_buf(), what: what.to_string() }
     }
-}
-
-/// Selects the certificate of a node or of a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// `node.crt` and `node.key`.
-    Node,
-    /// `client.crt` and `client.key`.
-    Client,
-}
-
-/// A certificate with its key and authority, as PEM.
-#[derive(Clone)]
-pub struct Pem {
-    /// The authority.
-    pub authority: Vec<u8>,
-    /// The certificate.
-    pub certificate: Vec<u8>,
-    /// Its key.
-    pub key: Vec<u8>,
-}
-
-impl Pem {
-    /// Reads the files of a folder.
-    ///
-    /// # Errors
-    /// For the first file that cannot be read, or has no certificate or key.
-    pub fn read(folder: &Path, role: Role) -> Result<Pem, Error> {
-        let [authority, certificate, key] = files(folder, role);
-        let read = |path: &Path| {
-            read_pem(path).map_err(|error| match (error.kind(), role) {
-                (ErrorKind::NotFound, Role::Client) if path != authority => {
-                    Error::new(path, format!("{error}: `holm cert client NAME` makes it"))
-                }
-                _ => Error::new(path, error),
-            })
-        };
-        let pem = Pem {
-            authority: read(&authority)?,
-            certificate: read(&certificate)?,
-            key: read(&key)?,
-        };
-        certificates(&authority, &pem.authority)?;
-        certificates(&certificate, &pem.certificate)?;
-        PrivateKeyDer::from_pem_slice(&pem.key).map_err(|error| Error::new(&key, error))?;
-        Ok(pem)
-    }
-}
-
-/// Returns the certificates in the content of a file: one at least.
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let all = all.map_err(|error| Error::new(path, error))?;
-    if all.is_empty() { Err(Error::new(path, "it has no certificate")) } else { Ok(all) }
-}
-
-/// Reads a file so that each block begins a line. Parsers pass over one that follows a byte-order
-/// mark, or the end of another file without a line end.
-fn read_pem(path: &Path) -> std::io::Result<Vec<u8>> {
-    let text = String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', "");
-    Ok(text.replace("----------BEGIN", "-----\n-----BEGIN").into_bytes())
-}
-
-fn files(folder: &Path, role: Role) -> [PathBuf; 3] {
-    let names = match role {
-        Role::Node => ["ca.crt", "node.crt", "node.key"],
-        Role::Client => ["ca.crt", "client.crt", "client.key"],
-    };
-    names.map(|name| folder.join(name))
 }
 
 /// The certificates of a node, which may be replaced while it runs.
@@ -358,7 +292,11 @@ mod tests {
         assert!(create_node(&folder, &["a".into()]).unwrap_err().to_string().contains("cert ca"));
         create_authority(&folder).unwrap();
         assert!(create_authority(&folder).is_err(), "nothing is replaced");
-        create_node(&folder, &["db1.example".into(), "10.0.0.1".into()]).unwrap();
+        for wrong in ["a,b", "10.0.0.1:4656", "[::1]", "a\r", ""] {
+            assert!(create_node(&folder, &[wrong.into()]).is_err(), "{wrong}");
+        }
+        let hosts = ["db1.example", "*.db_net.example", "10.0.0.1", "::1"];
+        create_node(&folder, &hosts.map(String::from)).unwrap();
         create_client(&folder, "app").unwrap();
         let certs = NodeCerts::open(&folder).unwrap();
         assert!(!certs.refresh().unwrap());

@@ -191,13 +191,22 @@ fn change_rights(
     let grants = what.grants()?;
     let db = context.target.open()?;
     // One that is refused does not keep the others from being taken back.
-    let changed: Vec<_> =
-        grants.into_iter().map(|it| db.change_user(&what.name, change(it))).collect();
-    if changed.iter().any(|it| it.is_ok()) && changed.iter().any(|it| it.is_err()) {
-        say("only some of the rights were changed");
+    let (mut changed, mut refused) = (Vec::new(), None);
+    for grant in grants {
+        let right = name_of(grant.right());
+        match db.change_user(&what.name, change(grant)) {
+            Ok(_) => changed.push(right),
+            Err(error) => refused = refused.or(Some((right, Failure::from(error)))),
+        }
     }
-    changed.into_iter().try_for_each(|changed| changed.map(drop))?;
-    acknowledge(context, &what.name, done)
+    match refused {
+        None => acknowledge(context, &what.name, done),
+        Some((_, failure)) if changed.is_empty() => Err(failure),
+        Some((right, failure)) => {
+            say(&format!("{} {done}: {}", what.name, changed.join(", ")));
+            Err(failure.at(right))
+        }
+    }
 }
 
 fn acknowledge(context: &mut Context, name: &str, done: &str) -> Result {

@@ -53,6 +53,9 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
         assert!(planned.contains(part), "{planned}");
     }
     assert!(planned.contains("changes of users, their rights and holds may be lost"), "{planned}");
+    // As an editor may leave it.
+    let saved = std::fs::read_to_string(bed.path.join("early")).unwrap().replace('\n', "\r\n");
+    std::fs::write(bed.path.join("early"), format!("\u{feff}{saved}\r\n")).unwrap();
     assert!(planned.contains(&bed.ok(&["cluster", "recover", "show", "early"])), "{planned}");
     // One of them is not lost after all.
     let address = nodes[2].address.clone();
@@ -287,7 +290,7 @@ fn replace_lost(bed: &Bed, node: &Served) {
     assert!(ok(&["cluster", "recover", "plan"]).contains("make a plan with --replace-lost"));
     let plan = ok(&["cluster", "recover", "plan", "--replace-lost"]);
     assert!(plan.contains("of early: "), "{plan}");
-    assert!(plan.contains("of ordered: --start 'g' --end 'p'\n"), "{plan}");
+    assert!(plan.contains("of ordered: --start g --end p\n"), "{plan}");
     for _ in 0..2 {
         assert!(ok(&["cluster", "recover", "apply"]).contains("empty in place of lost keys"));
     }

@@ -235,7 +235,8 @@ fn certificates_name_users() {
     assert!(bed.ok(&["user"]).contains("ada"));
     // The right that she lacks kept the other one from being taken back.
     let said = bed.holm(&["revoke", "ada", "write,read", "default/a"], b"");
-    assert!(said.code == 1 && said.err.contains("only some of the rights"), "{said:?}");
+    assert!(said.code == 1 && said.err.contains("ada has the right no more: read"), "{said:?}");
+    assert_eq!(bed.holm(&["grant", "ada", "read", "default\r"], b"").code, 1);
     assert!(!bed.ok(&["user"]).contains("default/a"));
     bed.ok(&["grant", "ada", "read", "default/a"]);
     bed.ok(&["revoke", "ada", "read", "default/a"]);

@@ -217,12 +217,17 @@ impl Plan {
         text
     }
 
+    /// Returns true if a text begins as that of a plan does.
+    pub fn begins(text: &str) -> bool {
+        text.lines().next().is_some_and(|line| FIRST_LINES.contains(&line))
+    }
+
     /// Reads the text of a plan.
     ///
     /// # Errors
     /// What is wrong with it.
     pub fn parse(text: &str) -> Result<Plan, String> {
-        if !text.lines().next().is_some_and(|line| FIRST_LINES.contains(&line)) {
+        if !Plan::begins(text) {
             return Err("this is no plan: `holm cluster recover plan` writes one".into());
         }
         let changed = "the plan was changed, or is cut short: make a new one";

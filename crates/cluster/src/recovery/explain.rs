@@ -195,7 +195,7 @@ impl Plan {
             let within = |at: &&Bytes| all.contains(at);
             let bound = |flag: &str, at: &Bytes| {
                 let key = key::decode(at).map(|(_, key)| key).filter(|key| !key.is_empty())?;
-                Some(format!(" {flag} '{}'", text::escape(key).replace('\'', r"'\''")))
+                Some(format!(" {flag} {}", text::shell_word(&text::escape(key))))
             };
             let start = Some(&lost.start).filter(within).and_then(|at| bound("--start", at));
             let end = lost.end.as_ref().filter(within).map(|at| bound("--end", at));

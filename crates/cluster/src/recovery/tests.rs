@@ -225,8 +225,8 @@ fn each_keyspace_is_named_of_which_keys_are_lost() {
     let whole =
         format!("{first}|lifetimes of keys in ALL shards: these keys may never end|of b: all keys");
     assert_eq!(lost_until(4, b""), whole);
-    assert_eq!(lost_until(4, b"p"), format!("{whole}|of c: --end 'p'"));
-    assert_eq!(lost_until(1, b"z"), format!("{first} --end 'z'"));
+    assert_eq!(lost_until(4, b"p"), format!("{whole}|of c: --end p"));
+    assert_eq!(lost_until(1, b"z"), format!("{first} --end z"));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn outdated_copies_make_way_for_an_empty_group_but_not_those_of_the_first() {
     let plain = plan(&[4, 5], &nodes.each_ref().map(String::as_str));
     assert!(plain.leaves_outdated());
     let said = plain.explain();
-    assert!(said.contains("are LOST\n    of events: --start 'd' --end 'm'\n"), "{said}");
+    assert!(said.contains("are LOST\n    of events: --start d --end m\n"), "{said}");
     assert!(!said.contains("cluster remove"), "{said}");
     let (plan, said) = replacing(plain);
     assert!(said.starts_with("Node 2 begins") && said.contains("d to events/m | The"), "{said}");

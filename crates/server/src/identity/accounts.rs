@@ -83,6 +83,9 @@ pub(crate) fn apply(accounts: &mut Accounts, user: &str, change: &Change) -> Res
             if grant.right() == Right::Administer && *grant != whole(Right::Administer) {
                 return invalid("who may administer may do so everywhere: name no keyspace".into());
             }
+            if !grant.keyspace.is_empty() {
+                transaction::check_keyspace_name(&grant.keyspace)?;
+            }
             let mut account = old.ok_or_else(missing)?;
             if !account.grants.contains(grant) {
                 account.grants.push(grant.clone());

@@ -134,7 +134,8 @@ fn refuse(name: &str, touch: &Touch<'_>) -> String {
         None => format!("{keyspace} from {} on", shown(&keys.start)),
     };
     format!(
-        "user {name} may not {right} {place}: `holm grant {name} {right} {keyspace}`, by a user \
-         who may administer, allows it for the whole keyspace"
+        "user {name} may not {right} {place}: `holm grant {name} {right} {}`, by a user who may \
+         administer, allows it for the whole keyspace",
+        text::shell_word(keyspace)
     )
 }

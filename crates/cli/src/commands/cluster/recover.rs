@@ -8,7 +8,11 @@ use server::RecoveryPlan;
 
 use super::super::Context;
 use crate::exit::{Failure, Result, say};
-use crate::form::shown;
+use crate::form::{argument, shown};
+use crate::text_input;
+
+/// Far more than the plan of the largest cluster has.
+const PLAN_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Step {
@@ -44,7 +48,7 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
             // Before the nodes are asked, so that a wrong name is noticed at once.
             let has_older = file.exists();
             if has_older {
-                read(&file)?;
+                check_is_replaceable(&file)?;
             }
             let text = admin.plan_recovery().await?;
             let mut plan = RecoveryPlan::parse(&text).map_err(Failure::new)?;
@@ -118,16 +122,35 @@ fn explain(context: &mut Context, plan: &RecoveryPlan, file: Option<&Path>) -> R
     context.output.line(said.trim_end())?;
     match file {
         Some(file) => context.output.line(&format!(
-            "\nThe plan is in {0}. To carry it out: holm cluster recover apply {0}",
-            shown(file)
+            "\nThe plan is in {}. To carry it out: holm cluster recover apply {}",
+            shown(file),
+            argument(file)
         )),
         None => Ok(()),
     }
 }
 
+/// Fails if a file has something else than a plan, whole or not.
+fn check_is_replaceable(file: &Path) -> Result {
+    let text = text_of(file)?;
+    match text.trim().is_empty() || RecoveryPlan::begins(&text) {
+        true => Ok(()),
+        false => Err(Failure::new("this is no plan: name another file").at(shown(file))),
+    }
+}
+
+/// A plan may have been through a mail or an editor.
+fn text_of(file: &Path) -> Result<String> {
+    Ok(text_input::read_whole(file, PLAN_BYTES_MAX)?
+        .trim()
+        .lines()
+        .flat_map(|it| [it, "\n"])
+        .collect())
+}
+
 /// Reads a plan, and its text.
 fn read(file: &Path) -> Result<(String, RecoveryPlan)> {
-    let text = std::fs::read_to_string(file).map_err(Failure::io(file, "read"))?;
+    let text = text_of(file)?;
     let plan = RecoveryPlan::parse(&text);
     let plan = plan.map_err(|what| Failure::new(what).at(shown(file)))?;
     Ok((text, plan))

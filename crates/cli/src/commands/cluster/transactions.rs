@@ -38,7 +38,7 @@ pub(super) fn list(
                 None if it.locks > 0 => format!("holds {}", table::count(it.locks, "lock")),
                 None => "reads".to_string(),
             };
-            vec![name(&it.label).to_string(), begun, it.shard.to_string(), does]
+            vec![name(&it.label), begun, it.shard.to_string(), does]
         });
         context.output.line(&table::plain(&["transaction", "for", "shard", ""], rows))?;
     }
@@ -62,8 +62,8 @@ fn wait(it: &RunningTransaction) -> Option<String> {
     Some(format!("{keyspace}/{}, locked by {}", text::escape(&key), name(&wait.label)))
 }
 
-fn name(label: &str) -> &str {
-    if label.is_empty() { "(no label)" } else { label }
+fn name(label: &str) -> String {
+    if label.is_empty() { "(no label)".into() } else { text::escape(label.as_bytes()) }
 }
 
 fn to_json(it: &RunningTransaction) -> Value {

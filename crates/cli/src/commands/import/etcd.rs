@@ -41,7 +41,8 @@ fn snapshot(from: &str) -> Result<PathBuf> {
     let has_port = from.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     match url.or(has_port.then_some(from)).filter(|_| !path.exists()) {
         Some(address) => Err(Failure::usage(format!(
-            "--from {from}: there is no such file; a running etcd is {SCHEME}{address}"
+            "--from {from}: there is no such file; a running etcd is {SCHEME}{}",
+            address.split(',').next().unwrap_or(address)
         ))),
         None => Ok(path),
     }
@@ -56,20 +57,25 @@ fn failed(error: ImportError) -> Failure {
 
 /// Returns the etcd at an address, with what `etcdctl` would show it.
 fn remote(address: &str) -> Result<Remote> {
-    let file = |name: &str| match variable(name) {
-        None => Ok(None),
-        Some(path) => std::fs::read(&path).map(Some).map_err(|error| {
-            Failure::new(format!("{name} {}: {error}", PathBuf::from(path).display()))
-        }),
+    let file = |name: &str| variable(name).map(PathBuf::from);
+    let authority = file("ETCDCTL_CACERT").map(|path| tls::read_certificates(&path));
+    let identity = match (file("ETCDCTL_CERT"), file("ETCDCTL_KEY"), &authority) {
+        (None, None, _) => None,
+        (Some(certificate), Some(key), Some(_)) => Some(tls::read_identity(&certificate, &key)),
+        _ => {
+            let what = "a certificate needs ETCDCTL_CERT, ETCDCTL_KEY and ETCDCTL_CACERT: set all";
+            return Err(Failure::usage(what));
+        }
     };
-    let identity = file("ETCDCTL_CERT")?.zip(file("ETCDCTL_KEY")?);
+    let wrong = |error: tls::Error| Failure::new(error.to_string());
+    let authority = authority.transpose().map_err(wrong)?;
+    let identity = identity.transpose().map_err(wrong)?;
     let text = |name: &str| variable(name).and_then(|text| text.into_string().ok());
     let user = text("ETCDCTL_USER").map(|user| match user.split_once(':') {
         Some((name, password)) => (name.to_string(), password.to_string()),
         None => (user, text("ETCDCTL_PASSWORD").unwrap_or_default()),
     });
-    let (address, authority) = (address.to_string(), file("ETCDCTL_CACERT")?);
-    Ok(Remote { address, authority, identity, user })
+    Ok(Remote { address: address.to_string(), authority, identity, user })
 }
 
 fn tell(context: &mut Context, imported: Imported, is_running: bool) -> Result {

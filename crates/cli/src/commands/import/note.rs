@@ -65,7 +65,7 @@ impl Note {
         }
         let mut options = format!("--format {}", self.format);
         for (name, field) in [(" --key ", &self.shape.key), (" --value ", &self.shape.value)] {
-            options.extend(field.iter().flat_map(|field| [name, field]));
+            options.extend(field.iter().flat_map(|it| [name.into(), base::text::shell_word(it)]));
         }
         options.extend(self.shape.quotes.iter().flat_map(|quotes| [" --quotes ", quotes.name()]));
         Err(Failure::usage(format!(

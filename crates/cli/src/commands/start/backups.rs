@@ -14,6 +14,7 @@ use server::config::Config;
 use tracing::{info, warn};
 
 use super::own::{self, Failing};
+use crate::secret_file::SecretFile;
 
 /// The longest interval at which every change is kept, and not only what has changed altogether.
 const FOLLOWED_MAX: Duration = Duration::from_secs(60);
@@ -66,7 +67,8 @@ async fn make(
         return Ok(());
     }
     let db = options.open(url).await.map_err(|error| error.to_string())?;
-    let key = config.backup_key.as_deref().map(Key::read).transpose();
+    static KEY: SecretFile<Key> = SecretFile::new();
+    let key = config.backup_key.as_deref().map(|path| KEY.get(path, Key::read)).transpose();
     let key = key.map_err(|error| error.to_string())?;
     let backups = Backups::open_or_create(&config.backup, key).await;
     let backups = backups.map_err(|error| error.to_string())?;
