@@ -278,17 +278,19 @@ impl Backups {
             {
                 return invalid(match begun {
                     None => format!(
-                        "the keyspace {into:?} has rows: restore into a new one (--only {name} \
-                         --into NAME), or into a new directory"
+                        "the keyspace {into:?} has rows: restore into a new one (--only {} \
+                         --into NAME), or into a new directory",
+                        base::text::shell_word(name)
                     ),
                     Some(Note { to: then, is_newest, .. }) if then != to.to_string() => format!(
                         "the keyspace {into:?} is left of a restore to another moment: delete its \
-                         rows, or go on with that one ({})",
+                         rows (`holm delete --all`), or go on with that one ({})",
                         if is_newest { "without --to".into() } else { format!("--to @{then}") }
                     ),
                     Some(_) => format!(
                         "the keyspace {into:?} is left of another restore, or of one from a \
-                         backup that is gone: delete its rows, or restore the same again"
+                         backup that is gone: delete its rows (`holm delete --all`), or restore \
+                         the same again"
                     ),
                 });
             }

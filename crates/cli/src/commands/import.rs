@@ -31,6 +31,7 @@ mod rows;
 mod sink;
 mod sort;
 mod source;
+mod stop;
 
 use std::path::{Path, PathBuf};
 
@@ -45,10 +46,11 @@ use self::header::Header;
 use self::keys::Met;
 use self::note::{Note, Notes};
 use self::objects::Objects;
-use self::record::{Fault, Item, Shape};
+use self::record::{Item, Shape};
 use self::rows::Quotes;
 use self::sink::{Bulk, Distinct, Sink};
 use self::source::Source;
+use self::stop::{Stop, bad_line};
 use super::Context;
 use crate::exit::{Failure, Result, say};
 use crate::file_format::{FileFormat, is_standard};
@@ -176,7 +178,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let mut source = Source::open(&file)?;
     let (format, delimiter) = FileFormat::of_input(args.format, &file)?;
     let db = context.target.open_or_create()?;
-    let keyspace = context.target.keyspace_to_write(&db)?;
+    let found = db.find_keyspace(&context.target.keyspace)?;
     let shape = Shape { key: args.key, value: args.value, quotes: args.quotes };
     let notes = Notes::new(&db, &context.target.keyspace, &file)?;
     if !notes.are_kept() {
@@ -187,17 +189,39 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let mut note = Note::new(format, &shape);
     if args.continues
-        && let Some(found) = notes.read()?
+        && let Some(earlier) = notes.read()?
     {
-        if found.records > 0 && is_known_empty(&db, &keyspace)? {
+        if earlier.records > 0 && found.map_or(Ok(true), |it| is_known_empty(&db, &it))? {
             say("the rows of the interrupted import are gone: this one begins anew");
         } else {
-            note = found.continued(&note, &file)?;
+            note = earlier.continued(&note, &file)?;
             source.pass_over(note.place)?;
         }
     }
     let already = note.records;
     let is_new = already == 0 && note.place.offset == 0 && !args.batches;
+    let mut records = match format {
+        FileFormat::Jsonl => Records::Json(Objects::new(shape, note.around)),
+        FileFormat::Csv => {
+            let header = match note.header.take() {
+                Some(header) => header,
+                None => Header::find(&mut source, &shape, delimiter)?,
+            };
+            note.header = Some(header.clone());
+            note.place = source.place();
+            Records::Csv(Delimited::new(&source, header, &shape)?)
+        }
+    };
+    // An input that is refused at once leaves no new keyspace behind.
+    let is_assumed = args.format.is_none() && is_standard(&file);
+    let first = records.next(&mut source)?;
+    if let Some(Item { line, record: Err(fault) }) = &first
+        && already == 0
+        && !(args.skip_bad && fault.can_be_passed())
+    {
+        return Err(Stop { is_assumed, ..Stop::default() }.refusal(&file, *line, fault));
+    }
+    let keyspace = context.target.keyspace_to_write(&db)?;
     let memory = context.target.memory_bytes;
     let sort_bytes = args.sort_memory.map_or(memory / SORT_MEMORY_DIVISOR, |size| size.0);
     // The directory of a server is on another machine.
@@ -214,25 +238,12 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     } else {
         Sink::Batches(Batch::new(&db, keyspace), Distinct::new(&folder, sort_bytes))
     };
-    let records = match format {
-        FileFormat::Jsonl => Records::Json(Objects::new(shape, note.around)),
-        FileFormat::Csv => {
-            let header = match note.header.take() {
-                Some(header) => header,
-                None => Header::find(&mut source, &shape, delimiter)?,
-            };
-            note.header = Some(header.clone());
-            note.place = source.place();
-            Records::Csv(Delimited::new(&source, header, &shape)?)
-        }
-    };
     let bar = progress::bytes(source.progress().0);
     let path = &file;
     let spaced = Met::default();
-    let is_assumed = args.format.is_none() && is_standard(path);
     let skip_bad = args.skip_bad;
     let mut import = Import { sink, notes, note, path, skip_bad, spaced, bar, is_assumed };
-    import.run(&mut source, records)?;
+    import.run(&mut source, records, first)?;
     let imported = import.finish(&db, already)?;
     report(context, &imported, already)
 }
@@ -293,8 +304,9 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    fn run(&mut self, source: &mut Source, mut records: Records) -> Result {
-        while let Some(item) = records.next(source)? {
+    fn run(&mut self, source: &mut Source, mut records: Records, first: Option<Item>) -> Result {
+        let mut next = first;
+        while let Some(item) = next {
             match item.record {
                 Ok(record) => {
                     if self.note.has_key() && keys::is_spaced(&record.0) {
@@ -303,10 +315,10 @@ impl Import<'_> {
                     self.note.records += 1;
                     self.sink.push(record)?;
                 }
-                Err(Fault::Record(what) | Fault::Cut(what)) if self.skip_bad => {
+                Err(fault) if self.skip_bad && fault.can_be_passed() => {
                     self.note.bad += 1;
                     if self.note.records > 0 || self.note.bad <= BAD_FIRST_MAX {
-                        self.bar.suspend(|| say(&self.bad_line(item.line, &what)));
+                        self.bar.suspend(|| say(&bad_line(self.path, item.line, fault.what())));
                     }
                 }
                 Err(fault) => {
@@ -314,7 +326,7 @@ impl Import<'_> {
                     // to correct the line and continue.
                     self.commit()?;
                     self.bar.finish_and_clear();
-                    return Err(self.refuse(item.line, &fault));
+                    return Err(self.stop().refusal(self.path, item.line, &fault));
                 }
             }
             self.note.place = source.place();
@@ -327,6 +339,7 @@ impl Import<'_> {
             if (self.note.records + self.note.bad).is_multiple_of(BAR_RECORDS) {
                 self.bar.set_position(source.progress().1);
             }
+            next = records.next(source)?;
         }
         self.bar.finish_and_clear();
         if self.note.records == 0 && self.note.bad > 0 {
@@ -394,37 +407,9 @@ impl Import<'_> {
         Ok(Imported { note: self.note, replaced: read.saturating_sub(stay) })
     }
 
-    fn bad_line(&self, line: u64, what: &str) -> String {
-        format!("{}: line {line}: {what}", shown(self.path))
-    }
-
-    /// Returns the error of an import that a fault ends, with a way to continue. Skipping such
-    /// lines is only suggested after a valid record, since otherwise all lines probably have
-    /// another format.
-    fn refuse(&self, line: u64, fault: &Fault) -> Failure {
-        let is_bulk = matches!(self.sink, Sink::Bulk(_));
-        let kept = if is_bulk { 0 } else { self.note.records };
-        let before = match kept {
-            0 => "nothing was imported".to_string(),
-            records => format!("{} before it imported", count(records, "record")),
-        };
-        let can_continue = kept > 0 && self.notes.are_kept();
-        let goes_on = if can_continue { " and go on with --continue" } else { "" };
-        let (what, way_out) = match fault {
-            Fault::File(what) => {
-                return Failure::new(format!("{}; {before}", self.bad_line(line, what)));
-            }
-            Fault::Cut(what) => (what, format!("copy it again{goes_on}")),
-            Fault::Rest(what) => (what, format!("mend the line{goes_on}")),
-            Fault::Record(what) if self.note.records == 0 => {
-                let or = if self.is_assumed { ": say --format csv if this is CSV" } else { "" };
-                return Failure::new(format!("{}: {before}{or}", self.bad_line(line, what)));
-            }
-            Fault::Record(what) => {
-                let pass = "or pass over such lines with --skip-bad";
-                (what, format!("mend the line{goes_on}, {pass}"))
-            }
-        };
-        Failure::new(format!("{}: {before}: {way_out}", self.bad_line(line, what)))
+    fn stop(&self) -> Stop {
+        let kept = if matches!(self.sink, Sink::Bulk(_)) { 0 } else { self.note.records };
+        let (has_records, is_assumed) = (self.note.records > 0, self.is_assumed);
+        Stop { kept, can_continue: kept > 0 && self.notes.are_kept(), has_records, is_assumed }
     }
 }

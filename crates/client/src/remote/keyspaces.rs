@@ -17,6 +17,11 @@ impl Remote {
         create: Option<KeyspaceOptions>,
     ) -> Boxed<'a, Result<Keyspace>> {
         Box::pin(async move {
+            // Servers open it for each other. It is no keyspace of a program.
+            if name == protocol::lifetimes::LIFETIMES {
+                create.as_ref().map(|_| types::check_keyspace_name(name)).transpose()?;
+                return Err(Error::NoSuchKeyspace { name: name.to_string() });
+            }
             let tiered = create.as_ref().is_some_and(KeyspaceOptions::is_tiered);
             let buckets = create.as_ref().and_then(KeyspaceOptions::buckets);
             let request = v1::OpenKeyspaceRequest {

@@ -190,6 +190,7 @@ impl Service {
         let id = match self.db.id_of(&name) {
             Some(id) => id,
             None if request.create => {
+                self.host.users.may(&call.caller, Right::Write, &name)?;
                 let db = self.db.clone();
                 self.run_blocking(call, move || db.lifetimes_id()).await?
             }

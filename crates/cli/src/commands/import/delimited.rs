@@ -108,9 +108,11 @@ impl Delimited {
     }
 
     /// Returns true for a repeated header, as in concatenated files. An export may contain the key
-    /// `key` with the value `value`, but never both forms of a key.
+    /// `key` with the value `value`, but never both forms of a key. A list of words may contain its
+    /// heading.
     fn repeats_header(&self) -> bool {
-        if self.is_export() && self.header.columns.len() < CSV_COLUMNS.len() {
+        let columns = self.header.columns.len();
+        if columns == 1 || self.is_export() && columns < CSV_COLUMNS.len() {
             return false;
         }
         let first = self.row.get(0).unwrap_or_default();

@@ -55,6 +55,11 @@ impl Fault {
         what
     }
 
+    /// Returns true if no other record is lost when this one is passed over.
+    pub(super) fn can_be_passed(&self) -> bool {
+        matches!(self, Fault::Record(_) | Fault::Cut(_))
+    }
+
     /// Adds words to its sentence.
     pub(super) fn and(mut self, more: &str) -> Fault {
         let (Fault::Record(what) | Fault::Cut(what) | Fault::Rest(what) | Fault::File(what)) =

@@ -25,6 +25,7 @@ pub(crate) struct Args {
     /// with commas between them; a comma in a key is \x2c. A database without shards stays as it
     /// is.
     #[arg(long, value_name = "KEY", value_delimiter = ',', conflicts_with = "hash")]
+    #[arg(value_parser = Text::in_list())]
     split_at: Vec<Text>,
 
     /// Spreads the keys over so many buckets, from 2 to 1024, which cannot change later. For keys
@@ -46,6 +47,10 @@ pub(super) fn run(context: &mut Context, args: Args) -> Result {
     let options = hash.map_or(KeyspaceOptions::new(), |count| KeyspaceOptions::new().hashed(count));
     let keyspace = db.keyspace_with(&name, options)?;
     check_buckets(&name, &keyspace, hash)?;
+    if let Some(buckets) = keyspace.buckets().filter(|_| !split_at.is_empty()) {
+        let what = format!("{name} is there already and has {buckets} buckets, each with all keys");
+        return Err(Failure::new(format!("{what}: --hash {buckets} spreads it over the nodes")));
+    }
     match context.output.is_json() {
         true => context.output.json(&json!({ "keyspace": name, "created": is_new }))?,
         false if is_new => context.output.line(&format!("{name} is created"))?,

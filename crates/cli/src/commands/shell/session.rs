@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base::Timestamp;
 use holm::Savepoint;
+use transaction::check::{check_key_bytes, check_value};
 
 use super::grammar::{Command, Mode};
 use super::screen::Screen;
@@ -130,6 +131,10 @@ impl Session {
                 screen.value(value.as_deref())
             }
             Command::Put { key, value } => {
+                // A put that is refused leaves no new keyspace behind.
+                self.check_can_write()?;
+                check_key_bytes(key.0.len())?;
+                check_value(value.0.len())?;
                 let keyspace = self.db.keyspace(&self.keyspace)?;
                 self.write(screen, |txn| Ok(txn.put(&keyspace, &key.0, &value.0)?))
             }
@@ -214,27 +219,32 @@ impl Session {
         screen: &mut dyn Screen,
         write: impl FnOnce(&mut Transaction) -> Result,
     ) -> Result {
-        if self.is_astray {
-            return Err(Failure::new("`use` has failed, so nothing is written until one succeeds"));
-        }
+        self.check_can_write()?;
         if let Some(open) = &mut self.open {
             // Before its own writes could hide a row.
             open.catch_up(&self.db, &self.keyspace)?;
             write(&mut open.txn)?;
             return screen.done();
         }
-        if self.is_missing {
-            return Err(Failure::new(
-                "the transaction did not begin, so nothing is written up to its `commit` or \
-                 `rollback`",
-            ));
-        }
-        if self.at.is_some() {
-            return Err(Failure::new("the past cannot be changed: `at now` comes back first"));
-        }
         let mut txn = self.db.begin(Manner::of("shell"));
         write(&mut txn)?;
         screen.committed(txn.commit()?)
+    }
+
+    fn check_can_write(&self) -> Result {
+        let what = match &self.open {
+            _ if self.is_astray => "`use` has failed, so nothing is written until one succeeds",
+            Some(open) if open.modes.contains(&Mode::Readonly) => {
+                return Err(holm::Error::ReadOnly.into());
+            }
+            None if self.is_missing => {
+                "the transaction did not begin, so nothing is written up to its `commit` or \
+                 `rollback`"
+            }
+            None if self.at.is_some() => "the past cannot be changed: `at now` comes back first",
+            _ => return Ok(()),
+        };
+        Err(Failure::new(what))
     }
 
     fn begin(&mut self, modes: Vec<Mode>) -> Result {
