@@ -284,13 +284,13 @@ impl Backups {
                     ),
                     Some(Note { to: then, is_newest, .. }) if then != to.to_string() => format!(
                         "the keyspace {into:?} is left of a restore to another moment: delete its \
-                         rows (`holm delete --all`), or go on with that one ({})",
+                         rows (with --keyspace, `delete --all`), or go on with that one ({})",
                         if is_newest { "without --to".into() } else { format!("--to @{then}") }
                     ),
                     Some(_) => format!(
                         "the keyspace {into:?} is left of another restore, or of one from a \
-                         backup that is gone: delete its rows (`holm delete --all`), or restore \
-                         the same again"
+                         backup that is gone: delete its rows (with --keyspace, `delete --all`), \
+                         or restore the same again"
                     ),
                 });
             }

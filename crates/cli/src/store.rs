@@ -8,6 +8,7 @@
 //! The methods are those of [`holm::Db`], as far as commands need them, with its types and errors.
 //! Commands that only work on local files match on [`Store`].
 
+mod batch;
 mod users;
 mod waiting;
 
@@ -24,6 +25,7 @@ use transaction::check::{check_key_bytes, check_range};
 
 use crate::exit::Failure;
 
+pub(crate) use batch::Batch;
 pub(crate) use waiting::{Waiting, runtime};
 
 /// An open database. Clones refer to the same one.

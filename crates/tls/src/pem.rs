@@ -86,16 +86,16 @@ pub fn read_identity(chain_path: &Path, key_path: &Path) -> Result<(Vec<u8>, Vec
             }
         })?;
     let signing = any_supported_type(&parsed).map_err(|error| Error::new(key_path, error))?;
-    // One that cannot be parsed is left to TLS, which says why.
-    let may_match = |block: &&str| {
-        CertificateDer::from_pem_slice(block.as_bytes()).is_ok_and(|certificate| {
-            let matched = CertifiedKey::new(vec![certificate], signing.clone()).keys_match();
-            matched != Err(KeyMismatch.into())
-        })
+    let matches = |block: &str| {
+        let certificate = CertificateDer::from_pem_slice(block.as_bytes()).ok()?;
+        Some(CertifiedKey::new(vec![certificate], signing.clone()).keys_match())
     };
     let chain = String::from_utf8_lossy(&chain);
     let mut blocks: Vec<&str> = chain.split_inclusive(CERTIFICATE_END).collect();
-    let own = blocks.iter().position(may_match).ok_or_else(|| {
+    let own = blocks.iter().position(|block| matches(block) == Some(Ok(())));
+    // A first one that cannot be parsed is left to TLS, which says why.
+    let own = own.or((matches(blocks[0]) != Some(Err(KeyMismatch.into()))).then_some(0));
+    let own = own.ok_or_else(|| {
         let what = format!("it is not the key of {}: bring both of one pair", chain_path.display());
         Error::new(key_path, what)
     })?;

@@ -1,19 +1,14 @@
 //! `holm delete`.
 
-use base::Timestamp;
-use holm::KeyRange;
+use holm::{Durability, KeyRange};
 use serde_json::json;
 
 use super::{Context, put};
 use crate::exit::Result;
 use crate::form::Text;
 use crate::progress;
-use crate::store::{Keyspace, Manner, Span, Store};
+use crate::store::{Batch, Keyspace, Manner, Span, Store};
 use crate::table::count;
-
-/// Limits of one transaction that deletes keys of a range.
-const BATCH_KEYS: usize = 10_000;
-const BATCH_BYTES: usize = 4 << 20;
 
 /// Deletes a key, whether or not it is there; prints the commit timestamp once that is durable.
 ///
@@ -47,8 +42,12 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     // In a keyspace that does not exist, there is nothing to delete.
     let keyspace = context.target.keyspace_to_read(&db)?;
     if let Some(key) = args.key {
-        let deleted = keyspace.map(|keyspace| delete(&db, &keyspace, &[key.0])).transpose()?;
-        return put::acknowledge(&mut context.output, deleted.map_or_else(|| db.now(), Ok)?);
+        let Some(keyspace) = keyspace else {
+            return put::acknowledge(&mut context.output, db.now()?);
+        };
+        let mut txn = db.begin(Manner::of("delete"));
+        txn.delete(&keyspace, &key.0)?;
+        return put::acknowledge(&mut context.output, txn.commit()?);
     }
     let range = args.prefix.map_or(KeyRange::all(), |prefix| KeyRange::prefix(&prefix.0));
     let keys = keyspace.map_or(Ok(0), |keyspace| delete_range(&db, &keyspace, range))?;
@@ -59,42 +58,28 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
 }
 
-fn delete(db: &Store, keyspace: &Keyspace, keys: &[Vec<u8>]) -> Result<Timestamp> {
-    let mut txn = db.begin(Manner::of("delete"));
-    keys.iter().try_for_each(|key| txn.delete(keyspace, key))?;
-    Ok(txn.commit()?)
-}
-
-/// Deletes the keys of a range; returns their number.
-fn delete_range(db: &Store, keyspace: &Keyspace, mut range: KeyRange) -> Result<u64> {
-    let (bar, mut deleted) = (progress::rows(None), 0);
-    loop {
-        let keys = first_keys(db, keyspace, range.clone())?;
-        let Some(last) = keys.last() else { break };
-        // From the last key on, which is gone then: one more byte might be too long for a key.
-        range.start = last.clone().into();
-        delete(db, keyspace, &keys)?;
-        deleted += keys.len() as u64;
-        bar.set_position(deleted);
-        if keys.len() < BATCH_KEYS && keys.iter().map(Vec::len).sum::<usize>() < BATCH_BYTES {
-            break;
+/// Deletes the keys that a range has now; returns their number.
+fn delete_range(db: &Store, keyspace: &Keyspace, range: KeyRange) -> Result<u64> {
+    let (now, span, bar) = (db.snapshot()?, Span::of_range(range), progress::rows(None));
+    let mut rows = now.rows(keyspace, &span).peekable();
+    let (mut batch, mut keys, mut deleted) = (Batch::new(db, keyspace.clone(), "delete"), 0, 0);
+    let mut delete_all = || {
+        while let Some(row) = rows.next() {
+            batch.delete(row?.key().to_vec());
+            keys += 1;
+            if batch.is_full() || rows.peek().is_none() {
+                batch.commit(Durability::Sync, |_| Ok(()))?;
+                deleted = keys;
+                bar.set_position(deleted);
+            }
         }
-    }
+        Result::Ok(())
+    };
+    let ended = delete_all();
     bar.finish_and_clear();
-    Ok(deleted)
-}
-
-/// Returns the first keys of a range, as many as one transaction is to delete.
-fn first_keys(db: &Store, keyspace: &Keyspace, range: KeyRange) -> Result<Vec<Vec<u8>>> {
-    let span = Span { limit: Some(BATCH_KEYS), ..Span::of_range(range) };
-    let (now, mut keys, mut bytes) = (db.snapshot()?, Vec::new(), 0);
-    for row in now.rows(keyspace, &span) {
-        let key = row?.key().to_vec();
-        bytes += key.len();
-        keys.push(key);
-        if bytes >= BATCH_BYTES {
-            break;
-        }
+    match ended {
+        Ok(()) => Ok(deleted),
+        Err(failure) if deleted == 0 => Err(failure),
+        Err(failure) => Err(failure.at(format!("after {}", count(deleted, "deleted key")))),
     }
-    Ok(keys)
 }

@@ -19,7 +19,6 @@
 //!   ─────────────────────── after a crash anywhere, --continue resumes at the position of the note
 //! ```
 
-mod batch;
 mod delimited;
 mod etcd;
 mod header;
@@ -40,7 +39,6 @@ use holm::Durability;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use self::batch::Batch;
 use self::delimited::Delimited;
 use self::header::Header;
 use self::keys::Met;
@@ -57,7 +55,7 @@ use crate::file_format::{FileFormat, is_standard};
 use crate::form::shown;
 use crate::paths;
 use crate::progress;
-use crate::store::{Keyspace, Manner, Span, Store};
+use crate::store::{Batch, Keyspace, Manner, Span, Store};
 use crate::table::{count, grouped};
 
 /// Puts the records of a file into a keyspace.
@@ -236,7 +234,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     {
         Sink::Bulk(Box::new(Bulk::new(local, into, &folder, sort_bytes)))
     } else {
-        Sink::Batches(Batch::new(&db, keyspace), Distinct::new(&folder, sort_bytes))
+        Sink::Batches(Batch::new(&db, keyspace, "import"), Distinct::new(&folder, sort_bytes))
     };
     let bar = progress::bytes(source.progress().0);
     let path = &file;

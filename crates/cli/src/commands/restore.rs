@@ -136,8 +136,8 @@ pub(super) async fn warn_if_half_restored(db: &holm_client::Database) {
     for name in holm_backup::half_restored(db).await.unwrap_or_default() {
         say(&format!(
             "the keyspace {name:?} is only restored in part: run the restore again before it is \
-             used. To give that up, delete its rows (`holm delete --all`), and its name in the \
-             keyspace holm.restores"
+             used. To give that up, delete its rows (with --keyspace, `delete --all`), and its \
+             name in the keyspace holm.restores"
         ));
     }
 }

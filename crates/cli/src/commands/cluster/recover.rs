@@ -8,6 +8,7 @@ use server::RecoveryPlan;
 
 use super::super::Context;
 use crate::exit::{Failure, Result, say};
+use crate::file_format::is_standard;
 use crate::form::{argument, shown};
 use crate::text_input;
 
@@ -46,10 +47,7 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
     match step {
         Step::Plan { file, replace_lost } => {
             // Before the nodes are asked, so that a wrong name is noticed at once.
-            let has_older = file.exists();
-            if has_older {
-                check_is_replaceable(&file)?;
-            }
+            let has_older = file.is_file() && has_plan(&file)?;
             let text = admin.plan_recovery().await?;
             let mut plan = RecoveryPlan::parse(&text).map_err(Failure::new)?;
             plan.replaces_lost = replace_lost;
@@ -130,22 +128,24 @@ fn explain(context: &mut Context, plan: &RecoveryPlan, file: Option<&Path>) -> R
     }
 }
 
-/// Fails if a file has something else than a plan, whole or not.
-fn check_is_replaceable(file: &Path) -> Result {
+/// Returns true if a file has a plan, whole or not, and false if it is empty.
+///
+/// # Errors
+/// If it has something else.
+fn has_plan(file: &Path) -> Result<bool> {
     let text = text_of(file)?;
-    match text.trim().is_empty() || RecoveryPlan::begins(&text) {
-        true => Ok(()),
+    match text.is_empty() || RecoveryPlan::begins(&text) {
+        true => Ok(!text.is_empty()),
         false => Err(Failure::new("this is no plan: name another file").at(shown(file))),
     }
 }
 
 /// A plan may have been through a mail or an editor.
 fn text_of(file: &Path) -> Result<String> {
-    Ok(text_input::read_whole(file, PLAN_BYTES_MAX)?
-        .trim()
-        .lines()
-        .flat_map(|it| [it, "\n"])
-        .collect())
+    // As for `plan`, it is the name of a file.
+    let file = if is_standard(file) { Path::new("./-") } else { file };
+    let text = text_input::read_whole(file, PLAN_BYTES_MAX)?;
+    Ok(text.trim().lines().flat_map(|line| [line, "\n"]).collect())
 }
 
 /// Reads a plan, and its text.

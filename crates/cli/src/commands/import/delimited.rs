@@ -112,10 +112,11 @@ impl Delimited {
     /// heading.
     fn repeats_header(&self) -> bool {
         let columns = self.header.columns.len();
-        if columns == 1 || self.is_export() && columns < CSV_COLUMNS.len() {
+        let first = self.row.get(0).unwrap_or_default();
+        let is_word = columns == 1 && !first.starts_with(BYTE_ORDER_MARK);
+        if is_word || self.is_export() && columns < CSV_COLUMNS.len() {
             return false;
         }
-        let first = self.row.get(0).unwrap_or_default();
         let first = first.strip_prefix(BYTE_ORDER_MARK).unwrap_or(first);
         let is_separator = first.eq_ignore_ascii_case("sep=") && self.row.len() == 2;
         is_separator

@@ -5,10 +5,10 @@ use std::path::Path;
 use holm::{BulkLoad, Db, Keyspace};
 use indicatif::ProgressBar;
 
-use super::batch::Batch;
 use super::record::Record;
 use super::sort::Sorter;
 use crate::exit::Result;
+use crate::store::Batch;
 
 /// Number of rows after which the progress bar is updated.
 const BAR_ROWS: u64 = 4096;

@@ -3,8 +3,8 @@
 use holm::{Durability, Error};
 use transaction::Retry;
 
+use super::{Keyspace, Manner, Store, Transaction};
 use crate::exit::Result;
-use crate::store::{Keyspace, Manner, Store, Transaction};
 
 /// Maximum number of records in a batch: enough that the cost of a commit hardly matters.
 const RECORDS_MAX: usize = 1000;
@@ -12,32 +12,38 @@ const RECORDS_MAX: usize = 1000;
 /// Size in bytes at which a batch is full, because a crash can lose a few batches.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A key and its value.
-type Record = (Vec<u8>, Vec<u8>);
+/// A key and its value; none deletes the key.
+type Record = (Vec<u8>, Option<Vec<u8>>);
 
 /// Records that are committed together, and their destination.
-pub(super) struct Batch<'a> {
+pub(crate) struct Batch<'a> {
     db: &'a Store,
     keyspace: Keyspace,
+    label: &'static str,
     records: Vec<Record>,
     bytes: usize,
 }
 
 impl<'a> Batch<'a> {
-    pub(super) fn new(db: &'a Store, keyspace: Keyspace) -> Batch<'a> {
-        Batch { db, keyspace, records: Vec::with_capacity(RECORDS_MAX), bytes: 0 }
+    pub(crate) fn new(db: &'a Store, keyspace: Keyspace, label: &'static str) -> Batch<'a> {
+        Batch { db, keyspace, label, records: Vec::with_capacity(RECORDS_MAX), bytes: 0 }
     }
 
-    pub(super) fn push(&mut self, key: Vec<u8>, value: Vec<u8>) {
+    pub(crate) fn push(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.bytes += key.len() + value.len();
-        self.records.push((key, value));
+        self.records.push((key, Some(value)));
     }
 
-    pub(super) fn is_local(&self) -> bool {
+    pub(crate) fn delete(&mut self, key: Vec<u8>) {
+        self.bytes += key.len();
+        self.records.push((key, None));
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
         matches!(self.db, Store::Directory(_))
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.records.len() >= RECORDS_MAX || self.bytes >= BYTES_MAX
     }
 
@@ -47,7 +53,7 @@ impl<'a> Batch<'a> {
     /// # Durability
     /// As requested. With `Buffered`, a crash may lose whole batches, the newest first. A commit
     /// with `Sync` makes all earlier ones durable as well, since there is one log.
-    pub(super) fn commit(
+    pub(crate) fn commit(
         &mut self,
         durability: Durability,
         with: impl Fn(&mut Transaction) -> Result,
@@ -83,12 +89,15 @@ impl<'a> Batch<'a> {
         durability: Durability,
         with: &impl Fn(&mut Transaction) -> Result,
     ) -> Result<bool> {
-        let manner = Manner { durability: Some(durability), ..Manner::of("import") };
+        let manner = Manner { durability: Some(durability), ..Manner::of(self.label) };
         let mut retry = Retry::default();
         loop {
             let mut txn = self.db.begin(manner);
             for (key, value) in records {
-                txn.put(&self.keyspace, key, value)?;
+                match value {
+                    Some(value) => txn.put(&self.keyspace, key, value)?,
+                    None => txn.delete(&self.keyspace, key)?,
+                }
             }
             with(&mut txn)?;
             match txn.commit() {
