@@ -11,6 +11,7 @@ use types::Error;
 use crate::MESSAGE_ITEMS_MAX;
 use crate::error::to_status;
 use crate::items::count_items;
+use crate::v1::WatchResponse;
 
 /// Initial size of a buffer in bytes: enough for a row or two. A call takes four buffers, two at
 /// each end. The library's default of 8 KiB is too large for the per-thread caches of allocators.
@@ -58,8 +59,9 @@ impl<U: Message + Name + Default> Decoder for Counting<U> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let message = bytes::Buf::chunk(buffer);
-        // An item takes at least two bytes.
-        if message.len() / 2 > MESSAGE_ITEMS_MAX {
+        // An item takes at least two bytes. The changes of a commit come as one message, and a
+        // single operation may have deleted any number of keys.
+        if message.len() / 2 > MESSAGE_ITEMS_MAX && U::NAME != WatchResponse::NAME {
             let count = count_items(&U::full_name(), message);
             if count > MESSAGE_ITEMS_MAX {
                 let what = format!(

@@ -20,6 +20,9 @@ use crate::write_set::signature_of;
 /// size are a few MiB; a transaction that reads more has effectively read ranges.
 const POINTS_MAX: usize = 64 << 10;
 
+/// The same for their bytes, which have to fit into the message of a commit beside its writes.
+const POINTS_BYTES_MAX: usize = 8 << 20;
+
 /// Number of ranges up to which each bucket of a hashed keyspace gets its own. A transaction with
 /// more has effectively read the whole keyspace.
 const RANGES_MAX: usize = 64 << 10;
@@ -31,6 +34,7 @@ const ENTRY_BYTES: usize = 64;
 #[derive(Default, Debug)]
 pub struct ReadSet {
     points: BTreeSet<Bytes>,
+    points_bytes: usize,
     /// Sorted by start, not overlapping.
     ranges: Vec<KeyRange>,
     signature: u64,
@@ -43,8 +47,9 @@ impl ReadSet {
             return;
         }
         self.signature |= signature_of(&key);
+        self.points_bytes += key.len();
         self.points.insert(key);
-        if self.points.len() > POINTS_MAX {
+        if self.points.len() > POINTS_MAX || self.points_bytes > POINTS_BYTES_MAX {
             self.coarsen();
         }
     }
@@ -153,7 +158,7 @@ impl ReadSet {
                 });
             }
         }
-        self.signature = 0;
+        (self.signature, self.points_bytes) = (0, 0);
     }
 }
 
@@ -230,6 +235,15 @@ mod tests {
             assert!(set.range_of(&id.encode(&scanned.start)).is_some());
         }
         assert_eq!(set.ranges(), [id.range(&(..).into())]);
+    }
+
+    #[test]
+    fn long_keys_become_ranges_sooner() {
+        let mut set = ReadSet::default();
+        let key = |n: u32| Bytes::from(n.to_be_bytes().repeat(4000));
+        (0..2000).for_each(|n| set.add_point(key(n)));
+        assert!(set.memory_bytes() < POINTS_BYTES_MAX + (1 << 20));
+        assert!((0..2000).map(key).all(|key| set.contains_point(&key) || set.ranges_contain(&key)));
     }
 
     #[test]

@@ -26,6 +26,9 @@ const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// allocation costs little beside the copy, and the ends of chunks would be wasted.
 const CHUNKED_BYTES_MAX: usize = 4 << 10;
 
+/// Room for the record of an outcome, in bytes. It has a key for each shard of the transaction.
+const RECORD_BYTES: usize = 2 << 20;
+
 /// Buffered writes by engine key; `None` deletes.
 #[derive(Default, Debug)]
 pub struct WriteSet {
@@ -53,16 +56,29 @@ impl WriteSet {
     /// # Errors
     /// `TooLarge` if the transaction would exceed its limit; the buffer is unchanged then.
     pub fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        self.write_within(TRANSACTION_BYTES_MAX, key, value)
+    }
+
+    /// The same with room for the record of the transaction's outcome, which is no part of what its
+    /// program has written.
+    ///
+    /// # Errors
+    /// As [`WriteSet::write`].
+    pub fn write_with_record(&mut self, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        self.write_within(TRANSACTION_BYTES_MAX + RECORD_BYTES, key, value)
+    }
+
+    fn write_within(&mut self, limit: usize, key: Bytes, value: Option<Bytes>) -> Result<()> {
         let value_bytes = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         let place = self.writes.find(&key);
         let old = place.ok().map(|place| &self.writes.at(place).1);
         let replaced = old.map_or(0, |old| key.len() + value_bytes(old));
         let bytes = self.bytes - replaced + key.len() + value_bytes(&value);
-        if bytes > TRANSACTION_BYTES_MAX {
+        if bytes > limit {
             return Err(Error::TooLarge {
                 what: "transaction".into(),
                 bytes,
-                limit: TRANSACTION_BYTES_MAX,
+                limit,
                 advice: "commit it in several transactions".into(),
             });
         }
@@ -285,5 +301,6 @@ mod tests {
         assert!(matches!(set.write(bytes("l"), None), Err(Error::TooLarge { .. })));
         assert_eq!((set.len(), set.bytes()), (1, TRANSACTION_BYTES_MAX));
         set.write(bytes("k"), Some(value)).unwrap();
+        set.write_with_record(bytes("record"), Some(bytes("committed"))).unwrap();
     }
 }

@@ -97,32 +97,41 @@ impl Transaction {
             if self.settings.read_only {
                 return Ok(());
             }
-            let request = {
-                let gathered = self.gathered();
-                let is_data = |key: &Bytes| {
-                    key::decode(key).is_some_and(|(id, _)| id != KeyspaceId::CATALOGUE)
-                };
-                let written = gathered.writes.entries().filter(|(key, _)| is_data(key));
-                v1::CheckRequest {
-                    route: None,
-                    read_ts: read_ts.raw(),
-                    reads: self.reads_to_wire(&gathered.reads),
-                    written: written
-                        .map(|(key, _)| self.keys_to_wire(key))
-                        .collect::<Result<_>>()?,
-                    has_read: gathered.has_unlisted,
-                    through_ts: 0,
-                }
-            };
-            let checked = self.moment.remote().call("check", |node| {
-                let (mut client, request) = (node.client(), request.clone());
-                async move {
-                    let checked = client.check(request).await;
-                    checked.map_err(|status| complete(status, || self.own_keys()))
-                }
-            });
-            checked.await.map(|_| ())
+            for request in self.checks(read_ts)? {
+                let checked = self.moment.remote().call("check", |node| {
+                    let (mut client, request) = (node.client(), request.clone());
+                    async move {
+                        let checked = client.check(request).await;
+                        checked.map_err(|status| complete(status, || self.own_keys()))
+                    }
+                });
+                checked.await?;
+            }
+            Ok(())
         })
+    }
+
+    /// Returns the requests of a check: the first has the reads, and each as many written keys as
+    /// a server takes.
+    fn checks(&self, read_ts: Timestamp) -> Result<Vec<v1::CheckRequest>> {
+        let gathered = self.gathered();
+        let is_data =
+            |key: &Bytes| key::decode(key).is_some_and(|(id, _)| id != KeyspaceId::CATALOGUE);
+        let written = gathered.writes.entries().filter(|(key, _)| is_data(key));
+        let mut written = written.map(|(key, _)| self.keys_to_wire(key)).peekable();
+        let mut requests = Vec::new();
+        while requests.is_empty() || written.peek().is_some() {
+            let is_first = requests.is_empty();
+            requests.push(v1::CheckRequest {
+                route: None,
+                read_ts: read_ts.raw(),
+                reads: if is_first { self.reads_to_wire(&gathered.reads) } else { Vec::new() },
+                written: written.by_ref().take(protocol::ITEMS_MAX).collect::<Result<_>>()?,
+                has_read: gathered.has_unlisted || !is_first && !gathered.reads.is_empty(),
+                through_ts: 0,
+            });
+        }
+        Ok(requests)
     }
 
     /// Checks for conflicts from time to time, if the transaction is to fail early.

@@ -268,6 +268,20 @@ async fn of_two_that_wait_for_each_other_one_is_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn more_writes_are_checked_than_one_call_takes() {
+    everywhere(async |db| {
+        let keys = db.keyspace("k").await.unwrap();
+        let mut txn = db.begin();
+        txn.get(&keys, "read").await.unwrap();
+        (0..66_000_u32).for_each(|n| txn.put(&keys, n.to_be_bytes(), "").unwrap());
+        db.put(&keys, 65_999_u32.to_be_bytes(), "1").await.unwrap();
+        let lost = txn.check().await.unwrap_err();
+        assert!(matches!(lost, Error::Conflict(_)), "{lost}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_has_lost_can_know_before_it_commits() {
     everywhere(async |db| {
         let keys = db.keyspace("k").await.unwrap();

@@ -514,7 +514,7 @@ impl Transaction {
                 [] => Bytes::from_static(COMMITTED_HERE),
                 keys => committed_widely(anchor.as_deref().unwrap_or_default(), keys).into(),
             };
-            self.writes.write(record.clone(), Some(value))?;
+            self.writes.write_with_record(record.clone(), Some(value))?;
         }
 
         let shard = self.shard.clone();
