@@ -10,6 +10,7 @@
 //!             | 3 | 0 | key, with its length | transaction |   a reminder ([`super::ends`])
 //!             | 4 | id | …                                     an early answer ([`super::early`])
 //!             | 5 or 6 | node | message |                      a detour ([`super::detours`])
+//!             | 7 | timeouts | key, with its length | transaction |        ([`super::large`])
 //! ```
 //!
 //! A request that gets no answer is sent again. So only those are sent that may arrive twice.
@@ -24,6 +25,7 @@ use raft::{ReplicaId, Ticks};
 
 use super::detours::{PASS_ON, PASSED_ON, Way, pass_on};
 use super::early::Asked;
+use super::large::timeouts_for;
 use super::{Node, Output};
 use crate::codec::{
     decode_request, decode_response, decode_txn, encode_request, encode_response, put_txn,
@@ -40,6 +42,7 @@ const ASK: u8 = 1;
 const ANSWER: u8 = 2;
 const REMINDER: u8 = 3;
 pub(super) const EARLY: u8 = 4;
+pub(super) const ANNOUNCEMENT: u8 = 7;
 
 /// Marks the ids of requests that the node itself has given to its replicas, for another node and
 /// for itself.
@@ -231,7 +234,8 @@ impl Node {
             _ => {}
         }
         (open.tries, open.was_answered) = (open.tries + 1, false);
-        open.due = self.now.after(self.calls.stretch(self.options.raft.election_timeout_ticks));
+        let usual = self.options.raft.election_timeout_ticks;
+        open.due = self.now.after(self.calls.stretch(usual) + timeouts_for(&open.request) * usual);
         let here = self.group_for(&open.key, &open.request);
         let is_led = || here.and_then(|group| self.replica(group)?.leader()).is_some();
         if let Some(response) = self.answer_as_lost(&open.key, &open.request).filter(|_| !is_led())
@@ -286,16 +290,28 @@ impl Node {
     /// Tells the leader of the group with a key that something waits for the end of a transaction.
     /// This is sent once, and has no answer.
     pub(super) fn remind(&mut self, key: &[u8], txn: TxnId, out: &mut Vec<Output>) {
-        let here = self.group_for(key, &Request::Begin);
-        match self.leader_for(here, key, &Request::Begin) {
-            Some(to) if to != self.options.id => {
-                let mut bytes = vec![REMINDER, 0];
-                put_bytes(&mut bytes, key);
-                put_txn(&mut bytes, &txn);
-                out.push(Output::send(CALLS, to, bytes.into()));
-            }
-            _ => self.take_reminder(key, txn, out),
+        if !self.tell_leader(key, (REMINDER, 0), txn, out) {
+            self.take_reminder(key, txn, out);
         }
+    }
+
+    /// Sends a message of some kind about a transaction, if another node is known to lead the group
+    /// with a key. Returns true if one is.
+    pub(super) fn tell_leader(
+        &self,
+        key: &[u8],
+        (kind, number): (u8, u64),
+        txn: TxnId,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let leader = self.leader_for(self.group_for(key, &Request::Begin), key, &Request::Begin);
+        let Some(to) = leader.filter(|to| *to != self.options.id) else { return false };
+        let mut bytes = vec![kind];
+        put_varint(&mut bytes, number);
+        put_bytes(&mut bytes, key);
+        put_txn(&mut bytes, &txn);
+        out.push(Output::send(CALLS, to, bytes.into()));
+        true
     }
 
     fn take_reminder(&mut self, key: &[u8], txn: TxnId, out: &mut Vec<Output>) {
@@ -348,7 +364,7 @@ impl Node {
 
     /// Returns the group for a request about a key, if this node has a replica of it: the one with
     /// the key, or before the key if the one that begins there may be absorbed.
-    fn group_for(&self, key: &[u8], request: &Request) -> Option<u64> {
+    pub(super) fn group_for(&self, key: &[u8], request: &Request) -> Option<u64> {
         let is_before = matches!(request, Request::Absorb { .. });
         let (group, replica) =
             self.replicas.last_with(|start| if is_before { start < key } else { start <= key })?;
@@ -410,11 +426,14 @@ impl Node {
                 }
             }
             EARLY => self.hear_early(id, &mut reader),
-            REMINDER => {
+            REMINDER | ANNOUNCEMENT => {
                 if let Ok(key) = reader.bytes()
                     && let Ok(txn) = decode_txn(&bytes.slice_ref(reader.rest()))
                 {
-                    self.take_reminder(key, txn, out);
+                    match kind {
+                        REMINDER => self.take_reminder(key, txn, out),
+                        _ => self.take_announcement(key, txn, id),
+                    }
                 }
             }
             _ => out.push(Output::Trace(format!("node {from} asks for something unknown"))),

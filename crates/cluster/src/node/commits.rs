@@ -47,6 +47,7 @@ use bytes::Bytes;
 use raft::Ticks;
 
 use super::calls::{Awaited, Purpose};
+use super::large::timeouts_of;
 use super::{Node, Output};
 use crate::options::FIRST_GROUP;
 use crate::refusal::Refusal;
@@ -55,7 +56,7 @@ use crate::request::{Commit, Request, Response};
 use crate::state::{Outcome, TxnId};
 use crate::version::ONE_ROUND;
 
-/// Election timeouts after which a transaction is given up: its client may send it again.
+/// Election timeouts after which a small transaction is given up: its client may send it again.
 const PATIENCE: u64 = 12;
 
 /// The transactions that this node drives.
@@ -172,7 +173,13 @@ impl Node {
         self.pairs.set_partner(partner, self.now);
         let number = self.commits.next;
         self.commits.next += 1;
-        let until = self.now.after(PATIENCE * self.options.raft.election_timeout_ticks);
+        let longer = timeouts_of(&parts);
+        for (key, part) in asked.iter().filter(|_| longer > 0) {
+            self.announce(key, part.txn, longer, out);
+        }
+        // A large part is repeated only after that time, and may need it again.
+        let patience = PATIENCE + 2 * longer;
+        let until = self.now.after(patience * self.options.raft.election_timeout_ticks);
         let step = Step::Promises(Promised { missing: asked.len(), since: Timestamp::ZERO });
         self.commits.open.insert(number, Open { id, parts, rounds, is_unsure: false, step, until });
         if asked.is_empty() {

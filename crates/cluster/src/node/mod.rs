@@ -60,6 +60,7 @@ mod ends;
 mod erasing;
 mod groups;
 mod io;
+mod large;
 mod memory;
 mod merges;
 mod open;

@@ -75,6 +75,8 @@ pub(super) struct Known {
     promises: BTreeMap<TxnId, Watched>,
     /// About how long the slowest of the last promises took to end.
     lasted_ticks: u64,
+    /// Large transactions that were announced, and until when each is not late.
+    allowed: BTreeMap<TxnId, Ticks>,
     /// The parts that have not ended of each unfinished transaction.
     parts: BTreeMap<TxnId, BTreeSet<usize>>,
     /// Transactions that are refused, and perhaps not yet in the log.
@@ -98,10 +100,18 @@ struct Watched {
     is_left_over: bool,
 }
 
+impl Watched {
+    /// Returns when the promise is late, given what was allowed for its size, and the usual time.
+    fn late_at(&self, allowed: Option<&Ticks>, patience: u64) -> Ticks {
+        allowed.map_or(self.since, |until| self.since.max(*until)).after(patience)
+    }
+}
+
 impl Known {
     /// Releases the memory of empty lists.
     pub(super) fn shrink_to_fit(&mut self) {
         release_if_empty(&mut self.promises);
+        release_if_empty(&mut self.allowed);
         release_if_empty(&mut self.parts);
         self.finished.shrink_to_fit();
     }
@@ -341,7 +351,7 @@ impl Replica {
         for (txn, (since, part)) in promises {
             let new = Watched { since: now, has_asked: false, is_left_over: false };
             let watched = self.known.promises.entry(*txn).or_insert(new);
-            let is_late = watched.since.after(patience) <= now;
+            let is_late = watched.late_at(self.known.allowed.get(txn), patience) <= now;
             let may_abort = is_late || hurried.contains(txn);
             if !may_abort && (watched.has_asked || now < watched.since.after(early_ticks)) {
                 continue;
@@ -362,6 +372,14 @@ impl Replica {
         overdue
     }
 
+    /// Gives a large transaction some election timeouts more, from now on.
+    pub(crate) fn allow_for(&mut self, txn: TxnId, timeouts: u64) {
+        let now = self.now;
+        self.known.allowed.retain(|_, until| *until > now);
+        let until = now.after(timeouts * self.options.raft.election_timeout_ticks);
+        self.known.allowed.insert(txn, until);
+    }
+
     /// Records what the record says of a promise.
     pub(crate) fn note_outcome(&mut self, txn: &TxnId, outcome: Outcome) {
         if let Some(watched) = self.known.promises.get_mut(txn)
@@ -374,8 +392,11 @@ impl Replica {
     /// Returns when a promise is overdue next.
     pub(super) fn overdue_at(&self) -> Option<Ticks> {
         let (patience, early_ticks) = (self.patience(), self.early_ticks());
-        let due = |it: &Watched| it.since.after(if it.has_asked { patience } else { early_ticks });
-        let first = self.known.promises.values().map(due).min();
+        let due = |(txn, it): (&TxnId, &Watched)| match it.has_asked {
+            true => it.late_at(self.known.allowed.get(txn), patience),
+            false => it.since.after(early_ticks),
+        };
+        let first = self.known.promises.iter().map(due).min();
         let is_waiting = !self.known.finished.is_empty() && !self.has_last_entry();
         let forgets = is_waiting.then(|| self.forgets_at(FINISHED_TIMEOUTS));
         first.into_iter().chain(forgets).min().filter(|_| self.leading.is_some())
@@ -485,7 +506,8 @@ fn part_of(part: &Commit) -> Part {
     part.ranges.iter().for_each(|range| reads.add_range(range.clone()));
     for (key, value) in &part.writes {
         // They were within the limits when the promise was made.
-        writes.write(key.clone(), value.clone()).expect("a promise is no larger than a commit");
+        let written = writes.write_with_record(key.clone(), value.clone());
+        written.expect("a promise is no larger than a commit");
     }
     Part {
         txn: part.txn,

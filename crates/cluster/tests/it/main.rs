@@ -12,11 +12,13 @@ mod recovery;
 
 mod detours;
 mod ends;
+mod large;
 mod leases;
 mod life;
 mod memory;
 mod merges;
 mod neighbours;
+mod nodes;
 mod pairs;
 mod pieces;
 mod removed;

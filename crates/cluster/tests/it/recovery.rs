@@ -1,7 +1,5 @@
 //! Groups that have lost most of their replicas for good, and go on with those that are left.
 
-mod nodes;
-
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use cluster::recovery::Plan;
@@ -9,7 +7,7 @@ use cluster::{Commit, FIRST_GROUP, Node, Refusal, Replica, Request, Response, re
 use env::SeededRandom;
 use raft::{ReplicaId, Ticks};
 
-use self::nodes::{Nodes, SECOND, WALL_MS, five, key};
+use crate::nodes::{Nodes, SECOND, WALL_MS, five, key};
 
 #[test]
 fn groups_go_on_with_the_newest_of_the_replicas_that_are_left() {
