@@ -234,7 +234,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     {
         Sink::Bulk(Box::new(Bulk::new(local, into, &folder, sort_bytes)))
     } else {
-        Sink::Batches(Batch::new(&db, keyspace, "import"), Distinct::new(&folder, sort_bytes))
+        Sink::Batches(
+            Box::new(Batch::new(&db, keyspace, "import")),
+            Distinct::new(&folder, sort_bytes),
+        )
     };
     let bar = progress::bytes(source.progress().0);
     let path = &file;

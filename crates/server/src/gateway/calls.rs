@@ -24,7 +24,7 @@ use super::several::txn_id;
 use super::{Gateway, Led, Shard, in_turns};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader};
-use crate::service::{Answered, key_range};
+use crate::service::{Answer, Answered, key_range};
 
 impl Gateway {
     /// Returns the rows of a scan, from one shard or from several.
@@ -228,11 +228,15 @@ impl Database for Gateway {
             let part = BatchGetRequest { keys: keys.clone(), read_ts, route: asked.route };
             self.ask(&self.shards()[*at], &head, part)
         });
-        let answers: Vec<_> = in_turns(answers).try_collect().await?;
+        let mut answers = std::pin::pin!(in_turns(answers));
         let mut values = vec![MaybeValue::default(); count];
-        for (answer, (_, positions)) in answers.into_iter().zip(parts.into_values()) {
+        let mut whole = Answer::new(&self.host.semaphores.response_bytes);
+        for (_, positions) in parts.values() {
+            let Some(answer) = answers.try_next().await? else { break };
             for (value, position) in answer.into_inner().values.into_iter().zip(positions) {
-                values[position] = value;
+                let bytes = value.value.as_ref().map_or(0, |value| value.len());
+                whole.add(bytes).map_err(|error| to_status(&error))?;
+                values[*position] = value;
             }
         }
         Ok(Response::new(BatchGetResponse { values, read_ts }))

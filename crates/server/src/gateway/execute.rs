@@ -14,7 +14,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use base::limits::TRANSACTION_BYTES_MAX;
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
@@ -29,7 +28,7 @@ use protocol::v1::operation::Action;
 use protocol::{check_items, check_scan_limit, v1};
 use tonic::{Response, Status};
 use transaction::check::add_to_counter;
-use transaction::{ReadSet, WriteSet};
+use transaction::{Direction, ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::{Held, Which};
@@ -38,7 +37,9 @@ use super::several::{Admitted, engine_key, keys_of, label, too_wide};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
 use crate::observe::Operation;
-use crate::service::{Answer, Answered, Call, Needs, answer_lost, is_blind, txn_id as named};
+use crate::service::{
+    ANSWER_BYTES_MAX, Answer, Answered, Call, Needs, answer_lost, is_blind, txn_id as named,
+};
 
 /// Number of steps whose keys are read together, so that not each costs a round between nodes.
 const STEPS_AHEAD: usize = 256;
@@ -439,6 +440,19 @@ impl Steps<'_> {
         Ok(found.value)
     }
 
+    /// Returns the writes of earlier steps in a range, by the user's keys.
+    fn own_writes(&self, id: KeyspaceId, range: &KeyRange) -> BTreeMap<Bytes, Option<Bytes>> {
+        let mut own = BTreeMap::new();
+        for keys in id.ranges(range).filter(|_| !self.writes.is_empty()) {
+            let mut passed = None;
+            while let Some((key, value)) = self.writes.next_in(&keys, Direction::Forward, passed) {
+                own.insert(key::user_key(key), value.clone());
+                passed = Some(key);
+            }
+        }
+        own
+    }
+
     /// Returns the first rows of a range, with the writes of earlier steps.
     async fn rows(
         &mut self,
@@ -448,10 +462,7 @@ impl Steps<'_> {
         (reverse, keys_only): (bool, bool),
         limit: usize,
     ) -> Answered<Vec<(Bytes, Bytes)>> {
-        let keys = id.range(range);
-        let own = self.writes.entries().filter(|(key, _)| keys.contains(key));
-        let own = own.map(|(engine_key, value)| (key::user_key(engine_key), value.clone()));
-        let own: Vec<_> = own.filter(|(key, _)| range.contains(key)).collect();
+        let own = self.own_writes(id, range);
         // Each own write may take a row away.
         let needed = limit.saturating_add(own.len());
         let asked = v1::ScanRequest {
@@ -464,31 +475,27 @@ impl Steps<'_> {
             ..Default::default()
         };
         let mut batches = self.gateway.scan(self.head.with(asked)).await?.into_inner();
-        let mut rows = BTreeMap::new();
-        // More keys cannot be deleted at once. They would be refused as "busy", and sent again.
-        let mut bytes_left = Some(if keys_only { TRANSACTION_BYTES_MAX } else { usize::MAX });
-        while let Some(left) = bytes_left
-            && let Some(batch) = batches.next().await.transpose()?
+        let (mut rows, mut bytes, mut last) = (BTreeMap::new(), 0, None);
+        // More would be refused as "busy", and sent again. These are enough to be too large.
+        while last.is_none()
+            && let Some(mut batch) = batches.next().await.transpose()?
         {
-            let bytes = batch.rows.iter().map(|row| row.key.len() + row.value.len()).sum();
-            bytes_left = left.checked_sub(bytes);
-            let room = self.gateway.host.semaphores.response_bytes.enter(bytes);
+            batch.rows.retain(|row| !own.contains_key(&row.key));
+            let more = batch.rows.iter().map(|row| row.key.len() + row.value.len()).sum();
+            let room = self.gateway.host.semaphores.response_bytes.enter(more);
             self.rooms.push(room.map_err(|error| to_status(&error))?);
+            bytes += more;
+            if bytes > ANSWER_BYTES_MAX || rows.len() + batch.rows.len() >= limit {
+                last = batch.rows.last().map(|row| row.key.clone());
+            }
             rows.extend(batch.rows.into_iter().map(|row| (row.key, row.value)));
         }
-        let is_whole = rows.len() < needed;
-        let last = if reverse { rows.first_key_value() } else { rows.last_key_value() };
-        let last = last.map(|(key, _)| key.clone()).filter(|_| !is_whole);
         // Behind the last row there may be others that are not known.
         let is_known = |key: &Bytes| {
             last.as_ref().is_none_or(|last| if reverse { key >= last } else { key <= last })
         };
-        for (key, value) in own.into_iter().filter(|(key, _)| is_known(key)) {
-            match value {
-                Some(value) => rows.insert(key, value),
-                None => rows.remove(&key),
-            };
-        }
+        let own = own.into_iter().filter(|(key, _)| is_known(key));
+        rows.extend(own.filter_map(|(key, value)| Some((key, value?))));
         let rows: Vec<_> = match reverse {
             true => rows.into_iter().rev().take(limit).collect(),
             false => rows.into_iter().take(limit).collect(),

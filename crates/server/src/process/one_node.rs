@@ -150,6 +150,28 @@ async fn what_is_refused_for_its_answer_has_not_happened_in_any_shard() {
     .await;
 }
 
+/// It was "busy" for ever, or larger than a client takes.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_answer_from_several_shards_is_too_large_as_one_from_a_single_one() {
+    let limits = Limits { response_bytes: 160 << 20, ..Limits::default() };
+    in_two_shards("large", limits, async |world| {
+        let value = Bytes::from(vec![0; 8 << 20]);
+        let keys = ('b'..='w').map(|key| bytes(&key.to_string()));
+        for key in keys.clone() {
+            world.commit(vec![step(Action::Put(Write { key, value: Some(value.clone()) }))]).await;
+        }
+        let is_too_large = |status: Status| matches!(kind_of(&status), Some(Kind::TooLarge(_)));
+        let scan = step(Action::Scan(ScanStep { range: None, limit: 100, reverse: false }));
+        let asked = world.transaction(vec![scan]).await;
+        assert!(is_too_large(answered(async || world.execute(&asked).await).await.unwrap_err()));
+        let keys = vec![Keys { keyspace: "k".into(), keys: keys.skip(6).take(10).collect() }];
+        let asked = BatchGetRequest { keys, ..Default::default() };
+        let refused = answered(async || world.database.clone().batch_get(asked.clone()).await);
+        assert!(is_too_large(refused.await.unwrap_err()));
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadlock_over_shards_is_kept_with_its_cycle() {
     in_two_shards("deadlock", Limits::default(), async |world| {

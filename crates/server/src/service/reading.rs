@@ -21,7 +21,7 @@ const ITEM_BYTES: usize = 80;
 
 /// Maximum size of an answer in bytes: as many keys and values as a transaction may write, so that
 /// one read can return what one transaction wrote.
-const ANSWER_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + ITEMS_MAX * ITEM_BYTES;
+pub(crate) const ANSWER_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + ITEMS_MAX * ITEM_BYTES;
 
 /// Memory for an answer is reserved in steps of this size, in bytes.
 const ROOM_BYTES: usize = 4 << 10;

@@ -16,7 +16,7 @@ const BAR_ROWS: u64 = 4096;
 /// The destination of records.
 pub(super) enum Sink<'a> {
     /// Transactions, while the records are read.
-    Batches(Batch<'a>, Distinct),
+    Batches(Box<Batch<'a>>, Distinct),
     /// An empty keyspace, all at once.
     Bulk(Box<Bulk>),
 }
