@@ -320,6 +320,8 @@ mod tests {
         assert_eq!(client_name(Some(&chain(Role::Node))), None);
         // A file that cannot be used changes nothing.
         std::fs::copy(folder.join("client.crt"), folder.join("node.crt")).unwrap();
+        assert!(certs.refresh().unwrap_err().to_string().contains("is not the key of"));
+        std::fs::copy(folder.join("client.key"), folder.join("node.key")).unwrap();
         assert!(certs.refresh().unwrap_err().to_string().contains("no certificate of a node"));
         assert!(!certs.pem().certificate.is_empty());
         std::fs::remove_dir_all(&folder).unwrap();
