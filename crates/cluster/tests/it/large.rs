@@ -1,9 +1,9 @@
 //! Transactions in several groups whose parts take long to arrive.
 
 use bytes::Bytes;
-use cluster::{CALLS, Commit, FIRST_GROUP, Input, Response};
+use cluster::{CALLS, Commit, FIRST_GROUP, Input, ReplicaOptions, Response};
 
-use crate::nodes::{SECOND, five, key};
+use crate::nodes::{SECOND, five_with, key};
 use crate::several::ROUNDS;
 
 const VALUE_BYTES: usize = 8 << 20;
@@ -12,7 +12,7 @@ const VALUE_BYTES: usize = 8 << 20;
 #[test]
 fn a_large_part_may_take_several_election_timeouts() {
     for (rounds, large) in ROUNDS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
-        let mut nodes = five();
+        let mut nodes = five_with(ReplicaOptions::new);
         let first = nodes.writing(FIRST_GROUP, "a", "2");
         let second = Commit { writes: vec![(key("z"), Some("2".into()))], ..first.clone() };
         let mut parts = vec![first, second];

@@ -27,7 +27,11 @@ pub(crate) fn key(name: &str) -> Bytes {
     Bytes::from(KeyspaceId(1).encode(name.as_bytes()))
 }
 
+/// Returns the options of a node, given the members and a seed.
+type Options = fn(ReplicaId, &[u64], u64) -> ReplicaOptions;
+
 pub(crate) struct Nodes {
+    options: Options,
     pub(crate) disks: BTreeMap<u64, Arc<SimDisk>>,
     pub(crate) up: BTreeMap<u64, Node>,
     /// The plan that each node has accepted, and the nodes whose messages it ignores since.
@@ -41,7 +45,12 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     pub(crate) fn new(count: u64) -> Nodes {
+        Nodes::with(count, ReplicaOptions::small)
+    }
+
+    fn with(count: u64, options: Options) -> Nodes {
         let mut nodes = Nodes {
+            options,
             disks: BTreeMap::new(),
             up: BTreeMap::new(),
             accepted: BTreeMap::new(),
@@ -58,7 +67,7 @@ impl Nodes {
 
     pub(crate) fn start(&mut self, id: u64, members: &[u64]) {
         let disk = self.disks.entry(id).or_default().clone();
-        let mut options = ReplicaOptions::small(ReplicaId(id), members, 5);
+        let mut options = (self.options)(ReplicaId(id), members, 5);
         options.raft = raft::Options {
             seed: id,
             election_timeout_ticks: 100,
@@ -309,7 +318,12 @@ impl Nodes {
 
 /// Returns five nodes with two groups: that of the keys before "m", and that of the others.
 pub(crate) fn five() -> Nodes {
-    let mut nodes = Nodes::new(5);
+    five_with(ReplicaOptions::small)
+}
+
+/// The same with other options.
+pub(crate) fn five_with(options: Options) -> Nodes {
+    let mut nodes = Nodes::with(5, options);
     nodes.leader(FIRST_GROUP);
     nodes.run(500);
     nodes.put(FIRST_GROUP, "a", "1");
