@@ -105,7 +105,8 @@ impl Options {
         self
     }
 
-    /// Sets how long to wait for one answer before the call is sent again.
+    /// Sets how long to wait for one answer before the call is sent again. A large commit gets a
+    /// second more for each 2 MiB, within [`Options::timeout`].
     pub fn answer_timeout(mut self, timeout: Duration) -> Options {
         self.answer_timeout = timeout;
         self

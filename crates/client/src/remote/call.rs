@@ -21,6 +21,9 @@ use super::stream::Patience;
 use crate::observe::Call;
 use crate::options::Options;
 
+/// A large commit may take a second longer for so many bytes, before it is sent again.
+const BYTES_PER_SECOND: usize = 2 << 20;
+
 /// A call in progress, from its first attempt to its last.
 pub(super) struct Pending<'r> {
     remote: &'r Remote,
@@ -44,6 +47,13 @@ impl Pending<'_> {
         let left = timeout.saturating_sub(self.began.elapsed());
         self.absent_since
             .map_or(left, |since| left.min(reconnect_timeout.saturating_sub(since.elapsed())))
+    }
+
+    /// Gives each attempt more time for a request that takes so many bytes of memory. Sent again
+    /// too soon, it would never get through a slow network.
+    pub(super) fn allow_for(&mut self, bytes: usize) {
+        let longer = Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
+        self.patience = self.patience.saturating_add(longer);
     }
 
     pub(super) fn begin_attempt(&mut self) {

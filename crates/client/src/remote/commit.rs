@@ -32,9 +32,9 @@ impl Remote {
     /// # Errors
     /// The server's refusal: nothing was written, and nothing will be. `OutcomeUnknown` if the
     /// outcome could not be determined in time.
-    pub(crate) async fn commit<A, F>(
+    pub(super) async fn commit<A, F>(
         &self,
-        name: &'static str,
+        mut pending: Pending<'_>,
         (id, anchor): (TxnId, Option<v1::Anchor>),
         send: impl FnMut(&Node) -> F,
         answer_at: impl Fn(Timestamp) -> A,
@@ -42,7 +42,6 @@ impl Remote {
     where
         F: Future<Output = std::result::Result<Response<A>, Status>>,
     {
-        let mut pending = self.begin_call(name);
         pending.near = anchor.as_ref().and_then(|it| self.near(&it.keyspace, &it.key));
         let answer_at = |ts| Some(answer_at(ts));
         let named = (id, anchor);

@@ -72,6 +72,7 @@ impl Remote {
             };
             let mut pending = self.begin_call("execute");
             pending.near = near();
+            pending.allow_for(operations.iter().map(written_bytes).sum());
             let named = (name, anchor.clone());
             // After a conflict it takes two rounds, as a commit that was given up does.
             let mut is_first = !has_lost;
@@ -98,6 +99,17 @@ impl Remote {
         self.heard(executed.commit_ts);
         Ok(executed)
     }
+}
+
+/// Returns the memory of an operation, with what it writes.
+fn written_bytes(operation: &v1::Operation) -> usize {
+    let written = match &operation.action {
+        Some(Action::Put(v1::Write { key, value })) => {
+            key.len() + value.as_ref().map_or(0, Bytes::len)
+        }
+        _ => 0,
+    };
+    size_of::<v1::Operation>() + written
 }
 
 /// Returns the key that operations read first, and its keyspace.

@@ -32,7 +32,8 @@ impl Remote {
                 let (mut client, request) = (node.client(), request.clone());
                 async move { client.set_hold(request).await }
             };
-            self.commit("set_hold", (id, None), send, |_| v1::SetHoldResponse {}).await.map(|_| ())
+            let pending = self.begin_call("set_hold");
+            self.commit(pending, (id, None), send, |_| v1::SetHoldResponse {}).await.map(|_| ())
         })
     }
 
@@ -51,7 +52,8 @@ impl Remote {
             };
             // A release that found no hold leaves no commit.
             let answer_at = |_| v1::ReleaseHoldResponse { was_there: true };
-            Ok(self.commit("release_hold", (id, None), send, answer_at).await?.was_there)
+            let pending = self.begin_call("release_hold");
+            Ok(self.commit(pending, (id, None), send, answer_at).await?.was_there)
         })
     }
 

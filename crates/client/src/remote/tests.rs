@@ -68,7 +68,7 @@ async fn commit_in_doubt(remote: &Remote, took_place: bool, first: Status) {
     };
     let answer_at =
         |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), ..Default::default() };
-    let done = remote.commit("commit", (id, None), send, answer_at).await;
+    let done = remote.commit(remote.begin_call("commit"), (id, None), send, answer_at).await;
     let outcome = remote.outcome(id, false).await.unwrap();
     if took_place {
         let commit_ts = Timestamp::from_raw(done.unwrap().commit_ts);

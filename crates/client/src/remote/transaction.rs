@@ -5,6 +5,9 @@
 //! * Reads enter the read set before the caller sees their result: a key at once, a range as far as
 //!   rows were taken from it.
 
+mod checks;
+mod locks;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,8 +17,8 @@ use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use protocol::error::complete;
 use protocol::lifetimes::{self, LIFETIMES};
-use protocol::{NODE_LEASE_MS, v1};
-use tokio::time::{Instant, sleep, timeout};
+use protocol::v1;
+use tokio::time::{Instant, sleep};
 use types::check::{check_key, check_label, check_value};
 use types::{Conflict, Durability, Error, KeyspaceName, Result, Savepoint, Touched, TxnId};
 use types::{ReadSet, WriteSet};
@@ -26,13 +29,6 @@ use super::{Boxed, Remote, to_wire};
 use crate::keyspace::Keyspace;
 use crate::scan::Scan;
 use crate::transaction::Settings;
-
-/// How often a lock call under a name of the program is repeated after a late call or rollback of
-/// an earlier attempt has ended it.
-const OVERTAKEN_MAX: usize = 5;
-
-/// More than how often one lock call is sent.
-const SENT_MAX: u32 = 1 << 12;
 
 /// How often a commit in several shards is sent under a new name, after it was given up for an
 /// older transaction. Each time there is one fewer of those.
@@ -65,16 +61,6 @@ pub(crate) struct Transaction {
     check_at: Mutex<Option<Instant>>,
 }
 
-/// Shortest interval of the checks of a transaction that is to fail early. One that takes less is
-/// better off without.
-const CHECK_EVERY: Duration = Duration::from_millis(20);
-
-/// Time for an answer: a read must not wait for a shard that it does not need.
-const CHECK_TIME: Duration = Duration::from_millis(200);
-
-/// The part of the time that checks may take, as a divisor: each sends everything that was read.
-const CHECK_SHARE: u32 = 10;
-
 impl Transaction {
     pub(crate) fn new(remote: Arc<Remote>, settings: Settings) -> Transaction {
         Transaction {
@@ -87,71 +73,6 @@ impl Transaction {
             is_finished: false,
             has_lifetimes: false,
             check_at: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn check(&self) -> Boxed<'_, Result<()>> {
-        Box::pin(async move {
-            self.check_open()?;
-            let Some(read_ts) = self.moment.get() else { return Ok(()) };
-            if self.settings.read_only {
-                return Ok(());
-            }
-            for request in self.checks(read_ts)? {
-                let checked = self.moment.remote().call("check", |node| {
-                    let (mut client, request) = (node.client(), request.clone());
-                    async move {
-                        let checked = client.check(request).await;
-                        checked.map_err(|status| complete(status, || self.own_keys()))
-                    }
-                });
-                checked.await?;
-            }
-            Ok(())
-        })
-    }
-
-    /// Returns the requests of a check: the first has the reads, and each as many written keys as
-    /// a server takes.
-    fn checks(&self, read_ts: Timestamp) -> Result<Vec<v1::CheckRequest>> {
-        let gathered = self.gathered();
-        let is_data =
-            |key: &Bytes| key::decode(key).is_some_and(|(id, _)| id != KeyspaceId::CATALOGUE);
-        let written = gathered.writes.entries().filter(|(key, _)| is_data(key));
-        let mut written = written.map(|(key, _)| self.keys_to_wire(key)).peekable();
-        let mut requests = Vec::new();
-        while requests.is_empty() || written.peek().is_some() {
-            let is_first = requests.is_empty();
-            requests.push(v1::CheckRequest {
-                route: None,
-                read_ts: read_ts.raw(),
-                reads: if is_first { self.reads_to_wire(&gathered.reads) } else { Vec::new() },
-                written: written.by_ref().take(protocol::ITEMS_MAX).collect::<Result<_>>()?,
-                has_read: gathered.has_unlisted || !is_first && !gathered.reads.is_empty(),
-                through_ts: 0,
-            });
-        }
-        Ok(requests)
-    }
-
-    /// Checks for conflicts from time to time, if the transaction is to fail early.
-    pub(super) async fn check_early(&self) -> Result<()> {
-        if !self.settings.fails_early || self.gathered().writes.is_empty() {
-            return Ok(());
-        }
-        let check_at = || self.check_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let began = Instant::now();
-        if check_at().is_none_or(|due| began < due) {
-            return Ok(());
-        }
-        *check_at() = Some(began + CHECK_TIME);
-        let checked = timeout(CHECK_TIME, self.check()).await;
-        let took = began.elapsed();
-        *check_at() = Some(Instant::now() + CHECK_EVERY.max(took * CHECK_SHARE));
-        match checked {
-            Ok(Err(error)) if error.is_retryable() => Err(error),
-            // An older server, or one that cannot tell now: the commit will.
-            _ => Ok(()),
         }
     }
 
@@ -217,10 +138,7 @@ impl Transaction {
     ) -> Result<()> {
         self.check_writable()?;
         let prefix = keyspace.id_in(self.moment.remote())?.prefix();
-        if self.settings.fails_early {
-            let check_at = self.check_at.get_mut().unwrap_or_else(PoisonError::into_inner);
-            check_at.get_or_insert_with(|| Instant::now() + CHECK_EVERY);
-        }
+        self.begin_checks();
         let has_lifetimes = self.has_lifetimes;
         let writes = &mut self.gathered_mut().writes;
         // The earlier lifetime was that of the earlier value.
@@ -302,106 +220,6 @@ impl Transaction {
         self.gathered_mut().writes.rollback_to(savepoint)
     }
 
-    /// Locks a key and returns its newest value. If the key has changed since the read timestamp,
-    /// that moves forward, provided that nothing that was read has changed.
-    pub(crate) fn get_for_update<'a>(
-        &'a mut self,
-        keyspace: &'a Keyspace,
-        key: &'a [u8],
-    ) -> Boxed<'a, Result<Option<Bytes>>> {
-        Box::pin(async move {
-            self.check_writable()?;
-            let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
-            check_key(&key)?;
-            let locked = self.lock(&key).await.inspect_err(|_| {
-                // The server has rolled the transaction back, or it is unknown which keys are
-                // locked.
-                self.is_finished = true;
-                *self.gathered() = Gathered::default();
-            });
-            let value = locked?;
-            if !self.locked.contains(&key) {
-                self.locked.push(key.clone());
-            }
-            let gathered = self.gathered_mut();
-            if let Some(own) = gathered.writes.get(&key) {
-                return Ok(own.clone());
-            }
-            gathered.reads.add_point(key);
-            Ok(value)
-        })
-    }
-
-    async fn lock(&mut self, key: &Bytes) -> Result<Option<Bytes>> {
-        let remote = self.moment.remote().clone();
-        let read_ts = self.moment.get();
-        let id = match (self.settings.id, self.moment.kept.get()) {
-            (Some(id), _) => id,
-            (None, Some(kept)) => kept.id,
-            (None, None) => remote.new_name().await?,
-        };
-        if self.settings.id.is_some() && self.lock_calls == 0 {
-            remote.until_rolled_back(id).await;
-        }
-        // From here on, the transaction must be reported to the server.
-        self.moment.keep_as(id, read_ts.unwrap_or(id.start));
-        let mut request = self.lock_request(id, read_ts, key)?;
-        let all = self.locked.iter().chain((!self.locked.contains(key)).then_some(key));
-        let all = all.map(|key| self.keys_to_wire(key)).collect::<Result<Vec<v1::Keys>>>()?;
-        // If this call is given up, the server ends the locks, and remembers its numbers.
-        if std::mem::replace(&mut self.is_lock_unanswered, true) {
-            (request.keys, request.anew) = (all.clone(), true);
-        }
-        self.lock_calls = self.lock_calls.saturating_add(SENT_MAX);
-        let own = || [self.own_keys(), vec![key.slice(PREFIX_BYTES..)]].concat();
-        let mut repeats = 0..if request.may_reuse_id { OVERTAKEN_MAX } else { 0 };
-        let answer = loop {
-            match remote.lock_keys(&mut request, all.clone(), &own).await {
-                Err(Error::Finished) if repeats.next().is_some() => {
-                    (request.keys, request.anew) = (all.clone(), true);
-                }
-                // Its lease has ended, or the answer with its conflict was lost.
-                Err(Error::Finished) if !request.may_reuse_id => {
-                    let (keyspace, _) = key::decode(key).ok_or(Error::Finished)?;
-                    let key = (keyspace, key::user_key(key));
-                    break Err(self.given_up(key, Touched::Read, read_ts.unwrap_or(id.start)));
-                }
-                answer => break answer,
-            }
-        };
-        self.lock_calls = request.number;
-        let v1::LockKeysResponse { read_ts, values } = answer?;
-        self.is_lock_unanswered = false;
-        let read_ts = remote.heard(read_ts);
-        self.moment.move_to(id, read_ts);
-        Ok(value_of(&self.keys_to_wire(key)?, &request.keys, values))
-    }
-
-    fn lock_request(
-        &self,
-        id: TxnId,
-        read_ts: Option<Timestamp>,
-        key: &Bytes,
-    ) -> Result<v1::LockKeysRequest> {
-        let (gathered, may_reuse_id) = (self.gathered(), self.settings.id.is_some());
-        Ok(v1::LockKeysRequest {
-            route: None,
-            id: Some(to_wire(id)),
-            read_ts: read_ts.unwrap_or_default().raw(),
-            keys: vec![self.keys_to_wire(key)?],
-            reads: self.reads_to_wire(&gathered.reads),
-            has_read: gathered.has_unlisted,
-            age: self.settings.age.unwrap_or_default().raw(),
-            label: self.settings.label.as_deref().unwrap_or_default().to_string(),
-            number: self.lock_calls,
-            // The rollback of an earlier attempt may not have arrived.
-            anew: may_reuse_id && self.lock_calls == 0,
-            only_held: false,
-            lease_ms: if self.moment.remote().options.local.is_some() { NODE_LEASE_MS } else { 0 },
-            may_reuse_id,
-        })
-    }
-
     fn may_have_locks(&self) -> bool {
         !self.locked.is_empty() || self.is_lock_unanswered
     }
@@ -464,7 +282,9 @@ impl Transaction {
                     let (asked, txn) = (node.ask(request), &self);
                     async move { asked.await.map_err(|status| complete(status, || txn.own_keys())) }
                 };
-                let answer = remote.commit("commit", (id, self.anchor()), send, answer_at).await;
+                let mut pending = remote.begin_call("commit");
+                pending.allow_for(self.gathered().writes.memory_bytes());
+                let answer = remote.commit(pending, (id, self.anchor()), send, answer_at).await;
                 let answer = answer.map_err(|error| match error {
                     // The server has aborted it, and the answer that said why was lost.
                     Error::GivenUp if self.settings.id.is_none() => {
@@ -676,26 +496,9 @@ pub(crate) async fn rest(pause_ms: u32) {
     }
 }
 
-/// Returns the value of a key among the locked ones. After a lost answer, the request lists all
-/// locked keys of the transaction in order, so the key may be at any position.
-fn value_of(key: &v1::Keys, locked: &[v1::Keys], values: Vec<v1::MaybeValue>) -> Option<Bytes> {
-    let at = locked.iter().position(|of| of == key)?;
-    values.into_iter().nth(at)?.value
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_key_that_is_locked_again_has_its_own_value_after_a_lost_answer() {
-        let keys = |key: &'static str| v1::Keys { keyspace: "k".into(), keys: vec![key.into()] };
-        let value = |value: &'static str| v1::MaybeValue { value: Some(value.into()) };
-        let locked = [keys("a"), keys("b")];
-        let values = vec![value("1"), value("2")];
-        assert_eq!(value_of(&locked[0], &locked, values.clone()), Some("1".into()));
-        assert_eq!(value_of(&locked[1], &locked, values), Some("2".into()));
-    }
 
     #[test]
     fn ranges_are_cut_where_keyspaces_end() {

@@ -1,0 +1,143 @@
+//! The locks that a transaction takes on a server.
+
+use base::Timestamp;
+use base::key::{self, PREFIX_BYTES};
+use bytes::Bytes;
+use protocol::{NODE_LEASE_MS, v1};
+use types::check::check_key;
+use types::{Error, Result, Touched, TxnId};
+
+use super::{Gathered, Transaction};
+use crate::keyspace::Keyspace;
+use crate::remote::{Boxed, to_wire};
+
+/// How often a lock call under a name of the program is repeated after a late call or rollback of
+/// an earlier attempt has ended it.
+const OVERTAKEN_MAX: usize = 5;
+
+/// More than how often one lock call is sent.
+const SENT_MAX: u32 = 1 << 12;
+
+impl Transaction {
+    /// Locks a key and returns its newest value. If the key has changed since the read timestamp,
+    /// that moves forward, provided that nothing that was read has changed.
+    pub(crate) fn get_for_update<'a>(
+        &'a mut self,
+        keyspace: &'a Keyspace,
+        key: &'a [u8],
+    ) -> Boxed<'a, Result<Option<Bytes>>> {
+        Box::pin(async move {
+            self.check_writable()?;
+            let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
+            check_key(&key)?;
+            let locked = self.lock(&key).await.inspect_err(|_| {
+                // The server has rolled the transaction back, or it is unknown which keys are
+                // locked.
+                self.is_finished = true;
+                *self.gathered() = Gathered::default();
+            });
+            let value = locked?;
+            if !self.locked.contains(&key) {
+                self.locked.push(key.clone());
+            }
+            let gathered = self.gathered_mut();
+            if let Some(own) = gathered.writes.get(&key) {
+                return Ok(own.clone());
+            }
+            gathered.reads.add_point(key);
+            Ok(value)
+        })
+    }
+
+    async fn lock(&mut self, key: &Bytes) -> Result<Option<Bytes>> {
+        let remote = self.moment.remote().clone();
+        let read_ts = self.moment.get();
+        let id = match (self.settings.id, self.moment.kept.get()) {
+            (Some(id), _) => id,
+            (None, Some(kept)) => kept.id,
+            (None, None) => remote.new_name().await?,
+        };
+        if self.settings.id.is_some() && self.lock_calls == 0 {
+            remote.until_rolled_back(id).await;
+        }
+        // From here on, the transaction must be reported to the server.
+        self.moment.keep_as(id, read_ts.unwrap_or(id.start));
+        let mut request = self.lock_request(id, read_ts, key)?;
+        let all = self.locked.iter().chain((!self.locked.contains(key)).then_some(key));
+        let all = all.map(|key| self.keys_to_wire(key)).collect::<Result<Vec<v1::Keys>>>()?;
+        // If this call is given up, the server ends the locks, and remembers its numbers.
+        if std::mem::replace(&mut self.is_lock_unanswered, true) {
+            (request.keys, request.anew) = (all.clone(), true);
+        }
+        self.lock_calls = self.lock_calls.saturating_add(SENT_MAX);
+        let own = || [self.own_keys(), vec![key.slice(PREFIX_BYTES..)]].concat();
+        let mut repeats = 0..if request.may_reuse_id { OVERTAKEN_MAX } else { 0 };
+        let answer = loop {
+            match remote.lock_keys(&mut request, all.clone(), &own).await {
+                Err(Error::Finished) if repeats.next().is_some() => {
+                    (request.keys, request.anew) = (all.clone(), true);
+                }
+                // Its lease has ended, or the answer with its conflict was lost.
+                Err(Error::Finished) if !request.may_reuse_id => {
+                    let (keyspace, _) = key::decode(key).ok_or(Error::Finished)?;
+                    let key = (keyspace, key::user_key(key));
+                    break Err(self.given_up(key, Touched::Read, read_ts.unwrap_or(id.start)));
+                }
+                answer => break answer,
+            }
+        };
+        self.lock_calls = request.number;
+        let v1::LockKeysResponse { read_ts, values } = answer?;
+        self.is_lock_unanswered = false;
+        let read_ts = remote.heard(read_ts);
+        self.moment.move_to(id, read_ts);
+        Ok(value_of(&self.keys_to_wire(key)?, &request.keys, values))
+    }
+
+    fn lock_request(
+        &self,
+        id: TxnId,
+        read_ts: Option<Timestamp>,
+        key: &Bytes,
+    ) -> Result<v1::LockKeysRequest> {
+        let (gathered, may_reuse_id) = (self.gathered(), self.settings.id.is_some());
+        Ok(v1::LockKeysRequest {
+            route: None,
+            id: Some(to_wire(id)),
+            read_ts: read_ts.unwrap_or_default().raw(),
+            keys: vec![self.keys_to_wire(key)?],
+            reads: self.reads_to_wire(&gathered.reads),
+            has_read: gathered.has_unlisted,
+            age: self.settings.age.unwrap_or_default().raw(),
+            label: self.settings.label.as_deref().unwrap_or_default().to_string(),
+            number: self.lock_calls,
+            // The rollback of an earlier attempt may not have arrived.
+            anew: may_reuse_id && self.lock_calls == 0,
+            only_held: false,
+            lease_ms: if self.moment.remote().options.local.is_some() { NODE_LEASE_MS } else { 0 },
+            may_reuse_id,
+        })
+    }
+}
+
+/// Returns the value of a key among the locked ones. After a lost answer, the request lists all
+/// locked keys of the transaction in order, so the key may be at any position.
+fn value_of(key: &v1::Keys, locked: &[v1::Keys], values: Vec<v1::MaybeValue>) -> Option<Bytes> {
+    let at = locked.iter().position(|of| of == key)?;
+    values.into_iter().nth(at)?.value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_is_locked_again_has_its_own_value_after_a_lost_answer() {
+        let keys = |key: &'static str| v1::Keys { keyspace: "k".into(), keys: vec![key.into()] };
+        let value = |value: &'static str| v1::MaybeValue { value: Some(value.into()) };
+        let locked = [keys("a"), keys("b")];
+        let values = vec![value("1"), value("2")];
+        assert_eq!(value_of(&locked[0], &locked, values.clone()), Some("1".into()));
+        assert_eq!(value_of(&locked[1], &locked, values), Some("2".into()));
+    }
+}
