@@ -7,22 +7,27 @@
 //!
 //! A transaction of many megabytes takes longer on its way than the others wait for a heartbeat. So
 //! a long call is sent in parts, and other messages go between them, but no other calls. Replicas
-//! get their messages in order: these are short, because long commands are in several entries.
+//! get their messages in order: these are short, because long commands are in several entries. Only
+//! the first chunk of a snapshot, which has the open promises of its group, may go in parts, too.
 //!
 //! Beyond a limit messages are lost, which the protocols between nodes allow for.
 
 use std::collections::VecDeque;
 use std::io;
 
+use base::limits::TRANSACTION_BYTES_MAX;
 use bytes::Bytes;
 use cluster::CALLS;
 
 use crate::link::Link;
 use crate::wire::Frame;
 
-/// Maximum number of unsent bytes for a node, of short and of long messages: as much as four of its
-/// replicas are sent without an answer.
+/// Maximum number of unsent bytes of short messages for a node: as much as four of its replicas are
+/// sent without an answer.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
+
+/// The same for long calls and those behind them. All parts of a transaction may be for one node.
+const LONG_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + UNSENT_BYTES_MAX;
 
 /// Further room for messages of at most so many bytes, so that replicas which catch up cost the
 /// others no heartbeats and votes.
@@ -40,8 +45,9 @@ pub(crate) struct Unsent {
     /// Whole frames, and how many of their bytes are sent.
     frames: Vec<u8>,
     sent: usize,
-    /// Long messages, and how many bytes of the first one are in frames.
+    /// Long messages, their bytes, and how many bytes of the first one are in frames.
     long: VecDeque<(u64, Bytes)>,
+    long_bytes: usize,
     begun: usize,
     /// Bytes of other messages since the last part.
     since_part: usize,
@@ -59,9 +65,9 @@ impl Unsent {
         // Calls stay in order among themselves: the end of a promise must not overtake the promise.
         let is_long = bytes.len() > PART_BYTES || !self.long.is_empty();
         let spare = if bytes.len() <= TINY_BYTES_MAX { SPARE_BYTES } else { 0 };
-        if self.takes_parts && group == CALLS && is_long {
-            let waiting: usize = self.long.iter().map(|(_, bytes)| bytes.len()).sum();
-            if waiting < UNSENT_BYTES_MAX {
+        if self.takes_parts && (group == CALLS && is_long || bytes.len() > UNSENT_BYTES_MAX) {
+            if self.long_bytes - self.begun < LONG_BYTES_MAX + spare {
+                self.long_bytes += bytes.len();
                 self.long.push_back((group, bytes));
             }
         } else if self.frames.len() - self.sent < UNSENT_BYTES_MAX + spare {
@@ -115,7 +121,7 @@ impl Unsent {
         self.begun = end;
         if is_last {
             self.long.pop_front();
-            self.begun = 0;
+            (self.long_bytes, self.begun) = (self.long_bytes - end, 0);
         }
         true
     }
@@ -124,7 +130,7 @@ impl Unsent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Parts;
+    use crate::wire::{FRAME_BYTES_MAX, Parts};
 
     /// Sends what there is over a network that takes a number of bytes at a time; returns the
     /// groups and lengths of the messages in the order in which they arrive.
@@ -172,7 +178,28 @@ mod tests {
             unsent.add(2, Bytes::from(vec![7; 1 << 20]));
         }
         unsent.add(3, Bytes::from_static(b"a heartbeat"));
-        let count = arrived(&mut unsent, usize::MAX, &[]).len();
-        assert_eq!(count, 33, "16 MiB of each kind, and the heartbeat");
+        let arrived = arrived(&mut unsent, usize::MAX, &[]);
+        let count = |of: u64| arrived.iter().filter(|(group, _)| *group == of).count();
+        assert_eq!([count(2), count(3)], [16, 1]);
+        // A few parts are among the short messages already.
+        assert!((80..=85).contains(&count(CALLS)), "{}", count(CALLS));
+    }
+
+    /// It took the room of all heartbeats, or was longer than any frame.
+    #[test]
+    fn a_snapshot_with_large_promises_goes_in_parts() {
+        let (mut unsent, long) = (Unsent::new(true), FRAME_BYTES_MAX + 1);
+        unsent.add(3, Bytes::from(vec![7; long]));
+        assert_eq!(arrived(&mut unsent, PART_BYTES, &[(2, 200)]), [(2, 200), (3, long)]);
+    }
+
+    #[test]
+    fn no_part_of_the_largest_transaction_is_lost() {
+        let half = Bytes::from(vec![7; TRANSACTION_BYTES_MAX / 2]);
+        let calls = [half.clone(), half, Bytes::from_static(b"an end")];
+        let mut unsent = Unsent::new(true);
+        calls.iter().for_each(|bytes| unsent.add(CALLS, bytes.clone()));
+        assert_eq!(arrived(&mut unsent, usize::MAX, &[]), calls.map(|it| (CALLS, it.len())));
+        assert_eq!(unsent.long_bytes, 0);
     }
 }

@@ -47,6 +47,10 @@ const HEAD_BYTES: usize = 8;
 /// Maximum size of a frame: the largest transaction, or a chunk of a snapshot, and some room.
 pub(crate) const FRAME_BYTES_MAX: usize = base::limits::TRANSACTION_BYTES_MAX + (16 << 20);
 
+/// Maximum size of a message in parts. The first chunk of a snapshot has all open promises of its
+/// group, which may be those of several large transactions.
+const MESSAGE_BYTES_MAX: usize = 16 * base::limits::TRANSACTION_BYTES_MAX;
+
 /// Bytes of a frame that are read at a time, because its length may be wrong.
 const READ_BYTES: usize = 1 << 20;
 
@@ -294,7 +298,7 @@ impl Parts {
             Frame::Message { group, bytes } => Ok(Some((group, bytes))),
             Frame::Part { group, is_last, bytes } => {
                 let len = self.0.len() + bytes.len();
-                if len > FRAME_BYTES_MAX {
+                if len > MESSAGE_BYTES_MAX {
                     let what = format!("a message of {len} bytes is longer than any");
                     return Err(io::Error::new(ErrorKind::InvalidData, what));
                 }

@@ -25,7 +25,7 @@ use raft::{ReplicaId, Ticks};
 
 use super::detours::{PASS_ON, PASSED_ON, Way, pass_on};
 use super::early::Asked;
-use super::large::timeouts_for;
+use super::large::Underway;
 use super::{Node, Output};
 use crate::codec::{
     decode_request, decode_response, decode_txn, encode_request, encode_response, put_txn,
@@ -106,8 +106,9 @@ struct Open {
     is_busy: bool,
     /// It was sent as a message that may wait.
     may_wait: bool,
-    /// When it is sent again.
+    /// When it is sent again, unless it is still underway.
     due: Ticks,
+    underway: Option<Underway>,
 }
 
 /// A group that a transaction waits for.
@@ -219,6 +220,7 @@ impl Node {
             is_busy: false,
             may_wait: false,
             due: self.now,
+            underway: None,
         };
         self.calls.open.insert(id, open);
         self.send_call(id, out);
@@ -235,7 +237,7 @@ impl Node {
         }
         (open.tries, open.was_answered) = (open.tries + 1, false);
         let usual = self.options.raft.election_timeout_ticks;
-        open.due = self.now.after(self.calls.stretch(usual) + timeouts_for(&open.request) * usual);
+        open.due = self.now.after(self.calls.stretch(usual));
         let here = self.group_for(&open.key, &open.request);
         let is_led = || here.and_then(|group| self.replica(group)?.leader()).is_some();
         if let Some(response) = self.answer_as_lost(&open.key, &open.request).filter(|_| !is_led())
@@ -250,6 +252,14 @@ impl Node {
         let known = open.to.take().or_else(|| leader().filter(|_| is_trusted));
         open.guesses += u32::from(known.is_none());
         let to = known.unwrap_or_else(|| self.any_node(open.guesses));
+        if let Purpose::Commit { txn, .. } = open.purpose
+            && let Request::Promise(_) | Request::Commit(_) = open.request
+        {
+            // Also a small part: it may wait behind a large one for the same node.
+            let timeouts = self.commits.longer_of(txn);
+            open.underway =
+                Some(Underway { to, timeouts, until: open.due.after(timeouts * usual) });
+        }
         if to == self.options.id {
             let (group, request) = (here.unwrap_or_default(), open.request.clone());
             let waits = matches!(open.purpose, Purpose::Commit { waits_for_time: true, .. });
@@ -477,7 +487,9 @@ impl Node {
             Response::NotLeader { .. } | Response::Busy { .. } | Response::Unknown { .. }
                 if !matches!(open.purpose, Purpose::Order { .. }) =>
             {
-                open.due = self.now.after(pause);
+                // Each try of a large part keeps both nodes busy for a while.
+                let longer = open.underway.map_or(0, |underway| underway.timeouts);
+                open.due = self.now.after(pause + pause * (longer / 4));
             }
             response => {
                 let Some(Open { purpose, request, is_repeated, .. }) = self.calls.open.remove(&id)
@@ -518,16 +530,26 @@ impl Node {
     /// Sends the requests again that are due.
     pub(super) fn repeat_calls(&mut self, out: &mut Vec<Output>) {
         let now = self.now;
-        let due = self.calls.open.iter_mut().filter(|(_, open)| open.due <= now);
-        let repeated = due.map(|(id, open)| {
+        let due = self.calls.open.iter().filter(|(_, open)| open.due <= now);
+        let due: Vec<_> = due.map(|(id, open)| (*id, self.is_underway(open))).collect();
+        for (id, is_underway) in due {
+            let Some(open) = self.calls.open.get_mut(&id) else { continue };
+            if is_underway {
+                open.due = now.after(self.options.raft.election_timeout_ticks);
+                continue;
+            }
             open.is_repeated = true;
             // Not the parts of a commit: they may be large, and its client can ask another node.
             let is_part = matches!(open.purpose, Purpose::Commit { .. });
             open.takes_detour |= !open.was_answered && !is_part;
-            *id
-        });
-        let due: Vec<u64> = repeated.collect();
-        due.into_iter().for_each(|id| self.send_call(id, out));
+            self.send_call(id, out);
+        }
+    }
+
+    fn is_underway(&self, open: &Open) -> bool {
+        let Some(underway) = open.underway.filter(|_| !open.was_answered) else { return false };
+        let here = self.group_for(&open.key, &open.request);
+        underway.may_arrive(self.leader_for(here, &open.key, &open.request), self.now)
     }
 }
 

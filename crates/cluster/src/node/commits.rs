@@ -47,7 +47,7 @@ use bytes::Bytes;
 use raft::Ticks;
 
 use super::calls::{Awaited, Purpose};
-use super::large::timeouts_of;
+use super::large::{has_room_for_record, timeouts_of};
 use super::{Node, Output};
 use crate::options::FIRST_GROUP;
 use crate::refusal::Refusal;
@@ -102,6 +102,8 @@ struct Open {
     /// Some answer may be to a request that arrived twice.
     is_unsure: bool,
     step: Step,
+    /// Election timeouts that it may take more than a small one.
+    longer: u64,
     /// When it is given up.
     until: Ticks,
 }
@@ -118,6 +120,11 @@ enum Step {
 impl Commits {
     pub(super) fn next_deadline(&self) -> Option<Ticks> {
         self.open.values().map(|open| open.until).min()
+    }
+
+    /// Returns the election timeouts that a transaction may take more than a small one.
+    pub(super) fn longer_of(&self, number: u64) -> u64 {
+        self.open.get(&number).map_or(0, |open| open.longer)
     }
 }
 
@@ -153,7 +160,9 @@ impl Node {
             return out.push(Output::Reply { id, response });
         };
         let version = self.replica(FIRST_GROUP).map_or(0, |first| first.version());
-        let rounds = if version < ONE_ROUND || keys.is_empty() { Rounds::Two } else { rounds };
+        let can_take_one =
+            version >= ONE_ROUND && !keys.is_empty() && has_room_for_record(&parts[0], &keys);
+        let rounds = if can_take_one { rounds } else { Rounds::Two };
         let is_at_once = rounds == Rounds::One;
         let others = parts[1..].iter().map(|part| Commit { is_at_once, ..part.clone() });
         let mut asked: Vec<_> = keys.iter().cloned().zip(others).collect();
@@ -181,7 +190,8 @@ impl Node {
         let patience = PATIENCE + 2 * longer;
         let until = self.now.after(patience * self.options.raft.election_timeout_ticks);
         let step = Step::Promises(Promised { missing: asked.len(), since: Timestamp::ZERO });
-        self.commits.open.insert(number, Open { id, parts, rounds, is_unsure: false, step, until });
+        let open = Open { id, parts, rounds, is_unsure: false, step, longer, until };
+        self.commits.open.insert(number, open);
         if asked.is_empty() {
             return self.decide(number, Timestamp::ZERO, out);
         }

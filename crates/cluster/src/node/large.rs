@@ -1,12 +1,14 @@
 //! More time for large transactions in several groups.
 //!
-//! A part of many megabytes takes seconds to arrive and to be replicated. Meanwhile its sender must
-//! not repeat it, and the groups with small parts must not abort the transaction as left behind. So
-//! the node that drives it first tells their leaders how long it may take. Nothing relies on that
-//! message: without it, an attempt may be aborted.
+//! A part of many megabytes takes seconds to arrive and to be replicated. Meanwhile its sender repeats
+//! it only for another leader, and the groups with small parts must not abort the transaction as
+//! left behind. So the node that drives it first tells their leaders how long it may take. Nothing
+//! relies on that message: without it, an attempt may be aborted.
 
 use base::KeyRange;
+use base::limits::TRANSACTION_BYTES_MAX;
 use bytes::Bytes;
+use raft::{ReplicaId, Ticks};
 
 use super::{Node, Output};
 use crate::request::{Commit, Request};
@@ -21,25 +23,40 @@ const KEY_BYTES: usize = 64;
 /// More than the largest transaction needs.
 const TIMEOUTS_MAX: u64 = 512;
 
-/// Returns the election timeouts that some parts may take more than small ones.
-pub(super) fn timeouts_of(parts: &[Commit]) -> u64 {
+/// Returns the work for a part, in bytes.
+fn work_of(part: &Commit) -> usize {
     let written = |(key, value): &(Bytes, Option<Bytes>)| {
         key.len() + value.as_ref().map_or(0, Bytes::len) + KEY_BYTES
     };
     let scanned = |range: &KeyRange| 2 * range.start.len() + KEY_BYTES;
-    let bytes = |part: &Commit| {
-        let read = part.points.iter().map(|key| key.len() + KEY_BYTES);
-        let read = read.chain(part.ranges.iter().map(scanned));
-        part.writes.iter().map(written).chain(read).sum::<usize>()
-    };
-    (parts.iter().map(bytes).sum::<usize>() / BYTES_PER_TIMEOUT) as u64
+    let read = part.points.iter().map(|key| key.len() + KEY_BYTES);
+    part.writes.iter().map(written).chain(read).chain(part.ranges.iter().map(scanned)).sum()
 }
 
-/// The same for a request.
-pub(super) fn timeouts_for(request: &Request) -> u64 {
-    match request {
-        Request::Promise(part) | Request::Commit(part) => timeouts_of(std::slice::from_ref(part)),
-        _ => 0,
+/// Returns the election timeouts that some parts may take more than small ones.
+pub(super) fn timeouts_of(parts: &[Commit]) -> u64 {
+    (parts.iter().map(work_of).sum::<usize>() / BYTES_PER_TIMEOUT) as u64
+}
+
+/// Returns true if a part can be promised together with a record that lists these keys. Only a
+/// commit has room for its record beyond the limit of a transaction.
+pub(super) fn has_room_for_record(part: &Commit, keys: &[Bytes]) -> bool {
+    work_of(part) + keys.iter().map(Bytes::len).sum::<usize>() < TRANSACTION_BYTES_MAX / 2
+}
+
+/// A request of a large transaction that was sent, and is not taken for lost yet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Underway {
+    pub(super) to: ReplicaId,
+    /// The election timeouts that it gets more, and when they are over.
+    pub(super) timeouts: u64,
+    pub(super) until: Ticks,
+}
+
+impl Underway {
+    /// Returns true if it may still arrive at the leader, as far as that is known.
+    pub(super) fn may_arrive(self, leader: Option<ReplicaId>, now: Ticks) -> bool {
+        now < self.until && leader.is_none_or(|leader| leader == self.to)
     }
 }
 

@@ -232,7 +232,8 @@ impl Replica {
     /// of the part's keys. The group itself may have got more keys since.
     pub(crate) fn promised(&self, txn: &TxnId) -> Option<(Timestamp, Option<Bytes>, KeyRange)> {
         let (since, part) = self.state.promises.get(txn)?;
-        let keys = || part.writes.iter().map(|(key, _)| key).chain(&part.points);
+        let written = || part.writes.first().into_iter().chain(part.writes.last());
+        let keys = || written().map(|(key, _)| key).chain(&part.points);
         let ends = keys().min().into_iter().chain(keys().max()).map(|key| KeyRange::point(key));
         let hull = ends.chain(part.ranges.iter().cloned()).reduce(|a, b| KeyRange {
             start: a.start.min(b.start),
@@ -284,7 +285,7 @@ impl Replica {
         // one ends once its leader has asked the record about it.
         let is_other = |(promise, _): (Promise, bool)| {
             let writes = &promise.part.writes;
-            !writes.is_empty() && !writes.entries().any(|(key, _)| keys.contains(key))
+            !writes.is_empty() && writes.key_in(keys).is_none()
         };
         if outcome != Outcome::Aborted && shard.promise_of(txn).is_some_and(is_other) {
             return Ok(self.busy().into());
@@ -324,7 +325,8 @@ impl Replica {
     pub(super) fn is_unsettled(&self, keys: &KeyRange, ts: Timestamp) -> bool {
         self.state.promises.values().any(|(since, part)| {
             let is_open = *since <= ts && !cfg!(mutant = "reads_past_promises");
-            is_open && part.writes.iter().any(|(key, _)| keys.contains(key))
+            let first = || part.writes.partition_point(|(key, _)| *key < keys.start);
+            is_open && part.writes.get(first()).is_some_and(|(key, _)| keys.contains(key))
         })
     }
 
@@ -506,8 +508,7 @@ fn part_of(part: &Commit) -> Part {
     part.ranges.iter().for_each(|range| reads.add_range(range.clone()));
     for (key, value) in &part.writes {
         // They were within the limits when the promise was made.
-        let written = writes.write_with_record(key.clone(), value.clone());
-        written.expect("a promise is no larger than a commit");
+        writes.write(key.clone(), value.clone()).expect("a promise is no larger than a commit");
     }
     Part {
         txn: part.txn,

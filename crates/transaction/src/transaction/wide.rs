@@ -134,7 +134,7 @@ impl Transaction {
         self.check_keys(record.as_ref())?;
         if let Some(record) = &record {
             let value = committed_widely(anchor.as_deref().unwrap_or_default(), &self.promised);
-            self.writes.write_with_record(record.clone(), Some(value.into()))?;
+            self.writes.write(record.clone(), Some(value.into()))?;
         }
         let part = Arc::new(Part {
             txn,
