@@ -16,7 +16,7 @@ mod quiet;
 mod telling;
 mod troubles;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -31,6 +31,7 @@ use self::quiet::Wakes;
 use self::troubles::Troubles;
 use crate::differences;
 use crate::disk::DiskThreads;
+use crate::long_steps::{AT_WORK, LongSteps};
 use crate::mailbox::{Answer, Event};
 use crate::outgoing::Outgoing;
 use crate::presence::{self, Presence};
@@ -77,6 +78,8 @@ pub(crate) struct Driver {
     /// Which of the nodes are there that have shards together with this one.
     presence: Presence,
     wakes: Wakes,
+    /// The nodes that have just said that they are in a long step; perhaps this one.
+    at_work: BTreeSet<ReplicaId>,
     /// The list of shards is not made anew before this.
     lists_at: Ticks,
     /// The shard that can lose the fewest nodes; `None` if that has to be found out again.
@@ -136,6 +139,7 @@ impl Driver {
             placer,
             presence,
             wakes: Wakes::default(),
+            at_work: BTreeSet::new(),
             lists_at: Ticks(0),
             weakest: None,
             looked_at: Ticks(0),
@@ -154,13 +158,18 @@ impl Driver {
         let shared = self.shared.clone();
         shared.mailbox.take_over();
         let mut events = Vec::new();
+        let long_steps = LongSteps::watch(&shared, self.options.raft.heartbeat_ticks);
         loop {
             shared.mailbox.take(&mut events);
             let now = shared.now();
+            long_steps.iter().for_each(|steps| steps.set(Some(now)));
             self.node.set_wall_clock(shared.clock.wall_ms());
             self.node.learn_time(shared.take_reached());
             for event in events.drain(..) {
                 self.take(event, now);
+            }
+            while let Some(node) = self.at_work.pop_first() {
+                self.node.bear_with(now, node, &mut self.out);
             }
             // Transactions wake this thread to have their commits replicated.
             self.inputs.push(Input::Timer);
@@ -205,6 +214,7 @@ impl Driver {
                 return None;
             }
             let unsent = self.outgoing.flush(now);
+            long_steps.iter().for_each(|steps| steps.set(None));
             thread::park_timeout(self.time_to_sleep(unsent, now));
         }
     }
@@ -248,6 +258,9 @@ impl Driver {
             Event::Message { group: CALLS, bytes, .. }
                 if origin_of(&bytes).is_some_and(|it| self.given_up.contains(&NodeId(it.0))) => {}
             Event::Message { group: ANNOUNCED, bytes, .. } if bytes == presence::HERE => {}
+            Event::Message { group: ANNOUNCED, from, bytes } if bytes == AT_WORK => {
+                self.at_work.insert(from);
+            }
             Event::Message { group: ANNOUNCED, bytes, .. }
                 if self.shared.locked.hear(&bytes, now) => {}
             Event::Message { group: ANNOUNCED, from, bytes } => {

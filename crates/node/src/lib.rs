@@ -30,6 +30,7 @@ mod join;
 mod leaving;
 mod link;
 mod locks;
+mod long_steps;
 mod mailbox;
 mod no_link;
 mod orders;

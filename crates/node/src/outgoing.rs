@@ -172,6 +172,12 @@ impl Peers {
             state.flush()
         })
     }
+
+    /// Sends a message to all nodes at once, while the replica's thread is awake.
+    pub(crate) fn send_to_all(&self, group: u64, bytes: &Bytes) {
+        let nodes: Vec<NodeId> = self.read().keys().copied().collect();
+        nodes.into_iter().for_each(|node| _ = self.send_now(node, group, bytes.clone()));
+    }
 }
 
 impl Connected {

@@ -1,10 +1,12 @@
-//! How many elections a node begins at once.
+//! When a node begins elections, and how many at once.
 //!
 //! Each costs the replicas' thread some hundred microseconds on every node of its group. If
 //! thousands began together, the thread would fall behind, they would time out, and leaders would
 //! lose their quorums: the cluster would never come to rest. So the others wait for their turn.
 
-use raft::Ticks;
+use raft::{ReplicaId, Ticks};
+
+use super::{Node, Output};
 
 /// Elections that begin in one interval of heartbeats.
 const AT_ONCE: u64 = 50;
@@ -40,6 +42,24 @@ impl Elections {
         // all turns.
         let mixed = (group ^ self.until.0 << 20).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
         Some(self.until.after(before_it / AT_ONCE * interval_ticks + mixed % interval_ticks))
+    }
+}
+
+impl Node {
+    /// Keeps the leaders for another election timeout although a node is silent, because it is in a
+    /// long step. If it is this node, call this after that step and before the timer.
+    pub fn bear_with(&mut self, now: Ticks, node: ReplicaId, out: &mut Vec<Output>) {
+        self.now = self.now.max(now);
+        let is_own = node == self.id();
+        let awake = self.replicas().filter(|(_, replica)| !replica.raft().is_quiet());
+        for group in awake.map(|(group, _)| group).collect::<Vec<_>>() {
+            match self.touch(group) {
+                Some(replica) if is_own => replica.excuse_silence(),
+                Some(replica) => replica.bear_with(node),
+                None => {}
+            }
+        }
+        self.finish(out);
     }
 }
 

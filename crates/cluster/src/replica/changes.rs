@@ -108,6 +108,13 @@ impl Replica {
         self.raft.excuse_silence(self.now);
     }
 
+    /// Excuses the silence of the replica on another node.
+    pub(crate) fn bear_with(&mut self, node: ReplicaId) {
+        let known = self.raft.others().map(|other| other.id).chain(self.raft.leader());
+        let there: Vec<_> = known.filter(|id| node_of(*id) == node).collect();
+        there.into_iter().for_each(|id| self.raft.bear_with(id, self.now));
+    }
+
     /// Lets the replica vote at once: it has just been made, and has promised nothing.
     pub(crate) fn frees_votes(&mut self) {
         self.raft.frees_votes();

@@ -1,40 +1,113 @@
-//! Transactions in several groups whose parts take long to arrive.
+//! Transactions whose parts take long to arrive, or keep a node busy for long.
 
 use bytes::Bytes;
-use cluster::{CALLS, Commit, FIRST_GROUP, Input, ReplicaOptions, Response};
+use cluster::{CALLS, Commit, FIRST_GROUP, Input, ReplicaOptions, Request, Response};
+use raft::{ReplicaId, Ticks};
 
-use crate::nodes::{SECOND, five_with, key};
+use crate::nodes::{Nodes, SECOND, five, five_with, key};
 use crate::several::ROUNDS;
 
 const VALUE_BYTES: usize = 8 << 20;
+
+type Message = (u64, ReplicaId, ReplicaId, Bytes);
+
+/// Has a node that leads nothing drive a transaction in both groups, with large values in one part.
+fn send(rounds: fn(Vec<Commit>) -> Request, large: usize, values: usize) -> (Nodes, u64) {
+    let mut nodes = five_with(ReplicaOptions::new);
+    let first = nodes.writing(FIRST_GROUP, "a", "2");
+    let second = Commit { writes: vec![(key("z"), Some("2".into()))], ..first.clone() };
+    let (mut parts, value) = (vec![first, second], Bytes::from(vec![0; VALUE_BYTES]));
+    let write = |n| (key(&format!("{}{n}", ["a", "z"][large])), Some(value.clone()));
+    parts[large].writes.extend((0..values).map(write));
+    let leaders = [FIRST_GROUP, SECOND].map(|group| nodes.leader(group));
+    let at = (1..=5).find(|node| !leaders.contains(node)).unwrap();
+    nodes.step(at, Input::Request { group: FIRST_GROUP, id: 0, request: rounds(parts) });
+    (nodes, at)
+}
+
+/// Lets time pass, and returns the long calls of that time, which have not arrived.
+fn hold_long_calls(nodes: &mut Nodes, ticks: u64) -> Vec<Message> {
+    let is_long = |(group, .., bytes): &Message| *group == CALLS && bytes.len() > VALUE_BYTES;
+    let mut held = Vec::new();
+    for _ in 0..ticks / 5 {
+        held.extend(nodes.wire.iter().filter(|it| is_long(it)).cloned());
+        nodes.wire.retain(|it| !is_long(it));
+        nodes.run(5);
+    }
+    held
+}
+
+#[track_caller]
+fn assert_commits_within(nodes: &mut Nodes, ticks: u64) {
+    nodes.run(ticks);
+    let answer = nodes.replies.remove(&0);
+    assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
+}
 
 /// The group with the small part aborted it, and the large one was sent again and again.
 #[test]
 fn a_large_part_may_take_several_election_timeouts() {
     for (rounds, large) in ROUNDS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
-        let mut nodes = five_with(ReplicaOptions::new);
-        let first = nodes.writing(FIRST_GROUP, "a", "2");
-        let second = Commit { writes: vec![(key("z"), Some("2".into()))], ..first.clone() };
-        let mut parts = vec![first, second];
-        parts[large].writes[0].1 = Some(Bytes::from(vec![0; VALUE_BYTES]));
-        let leaders = [FIRST_GROUP, SECOND].map(|group| nodes.leader(group));
-        let at = (1..=5).find(|node| !leaders.contains(node)).unwrap();
-        let request = rounds(parts);
-        nodes.step(at, Input::Request { group: FIRST_GROUP, id: 0, request });
+        let (mut nodes, _) = send(rounds, large, 1);
+        let held = hold_long_calls(&mut nodes, 400);
+        assert_eq!(held.len(), 1, "it is sent once");
+        nodes.wire.extend(held);
+        assert_commits_within(&mut nodes, 200);
+    }
+}
 
-        let mut slow = Vec::new();
-        for _ in 0..80 {
-            let is_slow = |(group, .., bytes): &(u64, _, _, Bytes)| {
-                *group == CALLS && bytes.len() > VALUE_BYTES
-            };
-            slow.extend(nodes.wire.iter().filter(|it| is_slow(it)).cloned());
-            nodes.wire.retain(|it| !is_slow(it));
-            nodes.run(5);
+#[test]
+fn a_new_leader_gets_a_large_part_without_the_long_wait() {
+    let (mut nodes, at) = send(Request::CommitAtOnce, 1, 1);
+    assert_eq!(hold_long_calls(&mut nodes, 20).len(), 1);
+    let old = nodes.leader(SECOND);
+    let new = (1..=5).find(|node| ![at, old].contains(node)).unwrap();
+    let request = Request::Transfer(ReplicaId(new));
+    nodes.step(old, Input::Request { group: SECOND, id: u64::from(u32::MAX), request });
+    let held = hold_long_calls(&mut nodes, 200);
+    assert_eq!(held.iter().map(|(_, _, to, _)| to.0).collect::<Vec<_>>(), [new]);
+}
+
+/// Earlier programs cannot take over a promise that is larger than a transaction may be.
+#[test]
+fn a_large_part_is_not_promised_with_the_record() {
+    let (mut nodes, at) = send(Request::CommitAtOnce, 0, 4);
+    assert_commits_within(&mut nodes, 600);
+    assert_eq!(nodes.up[&at].commit_rounds(), [0, 1]);
+}
+
+/// Stops some nodes for five election timeouts, as a long step does. Returns the elections since.
+fn elections_in_long_step(slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usize {
+    let mut nodes = five();
+    let (leader, before) = (nodes.leader(FIRST_GROUP), nodes.leaders.len());
+    let slow: Vec<u64> = (1..=5).filter(|node| slow(*node, leader)).collect();
+    let tell = |nodes: &mut Nodes| {
+        for id in nodes.up.keys().copied().filter(|_| is_told).collect::<Vec<_>>() {
+            for slow in &slow {
+                let (node, mut out) = (nodes.up.get_mut(&id).unwrap(), Vec::new());
+                node.bear_with(Ticks(nodes.now), ReplicaId(*slow), &mut out);
+                nodes.handle(id, out);
+            }
         }
-        assert_eq!(slow.len(), 1, "it is sent once");
-        nodes.wire.extend(slow);
-        nodes.run(200);
-        let answer = nodes.replies.remove(&0);
-        assert!(matches!(answer, Some(Response::Committed { .. })), "{large}: {answer:?}");
+    };
+    let stopped: Vec<_> = slow.iter().filter_map(|id| nodes.up.remove_entry(id)).collect();
+    for _ in 0..25 {
+        nodes.run(20);
+        tell(&mut nodes);
+    }
+    nodes.up.extend(stopped);
+    tell(&mut nodes);
+    nodes.run(1000);
+    nodes.put(FIRST_GROUP, "a", "2");
+    nodes.leaders.len() - before
+}
+
+#[test]
+fn a_long_step_costs_no_leader_if_the_others_are_told() {
+    let cases: [fn(u64, u64) -> bool; 3] =
+        [|node, leader| node == leader, |node, leader| node != leader, |_, _| true];
+    for (number, slow) in cases.into_iter().enumerate() {
+        assert_eq!(elections_in_long_step(slow, true), 0, "case {number}");
+        assert!(elections_in_long_step(slow, false) > 0, "case {number}");
     }
 }

@@ -393,6 +393,16 @@ impl Raft {
         }
     }
 
+    /// Counts another replica as heard now, whose driver is known to be busy for a while. A leader
+    /// does not miss it, and its followers start no election. Leases do not depend on it.
+    pub fn bear_with(&mut self, other: ReplicaId, now: Ticks) {
+        if let Some(progress) = self.leading.progress.iter_mut().find(|it| it.id == other) {
+            progress.heard_at = now;
+        } else if self.leader() == Some(other) && other != self.id {
+            self.put_election_off(now.after(self.options.election_timeout_ticks));
+        }
+    }
+
     fn hears_quorum(&self) -> bool {
         let (me, now, leading) = (self.id, self.now, &self.leading);
         let heard = self.config().reached_by_quorum(|id| match leading.get(id) {
