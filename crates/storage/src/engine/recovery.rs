@@ -51,6 +51,9 @@ use crate::{Error, Result};
 /// as much as a record.
 const LOOK_RECORDS: u64 = 64;
 
+/// Size of a record after which it is checked at once, in bytes.
+const LARGE_BYTES: usize = 16 << 10;
+
 /// Time between two commits that counts as a pause, and how many of the last ones are kept.
 const PAUSE_MS_MIN: u64 = 1000;
 const PAUSES_MAX: usize = 1024;
@@ -96,6 +99,7 @@ struct Replayer<'a> {
     /// Changes that the manifest does not contain yet.
     edit: Edit,
     records: u64,
+    was_large: bool,
     last_ts: Timestamp,
     /// The last commit in `edit`'s tables.
     flushed_ts: Timestamp,
@@ -109,11 +113,12 @@ impl Replayer<'_> {
         refuse_replicated(wal_path, record)?;
         let is_entry = record.kind == RecordKind::Entry;
         self.records += u64::from(is_entry);
-        if is_entry && self.records.is_multiple_of(LOOK_RECORDS) {
+        if is_entry && (self.was_large || self.records.is_multiple_of(LOOK_RECORDS)) {
             self.flush_if_full(record.lsn)?;
         }
         self.last_ts = self.last_ts.max(record.timestamp);
         if is_entry {
+            self.was_large = record.payload.len() >= LARGE_BYTES;
             self.note_pause(record.timestamp);
         }
         let replay = self.replay.get_or_insert_with(|| new_replay(self.hash_seed));
@@ -237,6 +242,7 @@ pub(super) fn open(
         version,
         edit: Edit::default(),
         records: 0,
+        was_large: false,
         last_ts: state.last_ts,
         flushed_ts: state.checkpoint_ts,
         previous_ts: state.checkpoint_ts,

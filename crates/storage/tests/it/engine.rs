@@ -315,6 +315,19 @@ fn an_opening_counts_the_transactions_it_replays() {
     }
 }
 
+/// The size of the memtable was looked at only after 64 records, however large.
+#[test]
+fn an_opening_with_little_memory_does_not_keep_all_large_commits() {
+    let disk = SimDisk::new();
+    let before = engine(&disk);
+    (1..=8).for_each(|n| _ = put(&before, n, &format!("{n}"), &vec![n as u8; 1 << 20]));
+    let disk = Arc::new(disk.crash(CrashMode::LoseUnsynced));
+    let options = EngineOptions { memory: MemoryOptions::of_budget(4 << 20), ..options() };
+    let engine = Arc::new(Engine::open(disk, Path::new(PATH), options).unwrap().0);
+    assert!(engine.stats().memtable_bytes < 3 << 20, "{:?}", engine.stats());
+    assert!((1..=8).all(|n| get(&engine, 8, &format!("{n}")) == Some(vec![n as u8; 1 << 20])));
+}
+
 /// Verification used the manifest in memory instead of the file.
 #[test]
 fn verify_reads_the_manifest_and_the_format_file() {
