@@ -13,6 +13,7 @@
 //! sent a second time.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,6 +32,10 @@ use crate::store::{Store, read};
 
 /// Bytes of changes that are kept.
 const BYTES_MAX: usize = 32 << 20;
+
+/// Bytes of previous rows that are read for one commit: one request may delete more values than the
+/// memory takes. Further events come without, as when the row is compacted.
+const PREVIOUS_BYTES_MAX: usize = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
@@ -73,6 +78,8 @@ pub(crate) struct Commit {
     pub(crate) last: i64,
     ts: Timestamp,
     pub(crate) bytes: usize,
+    /// Bytes of the previous rows that were read.
+    previous_bytes: AtomicUsize,
 }
 
 impl Commit {
@@ -85,7 +92,8 @@ impl Commit {
         event: &'e Event,
     ) -> Option<&'e KeyValue> {
         let find = || async {
-            if event.row.version == 1 {
+            let is_full = self.previous_bytes.load(Ordering::Relaxed) >= PREVIOUS_BYTES_MAX;
+            if event.row.version == 1 || is_full {
                 return None;
             }
             let record = loop {
@@ -95,7 +103,9 @@ impl Commit {
                 }
             };
             let row = record.into_key_value(event.row.key.clone());
-            feed.count(self, row.key.len() + row.value.len());
+            let bytes = row.key.len() + row.value.len();
+            self.previous_bytes.fetch_add(bytes, Ordering::Relaxed);
+            feed.count(self, bytes);
             Some(row)
         };
         event.previous.get_or_init(find).await.as_ref()
@@ -149,7 +159,13 @@ impl Store {
         events.sort_by_key(|event| (event.row.mod_revision, event.order));
         let last = events.last().map(|event| event.row.mod_revision);
         ahead.next = last.map_or(ahead.next, |last| last + 1);
-        Ok(last.map(|last| Commit { events, last, ts: changes.ts, bytes }))
+        Ok(last.map(|last| Commit {
+            events,
+            last,
+            ts: changes.ts,
+            bytes,
+            previous_bytes: 0.into(),
+        }))
     }
 }
 
@@ -387,7 +403,7 @@ mod tests {
         let _interest = feed.interests.add(&crate::span::Span::new(b"x", b""), &wake);
         let woken = [2, 3].map(|last| {
             let (events, ts) = (vec![Event::put("other")], Timestamp::ZERO);
-            feed.add(Commit { events, last, ts, bytes: BYTES_MAX / 5 });
+            feed.add(Commit { events, last, ts, bytes: BYTES_MAX / 5, previous_bytes: 0.into() });
             wake.notified().now_or_never().is_some()
         });
         assert_eq!(woken, [false, true]);
@@ -482,5 +498,28 @@ mod tests {
         let events = commits.iter().flat_map(|commit| &commit.events);
         let rows = events.filter(|event| matches!(event.previous.get(), Some(Some(_)))).count();
         assert!((20..=BYTES_MAX / VALUE_BYTES).contains(&rows), "{rows} previous rows are kept");
+    }
+
+    #[tokio::test]
+    async fn a_deletion_of_many_large_values_does_not_read_them_all() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let store = Store::open(db).await.unwrap();
+        let (writer, feed) = (Writer::start(store.clone()), Feed::default());
+        for number in 1..=6 {
+            let (key, value) = (vec![number], vec![0; PREVIOUS_BYTES_MAX / 4]);
+            let put = PutRequest { key, value, ..PutRequest::default() };
+            writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        }
+        let mut watch = feed.begin_anew(&store).await.unwrap();
+        let all = DeleteRangeRequest { key: vec![1], range_end: vec![9], ..Default::default() };
+        writer.ask(Caller::Server, Ask::Delete(all)).await.unwrap();
+        let deleted = watch.next_change().await.unwrap();
+        let commit = store.commit(deleted, &mut Ahead::at(1)).await.unwrap().unwrap();
+        let mut found = Vec::new();
+        for event in &commit.events {
+            found.push(commit.previous(&store, &feed, event).await.is_some());
+        }
+        assert_eq!(found, [true, true, true, true, false, false]);
     }
 }

@@ -49,7 +49,8 @@ where
     }
 }
 
-/// Decodes messages with at most [`MESSAGE_ITEMS_MAX`] items.
+/// Decodes messages, and refuses those with more than [`MESSAGE_ITEMS_MAX`] items. The changes of a
+/// watch are not counted.
 #[derive(Debug)]
 pub struct Counting<U>(ProstDecoder<U>);
 

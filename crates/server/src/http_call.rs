@@ -45,7 +45,7 @@ use crate::message::{RequestBody, ResponseBody, Room};
 use crate::observe::{Operation, drop_late};
 use crate::route::{Here, Route, Served};
 use crate::service::{Service, going_down};
-use crate::stop::Stop;
+use crate::stop::{Stall, Stop};
 
 /// How much earlier than the server a client may see a deadline pass and cancel the call.
 const DEADLINE_EARLY: Duration = Duration::from_millis(10);
@@ -290,7 +290,7 @@ fn refuse(status: &Status, host: &Arc<Host>) -> http::Response<ResponseBody> {
 pub(crate) struct HttpCall {
     state: State,
     host: Arc<Host>,
-    /// Ends the call on shutdown; `None` for a short call.
+    /// Ends the call early; `None` for a short call.
     stop: Option<Stop>,
     /// Held until the answer was sent, because sending may read from it.
     _service: Option<Arc<Service>>,
@@ -364,7 +364,7 @@ impl HttpCall {
         }
         let Some(stop) = stop else { return Poll::Pending };
         let is_stalled = !part.is_empty();
-        ready!(stop.poll(is_stalled.then_some(*sent), cx));
+        ready!(stop.poll(is_stalled.then_some(Stall { sent: *sent, left_bytes: part.len() }), cx));
         if is_stalled {
             // A status could only be sent after the data that the client does not take.
             stream.send_reset(Reason::REFUSED_STREAM);

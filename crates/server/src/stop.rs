@@ -1,4 +1,4 @@
-//! How a shutdown ends the calls that may take long.
+//! How the server ends the calls that may take long. In a shutdown:
 //!
 //! ```text
 //!   call                 examples                            ends
@@ -11,13 +11,17 @@
 //!
 //! Each call gets a status after which clients retry on another server, or on this one when it is
 //! back. A watch and a scan then resume where they were.
+//!
+//! At other times only a call ends whose client has stopped in a large message. That takes a part
+//! of the memory for all answers.
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::time::Sleep;
+use transaction::WAITING_BYTES_MAX;
 
 use crate::host::Host;
 use crate::service::Service;
@@ -31,12 +35,23 @@ const LISTENING: &str = "/holm.v1.Database/Watch";
 /// The prefix of the methods that work for clients. All others report on the server.
 const WORKING: &str = "/holm.v1.";
 
-/// Decides when a shutdown ends a call.
+/// A call whose client takes no more data.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stall {
+    /// Amount sent so far.
+    pub(crate) sent: u64,
+    /// What is left of the current message.
+    pub(crate) left_bytes: usize,
+}
+
+/// Decides when the server ends a call.
 pub(crate) struct Stop {
     /// Resolves when the shutdown begins.
     begun: Pin<Box<dyn Future<Output = ()> + Send>>,
     has_begun: bool,
     listens: bool,
+    /// Time without progress after which a large message is given up.
+    idle: Duration,
     /// Amount sent when the client last took data, and the time limit since then.
     stalled: Option<(u64, Pin<Box<Sleep>>)>,
 }
@@ -61,24 +76,48 @@ impl Stop {
             }
         });
         let listens = path == LISTENING || !path.starts_with(WORKING);
-        Stop { begun, has_begun: false, listens, stalled: None }
+        Stop { begun, has_begun: false, listens, idle: host.limits.idle, stalled: None }
     }
 
-    /// Returns `Ready` when the call must end. `stalled_at` is the amount sent, if the client takes
-    /// no more data.
-    pub(crate) fn poll(&mut self, stalled_at: Option<u64>, cx: &mut Context<'_>) -> Poll<()> {
-        if !self.has_begun {
-            ready!(self.begun.as_mut().poll(cx));
-            self.has_begun = true;
+    /// Returns `Ready` when the call must end.
+    pub(crate) fn poll(&mut self, stall: Option<Stall>, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.has_begun && self.begun.as_mut().poll(cx).is_ready() {
+            (self.has_begun, self.stalled) = (true, None);
         }
-        if self.listens {
-            return Poll::Ready(());
-        }
-        let Some(sent) = stalled_at else { return Poll::Pending };
+        let (sent, limit) = match stall {
+            _ if self.has_begun && self.listens => return Poll::Ready(()),
+            Some(stall) if self.has_begun => (stall.sent, STALL_MAX),
+            Some(stall) if stall.left_bytes > WAITING_BYTES_MAX => (stall.sent, self.idle),
+            _ => return Poll::Pending,
+        };
         let until = match &mut self.stalled {
             Some((at, until)) if *at == sent => until,
-            stalled => &mut stalled.insert((sent, Box::pin(tokio::time::sleep(STALL_MAX)))).1,
+            stalled => &mut stalled.insert((sent, Box::pin(tokio::time::sleep(limit)))).1,
         };
         until.as_mut().poll(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, poll_fn};
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Four watchers that paused in a large commit kept all memory for answers.
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_in_a_large_message_is_limited() {
+        let (begun, idle) = (Box::pin(pending()), Duration::from_secs(60));
+        let mut stop = Stop { begun, has_begun: false, listens: true, idle, stalled: None };
+        let mut ends_within = async |seconds, sent, left_bytes| {
+            let ended = poll_fn(|cx| stop.poll(Some(Stall { sent, left_bytes }), cx));
+            timeout(Duration::from_secs(seconds), ended).await.is_ok()
+        };
+        assert!(!ends_within(3600, 1, 1 << 20).await);
+        assert!(!ends_within(59, 2, 60 << 20).await);
+        assert!(!ends_within(59, 3, 59 << 20).await, "it is slow, but it reads");
+        assert!(ends_within(2, 3, 59 << 20).await);
     }
 }

@@ -20,10 +20,12 @@
 //!   the queue, or later than the queue's pin.
 
 use std::collections::VecDeque;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use base::buckets::prefix_len;
+use base::range::prefix_end;
 use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
 use storage::ReadPin;
@@ -87,9 +89,22 @@ impl WatchQueue {
     }
 
     fn has_changed(&self, commit: &Commit) -> bool {
-        let is_near = commit.writes.key_in(&self.range).is_some();
-        let is_all = self.user_keys.is_none();
-        is_near && (is_all || commit.writes.iter().any(|(key, _)| self.contains(key)))
+        let Some(mut key) = commit.writes.key_in(&self.range) else { return false };
+        let Some(watched) = &self.user_keys else { return true };
+        // Two searches for each bucket, and no walk: other commits wait meanwhile.
+        while !self.contains(key) {
+            let (bucket, user_key) = key.split_at(prefix_len(key));
+            let from = match *user_key < *watched.start {
+                true => Some([bucket, &watched.start].concat()),
+                false => prefix_end(bucket),
+            };
+            let first = |from: Vec<u8>| {
+                commit.writes.first(Bound::Included(&from), self.range.end.as_deref())
+            };
+            let Some((next, _)) = from.and_then(first) else { return false };
+            key = next;
+        }
+        true
     }
 
     /// Queues commits, in the order of their versions.
@@ -326,15 +341,20 @@ impl Watch {
             }
             if let Some(commit) = waiting.commits.pop_front() {
                 waiting.bytes -= commit.writes.bytes();
-                let mut changes = self.changes_of(&commit);
                 // Transactions of several shards may have the timestamp of another one.
                 let same = |other: &mut Arc<Commit>| other.version == commit.version;
+                let mut others = Vec::new();
                 while let Some(other) = waiting.commits.pop_front_if(same) {
                     waiting.bytes -= other.writes.bytes();
+                    others.push(other);
+                }
+                // The next commit must not wait while this one is copied.
+                drop(waiting);
+                let mut changes = self.changes_of(&commit);
+                for other in others {
                     changes.extend(self.changes_of(&other));
                     changes.sort_by(|one, next| one.key.cmp(&next.key));
                 }
-                drop(waiting);
                 if commit.version > self.position {
                     self.position = commit.version;
                     return Ok(Some(ChangeSet { ts: commit.version, changes }));

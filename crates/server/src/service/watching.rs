@@ -13,10 +13,11 @@ use std::time::Duration;
 use base::{KeyRange, Timestamp};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use holm::{Change, ChangeSet, Db, Keyspace, Result, Watch, WatchFrom};
+use holm::{Change, ChangeSet, Db, Error, Keyspace, Result, Watch, WatchFrom};
+use prost::encoding::encoded_len_varint;
 use protocol::error::status;
-use protocol::v1;
 use protocol::v1::error::Kind;
+use protocol::{MESSAGE_BYTES_MAX, v1};
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
@@ -131,6 +132,22 @@ impl Service {
     }
 }
 
+/// Refuses changes that no client takes in one message. Only those of a bulk load are so large.
+fn within_a_message(set: ChangeSet) -> Result<ChangeSet> {
+    let field = |len: usize| 1 + encoded_len_varint(len as u64) + len;
+    let encoded = |Change { key, value }: &Change| {
+        field(field(key.len()) + value.as_ref().map_or(0, |value| field(value.len())))
+    };
+    let timestamp = 1 + encoded_len_varint(set.ts.raw());
+    let bytes = timestamp + set.changes.iter().map(encoded).sum::<usize>();
+    if bytes <= MESSAGE_BYTES_MAX {
+        return Ok(set);
+    }
+    let what = "bulk load in the range of a watch".into();
+    let advice = "scan a snapshot instead, and watch from its timestamp".into();
+    Err(Error::TooLarge { what, bytes, limit: MESSAGE_BYTES_MAX, advice })
+}
+
 /// The watched range.
 struct Source {
     db: Db,
@@ -205,7 +222,8 @@ impl Stream for Changes {
         };
         // What was read from the history may be of the next leader, without its promises.
         let has_moved = || feed.source.db.has_moved();
-        match next.map(|next| if has_moved() { Err(holm::Error::Finished) } else { next }) {
+        let next = next.map(|next| if has_moved() { Err(Error::Finished) } else { next });
+        match next.map(|next| next.and_then(within_a_message)) {
             Poll::Ready(Ok(ChangeSet { ts, changes })) => {
                 return Poll::Ready(Some(Ok(feed.tell(ts, changes))));
             }
@@ -244,5 +262,24 @@ impl Drop for Changes {
         if let Some(call) = &mut self.call {
             call.code.get_or_insert(Code::Ok);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use prost::Message;
+
+    use super::*;
+
+    /// The client's library refused it in its own words, or the server was busy for ever.
+    #[test]
+    fn a_load_that_fits_no_message_is_too_large() {
+        let change = Change { key: "key".into(), value: Some(Bytes::from(vec![7; 1 << 20])) };
+        let load = |rows| ChangeSet { ts: Timestamp::MAX, changes: vec![change.clone(); rows] };
+        assert!(within_a_message(load(79)).is_ok());
+        let Err(Error::TooLarge { bytes, .. }) = within_a_message(load(80)) else { panic!() };
+        let changes = vec![v1::Write { key: change.key, value: change.value }; 80];
+        assert_eq!(bytes, v1::WatchResponse { ts: Timestamp::MAX.raw(), changes }.encoded_len());
     }
 }
