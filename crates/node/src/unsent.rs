@@ -66,7 +66,9 @@ impl Unsent {
         let is_long = bytes.len() > PART_BYTES || !self.long.is_empty();
         let spare = if bytes.len() <= TINY_BYTES_MAX { SPARE_BYTES } else { 0 };
         if self.takes_parts && (group == CALLS && is_long || bytes.len() > UNSENT_BYTES_MAX) {
-            if self.long_bytes - self.begun < LONG_BYTES_MAX + spare {
+            // A chunk is sent again when heartbeats have overtaken it.
+            let is_repeated = group != CALLS && self.long.iter().any(|(of, _)| *of == group);
+            if !is_repeated && self.long_bytes - self.begun < LONG_BYTES_MAX + spare {
                 self.long_bytes += bytes.len();
                 self.long.push_back((group, bytes));
             }
@@ -190,7 +192,8 @@ mod tests {
     fn a_snapshot_with_large_promises_goes_in_parts() {
         let (mut unsent, long) = (Unsent::new(true), FRAME_BYTES_MAX + 1);
         unsent.add(3, Bytes::from(vec![7; long]));
-        assert_eq!(arrived(&mut unsent, PART_BYTES, &[(2, 200)]), [(2, 200), (3, long)]);
+        let later = [(2, 200), (3, UNSENT_BYTES_MAX + 1)];
+        assert_eq!(arrived(&mut unsent, PART_BYTES, &later), [(2, 200), (3, long)]);
     }
 
     #[test]

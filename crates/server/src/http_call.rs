@@ -37,6 +37,7 @@ use tonic::body::Body;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::{Request, Response, Status};
 use tower::Service as _;
+use transaction::WAITING_BYTES_MAX;
 
 use crate::connections::{InUse, Usage};
 use crate::follower::Follower;
@@ -49,6 +50,9 @@ use crate::stop::{Stall, Stop};
 
 /// How much earlier than the server a client may see a deadline pass and cancel the call.
 const DEADLINE_EARLY: Duration = Duration::from_millis(10);
+
+/// Bytes of a large message that are passed to the connection at a time.
+const SLICE_BYTES: usize = 1 << 20;
 
 /// The gRPC status of an unknown method; generated services give no details.
 const UNIMPLEMENTED: &str = "12";
@@ -420,10 +424,17 @@ fn send(
                     Some(Err(_)) | None => return Poll::Ready(()),
                 }
             }
-            if stream.send_data(std::mem::take(part), false).is_err() {
+            // In slices, so that it shows whether the client of a large message still reads.
+            let is_large = part.len() > WAITING_BYTES_MAX;
+            let data = if is_large { part.split_to(SLICE_BYTES) } else { std::mem::take(part) };
+            if stream.send_data(data, false).is_err() {
                 return Poll::Ready(());
             }
             *sent += 1;
+            if is_large {
+                stream.reserve_capacity(1);
+                continue;
+            }
         }
         let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
             return stream.poll_reset(cx).map(|_| ());
@@ -434,7 +445,7 @@ fn send(
                 Ok(data) => {
                     // Capacity is reserved only once there is data, because a reservation for data
                     // that may never come takes capacity from the other streams of the connection.
-                    // A part is sent whole, and the connection buffers what exceeds the window.
+                    // The connection buffers what exceeds the window.
                     stream.reserve_capacity(usize::from(!data.is_empty()));
                     *part = data;
                     continue;

@@ -97,27 +97,3 @@ impl Stop {
         until.as_mut().poll(cx)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use std::future::{pending, poll_fn};
-
-    use tokio::time::timeout;
-
-    use super::*;
-
-    /// Four watchers that paused in a large commit kept all memory for answers.
-    #[tokio::test(start_paused = true)]
-    async fn a_pause_in_a_large_message_is_limited() {
-        let (begun, idle) = (Box::pin(pending()), Duration::from_secs(60));
-        let mut stop = Stop { begun, has_begun: false, listens: true, idle, stalled: None };
-        let mut ends_within = async |seconds, sent, left_bytes| {
-            let ended = poll_fn(|cx| stop.poll(Some(Stall { sent, left_bytes }), cx));
-            timeout(Duration::from_secs(seconds), ended).await.is_ok()
-        };
-        assert!(!ends_within(3600, 1, 1 << 20).await);
-        assert!(!ends_within(59, 2, 60 << 20).await);
-        assert!(!ends_within(59, 3, 59 << 20).await, "it is slow, but it reads");
-        assert!(ends_within(2, 3, 59 << 20).await);
-    }
-}

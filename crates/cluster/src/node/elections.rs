@@ -50,14 +50,9 @@ impl Node {
     /// long step. If it is this node, call this after that step and before the timer.
     pub fn bear_with(&mut self, now: Ticks, node: ReplicaId, out: &mut Vec<Output>) {
         self.now = self.now.max(now);
-        let is_own = node == self.id();
         let awake = self.replicas().filter(|(_, replica)| !replica.raft().is_quiet());
         for group in awake.map(|(group, _)| group).collect::<Vec<_>>() {
-            match self.touch(group) {
-                Some(replica) if is_own => replica.excuse_silence(),
-                Some(replica) => replica.bear_with(node),
-                None => {}
-            }
+            self.touch(group).into_iter().for_each(|replica| replica.bear_with(node));
         }
         self.finish(out);
     }

@@ -108,7 +108,7 @@ impl Replica {
         self.raft.excuse_silence(self.now);
     }
 
-    /// Excuses the silence of the replica on another node.
+    /// Excuses the silence of the replica on a node that is in a long step.
     pub(crate) fn bear_with(&mut self, node: ReplicaId) {
         let known = self.raft.others().map(|other| other.id).chain(self.raft.leader());
         let there: Vec<_> = known.filter(|id| node_of(*id) == node).collect();

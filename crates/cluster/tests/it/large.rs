@@ -1,5 +1,7 @@
 //! Transactions whose parts take long to arrive, or keep a node busy for long.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use cluster::{CALLS, Commit, FIRST_GROUP, Input, ReplicaOptions, Request, Response};
 use raft::{ReplicaId, Ticks};
@@ -76,26 +78,35 @@ fn a_large_part_is_not_promised_with_the_record() {
     assert_eq!(nodes.up[&at].commit_rounds(), [0, 1]);
 }
 
+fn tell_of_long_step(nodes: &mut Nodes, slow: u64) {
+    for id in nodes.up.keys().copied().collect::<Vec<_>>() {
+        let (node, mut out) = (nodes.up.get_mut(&id).unwrap(), Vec::new());
+        node.bear_with(Ticks(nodes.now), ReplicaId(slow), &mut out);
+        nodes.handle(id, out);
+    }
+}
+
 /// Stops some nodes for five election timeouts, as a long step does. Returns the elections since.
 fn elections_in_long_step(slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usize {
     let mut nodes = five();
     let (leader, before) = (nodes.leader(FIRST_GROUP), nodes.leaders.len());
     let slow: Vec<u64> = (1..=5).filter(|node| slow(*node, leader)).collect();
     let tell = |nodes: &mut Nodes| {
-        for id in nodes.up.keys().copied().filter(|_| is_told).collect::<Vec<_>>() {
-            for slow in &slow {
-                let (node, mut out) = (nodes.up.get_mut(&id).unwrap(), Vec::new());
-                node.bear_with(Ticks(nodes.now), ReplicaId(*slow), &mut out);
-                nodes.handle(id, out);
-            }
-        }
+        slow.iter().filter(|_| is_told).for_each(|slow| tell_of_long_step(nodes, *slow));
     };
+    // The last heartbeat is made in the long step, and leaves only after it.
+    while !nodes.wire.iter().any(|(group, from, ..)| (*group, from.0) == (FIRST_GROUP, leader)) {
+        nodes.run(5);
+    }
+    let (late, wire) = nodes.wire.drain(..).partition(|(_, from, ..)| slow.contains(&from.0));
+    nodes.wire = wire;
     let stopped: Vec<_> = slow.iter().filter_map(|id| nodes.up.remove_entry(id)).collect();
     for _ in 0..25 {
         nodes.run(20);
         tell(&mut nodes);
     }
     nodes.up.extend(stopped);
+    nodes.wire.extend::<VecDeque<_>>(late);
     tell(&mut nodes);
     nodes.run(1000);
     nodes.put(FIRST_GROUP, "a", "2");
@@ -110,4 +121,22 @@ fn a_long_step_costs_no_leader_if_the_others_are_told() {
         assert_eq!(elections_in_long_step(slow, true), 0, "case {number}");
         assert!(elections_in_long_step(slow, false) > 0, "case {number}");
     }
+}
+
+#[test]
+fn a_leader_that_is_only_ever_at_work_is_replaced() {
+    let mut nodes = five();
+    let old = nodes.leader(FIRST_GROUP);
+    nodes.lose(old);
+    let leads = |nodes: &Nodes| {
+        nodes.leaders.iter().any(|((group, _), node)| *group == FIRST_GROUP && node.0 != old)
+    };
+    nodes.leaders.clear();
+    let began = nodes.now;
+    while !leads(&nodes) {
+        nodes.run(20);
+        tell_of_long_step(&mut nodes, old);
+        assert!(nodes.now < began + 6000);
+    }
+    assert!(nodes.now > began + 3000);
 }

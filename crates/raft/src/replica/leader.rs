@@ -32,6 +32,9 @@ use crate::{
 /// Election timeouts without an answer after which a replica counts as gone.
 const GONE_TIMEOUTS: u64 = 2;
 
+/// Election timeouts for which a follower bears with a leader that says nothing to its group.
+const BORNE_TIMEOUTS_MAX: u64 = 40;
+
 /// The state of a replica while it leads.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Leading {
@@ -56,6 +59,8 @@ pub(super) struct Leading {
     pub(super) uncommitted_bytes: usize,
     /// When the group last had work.
     pub(super) busy_at: Ticks,
+    /// Until then it does not step down for lack of answers.
+    pub(super) excused_until: Ticks,
 }
 
 impl Leading {
@@ -341,7 +346,8 @@ impl Raft {
             self.leading.transfer = None;
             out.push(Output::Refused(Refusal::TransferTimedOut));
         }
-        if !self.hears_quorum() && !cfg!(mutant = "leads_without_quorum") {
+        let is_excused = self.now < self.leading.excused_until;
+        if !is_excused && !self.hears_quorum() && !cfg!(mutant = "leads_without_quorum") {
             return self.step_down(self.hard_state.term, None, out);
         }
         if self.now >= self.leading.heartbeat_due {
@@ -393,13 +399,19 @@ impl Raft {
         }
     }
 
-    /// Counts another replica as heard now, whose driver is known to be busy for a while. A leader
-    /// does not miss it, and its followers start no election. Leases do not depend on it.
-    pub fn bear_with(&mut self, other: ReplicaId, now: Ticks) {
-        if let Some(progress) = self.leading.progress.iter_mut().find(|it| it.id == other) {
+    /// Excuses for an election timeout the silence that follows if the driver of a replica is at
+    /// work for long, perhaps of this one. A leader goes on leading, and its followers start no
+    /// election. Leases do not depend on it.
+    pub fn bear_with(&mut self, replica: ReplicaId, now: Ticks) {
+        let timeout = self.options.election_timeout_ticks;
+        if self.role == Role::Leader && replica == self.id {
+            self.leading.excused_until = now.after(timeout);
+        } else if let Some(progress) = self.leading.find(replica) {
             progress.heard_at = now;
-        } else if self.leader() == Some(other) && other != self.id {
-            self.put_election_off(now.after(self.options.election_timeout_ticks));
+        } else if self.leader() == Some(replica) {
+            // It may lead no more, and be at work again and again.
+            let latest = self.waits_since.after(BORNE_TIMEOUTS_MAX * timeout);
+            self.put_election_off(now.after(timeout).min(latest));
         }
     }
 

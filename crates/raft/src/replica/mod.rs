@@ -103,8 +103,9 @@ pub struct Raft {
     leader: Option<ReplicaId>,
     /// Until then no vote is given: a leader's lease may rely on that (thesis §4.2.3, §6.4.1).
     promised_until: Ticks,
-    /// When this replica starts an election, or gives one up.
+    /// When this replica starts an election, or gives one up, and since when it has waited for that.
     deadline: Ticks,
+    waits_since: Ticks,
     /// The group is idle, and this replica expects no heartbeats.
     is_quiet: bool,
     /// As a leader, this replica lets an idle group fall quiet.
@@ -375,6 +376,7 @@ impl Raft {
     /// Draws a random time to wait for a leader, or for an election (Raft §5.2).
     fn draw_deadline(&mut self) {
         let least = self.options.election_timeout_ticks;
+        self.waits_since = self.now;
         self.deadline = self.now.after(least + self.random.below(least.max(1)));
     }
 

@@ -165,6 +165,7 @@ impl Raft {
             leader: None,
             promised_until: now,
             deadline: now,
+            waits_since: now,
             is_quiet: false,
             may_fall_quiet: true,
             needs_state: false,

@@ -121,6 +121,37 @@ async fn who_stops_reading_keeps_old_versions_for_a_while_only() {
     assert!(versions() < 20);
 }
 
+/// Four such clients kept all memory for answers.
+#[tokio::test(start_paused = true)]
+async fn who_stops_reading_in_a_large_commit_keeps_it_for_a_while_only() {
+    let _still = stand_still();
+    let world = World::with(|options| options.limits.ping_every = Duration::MAX).await;
+    let endpoint = Endpoint::new(format!("http://{}", world.server.address())).unwrap();
+    let narrow = endpoint.initial_stream_window_size(65_535).initial_connection_window_size(65_535);
+    let client = database_client::DatabaseClient::new(narrow.connect().await.unwrap());
+    let mut client = client.max_decoding_message_size(usize::MAX);
+    let mut paused = client.watch(follow(0)).await.unwrap().into_inner();
+    let begin = paused.message().await.unwrap().unwrap().ts;
+    let keyspace = world.db.keyspace("k").unwrap();
+    let put =
+        |txn: &mut holm::Transaction, n| txn.put(&keyspace, format!("a{n}"), vec![7; 4 << 20]);
+    world.db.transact(|txn| (0..3).try_for_each(|n| put(txn, n))).unwrap();
+    let is_held = || world.server.holding().response_bytes > 8 << 20;
+    while !is_held() {
+        tokio::task::yield_now().await;
+    }
+    let mut seconds = 0;
+    while is_held() && seconds < 600 {
+        tokio::time::advance(Duration::from_secs(1)).await;
+        seconds += 1;
+    }
+    assert!((60..600).contains(&seconds), "{seconds}");
+    drop(paused);
+    let mut again = client.watch(follow(begin)).await.unwrap().into_inner();
+    again.message().await.unwrap().unwrap();
+    assert_eq!(again.message().await.unwrap().unwrap().changes.len(), 3);
+}
+
 /// Advances simulated time, a second at a time, for ever.
 async fn tick() -> ! {
     loop {
