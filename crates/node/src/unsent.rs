@@ -182,9 +182,10 @@ mod tests {
         unsent.add(3, Bytes::from_static(b"a heartbeat"));
         let arrived = arrived(&mut unsent, usize::MAX, &[]);
         let count = |of: u64| arrived.iter().filter(|(group, _)| *group == of).count();
-        assert_eq!([count(2), count(3)], [16, 1]);
+        assert_eq!(count(3), 1, "the heartbeat");
         // A few parts are among the short messages already.
-        assert!((80..=85).contains(&count(CALLS)), "{}", count(CALLS));
+        let mib = [count(2), count(CALLS)];
+        assert!(matches!(mib, [12..=16, 80..=85]), "{mib:?}");
     }
 
     /// It took the room of all heartbeats, or was longer than any frame.

@@ -1,9 +1,9 @@
 //! More time for large transactions in several groups.
 //!
-//! A part of many megabytes takes seconds to arrive and to be replicated. Meanwhile its sender repeats
-//! it only for another leader, and the groups with small parts must not abort the transaction as
-//! left behind. So the node that drives it first tells their leaders how long it may take. Nothing
-//! relies on that message: without it, an attempt may be aborted.
+//! A part of many megabytes takes seconds to arrive and to be replicated. Meanwhile its sender
+//! repeats it only for another leader, and the groups with small parts must not abort the
+//! transaction as left behind. So the node that drives it first tells their leaders how long it may
+//! take. Nothing relies on that message: without it, an attempt may be aborted.
 
 use base::KeyRange;
 use base::limits::TRANSACTION_BYTES_MAX;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cluster::{CALLS, Commit, FIRST_GROUP, Input, ReplicaOptions, Request, Response};
+use cluster::{Commit, FIRST_GROUP, Input, ReplicaOptions, Request, Response};
 use raft::{ReplicaId, Ticks};
 
 use crate::nodes::{Nodes, SECOND, five, five_with, key};
@@ -23,20 +23,15 @@ fn send(rounds: fn(Vec<Commit>) -> Request, large: usize, values: usize) -> (Nod
     parts[large].writes.extend((0..values).map(write));
     let leaders = [FIRST_GROUP, SECOND].map(|group| nodes.leader(group));
     let at = (1..=5).find(|node| !leaders.contains(node)).unwrap();
+    nodes.held_above = VALUE_BYTES;
     nodes.step(at, Input::Request { group: FIRST_GROUP, id: 0, request: rounds(parts) });
     (nodes, at)
 }
 
-/// Lets time pass, and returns the long calls of that time, which have not arrived.
-fn hold_long_calls(nodes: &mut Nodes, ticks: u64) -> Vec<Message> {
-    let is_long = |(group, .., bytes): &Message| *group == CALLS && bytes.len() > VALUE_BYTES;
-    let mut held = Vec::new();
-    for _ in 0..ticks / 5 {
-        held.extend(nodes.wire.iter().filter(|it| is_long(it)).cloned());
-        nodes.wire.retain(|it| !is_long(it));
-        nodes.run(5);
-    }
-    held
+/// Lets time pass, and returns the long calls so far, which have not arrived.
+fn long_calls_after(nodes: &mut Nodes, ticks: u64) -> Vec<Message> {
+    nodes.run(ticks);
+    std::mem::take(&mut nodes.held)
 }
 
 #[track_caller]
@@ -51,7 +46,7 @@ fn assert_commits_within(nodes: &mut Nodes, ticks: u64) {
 fn a_large_part_may_take_several_election_timeouts() {
     for (rounds, large) in ROUNDS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
         let (mut nodes, _) = send(rounds, large, 1);
-        let held = hold_long_calls(&mut nodes, 400);
+        let held = long_calls_after(&mut nodes, 400);
         assert_eq!(held.len(), 1, "it is sent once");
         nodes.wire.extend(held);
         assert_commits_within(&mut nodes, 200);
@@ -61,12 +56,12 @@ fn a_large_part_may_take_several_election_timeouts() {
 #[test]
 fn a_new_leader_gets_a_large_part_without_the_long_wait() {
     let (mut nodes, at) = send(Request::CommitAtOnce, 1, 1);
-    assert_eq!(hold_long_calls(&mut nodes, 20).len(), 1);
+    assert_eq!(long_calls_after(&mut nodes, 20).len(), 1);
     let old = nodes.leader(SECOND);
     let new = (1..=5).find(|node| ![at, old].contains(node)).unwrap();
     let request = Request::Transfer(ReplicaId(new));
     nodes.step(old, Input::Request { group: SECOND, id: u64::from(u32::MAX), request });
-    let held = hold_long_calls(&mut nodes, 200);
+    let held = long_calls_after(&mut nodes, 200);
     assert_eq!(held.iter().map(|(_, _, to, _)| to.0).collect::<Vec<_>>(), [new]);
 }
 
@@ -74,6 +69,8 @@ fn a_new_leader_gets_a_large_part_without_the_long_wait() {
 #[test]
 fn a_large_part_is_not_promised_with_the_record() {
     let (mut nodes, at) = send(Request::CommitAtOnce, 0, 4);
+    nodes.held_above = usize::MAX;
+    nodes.wire.extend(nodes.held.drain(..));
     assert_commits_within(&mut nodes, 600);
     assert_eq!(nodes.up[&at].commit_rounds(), [0, 1]);
 }
@@ -95,9 +92,8 @@ fn elections_in_long_step(slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usi
         slow.iter().filter(|_| is_told).for_each(|slow| tell_of_long_step(nodes, *slow));
     };
     // The last heartbeat is made in the long step, and leaves only after it.
-    while !nodes.wire.iter().any(|(group, from, ..)| (*group, from.0) == (FIRST_GROUP, leader)) {
-        nodes.run(5);
-    }
+    nodes.now += 20;
+    nodes.step(leader, Input::Timer);
     let (late, wire) = nodes.wire.drain(..).partition(|(_, from, ..)| slow.contains(&from.0));
     nodes.wire = wire;
     let stopped: Vec<_> = slow.iter().filter_map(|id| nodes.up.remove_entry(id)).collect();

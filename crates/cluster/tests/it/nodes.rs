@@ -10,7 +10,7 @@ use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
 use cluster::recovery::{Acceptance, Forced, Plan};
 use cluster::{
-    Commit, FIRST_GROUP, Input, Isolation, Node, Output, Replica, ReplicaOptions, Request,
+    CALLS, Commit, FIRST_GROUP, Input, Isolation, Node, Output, Replica, ReplicaOptions, Request,
     Response, TxnId, VERSION,
 };
 use env::{CrashMode, Disk, SimDisk};
@@ -37,6 +37,9 @@ pub(crate) struct Nodes {
     /// The plan that each node has accepted, and the nodes whose messages it ignores since.
     pub(crate) accepted: BTreeMap<u64, (u64, Vec<u64>)>,
     pub(crate) wire: VecDeque<(u64, ReplicaId, ReplicaId, Bytes)>,
+    /// Calls with more bytes than this are held back, and those calls.
+    pub(crate) held_above: usize,
+    pub(crate) held: Vec<(u64, ReplicaId, ReplicaId, Bytes)>,
     pub(crate) replies: BTreeMap<u64, Response>,
     pub(crate) leaders: BTreeMap<(u64, Term), ReplicaId>,
     pub(crate) now: u64,
@@ -55,6 +58,8 @@ impl Nodes {
             up: BTreeMap::new(),
             accepted: BTreeMap::new(),
             wire: VecDeque::new(),
+            held_above: usize::MAX,
+            held: Vec::new(),
             replies: BTreeMap::new(),
             leaders: BTreeMap::new(),
             now: 1,
@@ -108,7 +113,10 @@ impl Nodes {
             for output in std::mem::take(&mut out) {
                 match output {
                     Output::Send { group, to, bytes, .. } => {
-                        self.wire.push_back((group, ReplicaId(id), to, bytes));
+                        match group == CALLS && bytes.len() > self.held_above {
+                            true => self.held.push((group, ReplicaId(id), to, bytes)),
+                            false => self.wire.push_back((group, ReplicaId(id), to, bytes)),
+                        }
                     }
                     Output::Disk { ticket } => {
                         let done = Input::DiskDone { ticket, result: Ok(()) };

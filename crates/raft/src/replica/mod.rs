@@ -103,7 +103,7 @@ pub struct Raft {
     leader: Option<ReplicaId>,
     /// Until then no vote is given: a leader's lease may rely on that (thesis §4.2.3, §6.4.1).
     promised_until: Ticks,
-    /// When this replica starts an election, or gives one up, and since when it has waited for that.
+    /// When this replica starts an election, or gives one up, and since when it waits for that.
     deadline: Ticks,
     waits_since: Ticks,
     /// The group is idle, and this replica expects no heartbeats.

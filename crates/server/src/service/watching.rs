@@ -138,7 +138,7 @@ fn within_a_message(set: ChangeSet) -> Result<ChangeSet> {
     let encoded = |Change { key, value }: &Change| {
         field(field(key.len()) + value.as_ref().map_or(0, |value| field(value.len())))
     };
-    let timestamp = 1 + encoded_len_varint(set.ts.raw());
+    let timestamp = 1 + size_of::<u64>();
     let bytes = timestamp + set.changes.iter().map(encoded).sum::<usize>();
     if bytes <= MESSAGE_BYTES_MAX {
         return Ok(set);
