@@ -50,8 +50,10 @@ impl Node {
     /// long step. If it is this node, call this after that step and before the timer.
     pub fn bear_with(&mut self, now: Ticks, node: ReplicaId, out: &mut Vec<Output>) {
         self.now = self.now.max(now);
-        let awake = self.replicas().filter(|(_, replica)| !replica.raft().is_quiet());
-        for group in awake.map(|(group, _)| group).collect::<Vec<_>>() {
+        // A leader that is woken gives new time only to those that it has not missed before.
+        let waiting =
+            self.replicas().filter(|(_, it)| !it.raft().is_quiet() || it.raft().misses_one());
+        for group in waiting.map(|(group, _)| group).collect::<Vec<_>>() {
             self.touch(group).into_iter().for_each(|replica| replica.bear_with(node));
         }
         self.finish(out);

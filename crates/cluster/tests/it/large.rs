@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use cluster::{Commit, FIRST_GROUP, Input, ReplicaOptions, Request, Response};
-use raft::{ReplicaId, Ticks};
+use raft::{ReplicaId, Role, Ticks};
 
 use crate::nodes::{Nodes, SECOND, five, five_with, key};
 use crate::several::ROUNDS;
@@ -75,6 +75,12 @@ fn a_large_part_is_not_promised_with_the_record() {
     assert_eq!(nodes.up[&at].commit_rounds(), [0, 1]);
 }
 
+fn soon_quiet(id: ReplicaId, members: &[u64], seed: u64) -> ReplicaOptions {
+    let mut options = ReplicaOptions::small(id, members, seed);
+    options.raft.quiet_after_ticks = 1;
+    options
+}
+
 fn tell_of_long_step(nodes: &mut Nodes, slow: u64) {
     for id in nodes.up.keys().copied().collect::<Vec<_>>() {
         let (node, mut out) = (nodes.up.get_mut(&id).unwrap(), Vec::new());
@@ -84,9 +90,11 @@ fn tell_of_long_step(nodes: &mut Nodes, slow: u64) {
 }
 
 /// Stops some nodes for five election timeouts, as a long step does. Returns the elections since.
-fn elections_in_long_step(slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usize {
-    let mut nodes = five();
-    let (leader, before) = (nodes.leader(FIRST_GROUP), nodes.leaders.len());
+fn elections_in_long_step(group: u64, slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usize {
+    let mut nodes = five_with(soon_quiet);
+    // The second group falls quiet with this.
+    nodes.put(SECOND, "z", "2");
+    let (leader, before) = (nodes.leader(group), nodes.leaders.len());
     let slow: Vec<u64> = (1..=5).filter(|node| slow(*node, leader)).collect();
     let tell = |nodes: &mut Nodes| {
         slow.iter().filter(|_| is_told).for_each(|slow| tell_of_long_step(nodes, *slow));
@@ -105,7 +113,7 @@ fn elections_in_long_step(slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usi
     nodes.wire.extend::<VecDeque<_>>(late);
     tell(&mut nodes);
     nodes.run(1000);
-    nodes.put(FIRST_GROUP, "a", "2");
+    nodes.put(SECOND, "z", "3");
     nodes.leaders.len() - before
 }
 
@@ -113,9 +121,28 @@ fn elections_in_long_step(slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usi
 fn a_long_step_costs_no_leader_if_the_others_are_told() {
     let cases: [fn(u64, u64) -> bool; 3] =
         [|node, leader| node == leader, |node, leader| node != leader, |_, _| true];
-    for (number, slow) in cases.into_iter().enumerate() {
-        assert_eq!(elections_in_long_step(slow, true), 0, "case {number}");
-        assert!(elections_in_long_step(slow, false) > 0, "case {number}");
+    for group in [FIRST_GROUP, SECOND] {
+        for (number, slow) in cases.into_iter().enumerate() {
+            assert_eq!(elections_in_long_step(group, slow, true), 0, "{group}: case {number}");
+            assert!(elections_in_long_step(group, slow, false) > 0, "{group}: case {number}");
+        }
+    }
+}
+
+/// After its own long step a leader took the others for gone, and stepped down during theirs.
+#[test]
+fn a_leader_misses_no_replica_for_its_own_long_step() {
+    for is_told in [true, false] {
+        let mut nodes = five_with(soon_quiet);
+        let leader = nodes.leader(SECOND);
+        nodes.step(leader, Input::Wake { group: SECOND });
+        nodes.now += 2000;
+        if is_told {
+            tell_of_long_step(&mut nodes, leader);
+        }
+        nodes.step(leader, Input::Timer);
+        let raft = nodes.up[&leader].replica(SECOND).unwrap().raft();
+        assert_eq!(raft.role() == Role::Leader && !raft.misses_one(), is_told);
     }
 }
 

@@ -59,7 +59,7 @@ pub(super) struct Leading {
     pub(super) uncommitted_bytes: usize,
     /// When the group last had work.
     pub(super) busy_at: Ticks,
-    /// Until then it does not step down for lack of answers.
+    /// Until then it misses no answers.
     pub(super) excused_until: Ticks,
 }
 
@@ -353,7 +353,7 @@ impl Raft {
         if self.now >= self.leading.heartbeat_due {
             let patience = GONE_TIMEOUTS * self.options.election_timeout_ticks;
             for progress in &mut self.leading.progress {
-                progress.is_gone |= self.now >= progress.heard_at.after(patience);
+                progress.is_gone |= !is_excused && self.now >= progress.heard_at.after(patience);
             }
             let is_quiet = self.has_nothing_to_do();
             self.broadcast_heartbeat(is_quiet, out);
