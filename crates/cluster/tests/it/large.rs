@@ -92,13 +92,14 @@ fn tell_of_long_step(nodes: &mut Nodes, slow: u64) {
 /// Stops some nodes for five election timeouts, as a long step does. Returns the elections since.
 fn elections_in_long_step(group: u64, slow: impl Fn(u64, u64) -> bool, is_told: bool) -> usize {
     let mut nodes = five_with(soon_quiet);
-    // The second group falls quiet with this.
-    nodes.put(SECOND, "z", "2");
     let (leader, before) = (nodes.leader(group), nodes.leaders.len());
+    nodes.step(leader, Input::Wake { group });
     let slow: Vec<u64> = (1..=5).filter(|node| slow(*node, leader)).collect();
     let tell = |nodes: &mut Nodes| {
         slow.iter().filter(|_| is_told).for_each(|slow| tell_of_long_step(nodes, *slow));
     };
+    nodes.run(10);
+    nodes.held_for.clone_from(&slow);
     // The last heartbeat is made in the long step, and leaves only after it.
     nodes.now += 20;
     nodes.step(leader, Input::Timer);
@@ -110,7 +111,15 @@ fn elections_in_long_step(group: u64, slow: impl Fn(u64, u64) -> bool, is_told: 
         tell(&mut nodes);
     }
     nodes.up.extend(stopped);
+    nodes.held_for.clear();
     nodes.wire.extend::<VecDeque<_>>(late);
+    // A driver takes the messages that have waited before the timer.
+    for (group, from, to, bytes) in std::mem::take(&mut nodes.held) {
+        match slow.contains(&from.0) {
+            true => nodes.wire.push_back((group, from, to, bytes)),
+            false => nodes.step(to.0, Input::Message { group, from, bytes }),
+        }
+    }
     tell(&mut nodes);
     nodes.run(1000);
     nodes.put(SECOND, "z", "3");

@@ -37,8 +37,9 @@ pub(crate) struct Nodes {
     /// The plan that each node has accepted, and the nodes whose messages it ignores since.
     pub(crate) accepted: BTreeMap<u64, (u64, Vec<u64>)>,
     pub(crate) wire: VecDeque<(u64, ReplicaId, ReplicaId, Bytes)>,
-    /// Calls with more bytes than this are held back, and those calls.
+    /// Calls with more bytes than this are held back, and all messages for these nodes.
     pub(crate) held_above: usize,
+    pub(crate) held_for: Vec<u64>,
     pub(crate) held: Vec<(u64, ReplicaId, ReplicaId, Bytes)>,
     pub(crate) replies: BTreeMap<u64, Response>,
     pub(crate) leaders: BTreeMap<(u64, Term), ReplicaId>,
@@ -59,6 +60,7 @@ impl Nodes {
             accepted: BTreeMap::new(),
             wire: VecDeque::new(),
             held_above: usize::MAX,
+            held_for: Vec::new(),
             held: Vec::new(),
             replies: BTreeMap::new(),
             leaders: BTreeMap::new(),
@@ -113,7 +115,8 @@ impl Nodes {
             for output in std::mem::take(&mut out) {
                 match output {
                     Output::Send { group, to, bytes, .. } => {
-                        match group == CALLS && bytes.len() > self.held_above {
+                        let is_long = group == CALLS && bytes.len() > self.held_above;
+                        match is_long || self.held_for.contains(&to.0) {
                             true => self.held.push((group, ReplicaId(id), to, bytes)),
                             false => self.wire.push_back((group, ReplicaId(id), to, bytes)),
                         }
