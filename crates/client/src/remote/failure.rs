@@ -195,7 +195,9 @@ fn broken(status: &Status, error: Error) -> Error {
     while let Some(deeper) = cause.and_then(|cause| cause.source()) {
         cause = Some(deeper);
     }
-    let what = cause.map_or(what, |cause| format!("the connection broke: {cause}"));
+    let what = cause.map_or(what, |cause| {
+        format!("the connection broke: {cause}; is the server still running (`holm start`)?")
+    });
     Error::Unreachable { address, what }
 }
 

@@ -258,13 +258,7 @@ async fn a_server_that_has_gone_is_waited_for_as_long_as_was_said() {
     let (server, remote) = serve(Options::new().reconnect_timeout(Duration::ZERO)).await;
     remote.now().await.unwrap();
     server.shutdown().await.unwrap();
-    let mut error = remote.now().await.unwrap_err();
-    // The first calls may find connections whose end is not noticed yet.
-    for _ in 0..4 {
-        if error.to_string().contains("the connection broke") {
-            error = remote.now().await.unwrap_err();
-        }
-    }
+    let error = remote.now().await.unwrap_err();
     assert!(error.to_string().contains("holm start"), "{error}");
 }
 
