@@ -69,6 +69,7 @@ pub(crate) struct Driver {
     answers: HashMap<u64, Answer<Response>>,
     requests: u64,
     joining: Vec<Joining>,
+    taken: members::Taken,
     /// The voters that this node, as the leader, has sent all addresses to, and those addresses.
     told: Option<(Vec<ReplicaId>, Addresses)>,
     /// The cluster version that the program of each other node understands.
@@ -133,6 +134,7 @@ impl Driver {
             answers: HashMap::new(),
             requests: 0,
             joining: Vec::new(),
+            taken: members::Taken::default(),
             told: None,
             versions: HashMap::new(),
             leadership: Leadership::Unknown,

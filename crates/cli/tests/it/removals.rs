@@ -104,10 +104,6 @@ fn nodes_that_a_shard_needs_stay_when_their_machines_start_without_the_volumes()
     let (first, url) = (nodes[0].address.clone(), nodes[0].url());
     let start = |nodes: &mut [Served], names: [&str; 2]| {
         nodes[3..].iter_mut().for_each(kill);
-        // While one of them still seems to be there, the shard can spare the other.
-        until(&bed, &nodes[0], |status| {
-            (3..5).all(|at| status["members"][at]["is_there"] == false)
-        });
         for (old, name) in nodes[3..].iter_mut().zip(names) {
             *old = node(&bed, name, &["--listen", &old.address, "--join", &first]);
         }

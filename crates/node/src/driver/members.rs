@@ -1,5 +1,7 @@
 //! The members of the cluster: nodes that join, and which of them vote in the first shard.
 
+use std::collections::BTreeMap;
+
 use cluster::members::{Member, next_members};
 use cluster::{FEW_LEARNERS, FIRST_GROUP, MANY_LEARNERS, Output, Request, Response};
 use placement::{ANNOUNCED, Addresses, LAG_MAX, NodeId, Place, encode_addresses};
@@ -8,6 +10,22 @@ use raft::{Config, LEARNERS_MAX, LogIndex, ReplicaId, Role, Ticks};
 use super::{Driver, Joining};
 use crate::mailbox::Answer;
 use crate::wire::Frame;
+
+/// Since when newer nodes have had the addresses of members.
+#[derive(Default)]
+pub(super) struct Taken(BTreeMap<NodeId, Ticks>);
+
+impl Taken {
+    /// Takes the members whose addresses are taken now.
+    fn set(&mut self, nodes: impl Iterator<Item = NodeId>, now: Ticks) {
+        let since = |node| self.0.get(&node).copied().unwrap_or(now);
+        self.0 = nodes.map(|node| (node, since(node))).collect();
+    }
+
+    fn has_lasted(&self, node: NodeId, ticks: u64, now: Ticks) -> bool {
+        self.0.get(&node).is_some_and(|since| since.after(ticks) <= now)
+    }
+}
 
 impl Driver {
     /// Adds a node that wants to join as a learner. If it `has_files`, it erases them then.
@@ -123,6 +141,8 @@ impl Driver {
 
     /// Changes the voters if nodes were added, lost or replaced.
     pub(super) fn change_members(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
+        let members = config.members().into_iter().map(|id| NodeId(id.0));
+        self.taken.set(members.filter(|node| addresses.is_taken(*node)), now);
         let has_enough = self.replica().commit_index().0.saturating_sub(LAG_MAX);
         let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
         let answers = |heard_at: Ticks| heard_at.after(silent_ticks) > now;
@@ -133,7 +153,9 @@ impl Driver {
         let others = self.replica().raft().others().map(|other| {
             let (node, placement) = (NodeId(other.id.0), self.shared.placement());
             // Claims are ordered by the nodes' clocks. One that answers is about to claim again.
-            let is_gone = addresses.is_taken(node) && !answers(other.heard_at);
+            // The wait shows which nodes have died together with it: they are silent by then.
+            let is_taken = self.taken.has_lasted(node, silent_ticks, now);
+            let is_gone = is_taken && !answers(other.heard_at);
             Member {
                 id: other.id,
                 is_ready: other.matched >= LogIndex(has_enough.max(1))
@@ -177,5 +199,24 @@ impl Driver {
             |output: &mut Output| matches!(output, Output::Reply { id: of, .. } if *of == id);
         let answer = self.out.extract_if(.., is_answer).next();
         matches!(answer, Some(Output::Reply { response: Response::Done, .. }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_for_which_an_address_is_taken_begins_anew_after_a_claim() {
+        let mut taken = Taken::default();
+        let mut look = |nodes: &[u64], now| {
+            taken.set(nodes.iter().map(|node| NodeId(*node)), Ticks(now));
+            [4, 5].map(|node| taken.has_lasted(NodeId(node), 500, Ticks(now)))
+        };
+        assert_eq!(look(&[4], 100), [false, false]);
+        assert_eq!(look(&[4, 5], 599), [false, false]);
+        assert_eq!(look(&[4, 5], 600), [true, false]);
+        assert_eq!(look(&[5], 1099), [false, true]);
+        assert_eq!(look(&[4, 5], 1100), [false, true]);
     }
 }
