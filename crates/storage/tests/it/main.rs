@@ -8,5 +8,9 @@
 mod engine;
 mod gaps;
 mod garbage;
+mod levels;
 mod measure;
+mod recovery;
 mod upkeep;
+mod verifying;
+mod versions;

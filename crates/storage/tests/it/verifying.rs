@@ -1,0 +1,126 @@
+//! The checks of files, on request and in the background, find damage and nothing else.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use env::SimDisk;
+use storage::Error;
+
+use crate::engine::{PATH, engine, flush, get, open, put, tables, ts};
+
+/// Verification used the manifest in memory instead of the file.
+#[test]
+fn verify_reads_the_manifest_and_the_format_file() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    put(&engine, 1, "a", b"1");
+    flush(&engine, 1).unwrap();
+    engine.verify().unwrap();
+    for name in ["MANIFEST", "FORMAT"] {
+        let path = Path::new(PATH).join(name);
+        let bytes = disk.read_file(&path).unwrap();
+        for offset in 0..bytes.len() as u64 {
+            disk.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
+            let error = engine.verify().unwrap_err();
+            assert!(error.to_string().contains(PATH), "{name}, offset {offset}: {error}");
+            disk.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
+        }
+    }
+    // An older, undamaged manifest is not the one in use.
+    let path = Path::new(PATH).join("MANIFEST");
+    let old = disk.read_file(&path).unwrap();
+    put(&engine, 2, "a", b"2");
+    flush(&engine, 2).unwrap();
+    disk.write_file(&path, &old).unwrap();
+    assert!(matches!(engine.verify(), Err(Error::Damaged { path: found, .. }) if found == path));
+}
+
+/// An undamaged table with as many versions replaced the live one under its name, as from an old
+/// copy.
+#[test]
+fn a_table_that_is_sound_and_not_the_one_meant_is_damage() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    put(&engine, 1, "a", b"1");
+    engine.collect(ts(1));
+    flush(&engine, 1).unwrap();
+    let old = disk.read_file(&tables(&disk)[0]).unwrap();
+    put(&engine, 2, "a", b"2");
+    engine.collect(ts(2));
+    flush(&engine, 2).unwrap();
+    let live = tables(&disk).remove(1);
+    disk.write_file(&live, &old).unwrap();
+    assert!(matches!(engine.verify(), Err(Error::Damaged { path, .. }) if path == live));
+    drop(engine);
+    assert!(matches!(open(&disk), Err(Error::Damaged { path, .. }) if path == live));
+}
+
+/// Stops another thread, even if this one panics.
+struct Ends<'a>(&'a AtomicBool);
+
+impl Drop for Ends<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+#[test]
+fn everything_can_be_verified_while_threads_write_and_checkpoints_come_and_go() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    let (done, was_verified) = (AtomicBool::new(false), AtomicBool::new(false));
+    let last = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let _ends = Ends(&done);
+            for raw in 1.. {
+                put(&engine, raw, &format!("key {}", raw % 50), &[raw as u8; 700]);
+                if raw % 3 == 0 {
+                    engine.prepare_segment().unwrap();
+                }
+                if raw % 40 == 0 {
+                    flush(&engine, raw).unwrap();
+                    if raw >= 600 && was_verified.load(Ordering::Acquire) {
+                        return raw;
+                    }
+                }
+            }
+            unreachable!("numbers do not end")
+        });
+        scope.spawn(|| {
+            while !done.load(Ordering::Acquire) {
+                engine.verify().unwrap();
+                was_verified.store(true, Ordering::Release);
+            }
+        });
+        writer.join().unwrap()
+    });
+    let checked = engine.verify().unwrap();
+    assert_eq!(checked.tables, last / 40);
+    drop(engine);
+    let (engine, key) = (self::engine(&disk), format!("key {}", last % 50));
+    assert_eq!(get(&engine, last, &key).unwrap(), [last as u8; 700]);
+}
+
+/// The background check reads one table after the other, skips those longer than its limit, and
+/// finds damage.
+#[test]
+fn tables_are_checked_in_turn() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    assert_eq!(engine.scrub_next(u64::MAX).unwrap(), (0, false));
+    for raw in 1..=3 {
+        put(&engine, raw, &format!("key {raw}"), &[7; 500]);
+        flush(&engine, raw).unwrap();
+    }
+    let bytes = |path: &PathBuf| disk.read_file(path).unwrap().len() as u64;
+    let tables = tables(&disk);
+    assert_eq!(engine.scrub_next(10).unwrap(), (bytes(&tables[0]), false));
+    for turn in [0, 1, 2, 0] {
+        assert_eq!(engine.scrub_next(u64::MAX).unwrap(), (bytes(&tables[turn]), true));
+    }
+    disk.flip_bit(&tables[2], 40, 1).unwrap();
+    engine.scrub_next(u64::MAX).unwrap();
+    let found = engine.scrub_next(u64::MAX);
+    assert!(matches!(found, Err(Error::Damaged { path, .. }) if path == tables[2]));
+    engine.scrub_next(u64::MAX).unwrap();
+}
