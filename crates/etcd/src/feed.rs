@@ -104,7 +104,11 @@ impl Commit {
             };
             let row = record.into_key_value(event.row.key.clone());
             let bytes = row.key.len() + row.value.len();
-            self.previous_bytes.fetch_add(bytes, Ordering::Relaxed);
+            let before = self.previous_bytes.fetch_add(bytes, Ordering::Relaxed);
+            if (before + 1..=before + bytes).contains(&PREVIOUS_BYTES_MAX) {
+                let what = "watches get no further previous values of this commit";
+                warn!(event = "etcd_previous_left_out", bytes = before + bytes, "{what}");
+            }
             feed.count(self, bytes);
             Some(row)
         };

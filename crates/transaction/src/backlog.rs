@@ -92,7 +92,7 @@ impl Backlog {
         walk.trim(bytes_max);
         let Walk { mut notes, through, too_large, .. } = walk;
         if let Some(bytes) = too_large.filter(|_| notes.is_empty()) {
-            return Err(refusal(bytes));
+            return Err(too_large_to_watch(bytes, COMMIT_BYTES_MAX));
         }
         notes.sort_unstable_by(|one, next| one.order().cmp(&next.order()));
         // A version may be found twice, in the log's replay and in a table: both are the same.
@@ -123,7 +123,7 @@ impl Backlog {
             let key = Bytes::copy_from_slice(&key[prefix_len(key)..]);
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + CHANGE_BYTES;
             if bytes > COMMIT_BYTES_MAX {
-                return Err(refusal(bytes));
+                return Err(too_large_to_watch(bytes, COMMIT_BYTES_MAX));
             }
             changes.push(Change { key, value });
         }
@@ -189,8 +189,9 @@ impl Note {
     }
 }
 
-fn refusal(bytes: usize) -> Error {
+/// Returns the error that ends a watch at a commit of so many bytes. Only a bulk load is so large.
+pub fn too_large_to_watch(bytes: usize, limit: usize) -> Error {
     let what = "bulk load in the range of a watch".into();
     let advice = "scan a snapshot instead, and watch from its timestamp".into();
-    Error::TooLarge { what, bytes, limit: COMMIT_BYTES_MAX, advice }
+    Error::TooLarge { what, bytes, limit, advice }
 }

@@ -29,6 +29,7 @@ mod snapshot;
 mod transaction;
 mod watch;
 
+pub use backlog::too_large_to_watch;
 pub use eval::{Footprint, Newer, Verdict, evaluate, find_newer};
 pub use locks::{Deadlock, Interrupt, Locker, Locking};
 pub use log::{Appended, CommitLog};

@@ -21,7 +21,7 @@ use protocol::{MESSAGE_BYTES_MAX, v1};
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
-use transaction::WAITING_BYTES_MAX;
+use transaction::{WAITING_BYTES_MAX, too_large_to_watch};
 
 use super::reading::key_range;
 use super::{Answered, Call, Service, status_in_stream};
@@ -132,7 +132,7 @@ impl Service {
     }
 }
 
-/// Refuses changes that no client takes in one message. Only those of a bulk load are so large.
+/// Refuses changes that no client takes in one message.
 fn within_a_message(set: ChangeSet) -> Result<ChangeSet> {
     let field = |len: usize| 1 + encoded_len_varint(len as u64) + len;
     let encoded = |Change { key, value }: &Change| {
@@ -143,9 +143,7 @@ fn within_a_message(set: ChangeSet) -> Result<ChangeSet> {
     if bytes <= MESSAGE_BYTES_MAX {
         return Ok(set);
     }
-    let what = "bulk load in the range of a watch".into();
-    let advice = "scan a snapshot instead, and watch from its timestamp".into();
-    Err(Error::TooLarge { what, bytes, limit: MESSAGE_BYTES_MAX, advice })
+    Err(too_large_to_watch(bytes, MESSAGE_BYTES_MAX))
 }
 
 /// The watched range.
