@@ -126,6 +126,14 @@ impl Commits {
     pub(super) fn longer_of(&self, number: u64) -> u64 {
         self.open.get(&number).map_or(0, |open| open.longer)
     }
+
+    /// Returns the name of a large transaction, and a key of each of its groups.
+    pub(super) fn groups_of_large(&self, number: u64) -> Option<(TxnId, Vec<Bytes>)> {
+        let open = self.open.get(&number).filter(|open| open.longer > 0)?;
+        let (first, others) = open.parts.split_first()?;
+        let keys = others.iter().filter_map(a_key_of).chain([record_key(first.anchor.as_ref())]);
+        Some((first.txn, keys.collect()))
+    }
 }
 
 /// Returns a key of the group with the record that has an anchor, or none.
@@ -183,15 +191,13 @@ impl Node {
         let number = self.commits.next;
         self.commits.next += 1;
         let longer = timeouts_of(&parts);
-        for (key, part) in asked.iter().filter(|_| longer > 0) {
-            self.announce(key, part.txn, longer, out);
-        }
         // A large part is repeated only after that time, and may need it again.
         let patience = PATIENCE + 2 * longer;
         let until = self.now.after(patience * self.options.raft.election_timeout_ticks);
         let step = Step::Promises(Promised { missing: asked.len(), since: Timestamp::ZERO });
         let open = Open { id, parts, rounds, is_unsure: false, step, longer, until };
         self.commits.open.insert(number, open);
+        self.announce(number, out);
         if asked.is_empty() {
             return self.decide(number, Timestamp::ZERO, out);
         }

@@ -3,7 +3,8 @@
 //! A part of many megabytes takes seconds to arrive and to be replicated. Meanwhile its sender
 //! repeats it only for another leader, and the groups with small parts must not abort the
 //! transaction as left behind. So the node that drives it first tells their leaders how long it may
-//! take. Nothing relies on that message: without it, an attempt may be aborted.
+//! take, and again when it repeats a part. Nothing relies on that message: without it, an attempt
+//! may be aborted.
 
 use base::KeyRange;
 use base::limits::TRANSACTION_BYTES_MAX;
@@ -19,6 +20,9 @@ const BYTES_PER_TIMEOUT: usize = 2 << 20;
 
 /// The work for a key, as that for so many bytes.
 const KEY_BYTES: usize = 64;
+
+/// Time in which a part is taken for lost and its repetition is announced, in election timeouts.
+const REPEAT_TIMEOUTS: u64 = 2;
 
 /// More than the largest transaction needs.
 const TIMEOUTS_MAX: u64 = 512;
@@ -61,17 +65,15 @@ impl Underway {
 }
 
 impl Node {
-    /// Tells the leader of the group with a key that a transaction may take so many election
-    /// timeouts longer.
-    pub(super) fn announce(
-        &mut self,
-        key: &[u8],
-        txn: TxnId,
-        timeouts: u64,
-        out: &mut Vec<Output>,
-    ) {
-        if !self.tell_leader(key, (super::calls::ANNOUNCEMENT, timeouts), txn, out) {
-            self.take_announcement(key, txn, timeouts);
+    /// Tells the leaders of the groups of a transaction, if it is large, how long it may take from
+    /// now on.
+    pub(super) fn announce(&mut self, number: u64, out: &mut Vec<Output>) {
+        let Some((txn, keys)) = self.commits.groups_of_large(number) else { return };
+        let timeouts = self.commits.longer_of(number) + REPEAT_TIMEOUTS;
+        for key in keys {
+            if !self.tell_leader(&key, (super::calls::ANNOUNCEMENT, timeouts), txn, out) {
+                self.take_announcement(&key, txn, timeouts);
+            }
         }
     }
 

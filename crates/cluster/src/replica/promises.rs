@@ -311,12 +311,16 @@ impl Replica {
     }
 
     /// Returns true if the group can be split. A promise has one end, so it must not have two
-    /// halves: if there are any, new ones have to wait for a while.
+    /// halves: if there are any, new ones have to wait for a while. Not for a large transaction
+    /// that may still take long.
     pub(super) fn is_free_of_promises(&mut self) -> bool {
         let is_free = !self.shard().is_some_and(|shard| shard.has_promises());
-        if !is_free {
-            let patience = self.options.raft.election_timeout_ticks;
-            self.known.splits_until = self.now.after(patience);
+        let usual = self.options.raft.election_timeout_ticks;
+        let takes_long = |(txn, until): (&TxnId, &Ticks)| {
+            *until > self.now.after(PATIENCE_MAX * usual) && self.state.promises.contains_key(txn)
+        };
+        if !is_free && !self.known.allowed.iter().any(takes_long) {
+            self.known.splits_until = self.now.after(usual);
         }
         is_free
     }
@@ -376,8 +380,8 @@ impl Replica {
 
     /// Gives a large transaction some election timeouts more, from now on.
     pub(crate) fn allow_for(&mut self, txn: TxnId, timeouts: u64) {
-        let now = self.now;
-        self.known.allowed.retain(|_, until| *until > now);
+        let (now, patience) = (self.now, self.patience());
+        self.known.allowed.retain(|_, until| until.after(patience) > now);
         let until = now.after(timeouts * self.options.raft.election_timeout_ticks);
         self.known.allowed.insert(txn, until);
     }

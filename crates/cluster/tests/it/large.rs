@@ -53,6 +53,35 @@ fn a_large_part_may_take_several_election_timeouts() {
     }
 }
 
+/// The other group aborted the transaction just when the part was sent again.
+#[test]
+fn a_large_part_that_is_lost_gets_its_time_again() {
+    for (rounds, large) in ROUNDS.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+        let (mut nodes, _) = send(rounds, large, 1);
+        assert_eq!(long_calls_after(&mut nodes, 400).len(), 1);
+        let again = long_calls_after(&mut nodes, 500);
+        assert_eq!(again.len(), 1);
+        nodes.wire.extend(again);
+        assert_commits_within(&mut nodes, 100);
+    }
+}
+
+/// All other transactions in several groups waited with the split.
+#[test]
+fn a_split_that_waits_for_a_large_transaction_holds_up_no_other() {
+    let (mut nodes, _) = send(Request::CommitAtOnce, 0, 3);
+    assert_eq!(long_calls_after(&mut nodes, 20).len(), 1);
+    let mut other = nodes.writing(SECOND, "n", "1");
+    let leader = nodes.leader(SECOND);
+    let request = Request::Split { group: SECOND + 1, at: key("t") };
+    nodes.step(leader, Input::Request { group: SECOND, id: u64::from(u32::MAX), request });
+    nodes.run(10);
+    assert!(nodes.up[&leader].replica(SECOND + 1).is_none());
+    other.anchor = Some(key("a"));
+    let answer = nodes.ask(SECOND, Request::Promise(other));
+    assert!(matches!(answer, Response::Promised { .. }), "{answer:?}");
+}
+
 #[test]
 fn a_new_leader_gets_a_large_part_without_the_long_wait() {
     let (mut nodes, at) = send(Request::CommitAtOnce, 1, 1);
@@ -168,6 +197,20 @@ fn a_leader_that_is_only_ever_at_work_is_replaced() {
     while !leads(&nodes) {
         nodes.run(20);
         tell_of_long_step(&mut nodes, old);
+        assert!(nodes.now < began + 6000);
+    }
+    assert!(nodes.now > began + 3000);
+}
+
+/// Its heartbeats kept the others from electing one, and it committed nothing.
+#[test]
+fn a_leader_that_hears_no_other_steps_down_though_it_is_at_work() {
+    let mut nodes = five();
+    let (leader, began) = (nodes.leader(FIRST_GROUP), nodes.now);
+    nodes.held_for = vec![leader];
+    while nodes.up[&leader].replica(FIRST_GROUP).unwrap().role() == Role::Leader {
+        tell_of_long_step(&mut nodes, leader);
+        nodes.run(20);
         assert!(nodes.now < began + 6000);
     }
     assert!(nodes.now > began + 3000);

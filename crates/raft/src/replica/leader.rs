@@ -32,7 +32,7 @@ use crate::{
 /// Election timeouts without an answer after which a replica counts as gone.
 const GONE_TIMEOUTS: u64 = 2;
 
-/// Election timeouts for which a follower bears with a leader that says nothing to its group.
+/// Election timeouts for which the silence between a leader at work and its group is excused.
 const BORNE_TIMEOUTS_MAX: u64 = 40;
 
 /// The state of a replica while it leads.
@@ -346,8 +346,10 @@ impl Raft {
             self.leading.transfer = None;
             out.push(Output::Refused(Refusal::TransferTimedOut));
         }
-        let is_excused = self.now < self.leading.excused_until;
-        if !is_excused && !self.hears_quorum() && !cfg!(mutant = "leads_without_quorum") {
+        // It may be cut off, and at work again and again.
+        let is_excused =
+            self.now < self.leading.excused_until && self.hears_quorum(BORNE_TIMEOUTS_MAX);
+        if !is_excused && !self.hears_quorum(1) && !cfg!(mutant = "leads_without_quorum") {
             return self.step_down(self.hard_state.term, None, out);
         }
         if self.now >= self.leading.heartbeat_due {
@@ -415,14 +417,15 @@ impl Raft {
         }
     }
 
-    fn hears_quorum(&self) -> bool {
+    /// Returns true if a majority was heard within so many election timeouts.
+    fn hears_quorum(&self, timeouts: u64) -> bool {
         let (me, now, leading) = (self.id, self.now, &self.leading);
         let heard = self.config().reached_by_quorum(|id| match leading.get(id) {
             Some(progress) => progress.heard_at.0,
             None if id == me => now.0,
             None => 0,
         });
-        now < Ticks(heard).after(self.options.election_timeout_ticks)
+        now < Ticks(heard).after(timeouts * self.options.election_timeout_ticks)
     }
 
     /// Sends a heartbeat to each other replica, which begins a new round.
