@@ -87,6 +87,8 @@ pub(crate) struct Span {
     pub(crate) limit: Option<usize>,
     /// Leaves out the shards that have lost all copies.
     pub(crate) skips_lost: bool,
+    /// If not, a server may leave the values out.
+    pub(crate) needs_values: bool,
 }
 
 /// A row, kept in its original type to avoid a copy.
@@ -393,6 +395,7 @@ impl Snapshot {
             }
             (Snapshot::Server(snapshot), Keyspace::Server(keyspace)) => {
                 let scan = spanned!(snapshot, keyspace, span);
+                let scan = if span.needs_values { scan } else { scan.keys_only() };
                 Box::new(snapshot.rows(if span.skips_lost { scan.skip_lost() } else { scan }))
             }
             _ => Box::new(std::iter::once(Err(of_another()))),
@@ -495,7 +498,7 @@ impl Span {
     }
 
     pub(crate) fn of_range(range: KeyRange) -> Span {
-        Span { range, is_reverse: false, limit: None, skips_lost: false }
+        Span { range, is_reverse: false, limit: None, skips_lost: false, needs_values: true }
     }
 
     /// Rejects bounds above the size limit of keys, as a server does.

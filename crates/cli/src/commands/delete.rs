@@ -60,7 +60,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 
 /// Deletes the keys that a range has now; returns their number.
 fn delete_range(db: &Store, keyspace: &Keyspace, range: KeyRange) -> Result<u64> {
-    let (now, span, bar) = (db.snapshot()?, Span::of_range(range), progress::rows(None));
+    let span = Span { needs_values: false, ..Span::of_range(range) };
+    let (now, bar) = (db.snapshot()?, progress::rows(None));
     let mut rows = now.rows(keyspace, &span).peekable();
     let (mut batch, mut keys, mut deleted) = (Batch::new(db, keyspace.clone(), "delete"), 0, 0);
     let mut delete_all = || {
