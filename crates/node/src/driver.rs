@@ -321,6 +321,9 @@ impl Driver {
                 self.answers.insert(id, answer);
                 self.ask(group, id, request);
             }
+            Event::Change { seen, request, answer } => {
+                self.change_from(&seen, request, answer, now)
+            }
             Event::Damaged(what) => self.troubles.add_damage(what, now),
             Event::HandOver { groups } => {
                 let mut actions = Vec::new();

@@ -1,5 +1,6 @@
 //! Nodes that leave the cluster, or give their votes away. Neither may stop a shard.
 
+use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use cluster::{Request, Response};
@@ -7,6 +8,7 @@ use placement::NodeId;
 use raft::ReplicaId;
 
 use crate::error::{Error, Result};
+use crate::mailbox::Event;
 use crate::running::Node;
 use crate::status::{MemberStatus, Status};
 
@@ -173,10 +175,8 @@ impl Node {
             if is_done() {
                 return Ok(());
             }
-            let (voters, learners) = next(&status).map_err(Error::Refused)?;
-            let replicas = |nodes: Vec<NodeId>| nodes.iter().map(|it| ReplicaId(it.0)).collect();
-            let (voters, learners) = (replicas(voters), replicas(learners));
-            match self.ask(Request::Change { voters, learners }, at_most) {
+            let members = next(&status).map_err(Error::Refused)?;
+            match self.ask_to_change(&status, members, at_most) {
                 Some(Response::Done) => {
                     // The next leader may not have the change.
                     let has_ended = || self.status().leader != Some(status.node);
@@ -190,7 +190,7 @@ impl Node {
                         }
                     };
                 }
-                // Another change is under way.
+                // Another change is under way, or not in the status yet.
                 Some(Response::Busy { .. }) if self.shared.clock.passed_ms() < until => {
                     self.shared.clock.pause(PAUSE);
                 }
@@ -198,6 +198,23 @@ impl Node {
                 _ => return Err(Error::not_leading()),
             }
         }
+    }
+
+    /// Asks for other members than those of a status. The answer is `Busy` if that is out of date.
+    pub(crate) fn ask_to_change(
+        &self,
+        status: &Status,
+        (voters, learners): Members,
+        at_most: Duration,
+    ) -> Option<Response> {
+        let replicas = |nodes: Vec<NodeId>| nodes.iter().map(|it| ReplicaId(it.0)).collect();
+        let request = Request::Change { voters: replicas(voters), learners: replicas(learners) };
+        let seen = status.members.iter().map(|member| (member.node, member.is_voter)).collect();
+        let (answers, answered) = channel();
+        // The caller may have stopped waiting.
+        let answer = Box::new(move |response| _ = answers.send(response));
+        self.shared.mailbox.put(Event::Change { seen, request, answer });
+        answered.recv_timeout(at_most).ok()
     }
 }
 

@@ -30,6 +30,9 @@ pub(crate) enum Event {
     Linked(NodeId),
     /// A request to the replica of a group.
     Request { group: u64, request: Request, answer: Answer<Response> },
+    /// A change of the first shard's members. `seen` are those that it is based on, and whether
+    /// each votes.
+    Change { seen: Vec<(NodeId, bool)>, request: Request, answer: Answer<Response> },
     /// Other nodes should lead these groups.
     HandOver { groups: Vec<u64> },
     /// A new node wants to join.

@@ -274,6 +274,18 @@ fn until_all_are_found(nodes: &[Arc<Node>]) {
     }
 }
 
+/// A removal named all members as they were a moment ago, and so took out one that had joined.
+#[test]
+fn a_change_of_members_that_have_changed_since_is_not_made() {
+    let beds = [Bed::new(), Bed::new(), Bed::new()];
+    let nodes = three(&beds);
+    let mut before = nodes[0].status();
+    before.members.pop();
+    let alone = (vec![nodes[0].id()], Vec::new());
+    let answer = nodes[0].ask_to_change(&before, alone, Duration::from_secs(60));
+    assert!(matches!(answer, Some(cluster::Response::Busy { .. })), "{answer:?}");
+}
+
 #[test]
 fn nodes_that_all_have_new_addresses_find_each_other_through_a_seed() {
     let before = [Bed::new(), Bed::new(), Bed::new()];

@@ -7,7 +7,7 @@ use cluster::{FEW_LEARNERS, FIRST_GROUP, MANY_LEARNERS, Output, Request, Respons
 use placement::{ANNOUNCED, Addresses, LAG_MAX, NodeId, Place, encode_addresses};
 use raft::{Config, LEARNERS_MAX, LogIndex, ReplicaId, Role, Ticks};
 
-use super::{Driver, Joining};
+use super::{Driver, Joining, LOOK_TICKS};
 use crate::mailbox::Answer;
 use crate::wire::Frame;
 
@@ -188,6 +188,27 @@ impl Driver {
             let voters: Vec<_> = voters.iter().map(|id| id.0).collect();
             tracing::info!(event = "voters", ?voters, "the data is replicated on these nodes");
         }
+    }
+
+    /// Begins an operator's change, if the members are still those `seen`. It names all of them, so
+    /// it would undo any change since.
+    pub(super) fn change_from(
+        &mut self,
+        seen: &[(NodeId, bool)],
+        request: Request,
+        answer: Answer<Response>,
+        now: Ticks,
+    ) {
+        self.step(now);
+        let config = self.replica().raft().current_config().1;
+        let members = config.members().into_iter().map(|id| (NodeId(id.0), config.is_voter(id)));
+        if !members.eq(seen.iter().copied()) {
+            return answer(Response::Busy { retry_after_ticks: LOOK_TICKS });
+        }
+        let id = self.next_request();
+        self.answers.insert(id, answer);
+        self.ask(FIRST_GROUP, id, request);
+        self.step(now);
     }
 
     /// Begins a change of the members; returns false if that is not possible now.

@@ -34,6 +34,10 @@ const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// Time in which nodes notice that a leader is lost: several election timeouts.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
+/// Time in which a node notices that its connection to a dead one has ended. Until then that one
+/// seems to answer, and to be unable to take part.
+const UNLINK_TIME: Duration = Duration::from_millis(500);
+
 /// Pause between two looks whether the shards have leaders.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -46,14 +50,14 @@ pub(super) struct Recovery {
 impl Recovery {
     /// Makes a plan from what the nodes have that answer.
     pub(super) async fn plan(&self) -> Result<Plan, Status> {
-        let until = tokio::time::Instant::now() + SETTLE_TIME;
+        let began = tokio::time::Instant::now();
         loop {
-            let is_last = tokio::time::Instant::now() >= until;
-            let plan = self.look().await?;
-            if plan.is_settled() || is_last {
-                return Ok(plan);
+            let waited = began.elapsed();
+            match self.look().await {
+                Ok(plan) if plan.is_settled() || waited >= SETTLE_TIME => return Ok(plan),
+                Err(refusal) if waited >= UNLINK_TIME => return Err(refusal),
+                _ => tokio::time::sleep(PAUSE).await,
             }
-            tokio::time::sleep(PAUSE).await;
         }
     }
 
