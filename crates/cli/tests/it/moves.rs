@@ -82,7 +82,9 @@ fn shards_go_to_a_new_node_by_themselves_and_by_hand_and_leave_a_drained_one() {
     // One of the two is its share.
     nodes.push(node(&bed, "n4", &["--join", &nodes[0].address]));
     let has = |(.., nodes): &(u64, u64, Vec<u64>), node| nodes.contains(&node);
-    let is_there = |all: &[_]| all.iter().any(|shard| has(shard, 4) && shard.2.len() == 3);
+    let is_there = |all: &[(u64, u64, Vec<u64>)]| {
+        all.iter().all(|shard| shard.2.len() == 3) && all.iter().any(|shard| has(shard, 4))
+    };
     let all = until_shards(&bed, &nodes[0], is_there);
     let (other, _, on) = all.iter().find(|shard| !has(shard, 4)).unwrap();
     let (shard, from) = (&other.to_string(), &on[0].to_string());

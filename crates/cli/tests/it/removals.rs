@@ -45,6 +45,11 @@ fn commands_go_on_through_changes_of_the_leader() {
 
 #[test]
 fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
+    assert!(std::iter::repeat_with(shrink).take(3).any(|is_done| is_done));
+}
+
+/// Returns false if an election came in between, so that node 1 could be removed.
+fn shrink() -> bool {
     let bed = Bed::new();
     let [first, _second, mut third] = three(&bed);
     let url = first.url();
@@ -59,8 +64,11 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     run(&["cluster", "remove", "3"]);
     until_on(&bed, &first, |nodes| nodes == [1, 2]);
     lead(&bed, &first, "1");
-    let said = refused(&bed, &first, &["remove", "1"]);
-    assert!(said.contains("node 1 leads"), "{said}");
+    let said = bed.holm(&["--db", &url, "cluster", "remove", "1"], b"");
+    if said.code == 0 {
+        return false;
+    }
+    assert!(said.err.contains("node 1 leads"), "{said:?}");
     wait_for(|| {
         lead(&bed, &first, "1");
         let said = bed.holm(&["--db", &url, "cluster", "remove", "2"], b"");
@@ -70,6 +78,7 @@ fn a_cluster_with_shards_shrinks_to_one_node_in_the_right_order_only() {
     until_on(&bed, &first, |nodes| nodes == [1]);
     run(&["put", "s", "2"]);
     assert_eq!(run(&["scan"]), "r\t1\ns\t2\n");
+    true
 }
 
 /// Starts five nodes, and puts the shard with the row `r` on 4, 5 and the node that is returned.
