@@ -138,4 +138,23 @@ impl Node {
     pub fn begin_to_stop(&self) {
         self.shared.placement().set_stopping();
     }
+
+    /// Sets whether new connections to this node fail. If so, other nodes lead its shards, unless
+    /// they are no better off. Called again and again, because it may win an election.
+    pub fn set_closed(&self, is_closed: bool) {
+        self.shared.placement().set_closed(is_closed);
+        if !is_closed {
+            return;
+        }
+        let status = self.status();
+        let heirs = status.members.iter().filter(|member| {
+            member.is_voter && member.answers() && !self.shared.placement().is_unfit(member.node)
+        });
+        if status.leader == Some(status.node)
+            && let Some(heir) = heirs.min_by_key(|member| member.behind)
+        {
+            // The next call tries again.
+            let _ = self.hand_over_to(Some(heir.node));
+        }
+    }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Facts {
     pub(crate) plans: BTreeMap<u64, Plan>,
     pub(crate) usage: Option<Usage>,
     pub(crate) is_damaged: bool,
-    /// It hands its shards over, and is about to end.
+    /// It hands its shards over: it is about to end, or takes no new connections.
     pub(crate) is_stopping: bool,
     /// How many copies of each shard it asks for; 0 if it has not told.
     pub(crate) copies: u8,

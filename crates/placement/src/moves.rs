@@ -79,6 +79,8 @@ pub struct Placement {
     started_at: Option<Ticks>,
     /// Since when this node has been busy without giving work away.
     busy_since: Option<Ticks>,
+    /// This node is about to stop. Its facts say the same while it takes no connections.
+    is_stopping: bool,
     is_new: bool,
 }
 
@@ -99,6 +101,7 @@ impl Placement {
             has_new_usage: false,
             started_at: None,
             busy_since: None,
+            is_stopping: false,
             is_new: false,
         }
     }
@@ -171,7 +174,7 @@ impl Placement {
     }
 
     /// Returns true if others are to lead the shards of a node.
-    pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
+    pub fn is_unfit(&self, node: NodeId) -> bool {
         // Whether this node is cut off for long enough to give its own away, the caller knows.
         let is_unfit = |facts: &Facts| {
             facts.is_damaged || facts.is_stopping || facts.is_cut_off && node != self.own
@@ -181,7 +184,13 @@ impl Placement {
 
     /// Records that this node is about to stop, so that the others give it no shards to lead.
     pub fn set_stopping(&mut self) {
-        (self.facts.is_stopping, self.is_new) = (true, true);
+        (self.is_stopping, self.facts.is_stopping, self.is_new) = (true, true, true);
+    }
+
+    /// Sets whether new connections to this node fail, so that others lead its shards meanwhile.
+    pub fn set_closed(&mut self, is_closed: bool) {
+        let gives_up = is_closed || self.is_stopping;
+        self.is_new |= std::mem::replace(&mut self.facts.is_stopping, gives_up) != gives_up;
     }
 
     /// Sets whether this node gets no time, so that the others give it no shards to lead.
@@ -573,6 +582,19 @@ fn next_members(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_is_unfit_while_it_is_closed_and_for_good_once_it_stops() {
+        let mut placement = Placement::new(NodeId(1), "", 3, 1);
+        let set = |placement: &mut Placement, is_closed| {
+            placement.set_closed(is_closed);
+            (placement.is_unfit(NodeId(1)), placement.take_news())
+        };
+        let seen = [false, true, true, false].map(|is_closed| set(&mut placement, is_closed));
+        assert_eq!(seen, [(false, false), (true, true), (true, false), (false, true)]);
+        placement.set_stopping();
+        assert_eq!(set(&mut placement, false), (true, true));
+    }
 
     #[test]
     fn the_highest_number_of_copies_counts() {

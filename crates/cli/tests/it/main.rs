@@ -10,6 +10,7 @@ mod anomalies;
 mod backups;
 mod bed;
 mod brought;
+mod certificates;
 mod clocks;
 mod cluster;
 mod copies;

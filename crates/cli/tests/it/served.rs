@@ -80,12 +80,17 @@ impl Served {
 
     /// Reads the log up to an event.
     pub(crate) fn log_to(&mut self, event: &str) -> Value {
+        self.log_to_one_of(&[event])
+    }
+
+    /// Reads the log up to the first of some events.
+    pub(crate) fn log_to_one_of(&mut self, events: &[&str]) -> Value {
         let mut line = String::new();
         loop {
             line.clear();
-            assert!(self.log.read_line(&mut line).unwrap() > 0, "the log ended before {event}");
+            assert!(self.log.read_line(&mut line).unwrap() > 0, "the log ended before {events:?}");
             let read: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("{line}"));
-            if read["event"] == event {
+            if events.iter().any(|event| read["event"] == *event) {
                 return read;
             }
         }

@@ -43,6 +43,9 @@ const RELEASE_TIME: Duration = Duration::from_secs(30);
 /// Interval at which the node is told whether its disk has room.
 const ROOM_EVERY: Duration = Duration::from_secs(10);
 
+/// Interval at which a node checks whether its certificate has ended.
+const CERTIFICATE_EVERY: Duration = Duration::from_secs(1);
+
 /// Free space below which a node gives copies of shards away, in bytes, and as a share of the
 /// volume: less than some shards, and more than what `/readyz` warns of. With twice as much it gets
 /// some.
@@ -408,6 +411,10 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             disk_space(&directory).into_iter().for_each(|disk| node.tell_room(room(disk)));
         };
         tokio::spawn(keep_looking(Arc::downgrade(node), ROOM_EVERY, look));
+        if let Some(certs) = self.options.certs.clone() {
+            let look = move |node: &Node| node.set_closed(certs.has_ended());
+            tokio::spawn(keep_looking(Arc::downgrade(node), CERTIFICATE_EVERY, look));
+        }
         tokio::spawn(end_lifetimes(running.route()));
         tokio::spawn(move_watches(running.route()));
         let limits = Limits {
