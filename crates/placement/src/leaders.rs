@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::{FIRST_GROUP, Replica, node_of};
-use raft::{LogIndex, Ticks};
+use raft::Ticks;
 
 use crate::addresses::NodeId;
 use crate::plan::{GIVEN_AT_ONCE, Layout};
 use crate::view::ShardView;
 
 /// Maximum lag, in entries, of a replica that can get a vote or take over. It receives them while
-/// that is done.
+/// that is done. Those of the last moment do not count.
 pub const LAG_MAX: u64 = 256;
 
 /// With many shards, a node gives more than [`GIVEN_AT_ONCE`] away at once: one of so many.
@@ -29,7 +29,7 @@ pub(crate) struct Ready {
 /// Returns the voters of a group that this node leads, and whether each has the data and answers.
 pub(crate) fn voters(replica: &Replica, ready: Ready) -> Vec<(NodeId, bool)> {
     let Ready { now, silent_ticks } = ready;
-    let enough = LogIndex(replica.commit_index().0.saturating_sub(LAG_MAX).max(1));
+    let enough = replica.raft().caught_up_at(LAG_MAX, now);
     let config = replica.raft().current_config().1;
     let others = replica.raft().others().filter(|other| config.is_voter(other.id)).map(|other| {
         let answers = replica.raft().hears(other.id, silent_ticks, now);

@@ -96,6 +96,13 @@ pub(crate) fn needs(
             return Some(say_place(*group, &[], None));
         }
         let is_left = |it: &&NodeId| **it != node && !shard.missing.contains(it) && is_there(**it);
+        if let Some(plan) = shard.plan.as_ref().filter(|plan| plan.nodes.contains(&node))
+            && !shard.voters.contains(&node)
+            && is_there(node)
+            && 2 * plan.nodes.iter().filter(is_left).count() <= plan.nodes.len()
+        {
+            return Some(format!("shard {group} is on its way to {}", names(&plan.nodes)));
+        }
         let (left, needed) = (shard.voters.iter().filter(is_left), shard.voters.len() / 2 + 1);
         let left = left.count();
         let has_copy = shard.voters.iter().any(|it| !is_gone(*it));
@@ -112,7 +119,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::plan::Placed;
+    use crate::plan::{Placed, Plan, Reason};
 
     fn view(group: u64, start: &'static str, end: Option<&'static str>, votes: bool) -> ShardView {
         ShardView {
@@ -163,6 +170,17 @@ mod tests {
         let with_gap = Layout { has_gap: true, ..Layout::default() };
         assert!(needs(&with_gap, NodeId(1), |_| true, |_| false).is_some());
         assert!(needs(&with_gap, NodeId(1), |_| false, |_| true).is_none());
+    }
+
+    /// It got its vote a moment after it was removed.
+    #[test]
+    fn a_node_is_needed_by_a_shard_that_is_on_its_way_there() {
+        let [was, nodes] = [[2, 3, 4], [2, 4, 5]].map(|nodes| nodes.map(NodeId).to_vec());
+        let plan = Some(Plan { was: was.clone(), nodes, why: Reason::Order });
+        let shard = Placed { voters: was, plan, ..Placed::default() };
+        let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
+        let is_needed = |away| needs(&layout, NodeId(5), |it| it.0 != away, |_| false).is_some();
+        assert_eq!([2, 3, 5].map(is_needed), [true, false, false]);
     }
 
     #[test]

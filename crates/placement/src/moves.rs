@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cluster::{FIRST_GROUP, Replica, Request, node_of};
-use raft::{Config, LogIndex, ReplicaId, Ticks};
+use raft::{Config, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
 use crate::explain::names;
@@ -313,13 +313,13 @@ impl Placement {
                 continue;
             }
             let next = if is_everywhere {
-                next_members(replica, &voters, &learners)
+                next_members(replica, &voters, &learners, now)
             } else {
                 if is_due {
                     self.decide(group, config, &balance, &mut waiting, now);
                 }
                 let plan = self.facts.plans.get(&group);
-                plan.and_then(|plan| next_members(replica, &plan.nodes, &[]))
+                plan.and_then(|plan| next_members(replica, &plan.nodes, &[], now))
             };
             if let Some([voters, learners]) = next {
                 requests.push((group, Request::Change { voters, learners }));
@@ -554,6 +554,7 @@ fn next_members(
     replica: &Replica,
     wanted: &[NodeId],
     standing_by: &[NodeId],
+    now: Ticks,
 ) -> Option<[Vec<ReplicaId>; 2]> {
     let config = replica.raft().current_config().1;
     let (voters, mut learners) = (sorted(&config.voters), sorted(&config.learners));
@@ -568,7 +569,7 @@ fn next_members(
         learners.extend(new);
         return Some([ids(&voters), ids(&learners)]);
     }
-    let enough = LogIndex(replica.commit_index().0.saturating_sub(LAG_MAX).max(1));
+    let enough = replica.raft().caught_up_at(LAG_MAX, now);
     let has_data = |node: &NodeId| {
         let is_it = |id: ReplicaId| node_of(id).0 == node.0;
         let mut others = replica.raft().others();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster::members::{Member, next_members};
 use cluster::{FEW_LEARNERS, FIRST_GROUP, MANY_LEARNERS, Output, Request, Response};
 use placement::{ANNOUNCED, Addresses, LAG_MAX, NodeId, Place, encode_addresses};
-use raft::{Config, LEARNERS_MAX, LogIndex, ReplicaId, Role, Ticks};
+use raft::{Config, LEARNERS_MAX, ReplicaId, Role, Ticks};
 
 use super::{Driver, Joining, LOOK_TICKS};
 use crate::mailbox::Answer;
@@ -143,7 +143,7 @@ impl Driver {
     pub(super) fn change_members(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
         let members = config.members().into_iter().map(|id| NodeId(id.0));
         self.taken.set(members.filter(|node| addresses.is_taken(*node)), now);
-        let has_enough = self.replica().commit_index().0.saturating_sub(LAG_MAX);
+        let has_enough = self.replica().raft().caught_up_at(LAG_MAX, now);
         let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
         let answers = |heard_at: Ticks| heard_at.after(silent_ticks) > now;
         let is_there = |node: NodeId| {
@@ -158,7 +158,7 @@ impl Driver {
             let is_gone = is_taken && !answers(other.heard_at);
             Member {
                 id: other.id,
-                is_ready: other.matched >= LogIndex(has_enough.max(1))
+                is_ready: other.matched >= has_enough
                     && !other.gets_snapshot
                     && !placement.is_drained(node)
                     && answers(other.heard_at),

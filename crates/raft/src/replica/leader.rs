@@ -61,6 +61,8 @@ pub(super) struct Leading {
     pub(super) busy_at: Ticks,
     /// Until then it misses no answers.
     pub(super) excused_until: Ticks,
+    /// The commit index at two recent moments, a heartbeat or more apart; the later one first.
+    pub(super) committed: [Option<(Ticks, LogIndex)>; 2],
 }
 
 impl Leading {
@@ -307,6 +309,10 @@ impl Raft {
         }
         self.commit_to(reached, out);
         self.leading.busy_at = self.now;
+        let [last, _] = self.leading.committed;
+        if last.is_none_or(|(at, _)| at.after(self.options.heartbeat_ticks) <= self.now) {
+            self.leading.committed = [Some((self.now, reached)), last];
+        }
         if cfg!(mutant = "config_applies_at_commit") {
             self.apply_committed_config(out);
         }
@@ -415,6 +421,16 @@ impl Raft {
             let latest = self.waits_since.after(BORNE_TIMEOUTS_MAX * timeout);
             self.put_election_off(now.after(timeout).min(latest));
         }
+    }
+
+    /// Returns the index that a replica needs to count as caught up with this leader: it lacks at
+    /// most `lag_max` entries, or only those of the last one or two heartbeats. A replica that is
+    /// far away always lacks those, however many they are.
+    pub fn caught_up_at(&self, lag_max: u64, now: Ticks) -> LogIndex {
+        let timeout = self.options.election_timeout_ticks;
+        let recent = self.leading.committed.iter().flatten().filter(|it| now < it.0.after(timeout));
+        let by_count = self.commit.0.saturating_sub(lag_max);
+        LogIndex(recent.fold(by_count, |least, (_, index)| least.min(index.0)).max(1))
     }
 
     /// Returns true if a majority was heard within so many election timeouts.

@@ -98,3 +98,32 @@ fn a_leader_that_was_kept_waiting_blames_only_those_that_have_not_answered() {
     });
     assert_eq!(roles, [Role::Leader, Role::Follower]);
 }
+
+/// Under load a replica that was far away always lacked more than so many entries.
+#[test]
+fn the_entries_of_the_last_heartbeat_are_no_lag() {
+    let (options, mut now) = (Options::default(), Ticks(0));
+    let recovered = Recovered::new_group(Config::new(&[1], &[2]));
+    let mut raft = Raft::new(ReplicaId(1), options.clone(), recovered, now).unwrap();
+    let step = |raft: &mut Raft, now, input| {
+        let mut inputs = vec![input];
+        while let Some(input) = inputs.pop() {
+            let mut out = Vec::new();
+            raft.step(now, input, &mut out);
+            inputs.extend(out.into_iter().rev().filter_map(|output| match output {
+                Output::Append { stamp, .. } => Some(Input::Persisted(stamp)),
+                _ => None,
+            }));
+        }
+    };
+    now = now.after(10 * options.election_timeout_ticks);
+    step(&mut raft, now, Input::Tick);
+    for _ in 0..5 {
+        now = now.after(options.heartbeat_ticks);
+        let (commands, expected_term) = (vec!["x".into(); 300], raft.term());
+        step(&mut raft, now, Input::Propose { commands, expected_term });
+    }
+    let lag = |lag_max, now| raft.commit_index().0 - raft.caught_up_at(lag_max, now).0;
+    assert_eq!([lag(256, now), lag(400, now)], [300, 400]);
+    assert_eq!(lag(256, now.after(options.election_timeout_ticks)), 256);
+}
