@@ -1,5 +1,6 @@
 //! Nodes that leave the cluster, or give their votes away. Neither may stop a shard.
 
+use std::sync::PoisonError;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -75,7 +76,13 @@ impl Node {
                 ))
             })
         };
-        let removed = self.change_members(node, at_most, checked, is_gone);
+        // That of a voter is decided once it shows, because a joint change has come before it.
+        let votes = self.status().members.iter().any(|it| it.node == node && it.is_voter);
+        let is_decided = || {
+            let status = self.status();
+            status.members.iter().all(|it| it.node != node) && (votes || !status.is_changing)
+        };
+        let removed = self.change_members(node, at_most, checked, is_decided);
         removed.map_err(|error| if stands_by { half_way(node, error) } else { error })
     }
 
@@ -99,10 +106,13 @@ impl Node {
     /// `Refused` if the other node leads, or no learner can vote instead; `Unsettled` if this node
     /// does not lead.
     pub fn drain(&self, node: NodeId, at_most: Duration) -> Result<()> {
+        // Or this node could be given the vote of another one that is drained at the same time.
+        let _alone = self.draining.lock().unwrap_or_else(PoisonError::into_inner);
         let votes = |status: &Status| {
             status.members.iter().any(|member| member.node == node && member.is_voter)
         };
         if self.status().members.iter().any(|it| it.node == node) && !votes(&self.status()) {
+            self.shared.placement().drain(node, &self.shared.addresses());
             return Ok(());
         }
         let exchanged = |status: &Status| {

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -145,6 +145,8 @@ pub struct Node {
     pub(crate) engine: Arc<Engine>,
     incoming: Incoming,
     pub(crate) commit_mode: CommitMode,
+    /// Held during a drain.
+    pub(crate) draining: Mutex<()>,
     driver: Option<JoinHandle<()>>,
 }
 
@@ -242,7 +244,8 @@ impl Node {
         };
         let driver = std::thread::Builder::new().name("holm-replica".into()).spawn(drive)?;
         let incoming = Incoming::default();
-        Ok(Node { shared: started, engine, incoming, commit_mode, driver: Some(driver) })
+        let (draining, driver) = (Default::default(), Some(driver));
+        Ok(Node { shared: started, engine, incoming, commit_mode, draining, driver })
     }
 
     /// Returns its number.

@@ -286,6 +286,27 @@ fn a_change_of_members_that_have_changed_since_is_not_made() {
     assert!(matches!(answer, Some(cluster::Response::Busy { .. })), "{answer:?}");
 }
 
+/// The next leader may lack the entry, and the node's directory is gone by then.
+#[test]
+fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {
+    let beds = [Bed::new(), Bed::new(), Bed::new()];
+    let nodes = three(&beds);
+    let learner = Bed::new().join(&beds[0]).node;
+    until(&nodes[0], |status| status.members.len() == 4 && !status.is_changing);
+    let (stopped, are_stopped) = channel();
+    let stop = |node: &Arc<Node>| {
+        let ((go_on, goes_on), stopped) = (channel::<()>(), stopped.clone());
+        node.shared.mailbox.put(crate::mailbox::Event::Look(Box::new(move |_| {
+            stopped.send(()).unwrap();
+            let _ = goes_on.recv();
+        })));
+        are_stopped.recv().unwrap();
+        go_on
+    };
+    let _stopped: Vec<_> = nodes[1..].iter().map(stop).collect();
+    assert!(nodes[0].remove(learner, false, Duration::from_millis(300)).is_err());
+}
+
 #[test]
 fn nodes_that_all_have_new_addresses_find_each_other_through_a_seed() {
     let before = [Bed::new(), Bed::new(), Bed::new()];
