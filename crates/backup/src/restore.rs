@@ -117,6 +117,8 @@ struct Target {
     name: String,
     keyspace: Keyspace,
     range: KeyRange,
+    /// What says that it is being restored, and how.
+    note: Vec<u8>,
 }
 
 impl Backups {
@@ -161,6 +163,14 @@ impl Backups {
             let notes = db.keyspace(NOTES).await?;
             let mut txn = db.begin();
             for target in targets.values() {
+                if txn.get(&notes, &target.name).await?.as_deref() != Some(&target.note[..]) {
+                    return invalid(format!(
+                        "another restore has written to the keyspace {:?} meanwhile, and their \
+                         rows may be mixed: delete them (with --keyspace, `delete --all`), and \
+                         restore once more",
+                        target.name
+                    ));
+                }
                 txn.delete(&notes, &target.name)?;
             }
             txn.commit().await?;
@@ -299,13 +309,13 @@ impl Backups {
         for (name, buckets, into, prefix) in wanted {
             let kind = buckets.map_or(KeyspaceOptions::new(), |n| KeyspaceOptions::new().hashed(n));
             let keyspace = db.keyspace_with(into, kind).await?;
+            let note =
+                serde_json::to_vec(&note(into)).map_err(|e| Error::Invalid(e.to_string()))?;
             if !options.is_new {
-                let text =
-                    serde_json::to_vec(&note(into)).map_err(|e| Error::Invalid(e.to_string()))?;
-                db.put(&db.keyspace(NOTES).await?, into, text).await?;
+                db.put(&db.keyspace(NOTES).await?, into, note.clone()).await?;
             }
             let range = if prefix.is_empty() { (..).into() } else { KeyRange::prefix(prefix) };
-            let target = Target { name: into.to_string(), keyspace, range };
+            let target = Target { name: into.to_string(), keyspace, range, note };
             targets.insert(name.to_string(), target);
         }
         Ok(targets)

@@ -446,6 +446,24 @@ async fn a_backup_that_was_interrupted_goes_on_with_its_database_and_not_with_a_
     }
 }
 
+/// Both had found the keyspaces empty, and both reported success.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_notices_another_one_that_has_written_meanwhile() {
+    let mut world = World::new(1).await;
+    world.work(5).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    let db = Database::open(&world.target("new")).await.unwrap();
+    let as_another = |_| {
+        let put = async { db.put(&db.keyspace("holm.restores").await?, "ordered", "{}").await };
+        let runtime = tokio::runtime::Handle::current();
+        tokio::task::block_in_place(|| runtime.block_on(put)).unwrap();
+    };
+    let options = RestoreOptions { progress: Some(&as_another), ..RestoreOptions::default() };
+    let refused = backups.restore(&db, &options).await.unwrap_err().to_string();
+    assert!(refused.contains("another restore"), "{refused}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_of_two_databases_in_one_place_are_not_restored_as_one() {
     let (mut first, mut second) = (World::new(1).await, World::new(2).await);
