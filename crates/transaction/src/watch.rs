@@ -365,7 +365,7 @@ impl Watch {
                 let pin = waiting.pin.clone();
                 drop(waiting);
                 let through = self.shard.sequencer().handed_over();
-                if let Some(pin) = pin {
+                if let Some(pin) = pin.map(|pin| self.moved_up(pin)) {
                     self.read_history(&pin, through).inspect_err(|_| self.go_back(&pin))?;
                 }
             } else if waiting.failed {
@@ -375,6 +375,14 @@ impl Watch {
                 return Ok(None);
             }
         }
+    }
+
+    /// Returns a pin that keeps only what is not delivered. Nothing else moves that of a reader
+    /// that stays behind.
+    fn moved_up(&self, pin: Arc<ReadPin>) -> Arc<ReadPin> {
+        let is_behind = pin.ts() < self.position;
+        let higher = is_behind.then(|| self.shard.engine().pin_at(self.position).ok());
+        higher.flatten().map_or(pin, Arc::new)
     }
 
     fn changes_of(&self, commit: &Commit) -> Vec<Change> {

@@ -56,6 +56,22 @@ fn a_watch_of_a_quiet_range_does_not_keep_the_history_of_others() {
     assert_eq!(watch.try_next().unwrap().unwrap().changes[0].key, "quiet1");
 }
 
+/// A watch that stayed behind kept every version since it had fallen behind.
+#[test]
+fn a_watch_that_stays_behind_keeps_only_what_it_has_not_delivered() {
+    let shard = shard(&SimDisk::new());
+    let begin = shard.visible();
+    (0..100).for_each(|n| _ = put(&shard, "busy", &n.to_string()));
+    let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), 1 << 20).unwrap();
+    let mut collected = 0;
+    for n in 0..100 {
+        let set = watch.try_next().unwrap().unwrap();
+        assert_eq!(set.changes[0].value.as_deref(), Some(n.to_string().as_bytes()));
+        collected += if n == 60 { shard.collect(set.ts).versions } else { 0 };
+    }
+    assert!((40..=60).contains(&collected), "{collected}");
+}
+
 /// Each shard's feed of a watch held as much as a whole watch, so a thousand of them could take
 /// gigabytes. One that may hold next to nothing still gets every change in order.
 #[test]
