@@ -43,7 +43,8 @@ pub struct ReplicaOptions {
     /// crash replays.
     pub log_bytes_max: u64,
     /// Number of entries that are kept in memory for slow replicas, though tables have their
-    /// effects. A replica that lacks more gets a snapshot.
+    /// effects. A replica that lacks more gets a snapshot. For one that answers, only the memory
+    /// limits them.
     pub log_entries_kept: u64,
     /// Approximate size of a chunk of a snapshot, and largest size of a command that is written as
     /// one entry, in bytes.

@@ -21,6 +21,13 @@ use crate::state::state_key;
 /// The part of the memory that entries for slow replicas may take in all groups, as a divisor.
 const KEPT_SHARE: usize = 8;
 
+/// The memory that an entry takes beside its payload.
+pub(super) const KEPT_ENTRY_BYTES: usize = 96;
+
+fn memory_of(entry: &raft::Entry) -> usize {
+    entry.payload.bytes() + KEPT_ENTRY_BYTES
+}
+
 /// One of the engine's ways to append a record.
 type Append = fn(&Engine, RecordKind, u64, u64, u64, &[u8]) -> storage::Result<Lsn>;
 
@@ -229,11 +236,14 @@ impl Replica {
     /// Returns the index behind which entries up to `last` are kept in memory for slow replicas.
     fn kept_from(&self, last: LogIndex, bytes_max: usize) -> LogIndex {
         let (mut index, mut bytes) = (last, 0);
-        let first = LogIndex(index.0.saturating_sub(self.options.log_entries_kept));
+        // No limit on their number while one catches up: it would need snapshot after snapshot.
+        let is_awaited = self.is_log_awaited(self.now);
+        let count = if is_awaited { u64::MAX } else { self.options.log_entries_kept };
+        let first = LogIndex(index.0.saturating_sub(count));
         while index > first
             && let Some(entry) = self.raft.entry(index)
         {
-            bytes += entry.bytes();
+            bytes += memory_of(entry);
             if bytes > bytes_max {
                 break;
             }
@@ -250,13 +260,14 @@ impl Replica {
     /// Returns the size of the entries that are in tables, and still in memory.
     pub fn kept_bytes(&self) -> usize {
         let kept = (self.raft.base().index.0 + 1..=self.flushed.0).map(LogIndex);
-        kept.filter_map(|index| self.raft.entry(index)).map(raft::Entry::bytes).sum()
+        kept.filter_map(|index| self.raft.entry(index)).map(memory_of).sum()
     }
 
     /// Returns true if this leader hears a replica that lacks some of those entries.
     pub(crate) fn is_log_awaited(&self, now: Ticks) -> bool {
         let is_there = |id| self.raft.hears(id, self.options.raft.election_timeout_ticks, now);
-        self.raft.matched().any(|(id, matched)| matched < self.flushed && is_there(id))
+        let mut others = self.raft.others();
+        others.any(|it| it.matched < self.flushed && it.has_answered && is_there(it.id))
     }
 
     /// Drops the oldest of those entries.

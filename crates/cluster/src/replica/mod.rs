@@ -47,6 +47,7 @@ mod inspect;
 mod leader_log;
 mod log;
 mod merges;
+mod pace;
 mod promises;
 mod reads;
 mod receiving;
@@ -176,6 +177,7 @@ pub struct Replica {
     known: promises::Known,
     outgoing: Vec<Outgoing>,
     put_off: Option<Box<snapshots::PutOff>>,
+    pace: Option<Box<pace::Pace>>,
     /// Number of snapshots that were begun.
     snapshots: u64,
     /// The rows, once another thread has read them.
@@ -291,6 +293,7 @@ impl Replica {
             known: promises::Known::default(),
             outgoing: Vec::new(),
             put_off: None,
+            pace: None,
             snapshots: 0,
             copy: None,
             closed: (LogIndex(0), Timestamp::ZERO),

@@ -96,6 +96,8 @@ struct Watched {
     since: Ticks,
     /// It has asked for the record at least once.
     has_asked: bool,
+    /// How often it has found it late.
+    times_late: u8,
     /// It is no part of a commit. So its age says nothing about the time that commits need.
     is_left_over: bool,
 }
@@ -312,14 +314,15 @@ impl Replica {
 
     /// Returns true if the group can be split. A promise has one end, so it must not have two
     /// halves: if there are any, new ones have to wait for a while. Not for a large transaction
-    /// that may still take long.
+    /// that may still take long, nor for one that does not end although that was asked for.
     pub(super) fn is_free_of_promises(&mut self) -> bool {
         let is_free = !self.shard().is_some_and(|shard| shard.has_promises());
         let usual = self.options.raft.election_timeout_ticks;
         let takes_long = |(txn, until): (&TxnId, &Ticks)| {
             *until > self.now.after(PATIENCE_MAX * usual) && self.state.promises.contains_key(txn)
         };
-        if !is_free && !self.known.allowed.iter().any(takes_long) {
+        let is_stuck = self.known.promises.values().any(|watched| watched.times_late > 1);
+        if !is_free && !is_stuck && !self.known.allowed.iter().any(takes_long) {
             self.known.splits_until = self.now.after(usual);
         }
         is_free
@@ -344,7 +347,8 @@ impl Replica {
             return Vec::new();
         }
         let (now, patience, early_ticks) = (self.now, self.patience(), self.early_ticks());
-        let hurried = self.shard().map(|shard| shard.take_hurried()).unwrap_or_default();
+        let shard = self.shard().cloned();
+        let hurried = shard.as_ref().map(|shard| shard.take_hurried()).unwrap_or_default();
         let (promises, lasted) = (&self.state.promises, &mut self.known.lasted_ticks);
         self.known.promises.retain(|txn, watched| {
             let is_open = promises.contains_key(txn);
@@ -355,7 +359,7 @@ impl Replica {
         });
         let (mut overdue, mut is_any_late) = (Vec::new(), false);
         for (txn, (since, part)) in promises {
-            let new = Watched { since: now, has_asked: false, is_left_over: false };
+            let new = Watched { since: now, has_asked: false, times_late: 0, is_left_over: false };
             let watched = self.known.promises.entry(*txn).or_insert(new);
             let is_late = watched.late_at(self.known.allowed.get(txn), patience) <= now;
             let may_abort = is_late || hurried.contains(txn);
@@ -364,6 +368,8 @@ impl Replica {
             }
             watched.has_asked = true;
             if is_late {
+                shard.iter().for_each(|shard| shard.note_late(txn));
+                watched.times_late = watched.times_late.saturating_add(1);
                 (watched.since, *lasted, is_any_late) = (now, patience.max(*lasted), true);
             }
             let others = elsewhere(&part.writes).map(|(_, _, keys)| keys);

@@ -214,7 +214,8 @@ impl Replica {
 
     /// Returns the next chunk to read.
     pub(crate) fn next_chunk(&mut self) -> Option<ChunkRead> {
-        let is_repair = self.wants_chunk() && self.lacks_copy();
+        let next = self.outgoing.iter().find_map(|outgoing| outgoing.wanted.front());
+        let is_repair = next.is_some_and(|(to, _)| self.repeats_snapshot(*to) || self.lacks_copy());
         let outgoing = self.outgoing.iter_mut().find(|outgoing| !outgoing.wanted.is_empty())?;
         let (to, offset) = outgoing.wanted.pop_front()?;
         let from = outgoing.chunks.get(&offset)?.clone();
@@ -275,7 +276,8 @@ impl Replica {
                     }
                     return self.settle(out);
                 }
-                let meta = source.meta.clone();
+                let (meta, end) = (source.meta.clone(), offset + data.len() as u64);
+                self.pace_chunk((to, meta.position.index), (end, is_last), out);
                 self.raft_step(raft::Input::SnapshotChunk { to, meta, offset, data, is_last });
             }
             Err(error) => {
@@ -324,7 +326,8 @@ impl Replica {
 }
 
 impl ChunkRead {
-    /// Returns true if the group lacks a copy until the snapshot has arrived.
+    /// Returns true if the group lacks a copy until the snapshot has arrived, or commits may wait
+    /// for it.
     pub fn is_repair(&self) -> bool {
         self.is_repair
     }

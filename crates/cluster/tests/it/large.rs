@@ -14,7 +14,11 @@ const VALUE_BYTES: usize = 8 << 20;
 type Message = (u64, ReplicaId, ReplicaId, Bytes);
 
 /// Has a node that leads nothing drive a transaction in both groups, with large values in one part.
-fn send(rounds: fn(Vec<Commit>) -> Request, large: usize, values: usize) -> (Nodes, u64) {
+pub(crate) fn send(
+    rounds: fn(Vec<Commit>) -> Request,
+    large: usize,
+    values: usize,
+) -> (Nodes, u64) {
     let mut nodes = five_with(ReplicaOptions::new);
     let first = nodes.writing(FIRST_GROUP, "a", "2");
     let second = Commit { writes: vec![(key("z"), Some("2".into()))], ..first.clone() };
@@ -29,7 +33,7 @@ fn send(rounds: fn(Vec<Commit>) -> Request, large: usize, values: usize) -> (Nod
 }
 
 /// Lets time pass, and returns the long calls so far, which have not arrived.
-fn long_calls_after(nodes: &mut Nodes, ticks: u64) -> Vec<Message> {
+pub(crate) fn long_calls_after(nodes: &mut Nodes, ticks: u64) -> Vec<Message> {
     nodes.run(ticks);
     std::mem::take(&mut nodes.held)
 }
@@ -64,22 +68,6 @@ fn a_large_part_that_is_lost_gets_its_time_again() {
         nodes.wire.extend(again);
         assert_commits_within(&mut nodes, 100);
     }
-}
-
-/// All other transactions in several groups waited with the split.
-#[test]
-fn a_split_that_waits_for_a_large_transaction_holds_up_no_other() {
-    let (mut nodes, _) = send(Request::CommitAtOnce, 0, 3);
-    assert_eq!(long_calls_after(&mut nodes, 20).len(), 1);
-    let mut other = nodes.writing(SECOND, "n", "1");
-    let leader = nodes.leader(SECOND);
-    let request = Request::Split { group: SECOND + 1, at: key("t") };
-    nodes.step(leader, Input::Request { group: SECOND, id: u64::from(u32::MAX), request });
-    nodes.run(10);
-    assert!(nodes.up[&leader].replica(SECOND + 1).is_none());
-    other.anchor = Some(key("a"));
-    let answer = nodes.ask(SECOND, Request::Promise(other));
-    assert!(matches!(answer, Response::Promised { .. }), "{answer:?}");
 }
 
 #[test]

@@ -28,5 +28,6 @@ mod shard;
 mod snapshots;
 mod stage;
 mod time;
+mod turns;
 mod waits;
 mod watermark;

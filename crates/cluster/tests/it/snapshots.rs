@@ -16,8 +16,12 @@ const REPLICAS: [u64; 5] = [1, 2, 3, 4, 5];
 const LATE: [usize; 2] = [3, 4];
 
 fn open(disk: &Arc<SimDisk>, id: u64, seed: u64, now: u64) -> Node {
+    open_with(disk, id, seed, now, 300)
+}
+
+fn open_with(disk: &Arc<SimDisk>, id: u64, seed: u64, now: u64, chunk_bytes: usize) -> Node {
     let mut options = ReplicaOptions::small(ReplicaId(id), &REPLICAS, seed);
-    (options.log_entries_kept, options.chunk_bytes) = (1, 300);
+    (options.log_entries_kept, options.chunk_bytes) = (1, chunk_bytes);
     options.has_inline_background = false;
     Node::open(disk.clone(), Path::new("node"), options, Ticks(now)).unwrap()
 }
@@ -29,16 +33,34 @@ struct Group {
     inputs: VecDeque<(usize, Input)>,
     late_are_away: bool,
     commits: u64,
+    /// The last request that was answered.
+    answered: u64,
+    troubles: usize,
     /// The nodes that have reported damage.
     damaged: Vec<usize>,
 }
 
 impl Group {
     fn new(seed: u64) -> Group {
+        Group::with_chunks(seed, 300)
+    }
+
+    fn with_chunks(seed: u64, chunk_bytes: usize) -> Group {
         let disks: Vec<_> = REPLICAS.iter().map(|_| Arc::new(SimDisk::new())).collect();
-        let nodes = disks.iter().zip(REPLICAS).map(|(disk, id)| open(disk, id, seed, 0)).collect();
+        let open = |(disk, id)| open_with(disk, id, seed, 0, chunk_bytes);
+        let nodes = disks.iter().zip(REPLICAS).map(open).collect();
         let (inputs, damaged) = (VecDeque::new(), Vec::new());
-        Group { disks, nodes, now: 0, inputs, late_are_away: true, commits: 0, damaged }
+        Group {
+            disks,
+            nodes,
+            now: 0,
+            inputs,
+            late_are_away: true,
+            commits: 0,
+            answered: 0,
+            troubles: 0,
+            damaged,
+        }
     }
 
     fn restart(&mut self, at: usize, seed: u64) {
@@ -66,10 +88,9 @@ impl Group {
                     self.inputs.push_back((at, Input::DiskDone { ticket, result: Ok(()) }));
                 }
                 Output::Damage(_) => self.damaged.push(at),
-                Output::Reply { .. }
-                | Output::Trace(_)
-                | Output::Trouble(_)
-                | Output::Difference(_) => {}
+                Output::Reply { id, .. } => self.answered = id,
+                Output::Trouble(_) => self.troubles += 1,
+                Output::Trace(_) | Output::Difference(_) => {}
             }
         }
     }
@@ -114,8 +135,12 @@ impl Group {
 
     /// Commits at the leader, and removes from its log what is in tables.
     fn commit(&mut self, leader: usize) {
+        self.commit_value(leader, &[7; 100]);
+    }
+
+    fn commit_value(&mut self, leader: usize, value: &[u8]) {
         self.commits += 1;
-        let request = Request::Commit(blind(self.commits, self.commits, &[7; 100]));
+        let request = Request::Commit(blind(self.commits, self.commits, value));
         let input = Input::Request { group: FIRST_GROUP, id: self.commits, request };
         self.inputs.push_back((leader, input));
         while self.step() {}
@@ -166,6 +191,41 @@ fn a_leader_that_has_started_again_sends_a_snapshot_from_its_beginning() {
         assert_eq!(applied(receiver), applied(leader), "seed {seed}");
         assert!(applied(receiver).0 > 12, "seed {seed}: nothing is committed any more");
     }
+}
+
+/// Has a client commit after each chunk until the late replicas have caught up. Returns how often
+/// the leader has told that it repeats a snapshot.
+fn repetitions_beside_a_writer(value_bytes: usize) -> usize {
+    let (mut group, value) = (Group::with_chunks(1, 4 * value_bytes), vec![7; value_bytes]);
+    let leader = group.elect();
+    (0..100).for_each(|_| group.commit_value(leader, &value));
+    group.late_are_away = false;
+    for _ in 0..1000 {
+        group.pass(1);
+        group.settle(&[]);
+        group.read(leader);
+        if group.answered == group.commits {
+            group.commit_value(leader, &value);
+        }
+        let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
+        if LATE.into_iter().all(|late| applied(late).0 + 2 >= applied(leader).0) {
+            assert!(group.commits > 110, "the writer stood still");
+            return group.troubles;
+        }
+    }
+    panic!("they do not catch up");
+}
+
+/// The entries behind each snapshot were gone when it had arrived, because they were too many.
+#[test]
+fn a_replica_catches_up_while_commits_go_on() {
+    assert_eq!(repetitions_beside_a_writer(100), 0);
+}
+
+/// The same, because they were too large.
+#[test]
+fn commits_wait_for_a_replica_that_cannot_catch_up_otherwise() {
+    assert!((1..=3).contains(&repetitions_beside_a_writer(16 << 10)));
 }
 
 /// Its shard may have been split meanwhile, and the other half erased: the chunk lacked those rows.

@@ -330,7 +330,12 @@ impl Sequencer {
                 }
             }
         }
-        if let Some(by) = order.promises.blocker(request.footprint) {
+        let blocker = order.promises.blocker(request.footprint);
+        if blocker.is_some() {
+            order.promises.keep_turn_of(request.footprint.writes);
+        }
+        let writer = || order.promises.writer_before(request.promise.as_ref()?);
+        if let Some(by) = blocker.or_else(writer) {
             order.promises.want_of(&by);
             // After a failure no promise ends, so nothing may wait for that.
             return if order.failed { Err(log_failed()) } else { Ok(Placed::Blocked(by)) };

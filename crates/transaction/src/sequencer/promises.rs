@@ -17,6 +17,8 @@
 //! The shard with the record may promise its part, too. Its writes have the record then, and what
 //! ends the promise writes the record.
 //!
+//! While a writer is blocked, promises of younger readers of its key wait behind it.
+//!
 //! Everything else goes on. Only watches wait, because they tell commits in the order of their
 //! versions.
 //!
@@ -26,7 +28,7 @@
 //! * Watches are told of a commit once no promise can end at or below its timestamp.
 //! * An end below the promise writes nothing: the promise was made again by a late message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -42,6 +44,9 @@ use crate::{Error, Interrupt, ReadSet, Result, TxnId, WriteSet};
 /// Bytes of commits that are kept for watches while a promise is open. Beyond that they read them
 /// from the history.
 const WAITING_BYTES_MAX: usize = 8 << 20;
+
+/// The most keys of waiting writers for which one promise keeps new ones away.
+const WRITTEN_NEXT_MAX: usize = 16;
 
 /// What a transaction over several shards has read and wants to write in one of them.
 #[derive(Debug, Default)]
@@ -133,6 +138,8 @@ struct Open {
     /// A commit in this shard alone waits for its end.
     is_awaited: bool,
     demand: Demand,
+    /// Keys that waiting transactions want to write; `None` once it is late, and may never end.
+    written_next: Option<Vec<Bytes>>,
 }
 
 /// Whether anything waits for the end of a promise. Until then, that end is in no hurry.
@@ -170,6 +177,7 @@ impl Promises {
             urgency: Urgency::Usual,
             is_awaited: false,
             demand: Demand::None,
+            written_next: Some(Vec::new()),
         });
     }
 
@@ -199,6 +207,40 @@ impl Promises {
         }
         let blocking = self.open.iter().find(|open| open.promise.blocks(footprint));
         blocking.map(|open| open.promise.part.txn)
+    }
+
+    /// Records that a transaction waits to write keys that promises have read. Those would never
+    /// end all at once if new ones could read the keys meanwhile.
+    pub(super) fn keep_turn_of(&mut self, writes: &WriteSet) {
+        let none = WriteSet::default();
+        let read = |open: &Open| {
+            let reads = &open.promise.part.reads;
+            match evaluate(Footprint { reads, writes: &none, blind: false, record: None }, writes) {
+                Verdict::Conflict { key, .. } => Some(key),
+                Verdict::Free => None,
+            }
+        };
+        let found: Vec<_> = self.open.iter().map(read).collect();
+        let keys: BTreeSet<_> = found.iter().flatten().collect();
+        for (open, _) in self.open.iter_mut().zip(&found).filter(|(_, key)| key.is_some()) {
+            let Some(known) = &mut open.written_next else { continue };
+            for key in keys.iter().take(WRITTEN_NEXT_MAX) {
+                if known.len() < WRITTEN_NEXT_MAX && !known.contains(key) {
+                    // A copy, because the key may be a part of a large message.
+                    known.push(Bytes::copy_from_slice(key));
+                }
+            }
+        }
+    }
+
+    /// Returns a transaction behind whose promise a writer waits that goes before a new promise.
+    /// Only an older one: a younger one would be given up, although the two do not conflict.
+    pub(super) fn writer_before(&self, part: &Part) -> Option<TxnId> {
+        let is_before = |open: &&Open| {
+            let mut keys = open.written_next.iter().flatten();
+            open.promise.part.txn < part.txn && keys.any(|key| part.has_key(key))
+        };
+        self.open.iter().find(is_before).map(|open| open.promise.part.txn)
     }
 
     pub(super) fn take_waiting(&mut self) -> Vec<Waker> {
@@ -378,6 +420,13 @@ impl Sequencer {
             }
         }
         hurried
+    }
+
+    /// Records that a promise is late: new ones wait no longer for the writers behind it.
+    pub(crate) fn note_late(&self, txn: &TxnId) {
+        let mut order = lock(&self.order);
+        let late = order.promises.open.iter_mut().filter(|open| open.promise.part.txn == *txn);
+        late.for_each(|open| open.written_next = None);
     }
 
     /// Records that something waits for the ends of some promises.

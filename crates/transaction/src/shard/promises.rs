@@ -68,6 +68,11 @@ impl Shard {
         self.sequencer.take_hurried()
     }
 
+    /// Records that a promise is late: new ones wait no longer for the writers behind it.
+    pub fn note_late(&self, txn: &TxnId) {
+        self.sequencer.note_late(txn);
+    }
+
     /// Records that something waits for the ends of some promises, other than in a call of this
     /// shard.
     pub fn want_ends(&self, is_it: impl Fn(&Promise) -> bool) {

@@ -400,7 +400,9 @@ impl Replica {
     }
 
     fn propose_waiting(&mut self) {
-        let Some(leading) = &self.leading else { return };
+        let Some(leading) = self.leading.as_ref().filter(|_| !self.is_ahead_of_snapshot()) else {
+            return;
+        };
         let is_first = self.group == FIRST_GROUP;
         let ceiling = if is_first { self.state.ceiling } else { Timestamp::MAX };
         let has_pieces = self.state.version >= PIECES;
@@ -424,7 +426,8 @@ impl Replica {
     /// Proposes commands in this term. Returns the index of the first one; none if the protocol
     /// refuses them for now.
     pub(super) fn propose(&mut self, commands: Vec<Bytes>) -> Option<LogIndex> {
-        if !self.engine.has_log_room(commands.len(), commands.iter().map(Bytes::len).sum()) {
+        let (count, bytes) = (commands.len(), commands.iter().map(Bytes::len).sum());
+        if !self.engine.has_log_room(count, bytes) {
             // They are tried again with each heartbeat, so the group must not stay quiet.
             self.raft_step(raft::Input::Wake);
             return None;
@@ -435,7 +438,11 @@ impl Replica {
         // Taken out, because an output that is left makes the leader try again at once.
         let is_dropped = |output: &mut raft::Output| matches!(output, raft::Output::Dropped { .. });
         let dropped = self.raft_out.extract_if(before.., is_dropped).count();
-        (dropped == 0).then_some(first)
+        if dropped > 0 {
+            return None;
+        }
+        self.pace_entries(bytes + count * super::log::KEPT_ENTRY_BYTES);
+        Some(first)
     }
 
     /// Records that an entry was applied. This leader may have proposed it.
