@@ -166,12 +166,12 @@ impl Node {
     /// Returns true if all other nodes are there, and go on without this one.
     fn can_spare(&self, first: &Replica, node: ReplicaId) -> bool {
         let config = first.raft().current_config().1;
-        let needed = first.commit_index().0.saturating_sub(LAG_MAX);
+        let needed = first.raft().caught_up_at(LAG_MAX, self.now);
         let mut others = first.raft().others().filter(|other| node_of(other.id) != node);
         // The successor would get its data from that one, which could end it as well.
         !self.damaged().any(|other| other != node && config.contains(other))
             && !config.is_joint()
             && (config.voters.len() > 2 || !config.is_voter(node))
-            && others.all(|other| self.is_there(first, &other) && other.matched.0 >= needed)
+            && others.all(|other| self.is_there(first, &other) && other.matched >= needed)
     }
 }
