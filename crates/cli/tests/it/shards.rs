@@ -292,6 +292,34 @@ fn names_watches_holds_and_keyspaces_work_in_shards() {
     });
 }
 
+/// A commit for each 32 of them did not keep up with clients that gave lifetimes.
+#[test]
+fn many_lifetimes_end_in_few_commits() {
+    let bed = Bed::new();
+    let nodes = three_with_shards(&bed, &["h"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let db = Database::open(&nodes[0].url()).await.unwrap();
+        let keys = db.keyspace("default").await.unwrap();
+        let mut watch = db.watch(&keys, "k".."l", WatchFrom::Now).await.unwrap();
+        let given = db.transact(async |txn| {
+            for key in (0..600).map(|n| format!("k{n}")) {
+                txn.put(&keys, &key, "1")?;
+                txn.set_lifetime(&keys, &key, Duration::from_millis(1)).await?;
+            }
+            Ok(())
+        });
+        given.await.unwrap();
+        let (mut ended, mut commits) = (0, 0);
+        while ended < 600 {
+            let set = tokio::time::timeout(PATIENCE, watch.next_change()).await.unwrap().unwrap();
+            ended += set.changes.iter().filter(|change| change.value.is_none()).count();
+            commits += 1;
+        }
+        // One that meets an election is made again in halves.
+        assert!(commits < 600 / 32, "{commits}");
+    });
+}
+
 #[test]
 fn lifetimes_end_in_all_shards() {
     let bed = Bed::new();

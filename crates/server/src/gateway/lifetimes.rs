@@ -45,10 +45,13 @@ use super::map::Touched;
 use super::{At, Gateway, Head};
 use crate::service::Answered;
 
-/// Number of keys that are deleted in one transaction.
-const KEYS_AT_ONCE: usize = 32;
+/// Number of keys that are deleted in one transaction. One node does that for the whole cluster.
+const KEYS_AT_ONCE: usize = 500;
 
-/// Number of earlier lifetimes that a commit looks up at once.
+// Each key, and its row by key, may lie in another shard.
+const _: () = assert!(2 * KEYS_AT_ONCE < base::limits::TRANSACTION_SHARDS_MAX);
+
+/// Number of lifetimes that are looked up at once, each with its value.
 const READS_AT_ONCE: usize = 64;
 
 /// Time to read a key that is due. A transaction that has written it may wait for a stopped shard.
@@ -400,8 +403,12 @@ impl Gateway {
             return Ok(Ok(()));
         }
         let read_ts = self.now(head).await?;
-        let given = asked.iter().map(|due| timeout(READ_TIME, self.given(head, &due.key, read_ts)));
-        let answers = join_all(given).await;
+        let mut answers = Vec::with_capacity(asked.len());
+        for some in asked.chunks(READS_AT_ONCE) {
+            let given =
+                some.iter().map(|it| timeout(READ_TIME, self.given(head, &it.key, read_ts)));
+            answers.extend(join_all(given).await);
+        }
         let mut known = Vec::with_capacity(asked.len());
         for (due, given) in asked.into_iter().zip(answers) {
             match given.unwrap_or_else(|_| Err(Status::deadline_exceeded("a key is not decided"))) {
