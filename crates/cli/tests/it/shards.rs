@@ -296,7 +296,7 @@ fn names_watches_holds_and_keyspaces_work_in_shards() {
 #[test]
 fn many_lifetimes_end_in_few_commits() {
     let bed = Bed::new();
-    let nodes = three_with_shards(&bed, &["h"]);
+    let nodes = three_with_shards(&bed, &["h", "q"]);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let db = Database::open(&nodes[0].url()).await.unwrap();
         let keys = db.keyspace("default").await.unwrap();
