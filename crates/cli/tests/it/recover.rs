@@ -82,7 +82,12 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     ok(&["cluster", "recover", "apply"]);
     // They may have seen commits that only the lost nodes had.
     let committed = runtime.block_on(txn.commit());
-    assert!(matches!(committed, Err(Error::TooOld { .. })), "{committed:?}");
+    match committed {
+        Err(Error::TooOld { .. }) => {}
+        // If an attempt got no answer, no node can say that it was aborted. The scan below does.
+        Err(Error::OutcomeUnknown { what, .. }) if what.contains("older than what is kept") => {}
+        other => panic!("{other:?}"),
+    }
     let changed = runtime.block_on(watch.next_change());
     assert!(matches!(changed, Err(Error::TooOld { .. })), "{changed:?}");
     ok(&["backup", "saved"]);
