@@ -29,6 +29,9 @@ pub(crate) struct Overlay {
     passed: Option<Bytes>,
 }
 
+/// Number of writes in the range up to which they are counted. With more, all others count, too.
+const COUNTED_MAX: usize = 256;
+
 /// The next result of the merge.
 #[derive(Debug)]
 pub(crate) enum Merged {
@@ -46,7 +49,12 @@ impl Overlay {
 
     /// Returns the maximum number of stored rows that the writes can hide.
     pub(crate) fn hides_at_most(&self, writes: &WriteSet) -> usize {
-        if writes.is_empty() || writes.key_in(&self.range).is_none() { 0 } else { writes.len() }
+        let next = |passed: Option<&Bytes>| writes.next_in(&self.range, self.direction, passed);
+        let inside = std::iter::successors(next(None), |(key, _)| next(Some(key)));
+        match inside.take(COUNTED_MAX).count() {
+            COUNTED_MAX => writes.len(),
+            count => count,
+        }
     }
 
     /// Returns the next result, given the remaining rows of the page and whether it is the last

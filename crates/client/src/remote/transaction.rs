@@ -125,7 +125,11 @@ impl Transaction {
     /// Adds a range of engine keys to the read set.
     pub(crate) fn note_scanned(&self, range: KeyRange) {
         match self.settings.tracks_reads() {
-            true => self.gathered().reads.add_range(range),
+            true => {
+                let reads = &mut self.gathered().reads;
+                reads.add_range(range);
+                reads.fit_ranges();
+            }
             false => self.gathered().has_unlisted = true,
         }
     }

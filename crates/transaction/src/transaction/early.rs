@@ -33,7 +33,9 @@ impl Transaction {
             }
             return Err(self.shard.sequencer().conflict(read_ts, key, touched, ts));
         }
-        for range in reads.ranges() {
+        // The other buckets of a hashed keyspace are for other shards to check.
+        let keys = self.shard.log().keys();
+        for range in reads.ranges().iter().filter(|it| keys.is_none_or(|keys| keys.overlaps(it))) {
             if let Some((key, ts)) = self.pin.newest_in_range(range, read_ts)?
                 && ts <= visible
             {
@@ -60,7 +62,7 @@ impl Transaction {
         }
         let reads = self.reads.borrow();
         // A range may have any number of keys: it is looked at again after twice as many calls.
-        let due = if reads.ranges().is_empty() { 0 } else { 2 * due.max(1) };
+        let due = if reads.has_ranges() { 2 * due.max(1) } else { 0 };
         let size = reads.points().len() + self.writes.len();
         drop(reads);
         self.unchecked.set((0, due.max(size / CHECKED_EACH_TIME)));

@@ -9,11 +9,17 @@
 //! The gaps between the rows count as read, and so does an empty range: a row that another
 //! transaction inserts there is a phantom, and conflicts.
 
+mod hashed;
+mod ranges;
+
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 use base::{KeyRange, KeyspaceId, key};
 use bytes::Bytes;
 
+use self::hashed::HashedScans;
+use self::ranges::{Ranges, find, span};
 use crate::write_set::signature_of;
 
 /// Number of keys that are kept as points before they are coarsened to ranges. 64 Ki keys of usual
@@ -23,9 +29,9 @@ const POINTS_MAX: usize = 64 << 10;
 /// The same for their bytes, which have to fit into the message of a commit beside its writes.
 const POINTS_BYTES_MAX: usize = 8 << 20;
 
-/// Number of ranges up to which each bucket of a hashed keyspace gets its own. A transaction with
-/// more has effectively read the whole keyspace.
-const RANGES_MAX: usize = 64 << 10;
+/// The same for the bounds of ranges. It also holds for those of hashed keyspaces in all their
+/// buckets, which go into the log with a commit in several shards.
+const RANGES_BYTES_MAX: usize = 7 << 20;
 
 /// Memory for a key or a range besides its bytes.
 const ENTRY_BYTES: usize = 64;
@@ -35,15 +41,17 @@ const ENTRY_BYTES: usize = 64;
 pub struct ReadSet {
     points: BTreeSet<Bytes>,
     points_bytes: usize,
-    /// Sorted by start, not overlapping.
-    ranges: Vec<KeyRange>,
+    ranges: Ranges,
+    hashed: HashedScans,
+    /// Both in order, from when that was needed until the next scan.
+    all: OnceLock<Vec<KeyRange>>,
     signature: u64,
 }
 
 impl ReadSet {
     /// Records the read of one key, present or absent.
     pub fn add_point(&mut self, key: Bytes) {
-        if self.points.contains(&key) || self.ranges_contain(&key) {
+        if self.points.contains(&key) || self.ranges.surely_contain(&key) {
             return;
         }
         self.signature |= signature_of(&key);
@@ -59,56 +67,38 @@ impl ReadSet {
         if range.is_empty() || cfg!(mutant = "forgets_scans") {
             return;
         }
-        let is_before = |other: &KeyRange| other.end.as_ref().is_some_and(|end| *end < range.start);
-        let is_reached =
-            |other: &KeyRange| range.end.as_ref().is_none_or(|end| other.start <= *end);
-        let from = self.ranges.partition_point(is_before);
-        let until = self.ranges.partition_point(is_reached);
-        if from == until {
-            return self.ranges.insert(from, range);
-        }
-        let start = self.ranges[from].start.clone().min(range.start);
-        let last = &self.ranges[until - 1];
-        let end = match (&last.end, range.end) {
-            (Some(a), Some(b)) => Some(a.clone().max(b)),
-            _ => None,
-        };
-        self.ranges.splice(from..until, [KeyRange { start, end }]);
+        self.all.take();
+        self.ranges.add(range);
     }
 
     /// Records a scanned range of a keyspace, in each of its buckets if it is hashed.
     pub fn add_scanned(&mut self, keyspace: KeyspaceId, user_keys: &KeyRange) {
-        let ranges = keyspace.ranges(user_keys);
         if user_keys.is_empty() || cfg!(mutant = "forgets_scans") {
             return;
         }
-        if ranges.len() == 1 || self.ranges.len() + ranges.len() > RANGES_MAX {
-            return self.add_range(keyspace.range(user_keys));
-        }
-        // Both parts are sorted, so this takes one pass, and not one for each bucket.
-        self.ranges.extend(ranges);
-        self.ranges.sort_by(|one, next| one.start.cmp(&next.start));
-        self.ranges.dedup_by(|next, last| {
-            let touches = last.end.as_ref().is_none_or(|end| *end >= next.start);
-            if touches && next.end.as_ref().is_none_or(|end| last.end.as_ref() < Some(end)) {
-                last.end = last.end.take().and(next.end.take());
+        match keyspace.ranges(user_keys).len() {
+            1 => self.add_range(keyspace.range(user_keys)),
+            _ => {
+                self.all.take();
+                self.hashed.add(keyspace, user_keys.clone());
             }
-            touches
-        });
+        }
+    }
+
+    /// Returns true if a range was scanned.
+    pub fn has_ranges(&self) -> bool {
+        !self.ranges.is_empty() || !self.hashed.is_empty()
     }
 
     /// Returns true if nothing was read.
     pub fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.ranges.is_empty()
+        self.points.is_empty() && !self.has_ranges()
     }
 
     /// Returns the approximate memory it takes, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let points = self.points.iter().map(|key| key.len() + ENTRY_BYTES);
-        let ranges = self.ranges.iter().map(|KeyRange { start, end }| {
-            start.len() + end.as_ref().map_or(0, Bytes::len) + ENTRY_BYTES
-        });
-        points.chain(ranges).sum()
+        points.sum::<usize>() + self.ranges.memory_bytes() + self.hashed.memory_bytes()
     }
 
     /// Returns true if the key was read as a point.
@@ -118,12 +108,7 @@ impl ReadSet {
 
     /// Returns the scanned range that the key lies in.
     pub fn range_of(&self, key: &[u8]) -> Option<&KeyRange> {
-        let after = self.ranges.partition_point(|range| &range.start[..] <= key);
-        self.ranges[..after].last().filter(|range| range.contains(key))
-    }
-
-    fn ranges_contain(&self, key: &[u8]) -> bool {
-        !self.ranges.is_empty() && self.range_of(key).is_some()
+        find(self.ranges(), key)
     }
 
     /// Returns the keys read as points, in order.
@@ -131,9 +116,25 @@ impl ReadSet {
         self.points.iter()
     }
 
-    /// Returns the scanned ranges, in order.
+    /// Returns the scanned ranges, in order. The first call after a scan may have to sort them.
     pub fn ranges(&self) -> &[KeyRange] {
-        &self.ranges
+        match self.ranges.if_sorted() {
+            Some(sorted) if self.hashed.is_empty() => sorted,
+            _ => self.all.get_or_init(|| self.hashed.with(self.ranges.to_sorted())),
+        }
+    }
+
+    /// Joins neighbouring ranges if their bounds would not fit into the message of a commit. This
+    /// claims more than was read.
+    pub fn fit_ranges(&mut self) {
+        if self.ranges.bounds_bytes() > RANGES_BYTES_MAX {
+            self.all.take();
+            let ranges = std::mem::take(&mut self.ranges).to_sorted();
+            let keyspace = |range: &KeyRange| key::decode(&range.start).map(|(id, _)| id);
+            let keyspaces = ranges.chunk_by(|one, next| keyspace(one) == keyspace(next));
+            let spans = keyspaces.flat_map(|ranges| ranges.chunks(2)).filter_map(span);
+            spans.for_each(|span| self.ranges.add(span));
+        }
     }
 
     /// Returns a word with one bit set for each key read as a point.
@@ -164,6 +165,8 @@ impl ReadSet {
 
 #[cfg(test)]
 mod tests {
+    use super::hashed::RANGES_MAX;
+    use super::ranges::bounds_bytes;
     use super::*;
 
     fn ranges(set: &ReadSet) -> String {
@@ -224,17 +227,71 @@ mod tests {
         assert_eq!(set.ranges(), [id.range(&(..).into())]);
     }
 
+    /// Each scan sorted all ranges again; from 65 on, the whole keyspace counted as read; and long
+    /// bounds took gigabytes.
     #[test]
-    fn a_transaction_with_very_many_scans_has_read_the_whole_keyspace() {
-        let id = KeyspaceId::hashed(1, 1024).unwrap();
-        let mut set = ReadSet::default();
-        for n in 0..100u32 {
-            let scanned = (2 * n).to_be_bytes()..(2 * n + 1).to_be_bytes();
-            set.add_scanned(id, &scanned.clone().into());
+    fn many_or_long_scans_of_a_hashed_keyspace_are_widened_to_fit() {
+        for (keyspaces, scans, padding) in [(1, 8000, 0), (1, 60, 16_000), (3, 70, 200), (70, 2, 0)]
+        {
+            let ids = (1..=keyspaces).map(|id| KeyspaceId::hashed(id, 1024).unwrap());
+            let key = |n: u32| [&n.to_be_bytes()[..], &vec![0xff; padding]].concat();
+            let mut set = ReadSet::default();
+            for id in ids.clone() {
+                (0..scans).for_each(|n| set.add_scanned(id, &(key(3 * n)..key(3 * n + 1)).into()));
+            }
             assert!(set.ranges().len() <= RANGES_MAX);
-            assert!(set.range_of(&id.encode(&scanned.start)).is_some());
+            // With the numbers of keyspace and bucket.
+            let bytes = bounds_bytes(set.ranges());
+            assert!(bytes <= RANGES_BYTES_MAX + RANGES_MAX * 16, "{bytes}");
+            for id in ids {
+                let is_read = |key: &[u8]| set.range_of(&id.encode(key)).is_some();
+                let last = |n: u32| key(3 * n + 1)[..3 + padding].to_vec();
+                assert!(
+                    (0..scans).all(|n| is_read(&key(3 * n)) && (padding == 0 || is_read(&last(n))))
+                );
+                assert_eq!(is_read(&key(3 * scans)), keyspaces > 64, "a row that is appended");
+            }
         }
-        assert_eq!(set.ranges(), [id.range(&(..).into())]);
+    }
+
+    #[test]
+    fn a_range_is_found_that_is_added_after_the_buckets_were_looked_at() {
+        let (hashed, ordered) = (KeyspaceId::hashed(1, 3).unwrap(), KeyspaceId(2));
+        let mut set = ReadSet::default();
+        for (id, key) in [(hashed, "a"), (ordered, "a"), (hashed, "c")] {
+            assert!(set.range_of(&id.encode(key.as_bytes())).is_none());
+            set.add_scanned(id, &KeyRange::prefix(key.as_bytes()));
+            assert!(set.range_of(&id.encode(key.as_bytes())).is_some());
+        }
+    }
+
+    /// Each one moved all later ones: a commit with 200,000 took minutes.
+    #[test]
+    fn ranges_come_in_any_order() {
+        const COUNT: u32 = 200_000;
+        let range = |n: u32| KeyRange::from((3 * n).to_be_bytes()..(3 * n + 1).to_be_bytes());
+        let orders: [fn(u32) -> u32; 2] = [|n| COUNT - 1 - n, |n| n * 7919 % COUNT];
+        for order in orders {
+            let mut set = ReadSet::default();
+            (0..COUNT).chain(0..COUNT / 3).for_each(|n| set.add_range(range(order(n))));
+            assert!(set.ranges().iter().cloned().eq((0..COUNT).map(range)));
+            set.add_range((1u32.to_be_bytes()..).into());
+            assert_eq!(set.ranges(), [(0u32.to_be_bytes()..).into()]);
+        }
+    }
+
+    /// Each scan went well, and the commit was too large.
+    #[test]
+    fn long_ranges_are_joined_to_fit_a_message() {
+        let key = |n: u32| n.to_be_bytes().repeat(4000);
+        let mut set = ReadSet::default();
+        for n in 0..3000 {
+            set.add_range(KeyspaceId(1 + n % 2 * 2).range(&(key(2 * n)..key(2 * n + 1)).into()));
+            set.fit_ranges();
+        }
+        assert!(bounds_bytes(set.ranges()) <= RANGES_BYTES_MAX);
+        let is_read = |id: u32, n: u32| set.range_of(&KeyspaceId(id).encode(&key(2 * n))).is_some();
+        assert!((0..3000).all(|n| is_read(1 + n % 2 * 2, n) && !is_read(2, n)));
     }
 
     #[test]
@@ -243,7 +300,9 @@ mod tests {
         let key = |n: u32| Bytes::from(n.to_be_bytes().repeat(4000));
         (0..2000).for_each(|n| set.add_point(key(n)));
         assert!(set.memory_bytes() < POINTS_BYTES_MAX + (1 << 20));
-        assert!((0..2000).map(key).all(|key| set.contains_point(&key) || set.ranges_contain(&key)));
+        assert!(
+            (0..2000).map(key).all(|key| set.contains_point(&key) || set.range_of(&key).is_some())
+        );
     }
 
     #[test]
