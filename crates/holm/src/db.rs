@@ -10,7 +10,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use storage::compaction::END_OF_TIME_MS;
 use storage::{BulkTables, Engine, EngineStats, Recovery};
-use transaction::{Interrupt, ReadSnapshot, Shard, ShardStats, TransactionOptions};
+use transaction::{Interrupt, ReadSnapshot, Room, Shard, ShardStats, TransactionOptions};
 use types::{
     Checkpoint, Error, Hold, Isolation, KeyspaceOptions, Outcome, Result, TxnId, Verified,
     WatchFrom, check_keyspace_name,
@@ -253,11 +253,10 @@ impl Db {
         range: impl Into<KeyRange>,
         from: WatchFrom,
     ) -> Result<Watch> {
-        self.watch_part(keyspace, range, from, 1)
+        self.watch_part(keyspace, range, from, Room::whole())
     }
 
-    /// As [`Db::watch`], in one of so many `shards` that have a part of the range: their feeds hold
-    /// as much as one together.
+    /// As [`Db::watch`], in one of several shards that have a part of the range.
     ///
     /// # Errors
     /// As [`Db::watch`].
@@ -267,7 +266,7 @@ impl Db {
         keyspace: &Keyspace,
         range: impl Into<KeyRange>,
         from: WatchFrom,
-        shards: usize,
+        room: Room,
     ) -> Result<Watch> {
         let after = match from {
             WatchFrom::Now => None,
@@ -278,11 +277,11 @@ impl Db {
         let (shard, range) = (&self.inner.shard, range.into());
         let all = keyspace.id.range(&range);
         let core = match keyspace.buckets() {
-            None => shard.watch_part(all, None, after, shards)?,
+            None => shard.watch_part(all, None, after, room)?,
             Some(_) => {
                 // One shard of several has some of the buckets.
                 let here = shard.log().keys().map_or(all.clone(), |keys| all.common(keys));
-                shard.watch_part(here, Some(range), after, shards)?
+                shard.watch_part(here, Some(range), after, room)?
             }
         };
         Ok(Watch::new(core, self.inner.environment.clock.clone()))

@@ -16,7 +16,7 @@ use protocol::v1;
 use tls::NodeCerts;
 use tokio::sync::oneshot;
 use tonic::{Request, Status};
-use transaction::WAITING_BYTES_MAX;
+use transaction::{SpareRoom, WAITING_BYTES_MAX};
 
 use crate::admission::{Permit, Semaphore};
 use crate::connections::Connections;
@@ -126,6 +126,8 @@ pub(crate) struct Semaphores {
     pub(crate) watches: Arc<Semaphore>,
     /// For the feeds of shards that nodes merge.
     pub(crate) feed_bytes: Arc<Semaphore>,
+    /// For those of them that fall behind.
+    pub(crate) spare_room: Arc<SpareRoom>,
 }
 
 impl Semaphores {
@@ -144,6 +146,7 @@ impl Semaphores {
                 "bytes of feeds for watches of several shards",
                 limits.watches.saturating_mul(WAITING_BYTES_MAX),
             ),
+            spare_room: Arc::default(),
         }
     }
 
@@ -268,6 +271,7 @@ impl Host {
             watches,
             logins: _,
             feed_bytes: _,
+            spare_room: _,
         } = &self.semaphores;
         Holding {
             connections: connections.inside(),

@@ -20,6 +20,7 @@ pub mod locks;
 mod log;
 
 mod eval;
+mod room;
 mod sequencer;
 
 mod backlog;
@@ -34,6 +35,7 @@ pub use eval::{Footprint, Newer, Verdict, evaluate, find_newer};
 pub use locks::{Deadlock, Interrupt, Locker, Locking};
 pub use log::{Appended, CommitLog};
 pub use options::TransactionOptions;
+pub use room::{Room, SpareRoom, WAITING_BYTES_MAX};
 pub use scan::{Row, Scan};
 pub use sequencer::{Commit, Part, Promise, Sequencer};
 pub use shard::{Shard, ShardStats};
@@ -44,7 +46,7 @@ pub use types::{
     ReadSet, Result, Retry, Savepoint, Touched, TxnId, WriteSet, check, check_keyspace_name,
     record,
 };
-pub use watch::{WAITING_BYTES_MAX, Watch, WatchCloser};
+pub use watch::{Watch, WatchCloser};
 
 #[cfg(test)]
 #[cfg(not(shuttle))]

@@ -20,6 +20,7 @@ use crate::eval::Footprint;
 use crate::locks::{Deadlock, Interrupt, Locking, Locks, TransactionId};
 use crate::log::{Appended, CommitLog};
 use crate::options::TransactionOptions;
+use crate::room::Room;
 use crate::sequencer::{Commit, Placed, Request, Sequencer};
 use crate::snapshot::ReadSnapshot;
 use crate::transaction::{PendingCommit, Transaction};
@@ -178,11 +179,11 @@ impl Shard {
     /// # Errors
     /// `TooOld`, `InTheFuture`.
     pub fn watch(self: &Arc<Self>, range: KeyRange, after: Option<Timestamp>) -> Result<Watch> {
-        Watch::start(self, range, None, after, 1)
+        Watch::start(self, range, None, after, Room::whole())
     }
 
     /// As [`Shard::watch`], for some user keys of the range, whatever their bucket, if these are
-    /// given. What is watched lies in so many `shards`: their feeds hold as much as one together.
+    /// given, and with the room of one feed among those of several shards.
     ///
     /// # Errors
     /// As [`Shard::watch`].
@@ -191,9 +192,9 @@ impl Shard {
         range: KeyRange,
         user_keys: Option<KeyRange>,
         after: Option<Timestamp>,
-        shards: usize,
+        room: Room,
     ) -> Result<Watch> {
-        Watch::start(self, range, user_keys, after, shards)
+        Watch::start(self, range, user_keys, after, room)
     }
 
     /// Returns true if all commits in the log are visible, so that none waits for the disk.
@@ -227,7 +228,7 @@ impl Shard {
 
     /// Has watches release the versions that they have delivered. Returns true if there are any.
     pub fn move_watches(&self) -> bool {
-        self.sequencer.move_watches(|ts| self.engine.pin_at(ts).ok())
+        self.sequencer.move_watches()
     }
 
     /// Writes everything committed to tables, and frees the log before it.

@@ -32,16 +32,13 @@ use storage::ReadPin;
 use storage::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, lock, wait};
 
 use crate::backlog::Backlog;
+use crate::room::Room;
 use crate::sequencer::Commit;
 use crate::shard::Shard;
 use crate::{Change, ChangeSet, Error, Result};
 
 /// Number of commits queued for a slow reader before it goes back to the history.
 const WAITING_MAX: usize = if cfg!(shuttle) { 1 } else { 4096 };
-
-/// The same limit in bytes of keys and values, for all feeds of a range together that lies in
-/// several shards.
-pub const WAITING_BYTES_MAX: usize = 8 << 20;
 
 /// Bytes of memory for what is read from the history at once, for each byte that may be queued.
 /// Each part walks the history again, so this is larger than the queue.
@@ -53,8 +50,6 @@ pub(crate) struct WatchQueue {
     /// The user keys that are watched in the range, if these are not all of it: those of a hashed
     /// keyspace lie in many places.
     user_keys: Option<KeyRange>,
-    /// Bytes of keys and values that may be queued.
-    bytes_max: usize,
     waiting: Mutex<Waiting>,
     arrived: Condvar,
     is_gone: AtomicBool,
@@ -66,6 +61,7 @@ struct Waiting {
     pin: Option<Arc<ReadPin>>,
     commits: VecDeque<Arc<Commit>>,
     bytes: usize,
+    room: Room,
     /// True if commits were dropped because too many were queued.
     overflowed: bool,
     failed: bool,
@@ -79,6 +75,15 @@ impl Waiting {
         self.commits.clear();
         self.bytes = 0;
         self.overflowed = true;
+    }
+
+    /// Releases the versions up to a timestamp, and returns the pin of the later ones.
+    fn keep_after(&mut self, ts: Timestamp) -> Option<&Arc<ReadPin>> {
+        let pin = self.pin.as_mut()?;
+        if pin.ts() < ts {
+            *pin = Arc::new(pin.later(ts));
+        }
+        Some(pin)
     }
 }
 
@@ -127,7 +132,8 @@ impl WatchQueue {
                 waiting.bytes += commit.writes.bytes();
                 waiting.commits.push_back(commit.clone());
             }
-            if waiting.commits.len() > WAITING_MAX || waiting.bytes > self.bytes_max {
+            let bytes = waiting.bytes;
+            if waiting.commits.len() > WAITING_MAX || !waiting.room.takes(bytes) {
                 waiting.overflow();
             }
         }
@@ -159,20 +165,14 @@ impl WatchQueue {
 
     /// Moves the pin up to the oldest timestamp that the reader may still need. Everything up to
     /// `told` was queued.
-    pub(crate) fn keep_from(&self, told: Timestamp, pin_at: impl Fn(Timestamp) -> Option<ReadPin>) {
+    pub(crate) fn keep_from(&self, told: Timestamp) {
         let mut waiting = lock(&self.waiting);
         if waiting.overflowed {
             // The reader has not read the dropped commits from the history yet.
             return;
         }
         let needed = waiting.commits.front().map_or(told, |commit| commit.version.prev());
-        if let Some(pin) = &mut waiting.pin
-            && pin.ts() < needed
-            // Past the retention the old pin stays: it keeps more than needed, never too little.
-            && let Some(higher) = pin_at(needed)
-        {
-            *pin = Arc::new(higher);
-        }
+        waiting.keep_after(needed);
     }
 
     pub(crate) fn is_gone(&self) -> bool {
@@ -211,14 +211,13 @@ impl WatchCloser {
 }
 
 impl Watch {
-    /// Starts a feed after a timestamp, or from now on. It is one of as many as there are `shards`
-    /// with a part of what is watched.
+    /// Starts a feed after a timestamp, or from now on.
     pub(crate) fn start(
         shard: &Arc<Shard>,
         range: KeyRange,
         user_keys: Option<KeyRange>,
         after: Option<Timestamp>,
-        shards: usize,
+        room: Room,
     ) -> Result<Watch> {
         let pin = Arc::new(match after {
             Some(ts) => {
@@ -232,6 +231,7 @@ impl Watch {
             pin: Some(pin.clone()),
             commits: VecDeque::new(),
             bytes: 0,
+            room,
             overflowed: false,
             failed: false,
             closed: false,
@@ -240,7 +240,6 @@ impl Watch {
         let queue = Arc::new(WatchQueue {
             range,
             user_keys,
-            bytes_max: WAITING_BYTES_MAX / shards.max(1),
             waiting: Mutex::new(waiting),
             arrived: Condvar::new(),
             is_gone: AtomicBool::new(false),
@@ -319,8 +318,9 @@ impl Watch {
         // Commits visible under the sequencer's lock have been queued, so if the queue is empty,
         // none of them touched the range.
         let handed_over = self.shard.sequencer().handed_over();
-        let waiting = lock(&self.queue.waiting);
+        let mut waiting = lock(&self.queue.waiting);
         if self.backlog.oldest().is_none() && waiting.commits.is_empty() && !waiting.overflowed {
+            waiting.room.trim();
             self.position = self.position.max(handed_over);
         }
         drop(waiting);
@@ -362,10 +362,12 @@ impl Watch {
             } else if waiting.overflowed {
                 // Commits from here on are queued again; earlier ones are read from the history.
                 waiting.overflowed = false;
-                let pin = waiting.pin.clone();
+                waiting.room.grow();
+                // Nothing else moves the pin of a reader that stays behind.
+                let pin = waiting.keep_after(self.position).cloned();
                 drop(waiting);
                 let through = self.shard.sequencer().handed_over();
-                if let Some(pin) = pin.map(|pin| self.moved_up(pin)) {
+                if let Some(pin) = pin {
                     self.read_history(&pin, through).inspect_err(|_| self.go_back(&pin))?;
                 }
             } else if waiting.failed {
@@ -375,14 +377,6 @@ impl Watch {
                 return Ok(None);
             }
         }
-    }
-
-    /// Returns a pin that keeps only what is not delivered. Nothing else moves that of a reader
-    /// that stays behind.
-    fn moved_up(&self, pin: Arc<ReadPin>) -> Arc<ReadPin> {
-        let is_behind = pin.ts() < self.position;
-        let higher = is_behind.then(|| self.shard.engine().pin_at(self.position).ok());
-        higher.flatten().map_or(pin, Arc::new)
     }
 
     fn changes_of(&self, commit: &Commit) -> Vec<Change> {
@@ -405,7 +399,8 @@ impl Watch {
             return Ok(());
         }
         let (queue, time) = (&self.queue, (self.position, through));
-        let (is_watched, bytes_max) = (|key: &[u8]| queue.contains(key), queue.bytes_max);
+        let is_watched = |key: &[u8]| queue.contains(key);
+        let bytes_max = lock(&queue.waiting).room.bytes();
         (self.backlog, self.position) =
             Backlog::read(pin, &queue.range, is_watched, time, HISTORY_SHARE * bytes_max)?;
         if self.position < through {
@@ -430,5 +425,6 @@ impl Drop for Watch {
         let mut waiting = lock(&self.queue.waiting);
         (waiting.pin, waiting.bytes) = (None, 0);
         waiting.commits.clear();
+        waiting.room.give_back(usize::MAX);
     }
 }

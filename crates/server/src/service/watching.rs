@@ -21,7 +21,7 @@ use protocol::{MESSAGE_BYTES_MAX, v1};
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
-use transaction::{WAITING_BYTES_MAX, too_large_to_watch};
+use transaction::{Room, SpareRoom, WAITING_BYTES_MAX, too_large_to_watch};
 
 use super::reading::key_range;
 use super::{Answered, Call, Service, status_in_stream};
@@ -111,7 +111,8 @@ impl Service {
             0 => None,
             ts => Some(Timestamp::from_raw(ts)),
         };
-        let source = Source { db: self.db.clone(), keyspace, range, shards };
+        let spare = self.host.semaphores.spare_room.clone();
+        let source = Source { db: self.db.clone(), keyspace, range, shards, spare };
         let watch = source.open(after)?;
         // The watch may be further, but that has to be confirmed like any position without changes.
         let begin = after.unwrap_or_else(|| watch.position());
@@ -153,12 +154,14 @@ struct Source {
     range: KeyRange,
     /// Number of shards with a part of what the client watches.
     shards: usize,
+    spare: Arc<SpareRoom>,
 }
 
 impl Source {
     fn open(&self, after: Option<Timestamp>) -> Result<Watch> {
         let from = after.map_or(WatchFrom::Now, WatchFrom::After);
-        self.db.watch_part(&self.keyspace, self.range.clone(), from, self.shards)
+        let room = Room::share(self.shards, Some(self.spare.clone()));
+        self.db.watch_part(&self.keyspace, self.range.clone(), from, room)
     }
 }
 

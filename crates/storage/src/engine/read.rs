@@ -71,6 +71,16 @@ impl Engine {
     }
 }
 
+impl ReadPin {
+    /// Returns a pin at a later timestamp, or at the same one if `ts` is not later. The floor may
+    /// have passed `ts`, because this pin has kept its versions.
+    pub fn later(&self, ts: Timestamp) -> ReadPin {
+        let ts = ts.max(self.ts);
+        let registration = self.engine.pins.register_in_map(ts);
+        ReadPin { engine: self.engine.clone(), registration, ts }
+    }
+}
+
 impl Drop for ReadPin {
     fn drop(&mut self) {
         self.engine.pins.release(self.registration);

@@ -118,10 +118,16 @@ impl Pins {
                 return Registration::Slot(at);
             }
         }
+        self.register_in_map(Timestamp::from_raw(ts))
+    }
+
+    /// Registers a pin whatever the floor is. That is right only while a pin at or below `ts` is
+    /// held: C2 reads the map last, so it finds this pin if it has missed the other one.
+    pub(crate) fn register_in_map(&self, ts: Timestamp) -> Registration {
         let mut overflow = self.overflow.lock();
         let id = overflow.next;
         overflow.next += 1;
-        overflow.pins.insert(id, (ts, self.epoch.0.load(Ordering::SeqCst)));
+        overflow.pins.insert(id, (ts.raw(), self.epoch.0.load(Ordering::SeqCst)));
         Registration::Overflow(id)
     }
 

@@ -1,7 +1,9 @@
 //! Regression tests: one for each bug found here, as the smallest case that failed.
 
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use base::KeyRange;
 use bytes::Bytes;
@@ -9,7 +11,9 @@ use env::{CrashMode, SeededRandom, SimDisk};
 use storage::Compacted;
 
 use super::{begin, key, put, range, shard};
-use crate::{Change, Durability, Error, TransactionOptions};
+use crate::eval::Footprint;
+use crate::sequencer::Request;
+use crate::{Change, Durability, Error, ReadSet, Room, TransactionOptions, WriteSet};
 
 /// Locks are released when a commit is visible. After a failure of the log it never is, and all
 /// transactions that waited for its locks slept for ever.
@@ -56,13 +60,46 @@ fn a_watch_of_a_quiet_range_does_not_keep_the_history_of_others() {
     assert_eq!(watch.try_next().unwrap().unwrap().changes[0].key, "quiet1");
 }
 
+/// Its check began again for as long as others committed much during each one.
+#[test]
+fn a_transaction_whose_check_takes_long_commits_beside_steady_writers() {
+    let shard = shard(&SimDisk::new());
+    let (read_ts, looks) = (shard.visible(), Cell::new(0));
+    let others = || (0..5000).for_each(|_| _ = put(&shard, "other", "1"));
+    others();
+    let (mut reads, writes) = (ReadSet::default(), Arc::<WriteSet>::default());
+    reads.add_point(key("mine"));
+    let request = Request {
+        read_ts,
+        after: read_ts,
+        footprint: Footprint { reads: &reads, writes: &writes, blind: false, record: None },
+        writes: writes.clone(),
+        label: None,
+        needs_sync: false,
+        owner: None,
+        promise: None,
+    };
+    let look = || {
+        assert!(looks.replace(looks.get() + 1) < 3, "it never ends");
+        if !shard.sequencer().is_paused() {
+            others();
+        }
+        Ok(None)
+    };
+    let no_log = |_, _| Err(storage::Error::LogFailed { cause: "it has its place".into() });
+    let ended = shard.sequencer().commit(request, 0, look, no_log).err().unwrap();
+    assert!(ended.to_string().contains("it has its place"), "{ended}");
+    assert!(looks.get() == 3 && !shard.sequencer().is_paused());
+}
+
 /// A watch that stayed behind kept every version since it had fallen behind.
 #[test]
 fn a_watch_that_stays_behind_keeps_only_what_it_has_not_delivered() {
     let shard = shard(&SimDisk::new());
     let begin = shard.visible();
     (0..100).for_each(|n| _ = put(&shard, "busy", &n.to_string()));
-    let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), 1 << 20).unwrap();
+    let mut watch =
+        shard.watch_part(KeyRange::all(), None, Some(begin), Room::share(1 << 20, None)).unwrap();
     let mut collected = 0;
     for n in 0..100 {
         let set = watch.try_next().unwrap().unwrap();
@@ -70,6 +107,50 @@ fn a_watch_that_stays_behind_keeps_only_what_it_has_not_delivered() {
         collected += if n == 60 { shard.collect(set.ts).versions } else { 0 };
     }
     assert!((40..=60).contains(&collected), "{collected}");
+}
+
+/// A watch that was behind by more than the retention kept every version from then on.
+#[test]
+fn a_watch_that_is_behind_the_retention_releases_what_it_has_delivered() {
+    let shard = shard(&SimDisk::new());
+    let mut watch = shard.watch(KeyRange::all(), None).unwrap();
+    (0..100).for_each(|n| _ = put(&shard, "busy", &n.to_string()));
+    assert_eq!(shard.collect(shard.visible()).versions, 0);
+    (0..60).for_each(|_| _ = watch.try_next().unwrap().unwrap());
+    assert_eq!(shard.collect(shard.visible()).versions, 59);
+    // So many commits are not queued: the rest is read from the versions that were kept.
+    (100..4200).for_each(|n| _ = put(&shard, "busy", &n.to_string()));
+    shard.collect(shard.visible());
+    for n in 60..4200 {
+        assert_eq!(
+            watch.try_next().unwrap().unwrap().changes.remove(0).value.unwrap(),
+            n.to_string()
+        );
+    }
+}
+
+/// The feed of the one busy shard among a thousand walked the history for every 200 changes.
+#[test]
+fn a_feed_that_falls_behind_borrows_room_until_it_has_caught_up() {
+    let shard = shard(&SimDisk::new());
+    let begin = shard.visible();
+    (0..4000).for_each(|n| _ = put(&shard, &format!("k{n}"), "1"));
+    let walks = |spare| {
+        let room = Room::share(8192, spare);
+        let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), room).unwrap();
+        let mut walks = 0;
+        for n in 0..4000 {
+            walks += usize::from(watch.changes_ahead() == 0);
+            assert_eq!(watch.try_next().unwrap().unwrap().changes[0].key, format!("k{n}"));
+        }
+        (0..20).for_each(|_| _ = watch.skip_quiet());
+        (walks, watch)
+    };
+    assert!(walks(None).0 > 100);
+    let (walks, watch) = walks(Some(Arc::default()));
+    assert!(walks < 10, "{walks}");
+    put(&shard, "large", &"1".repeat(2000));
+    assert_eq!(watch.held_bytes(), 0, "it has only its own kilobyte again");
 }
 
 /// Each shard's feed of a watch held as much as a whole watch, so a thousand of them could take
@@ -84,7 +165,8 @@ fn a_feed_with_a_small_share_of_a_watch_loses_nothing() {
         }
     };
     put_some(0);
-    let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), 1 << 20).unwrap();
+    let mut watch =
+        shard.watch_part(KeyRange::all(), None, Some(begin), Room::share(1 << 20, None)).unwrap();
     assert!(watch.held_bytes() <= 2 * 8, "{}", watch.held_bytes());
     put_some(50);
     assert!(watch.held_bytes() <= 3 * 8, "{}", watch.held_bytes());
@@ -118,7 +200,8 @@ fn a_watch_that_is_far_behind_leaves_values_in_tables_until_it_returns_them() {
     };
     (0..300).for_each(|_| commit(&mut expected));
     // It has 16 KiB for the history.
-    let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), 1024).unwrap();
+    let mut watch =
+        shard.watch_part(KeyRange::all(), None, Some(begin), Room::share(1024, None)).unwrap();
     assert!((200..300).contains(&watch.changes_ahead()), "{}", watch.changes_ahead());
     for taken in 0..500 {
         assert_eq!(watch.try_next().unwrap().unwrap().changes, [expected[taken].clone()]);
