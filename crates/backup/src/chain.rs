@@ -58,9 +58,10 @@ impl Backups {
         through: Timestamp,
         kept_for: Duration,
     ) -> Result<()> {
+        // For earlier servers, which move a hold back.
         let held = self.held(db).await?.filter(|hold| hold.is_kept);
         let from = held.map_or(through, |held| held.from.max(through));
-        Ok(db.hold(&self.hold(), from, Some(kept_for)).await?)
+        Ok(db.hold_forward(&self.hold(), from, Some(kept_for)).await?)
     }
 
     /// Returns the timestamp from which the database keeps its past for the next backup, even if it

@@ -508,7 +508,30 @@ impl Database {
                 run_blocking(move || db.hold(&name, from, lasting)).await
             }
             #[cfg(feature = "remote")]
-            Target::Remote(remote) => remote.hold(name, from, lasting).await,
+            Target::Remote(remote) => remote.hold(name, from, lasting, false).await,
+        }
+    }
+
+    /// As [`Database::hold`], but a hold that keeps a later timestamp stays there. An earlier
+    /// server moves it back.
+    ///
+    /// # Errors
+    /// As [`Database::hold`].
+    #[doc(hidden)]
+    pub async fn hold_forward(
+        &self,
+        name: &str,
+        from: Timestamp,
+        lasting: Option<Duration>,
+    ) -> Result<()> {
+        match &self.target {
+            #[cfg(feature = "embedded")]
+            Target::Embedded(db) => {
+                let (db, name) = (db.clone(), name.to_string());
+                run_blocking(move || db.hold_forward(None, &name, from, lasting)).await
+            }
+            #[cfg(feature = "remote")]
+            Target::Remote(remote) => remote.hold(name, from, lasting, true).await,
         }
     }
 

@@ -131,6 +131,15 @@ struct Term {
     until_ms: Option<u64>,
 }
 
+/// What is done with a hold.
+#[derive(Clone, Copy)]
+enum Change {
+    Set(Term),
+    /// It is set, but not moved back.
+    Forward(Term),
+    Release,
+}
+
 impl Term {
     fn encode(self) -> [u8; 16] {
         let mut bytes = [0; 16];
@@ -228,7 +237,7 @@ impl Db {
     /// # Durability
     /// The hold survives a loss of power once this returns.
     pub fn hold(&self, name: &str, from: Timestamp, lasting: Option<Duration>) -> Result<()> {
-        self.set_hold(None, name, from, lasting)
+        self.change_hold(None, name, Change::Set(self.term(name, from, lasting)?)).map(drop)
     }
 
     /// As [`Db::hold`], but at most once per transaction id: for requests over a network, which may
@@ -247,16 +256,27 @@ impl Db {
         from: Timestamp,
         lasting: Option<Duration>,
     ) -> Result<()> {
-        self.set_hold(Some(id), name, from, lasting)
+        self.change_hold(Some(id), name, Change::Set(self.term(name, from, lasting)?)).map(drop)
     }
 
-    fn set_hold(
+    /// As [`Db::hold`], or [`Db::hold_once`] with an id, but a hold that keeps a later timestamp
+    /// stays there: for programs that share a hold.
+    ///
+    /// # Errors
+    /// As those.
+    #[doc(hidden)]
+    pub fn hold_forward(
         &self,
         id: Option<TxnId>,
         name: &str,
         from: Timestamp,
         lasting: Option<Duration>,
     ) -> Result<()> {
+        self.change_hold(id, name, Change::Forward(self.term(name, from, lasting)?)).map(drop)
+    }
+
+    /// Checks the name of a hold, and works out its expiry.
+    fn term(&self, name: &str, from: Timestamp, lasting: Option<Duration>) -> Result<Term> {
         check_keyspace_name(name).map_err(|error| match error {
             Error::BadKeyspaceName { name, what } => {
                 Error::Invalid(format!("{name:?} cannot name a hold: {what}"))
@@ -269,8 +289,7 @@ impl Db {
             let now_ms = self.inner().stamp_ms();
             now_ms.saturating_add(lasting_ms).max(1)
         };
-        let term = Term { from, until_ms: lasting.map(ends) };
-        self.change_hold(id, name, Some(term)).map(|_| ())
+        Ok(Term { from, until_ms: lasting.map(ends) })
     }
 
     /// Releases a hold, so that the retention alone decides what is kept. Returns false if there
@@ -279,7 +298,7 @@ impl Db {
     /// # Errors
     /// As [`crate::Transaction::commit`].
     pub fn release_hold(&self, name: &str) -> Result<bool> {
-        self.change_hold(None, name, None)
+        self.change_hold(None, name, Change::Release)
     }
 
     /// As [`Db::release_hold`], but at most once per transaction id; see [`Db::hold_once`]. A
@@ -289,7 +308,7 @@ impl Db {
     /// As [`Db::release_hold`] and [`Db::outcome`].
     #[doc(hidden)]
     pub fn release_hold_once(&self, id: TxnId, name: &str) -> Result<bool> {
-        self.change_hold(Some(id), name, None)
+        self.change_hold(Some(id), name, Change::Release)
     }
 
     /// Keeps a timestamp readable beyond the retention; in a cluster on all shards, if this is the
@@ -310,10 +329,19 @@ impl Db {
         self.inner().holds()
     }
 
-    /// Sets a hold to `term`, or releases it; returns whether there was one.
-    fn change_hold(&self, id: Option<TxnId>, name: &str, term: Option<Term>) -> Result<bool> {
+    /// Changes a hold; returns whether there was one.
+    fn change_hold(&self, id: Option<TxnId>, name: &str, change: Change) -> Result<bool> {
         let inner = self.inner();
         let _changing = inner.holds.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let term = match change {
+            Change::Set(term) => Some(term),
+            Change::Forward(term) => {
+                let held =
+                    inner.holds().into_iter().find(|hold| *hold.name == *name && hold.is_kept);
+                Some(Term { from: held.map_or(term.from, |held| held.from.max(term.from)), ..term })
+            }
+            Change::Release => None,
+        };
         let key = [HOLD_PREFIX, name.as_bytes()].concat();
         match id.map(|id| self.outcome(id)).transpose()?.flatten() {
             Some(Outcome::Committed(_)) => {

@@ -17,6 +17,7 @@ impl Remote {
         name: &'a str,
         from: Timestamp,
         lasting: Option<Duration>,
+        only_forward: bool,
     ) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             let id = self.new_plain_name().await?;
@@ -27,6 +28,7 @@ impl Remote {
                 name: name.to_string(),
                 from_ts: from.raw(),
                 lasting_ms: lasting.map(to_ms),
+                only_forward,
             };
             let send = |node: &Node| {
                 let (mut client, request) = (node.client(), request.clone());

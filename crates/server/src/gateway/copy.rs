@@ -176,6 +176,7 @@ impl Source {
             name: hold.name.clone(),
             from_ts: hold.ts.raw(),
             lasting_ms: Some(HELD_FOR.as_millis() as u64),
+            only_forward: false,
         };
         ask!(self, gateway => gateway.ask_first(&self.head, asked.clone()));
         Ok(())

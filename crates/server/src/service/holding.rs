@@ -15,10 +15,14 @@ impl Service {
         request: v1::SetHoldRequest,
         call: &mut Call,
     ) -> Result<v1::SetHoldResponse> {
-        let v1::SetHoldRequest { route: _, id, name, from_ts, lasting_ms } = request;
+        let v1::SetHoldRequest { route: _, id, name, from_ts, lasting_ms, only_forward } = request;
         let (id, db) = (txn_id(id)?, self.db.clone());
         let (from, lasting) = (Timestamp::from_raw(from_ts), lasting_ms.map(Duration::from_millis));
-        self.sync_log(call, move || db.hold_once(id, &name, from, lasting)).await?;
+        let set = move || match only_forward {
+            true => db.hold_forward(Some(id), &name, from, lasting),
+            false => db.hold_once(id, &name, from, lasting),
+        };
+        self.sync_log(call, set).await?;
         Ok(v1::SetHoldResponse {})
     }
 

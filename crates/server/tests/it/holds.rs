@@ -35,6 +35,12 @@ async fn a_hold_is_changed_once_however_often_that_arrives() {
     client.release_hold(there).await.unwrap();
     assert_eq!(held(), [first]);
 
+    // Two backups that share a hold end at the same moment.
+    for from_ts in [second, first] {
+        client.set_hold(SetHoldRequest { only_forward: true, ..set(from_ts) }).await.unwrap();
+        assert_eq!(held(), [second]);
+    }
+
     let nameless = SetHoldRequest { id: None, ..set(first) };
     let Kind::Invalid(what) = kind(client.set_hold(nameless).await) else { panic!() };
     assert!(what.contains("`id`"), "{what}");
