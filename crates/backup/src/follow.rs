@@ -55,6 +55,10 @@ const STEP_SHARE: u64 = 64;
 /// Backups one after the other before each change is read, while much changes during each.
 const SAVES_MAX: u32 = 3;
 
+/// The time of a step from which the log counts as behind, unless the steps get shorter. Each step
+/// reads what was committed during the one before.
+const BEHIND: Duration = Duration::from_secs(60);
+
 /// Pause after an error that may pass.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
@@ -229,6 +233,7 @@ impl Backups {
                     log: Log::new(at),
                     at,
                     written: Instant::now(),
+                    step_took: Duration::ZERO,
                     full_bytes: full.map_or(0, Set::bytes),
                     changed_bytes: changed_bytes(&sets),
                 }));
@@ -263,6 +268,7 @@ struct Follower<'f> {
     /// Everything up to here is in the log.
     at: Timestamp,
     written: Instant,
+    step_took: Duration,
     /// Size of the last full backup, and of what has changed since.
     full_bytes: u64,
     changed_bytes: u64,
@@ -275,6 +281,7 @@ impl Follower<'_> {
         is_last: bool,
         told: &mut impl FnMut(std::result::Result<&Set, &Error>),
     ) -> Result<()> {
+        let begun = Instant::now();
         let is_due = is_last || self.written.elapsed() >= QUIET;
         if is_due {
             // The hold does not move: what it keeps is needed until the log is written.
@@ -301,6 +308,15 @@ impl Follower<'_> {
         }
         if (is_due || self.log.bytes() > before) && self.at > self.through() {
             self.write(&keyspaces, told).await?;
+        }
+        let before = std::mem::replace(&mut self.step_took, begun.elapsed());
+        if !is_last && falls_behind(before, self.step_took) {
+            let what = format!(
+                "changes come faster than each one can be kept, and the backup is {} s behind: if \
+                 much has changed, it goes on without the moments in between",
+                self.step_took.as_secs()
+            );
+            return Err(Error::Place { place: self.backups.place.name().into(), what });
         }
         Ok(())
     }
@@ -386,6 +402,11 @@ impl Follower<'_> {
     }
 }
 
+/// Returns true if two steps in a row that took so long show that the log does not catch up.
+fn falls_behind(before: Duration, last: Duration) -> bool {
+    BEHIND <= before && before <= last
+}
+
 /// Returns up to where changes are read next. None were found from `quiet_since` to `at`: the clock
 /// may have been set forward by years.
 fn step_end(quiet_since: Timestamp, at: Timestamp, until: Timestamp) -> Timestamp {
@@ -451,6 +472,15 @@ fn may_pass(error: &Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// It lagged more and more without a word, and the database kept all versions for it.
+    #[test]
+    fn a_log_falls_behind_if_its_steps_are_long_and_get_no_shorter() {
+        let check =
+            |before, last| falls_behind(Duration::from_secs(before), Duration::from_secs(last));
+        assert!(check(60, 60) && check(70, 400));
+        assert!(!check(0, 400) && !check(400, 70) && !check(20, 59));
+    }
 
     /// All but the last hour was read at once, into a file that could be too long to restore.
     #[test]
