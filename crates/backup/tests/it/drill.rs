@@ -448,20 +448,35 @@ async fn a_backup_that_was_interrupted_goes_on_with_its_database_and_not_with_a_
 
 /// Both had found the keyspaces empty, and both reported success.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_notices_another_one_that_has_written_meanwhile() {
-    let mut world = World::new(1).await;
-    world.work(5).await;
-    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
-    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
-    let db = Database::open(&world.target("new")).await.unwrap();
-    let as_another = |_| {
-        let put = async { db.put(&db.keyspace("holm.restores").await?, "ordered", "{}").await };
-        let runtime = tokio::runtime::Handle::current();
-        tokio::task::block_in_place(|| runtime.block_on(put)).unwrap();
-    };
-    let options = RestoreOptions { progress: Some(&as_another), ..RestoreOptions::default() };
-    let refused = backups.restore(&db, &options).await.unwrap_err().to_string();
-    assert!(refused.contains("another restore"), "{refused}");
+async fn a_restore_writes_nothing_once_another_one_has_taken_over() {
+    // The second one is of the same moment, or of a later one.
+    for is_same in [true, false] {
+        let mut world = World::new(1).await;
+        let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+        let mut moments = Vec::new();
+        for _ in 0..2 {
+            world.work(50).await;
+            moments.push(backups.save(&world.db, &SaveOptions::default()).await.unwrap().through);
+        }
+        let db = Database::open(&world.target("new")).await.unwrap();
+        let to = moments.last().copied();
+        // The first one is about to write its first rows.
+        let calls = AtomicU64::new(0);
+        let second = |_| {
+            if calls.fetch_add(1, Ordering::Relaxed) == 0 {
+                let options = RestoreOptions { to, ..RestoreOptions::default() };
+                let restore = backups.restore(&db, &options);
+                let runtime = tokio::runtime::Handle::current();
+                tokio::task::block_in_place(|| runtime.block_on(restore)).unwrap();
+            }
+        };
+        let to = Some(moments[usize::from(is_same)]);
+        let options = RestoreOptions { to, progress: Some(&second), ..RestoreOptions::default() };
+        let refused = backups.restore(&db, &options).await.unwrap_err().to_string();
+        assert!(refused.contains("another restore"), "{refused}");
+        assert_eq!(rows(&db, None).await, rows(&world.db, None).await);
+        assert!(holm_backup::half_restored(&db).await.unwrap().is_empty());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,54 +6,40 @@
 //! ```
 //!
 //! Rows are written as they come, so the database is whole only at the end. Until then a note in it
-//! says so. A restore that was interrupted writes everything again, with the same result.
+//! says so ([`notes`]). A restore that was interrupted writes everything again, with the same
+//! result.
+
+mod filler;
+mod notes;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
 
 use base::{KeyRange, Timestamp};
-use chrono::Utc;
-use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
-use holm_client::{Bytes, Database, Durability, Keyspace, KeyspaceOptions};
-use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
+use holm_client::{Database, Durability, Keyspace, KeyspaceOptions};
 
+use self::filler::{Batch, Filler};
+pub(crate) use self::notes::NOTES;
+pub use self::notes::half_restored;
+use self::notes::{Claim, Note, has_rows, noted};
 use crate::backups::Backups;
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes::Lifetimes;
 use crate::part::Record;
+use crate::save::new_id;
 use crate::set::{Kind, Set, lead};
-
-/// The keyspace with the notes. Its prefix is reserved for keyspaces of the program itself.
-pub(crate) const NOTES: &str = "holm.restores";
 
 /// The keyspace with the revisions of the API of etcd, and the hold whose presence tells that API
 /// that the database has their past.
 const ETCD_REVISIONS: &str = "etcd-revisions";
 const ETCD_HOLD: &str = "etcd";
 
-/// Size of a transaction in bytes and rows.
-const BATCH_BYTES: usize = 1 << 20;
-const BATCH_ROWS: usize = 1024;
-
-// Each row may lie in another shard.
-const _: () = assert!(BATCH_ROWS < base::limits::TRANSACTION_SHARDS_MAX);
-
 /// Transactions at once, where no key is written twice.
 const BATCHES_AT_ONCE: usize = 4;
 
-/// How often a transaction is tried.
-const ATTEMPTS: u32 = 100;
-
 /// Files that are read ahead.
 const PARTS_AHEAD: usize = 3;
-
-/// Lifetimes that are set in one transaction. Each writes the value again.
-const LIFETIMES_AT_ONCE: usize = 500;
-
-/// Values of those that are read at the same time.
-const READ_AT_ONCE: usize = 16;
 
 /// What to restore.
 #[derive(Default)]
@@ -90,35 +76,13 @@ pub struct Restored {
     pub keyspaces: u64,
 }
 
-/// That a keyspace is being restored.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
-    backups: String,
-    to: String,
-    keyspace: String,
-    prefix: Vec<u8>,
-    /// Whether the newest moment was wanted, and not a certain one.
-    is_newest: bool,
-    /// The timestamp of the full backup with which it begins; none from earlier programs. A later
-    /// one would not delete all that this one has written.
-    #[serde(default)]
-    base: Option<u64>,
-}
-
-impl Note {
-    /// Returns true if the rows of this restore do not get in the way of another.
-    fn goes_on_as(&self, other: &Note) -> bool {
-        Note { base: self.base.or(other.base), ..self.clone() } == *other
-    }
-}
-
 /// Where the rows of a keyspace go.
 struct Target {
     name: String,
     keyspace: Keyspace,
     range: KeyRange,
-    /// What says that it is being restored, and how.
-    note: Vec<u8>,
+    /// `None` in a new database, which no other restore can reach.
+    claim: Option<Arc<Claim>>,
 }
 
 impl Backups {
@@ -151,31 +115,16 @@ impl Backups {
             db.release_hold(ETCD_HOLD).await?;
         }
         let durability = if options.is_new { Durability::None } else { Durability::Sync };
-        let (progress, running) = (options.progress, JoinSet::new());
-        let mut filler = Filler { db, durability, rows: 0, progress, running };
+        let mut filler = Filler::new(db, durability, options.progress);
         let mut lifetimes = Lifetimes::default();
         let mut at = None;
         let span = (base, timestamp);
         while !self.apply_all(span, &mut at, &targets, &mut lifetimes, &mut filler).await? {}
         filler.set_lifetimes(&targets, lifetimes).await?;
         db.sync().await?;
-        if !options.is_new {
-            let notes = db.keyspace(NOTES).await?;
-            let mut txn = db.begin();
-            for target in targets.values() {
-                if txn.get(&notes, &target.name).await?.as_deref() != Some(&target.note[..]) {
-                    return invalid(format!(
-                        "another restore has written to the keyspace {:?} meanwhile, and their \
-                         rows may be mixed: delete them (with --keyspace, `delete --all`), and \
-                         restore once more",
-                        target.name
-                    ));
-                }
-                txn.delete(&notes, &target.name)?;
-            }
-            txn.commit().await?;
-        }
-        Ok(Restored { timestamp, rows: filler.rows, keyspaces: targets.len() as u64 })
+        let claims: Vec<_> = targets.values().filter_map(|it| it.claim.as_deref()).collect();
+        notes::release(db, &claims).await?;
+        Ok(Restored { timestamp, rows: filler.rows(), keyspaces: targets.len() as u64 })
     }
 
     /// Applies the sets that lead to a moment. Returns false if one was replaced meanwhile, as the
@@ -215,6 +164,7 @@ impl Backups {
             prefix: only.map_or(Vec::new(), |only| only.prefix.clone()),
             is_newest: options.to.is_none(),
             base: None,
+            run: String::new(),
         }
     }
 
@@ -279,7 +229,8 @@ impl Backups {
         });
         let wanted: Vec<_> = wanted.collect();
         let base = way.first().map(|set| set.through.raw());
-        let note = |into| Note { base, ..self.note(into, options, to) };
+        let run = new_id()?;
+        let note = |into: &str| Note { base, run: run.clone(), ..self.note(into, options, to) };
         // All are checked before anything is noted: a note lets the next restore write over rows.
         for (name, _, into, _) in &wanted {
             let begun = if options.is_new { None } else { noted(db, into).await? };
@@ -309,14 +260,14 @@ impl Backups {
         for (name, buckets, into, prefix) in wanted {
             let kind = buckets.map_or(KeyspaceOptions::new(), |n| KeyspaceOptions::new().hashed(n));
             let keyspace = db.keyspace_with(into, kind).await?;
-            let note =
-                serde_json::to_vec(&note(into)).map_err(|e| Error::Invalid(e.to_string()))?;
-            if !options.is_new {
-                db.put(&db.keyspace(NOTES).await?, into, note.clone()).await?;
-            }
             let range = if prefix.is_empty() { (..).into() } else { KeyRange::prefix(prefix) };
-            let target = Target { name: into.to_string(), keyspace, range, note };
+            let target = Target { name: into.to_string(), keyspace, range, claim: None };
             targets.insert(name.to_string(), target);
+        }
+        if !options.is_new {
+            let wanted: Vec<_> = targets.values().map(|it| (&*it.name, note(&it.name))).collect();
+            let claims = notes::claim(db, &wanted).await?;
+            targets.values_mut().zip(claims).for_each(|(it, claim)| it.claim = Some(claim.into()));
         }
         Ok(targets)
     }
@@ -349,7 +300,7 @@ impl Backups {
                             continue;
                         }
                         lifetimes.written(name, &key, ts);
-                        batch.add(&target.keyspace, key, value);
+                        batch.add(target, key, value);
                         if batch.is_full() {
                             filler.write(std::mem::take(&mut batch), at_once).await?;
                         }
@@ -370,142 +321,8 @@ impl Backups {
     }
 }
 
-/// Returns the keyspaces into which a restore has begun to write, and has not ended.
-///
-/// # Errors
-/// Those of the database.
-pub async fn half_restored(db: &Database) -> Result<Vec<String>> {
-    let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(Vec::new()) };
-    let rows = db.snapshot().await?.scan(&notes, ..).collect().await?;
-    Ok(rows.iter().map(|row| String::from_utf8_lossy(row.key()).into_owned()).collect())
-}
-
 /// Leaves out the full backups after a timestamp.
 fn based_on(mut sets: Vec<Set>, base: Timestamp) -> Vec<Set> {
     sets.retain(|set| set.kind != Kind::Full || set.through <= base);
     sets
-}
-
-async fn has_rows(db: &Database, keyspace: &str) -> Result<bool> {
-    let Some(found) = db.find_keyspace(keyspace).await? else { return Ok(false) };
-    Ok(db.snapshot().await?.scan(&found, ..).limit(1).try_next().await?.is_some())
-}
-
-async fn noted(db: &Database, target: &str) -> Result<Option<Note>> {
-    let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(None) };
-    let note = db.get(&notes, target).await?;
-    Ok(note.and_then(|note| serde_json::from_slice(&note).ok()))
-}
-
-/// Rows for one transaction.
-#[derive(Default, Clone)]
-struct Batch {
-    rows: Vec<(Keyspace, Bytes, Option<Bytes>)>,
-    bytes: usize,
-}
-
-impl Batch {
-    fn add(&mut self, keyspace: &Keyspace, key: Bytes, value: Option<Bytes>) {
-        self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-        self.rows.push((keyspace.clone(), key, value));
-    }
-
-    fn is_full(&self) -> bool {
-        self.bytes >= BATCH_BYTES || self.rows.len() >= BATCH_ROWS
-    }
-}
-
-async fn commit(db: &Database, durability: Durability, batch: &Batch) -> holm_client::Result<()> {
-    let mut txn = db.transaction().durability(durability).label("restore").begin();
-    for (keyspace, key, value) in &batch.rows {
-        match value {
-            Some(value) => txn.put(keyspace, key, value)?,
-            None => txn.delete(keyspace, key)?,
-        }
-    }
-    txn.commit().await.map(drop)
-}
-
-/// Writes rows to the database.
-struct Filler<'r> {
-    db: &'r Database,
-    /// A server may be restarted meanwhile, and must not lose rows then.
-    durability: Durability,
-    rows: u64,
-    progress: Option<&'r (dyn Fn(u64) + Send + Sync)>,
-    running: JoinSet<holm_client::Result<()>>,
-}
-
-impl Filler<'_> {
-    async fn write(&mut self, batch: Batch, at_once: usize) -> Result<()> {
-        if batch.rows.is_empty() {
-            return Ok(());
-        }
-        self.rows += batch.rows.len() as u64;
-        if let Some(progress) = self.progress {
-            progress(self.rows);
-        }
-        self.wait(at_once - 1).await?;
-        let (db, durability) = (self.db.clone(), self.durability);
-        self.running.spawn(async move {
-            let mut attempt = 1;
-            loop {
-                match commit(&db, durability, &batch).await {
-                    Err(error) if error.is_retryable() && attempt < ATTEMPTS => attempt += 1,
-                    ended => return ended,
-                }
-            }
-        });
-        Ok(())
-    }
-
-    /// Waits until no more than some transactions are left.
-    async fn wait(&mut self, left: usize) -> Result<()> {
-        while self.running.len() > left
-            && let Some(ended) = self.running.join_next().await
-        {
-            ended.map_err(|error| Error::Invalid(error.to_string()))??;
-        }
-        Ok(())
-    }
-
-    async fn set_lifetimes(
-        &mut self,
-        targets: &BTreeMap<String, Target>,
-        lifetimes: Lifetimes,
-    ) -> Result<()> {
-        let now_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
-        let all: Vec<_> = lifetimes.into_all().collect();
-        let mut left: Vec<&[(String, Bytes, u64)]> = all.chunks(LIFETIMES_AT_ONCE).rev().collect();
-        while let Some(some) = left.pop() {
-            let txn = self.db.transaction().durability(self.durability).label("restore");
-            let set = txn.run(async |txn| {
-                for few in some.chunks(READ_AT_ONCE) {
-                    let mut reads = Vec::new();
-                    for (name, key, _) in few {
-                        reads.extend(targets.get(name).map(|it| txn.get(&it.keyspace, key)));
-                    }
-                    let mut values = try_join_all(reads).await?.into_iter();
-                    for (name, key, until_ms) in few {
-                        let Some(Target { keyspace, .. }) = targets.get(name) else { continue };
-                        let Some(value) = values.next().flatten() else { continue };
-                        let left = Duration::from_millis(until_ms.saturating_sub(now_ms));
-                        // Then the lifetime needs no read of its own.
-                        txn.put(keyspace, key, value)?;
-                        txn.set_lifetime(keyspace, key, left).await?;
-                    }
-                }
-                Ok(())
-            });
-            match set.await {
-                // The values are large.
-                Err(holm_client::Error::TooLarge { .. }) if some.len() > 1 => {
-                    let (some, others) = some.split_at(some.len() / 2);
-                    left.extend([others, some]);
-                }
-                ended => ended?,
-            }
-        }
-        Ok(())
-    }
 }

@@ -1,0 +1,148 @@
+//! The notes that say which keyspaces are being restored, and by which restore.
+//!
+//! A note lets the same restore write over the rows of one that was interrupted. It also keeps two
+//! restores apart: each transaction of a restore reads its note, so none commits once another
+//! restore has written its own. Only the one that came last can go on, and it writes all rows.
+
+use futures_util::future::try_join_all;
+use holm_client::{Bytes, Database, Keyspace, Transaction};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result, invalid};
+
+/// The keyspace with the notes. Its prefix is reserved for keyspaces of the program itself.
+pub(crate) const NOTES: &str = "holm.restores";
+
+/// Notes that are read at the same time: a log may have rows of 500 keyspaces in one transaction.
+const READ_AT_ONCE: usize = 64;
+
+/// That a keyspace is being restored.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Note {
+    pub(super) backups: String,
+    pub(super) to: String,
+    pub(super) keyspace: String,
+    pub(super) prefix: Vec<u8>,
+    /// Whether the newest moment was wanted, and not a certain one.
+    pub(super) is_newest: bool,
+    /// The timestamp of the full backup with which it begins; none from earlier programs. A later
+    /// one would not delete all that this one has written.
+    #[serde(default)]
+    pub(super) base: Option<u64>,
+    /// Another one each time that a restore is begun.
+    #[serde(default)]
+    pub(super) run: String,
+}
+
+impl Note {
+    /// Returns true if the rows of this restore do not get in the way of another.
+    pub(super) fn goes_on_as(&self, other: &Note) -> bool {
+        Note { base: self.base.or(other.base), run: other.run.clone(), ..self.clone() } == *other
+    }
+}
+
+/// The note of this restore for one keyspace.
+pub(super) struct Claim {
+    notes: Keyspace,
+    target: String,
+    note: Vec<u8>,
+}
+
+/// Writes the notes for keyspaces that were found empty, or left of the same restore: all at once,
+/// or two restores could take some each.
+///
+/// # Errors
+/// `Invalid` if a keyspace has got rows meanwhile; then the notes are as they were.
+pub(super) async fn claim(db: &Database, wanted: &[(&str, Note)]) -> Result<Vec<Claim>> {
+    let (notes, mut claims) = (db.keyspace(NOTES).await?, Vec::new());
+    for (target, note) in wanted {
+        let note = serde_json::to_vec(note).map_err(|e| Error::Invalid(e.to_string()))?;
+        claims.push(Claim { notes: notes.clone(), target: target.to_string(), note });
+    }
+    let all: Vec<&Claim> = claims.iter().collect();
+    let before = db.transact(async |txn| {
+        let before = read(txn, &all).await?;
+        all.iter().try_for_each(|it| txn.put(&notes, &it.target, it.note.clone()))?;
+        Ok(before)
+    });
+    let before = before.await?;
+    for ((target, note), found) in wanted.iter().zip(&before) {
+        if decode(found.as_ref()).is_some_and(|found| found.goes_on_as(note)) {
+            continue;
+        }
+        match has_rows(db, target).await {
+            // A user who may only write has just created it.
+            Ok(false) | Err(Error::Database(holm_client::Error::Denied(_))) => continue,
+            Ok(true) => {}
+            Err(error) => return Err(error),
+        }
+        let undo = db.transact(async |txn| {
+            check(txn, &all).await?;
+            all.iter().zip(&before).try_for_each(|(claim, before)| match before {
+                Some(before) => txn.put(&notes, &claim.target, before.clone()),
+                None => txn.delete(&notes, &claim.target),
+            })
+        });
+        undo.await?;
+        return invalid(format!(
+            "the keyspace {target:?} has just got rows, from another restore or program: run the \
+             command again to learn what is there"
+        ));
+    }
+    Ok(claims)
+}
+
+/// Returns the notes as they are now.
+async fn read(txn: &Transaction, claims: &[&Claim]) -> holm_client::Result<Vec<Option<Bytes>>> {
+    let mut found = Vec::new();
+    for some in claims.chunks(READ_AT_ONCE) {
+        let reads: Vec<_> = some.iter().map(|it| txn.get(&it.notes, &it.target)).collect();
+        found.extend(try_join_all(reads).await?);
+    }
+    Ok(found)
+}
+
+/// Lets a transaction commit only while the keyspaces are those of this restore.
+pub(super) async fn check(txn: &Transaction, claims: &[&Claim]) -> holm_client::Result<()> {
+    let found = read(txn, claims).await?;
+    match claims.iter().zip(found).find(|(it, found)| found.as_deref() != Some(&it.note[..])) {
+        None => Ok(()),
+        Some((Claim { target, .. }, _)) => Err(holm_client::Error::Invalid(format!(
+            "another restore has taken the keyspace {target:?} over, so this one has stopped: if \
+             that one fails, too, run the command again"
+        ))),
+    }
+}
+
+/// Deletes the notes of a restore that has written everything.
+pub(super) async fn release(db: &Database, claims: &[&Claim]) -> Result<()> {
+    let release = db.transact(async |txn| {
+        check(txn, claims).await?;
+        claims.iter().try_for_each(|claim| txn.delete(&claim.notes, &claim.target))
+    });
+    Ok(release.await?)
+}
+
+/// Returns the keyspaces into which a restore has begun to write, and has not ended.
+///
+/// # Errors
+/// Those of the database.
+pub async fn half_restored(db: &Database) -> Result<Vec<String>> {
+    let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(Vec::new()) };
+    let rows = db.snapshot().await?.scan(&notes, ..).collect().await?;
+    Ok(rows.iter().map(|row| String::from_utf8_lossy(row.key()).into_owned()).collect())
+}
+
+pub(super) async fn has_rows(db: &Database, keyspace: &str) -> Result<bool> {
+    let Some(found) = db.find_keyspace(keyspace).await? else { return Ok(false) };
+    Ok(db.snapshot().await?.scan(&found, ..).limit(1).try_next().await?.is_some())
+}
+
+pub(super) async fn noted(db: &Database, target: &str) -> Result<Option<Note>> {
+    let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(None) };
+    Ok(decode(db.get(&notes, target).await?.as_ref()))
+}
+
+fn decode(note: Option<&Bytes>) -> Option<Note> {
+    serde_json::from_slice(note?).ok()
+}
