@@ -46,8 +46,9 @@ fn list(context: &mut Context, at: Option<When>) -> Result {
     let snapshot = when::snapshot(&db, at)?;
     for name in db.keyspaces()? {
         let is_json = context.output.is_json();
-        let has_rows = (is_json || at.is_some()) && has_rows(&db, &snapshot, &name)?;
-        if at.is_some() && !has_rows {
+        let is_asked = is_json || at.is_some();
+        let has_rows = if is_asked { has_rows(&db, &snapshot, &name)? } else { None };
+        if at.is_some() && has_rows == Some(false) {
             continue;
         }
         match is_json {
@@ -58,11 +59,14 @@ fn list(context: &mut Context, at: Option<When>) -> Result {
     Ok(())
 }
 
-fn has_rows(db: &Store, snapshot: &Snapshot, keyspace: &str) -> Result<bool> {
+/// Returns whether a keyspace has rows; `None` if the user may not read all of it.
+fn has_rows(db: &Store, snapshot: &Snapshot, keyspace: &str) -> Result<Option<bool>> {
     let first = Span { limit: Some(1), ..Span::all() };
-    let Some(keyspace) = db.find_keyspace(keyspace)? else { return Ok(false) };
-    let found = snapshot.rows(&keyspace, &first).next().transpose()?.is_some();
-    Ok(found)
+    let Some(keyspace) = db.find_keyspace(keyspace)? else { return Ok(Some(false)) };
+    match snapshot.rows(&keyspace, &first).next().transpose() {
+        Err(holm::Error::Denied(_)) => Ok(None),
+        row => Ok(Some(row?.is_some())),
+    }
 }
 
 /// Maximum number of keyspaces that the notice names.
@@ -77,13 +81,15 @@ const OWN_PREFIX: &str = "holm.";
 /// Prints a notice with the keyspaces that have rows, if a command found nothing because the
 /// default keyspace is empty.
 pub(crate) fn explain_empty(context: &Context, db: &Store, snapshot: &Snapshot) -> Result {
-    if context.target.keyspace != DEFAULT_KEYSPACE || has_rows(db, snapshot, DEFAULT_KEYSPACE)? {
+    if context.target.keyspace != DEFAULT_KEYSPACE
+        || has_rows(db, snapshot, DEFAULT_KEYSPACE)? != Some(false)
+    {
         return Ok(());
     }
     let mut others = Vec::new();
     let names = db.keyspaces()?.into_iter().filter(|name| !name.starts_with(OWN_PREFIX));
     for name in names.take(PROBED_MAX) {
-        if others.len() <= NAMED_MAX && has_rows(db, snapshot, &name)? {
+        if others.len() <= NAMED_MAX && has_rows(db, snapshot, &name)? == Some(true) {
             others.push(name);
         }
     }

@@ -62,6 +62,15 @@ fn rights_hold_at_every_node_and_in_every_shard() {
                 if said.code == 0 { Ok(()) } else { Err(said.err.into()) }
             });
         }
+        // The hint at other keyspaces needed the right to read all of this one.
+        admin.set_password("bob", PASSWORD).await.unwrap();
+        let (right, prefix) = (Right::Read.into(), "a".into());
+        admin.grant("bob", Grant { right, keyspace: "default".into(), prefix }).await.unwrap();
+        wait_for(|| {
+            let said = by(&bed, "bob", &nodes[0], "scan --prefix absent");
+            if said.code == 0 && said.err.is_empty() { Ok(()) } else { Err(said.err.into()) }
+        });
+        admin.remove_user("bob").await.unwrap();
         for url in &urls {
             let db = Options::new().user("ada", PASSWORD).open(url).await.unwrap();
             let keys = db.keyspace("default").await.unwrap();
