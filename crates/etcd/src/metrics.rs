@@ -12,8 +12,15 @@ const RELAYED: &str = "holm_etcd_requests_relayed_total";
 
 /// Returns the metrics as text.
 pub(crate) async fn page(api: &Api) -> String {
-    let revision = api.head().await.map_or(0, |head| head.revision);
-    let size = api.size().await.unwrap_or_default();
+    let asked = async {
+        let revision = api.head().await.map_or(0, |head| head.revision);
+        (revision, api.size().await.unwrap_or_default())
+    };
+    let (revision, size) = tokio::select! {
+        biased;
+        known = asked => known,
+        () = api.contact.lost() => (0, 0),
+    };
     let figures = [
         ("etcd_server_has_leader", u64::from(revision > 0)),
         ("etcd_debugging_mvcc_current_revision", revision.unsigned_abs()),
