@@ -62,10 +62,11 @@ impl Node {
         if shard == FIRST_GROUP {
             let status = self.status();
             let voters = status.members.iter().filter(|member| member.is_voter);
-            let voters: Vec<_> = voters.map(|member| member.node).collect();
+            let (voters, zones): (Vec<_>, Vec<_>) = voters.map(|it| (it.node, &*it.zone)).unzip();
             let what = "it has the names of keyspaces and the time of the cluster, so all other \
                         nodes have a copy of it, too, and it does not move";
-            return Ok(vec![say_place(shard, &voters, status.leader), what.to_string()]);
+            let said = [say_place(shard, &voters, status.leader), what.to_string()];
+            return Ok(said.into_iter().chain(placement::say_needed_zone(&zones)).collect());
         }
         self.wait_for_shard(shard)?;
         Ok(self.shared.placement().explain(shard))

@@ -132,17 +132,27 @@ fn zones(layout: &Layout, shard: &Placed) -> Option<String> {
     if layout.zones(&all).is_empty() {
         return None;
     }
-    let without = layout.nodes.iter().filter(|(_, node)| node.zone.is_empty());
-    let without: Vec<_> = without.map(|(node, _)| *node).collect();
+    let without: Vec<_> = layout.without_zone(&shard.voters).collect();
+    let of_votes: Vec<_> = shard.voters.iter().map(|node| layout.zone(*node)).collect();
+    let stops = say_needed_zone(&of_votes).map(|stops| format!("; {stops}")).unwrap_or_default();
     Some(match (&without[..], &zones[..]) {
         ([], [zone]) => format!("all its copies are in zone {zone}"),
-        ([], _) => format!("its copies are in the zones {}", list(&zones)),
+        ([], _) => format!("its copies are in the zones {}{stops}", list(&zones)),
         (without, _) => format!(
             "copies are only moved to other zones once each node has told its own (--zone): {} has \
              not",
             names(without)
         ),
     })
+}
+
+/// Says without which zone a shard has no majority, if there is one, from the zones of its voters.
+pub fn say_needed_zone(zones: &[&str]) -> Option<String> {
+    let counted = zones.iter().map(|zone| (zones.iter().filter(|it| *it == zone).count(), zone));
+    let (votes, zone) = counted.filter(|(_, zone)| !zone.is_empty()).max()?;
+    let all = zones.len();
+    (2 * votes >= all)
+        .then(|| format!("it stops without zone {zone}, which has {votes} of its {all} votes"))
 }
 
 /// Says what its nodes have, and the one with the least.

@@ -6,7 +6,7 @@
 //!   afterwards     it stays, unless
 //!     Missing        a node has left the cluster, or there are fewer copies than asked for
 //!     Drained        an operator wants the node to be empty
-//!     Zone           two copies are in one zone, and another zone has none
+//!     Zone           a zone has at least two copies more than another
 //!     Load           a node has clearly more data than another, for its free space       balance
 //!     Room           the disk of a node is nearly full
 //!     Processors     all its nodes are busy, and another one is not                       relief
@@ -235,9 +235,11 @@ impl Layout {
     /// Adds nodes without a copy until there are enough, or no others. Returns true if busy ones
     /// were left out.
     fn fill(&self, group: u64, voters: &[NodeId], nodes: &mut Vec<NodeId>) -> bool {
+        let is_whole =
+            voters.len() >= self.copies && voters.iter().all(|it| self.nodes.contains_key(it));
         loop {
             // The emptiest ones may be fewer than are needed.
-            let (targets, has_busy) = self.targets(&[voters, nodes].concat(), nodes);
+            let (targets, has_busy) = self.targets(&[voters, nodes].concat(), nodes, is_whole);
             if targets.is_empty() || nodes.len() >= self.copies {
                 return has_busy;
             }
@@ -245,18 +247,18 @@ impl Layout {
         }
     }
 
-    /// Moves a copy to a zone that has none.
+    /// Moves a copy to a zone that has at least two fewer.
     fn next_for_zones(&self, group: u64, voters: &[NodeId]) -> Next {
-        if self.nodes.values().any(|node| node.zone.is_empty()) {
+        let most = voters.iter().map(|node| self.in_zone_of(*node, voters)).max().unwrap_or(0);
+        let mut usable =
+            self.nodes.iter().filter(|(node, it)| it.is_usable() && !voters.contains(node));
+        if most < 2
+            || self.without_zone(voters).next().is_some()
+            || !usable.any(|(node, _)| self.in_zone_of(*node, voters) + 1 < most)
+        {
             return Next::Stay;
         }
-        let usable = self.nodes.values().filter(|node| node.is_usable());
-        let zones = self.zones(voters);
-        let mut others = usable.map(|node| &*node.zone).filter(|zone| !zones.contains(zone));
-        if zones.len() >= self.copies || others.next().is_none() {
-            return Next::Stay;
-        }
-        let (mut targets, has_busy) = self.targets(voters, voters);
+        let (mut targets, has_busy) = self.targets(voters, voters, true);
         targets.retain(|node| self.has_most_room(*node) && self.is_small_for(group, *node));
         match self.other_zone(group, voters, targets, None) {
             Some((from, to)) => Next::Go(replaced(voters, from, to, Reason::Zone)),
@@ -265,9 +267,16 @@ impl Layout {
         }
     }
 
-    /// Returns a voter that shares its zone with another one, and one of some other nodes that is
-    /// in a zone without a voter. Only once all nodes have a zone, so that giving them zones one
-    /// after the other moves nothing. `kept` is not exchanged.
+    /// Returns the nodes without a zone that keep a shard from moving to other zones, so that
+    /// giving them zones one after the other moves nothing. That of a node that is away may be
+    /// unknown.
+    pub(crate) fn without_zone(&self, voters: &[NodeId]) -> impl Iterator<Item = NodeId> {
+        let without = self.nodes.iter().filter(|(_, it)| it.zone.is_empty());
+        without.filter(|(node, it)| it.is_up || voters.contains(node)).map(|(node, _)| *node)
+    }
+
+    /// Returns a voter of a zone with the most, and one of some other nodes whose zone has at least
+    /// two fewer. `kept` is not exchanged.
     pub(crate) fn other_zone(
         &self,
         group: u64,
@@ -275,17 +284,15 @@ impl Layout {
         mut others: Vec<NodeId>,
         kept: Option<NodeId>,
     ) -> Option<(NodeId, NodeId)> {
-        if self.nodes.values().any(|node| node.zone.is_empty()) {
+        if self.without_zone(voters).next().is_some() {
             return None;
         }
-        let zones = self.zones(voters);
-        let is_doubled = |from: &&NodeId| {
-            let rest: Vec<_> = voters.iter().filter(|node| node != from).copied().collect();
-            Some(**from) != kept && self.zones(&rest).len() == zones.len()
-        };
-        let from = voters.iter().filter(is_doubled).min_by_key(|node| hash(group, node.0))?;
-        others.retain(|node| !self.zone(*node).is_empty() && !zones.contains(self.zone(*node)));
-        Some((*from, others.into_iter().max_by_key(|node| hash(group, node.0))?))
+        let count = |node: NodeId| self.in_zone_of(node, voters);
+        let givers = voters.iter().copied().filter(|node| Some(*node) != kept);
+        let from = givers.min_by_key(|node| (Reverse(count(*node)), hash(group, node.0)))?;
+        others.retain(|node| !self.zone(*node).is_empty() && count(*node) + 1 < count(from));
+        let to = others.into_iter().max_by_key(|node| (Reverse(count(*node)), hash(group, node.0)));
+        Some((from, to?))
     }
 
     /// Returns the nodes that get data of a shard, or give theirs away.
@@ -295,30 +302,32 @@ impl Layout {
     }
 
     /// Returns the nodes that can take a copy of a shard with these voters, and whether there are
-    /// more that are busy. A zone in which none of `kept` is counts for more than the load.
-    fn targets(&self, voters: &[NodeId], kept: &[NodeId]) -> (Vec<NodeId>, bool) {
+    /// more that are busy. A zone with fewer of `kept` counts for more than the load; and for more
+    /// than the time if the shard `may_wait`, because it would be copied twice otherwise.
+    fn targets(&self, voters: &[NodeId], kept: &[NodeId], may_wait: bool) -> (Vec<NodeId>, bool) {
         let (mut load, busy) = (self.held(), self.busy());
         load.retain(|node, _| !voters.contains(node));
         let roomiest = load.keys().map(|node| self.room(*node)).min();
         load.retain(|node, _| Some(self.room(*node)) == roomiest);
+        let keep_best_zones = |load: &mut BTreeMap<NodeId, _>| {
+            let fewest = load.keys().map(|node| self.in_zone_of(*node, kept)).min();
+            load.retain(|node, _| Some(self.in_zone_of(*node, kept)) == fewest);
+        };
+        if may_wait {
+            keep_best_zones(&mut load);
+        }
         let before = load.len();
         load.retain(|node, _| !busy.contains(node));
-        let (has_busy, zones) = (load.len() < before, self.zones(kept));
-        let adds_zone = |node: &NodeId| {
-            let zone = self.zone(*node);
-            !zone.is_empty() && !zones.contains(zone)
-        };
-        if load.keys().any(adds_zone) {
-            load.retain(|node, _| adds_zone(node));
-        }
+        let has_busy = load.len() < before;
+        keep_best_zones(&mut load);
         let pressures = load.iter().map(|(node, held)| self.pressure(*node, *held));
         let least = pressures.fold(f64::INFINITY, f64::min);
         load.retain(|node, held| !is_clearly_more(self.pressure(*node, *held), least));
         (load.into_keys().collect(), has_busy)
     }
 
-    /// Adds nodes until there are as many as copies: those in other zones first, of these the
-    /// partners, and of these the ones with the highest hashes.
+    /// Adds nodes until there are as many as copies: those in zones with the fewest first, of
+    /// these the partners, and of these the ones with the highest hashes.
     fn spread(&self, group: u64, mut nodes: Vec<NodeId>, mut from: Vec<NodeId>) -> Vec<NodeId> {
         from.sort_by_key(|node| Reverse((hash(group, node.0), *node)));
         if nodes.is_empty() {
@@ -332,13 +341,8 @@ impl Layout {
             });
         }
         while nodes.len() < self.copies && !from.is_empty() {
-            let zones = self.zones(&nodes);
-            let is_other = |node: &NodeId| {
-                let zone = self.zone(*node);
-                !zone.is_empty() && !zones.contains(zone)
-            };
-            let at = from.iter().position(is_other).unwrap_or(0);
-            nodes.push(from.remove(at));
+            let at = (0..from.len()).min_by_key(|at| self.in_zone_of(from[*at], &nodes));
+            nodes.push(from.remove(at.unwrap_or(0)));
         }
         nodes
     }
@@ -374,17 +378,23 @@ impl Layout {
         self.nodes.get(&node).map_or(Room::Enough, |node| node.room)
     }
 
-    fn zone(&self, node: NodeId) -> &str {
+    pub(crate) fn zone(&self, node: NodeId) -> &str {
         self.nodes.get(&node).map_or("", |node| &node.zone)
     }
 
-    /// Returns true if some nodes are in as many zones once one of them is replaced.
+    /// Returns how many of some nodes are in the zone of a node. Without a zone it counts as one:
+    /// it is not known to add a zone.
+    fn in_zone_of(&self, node: NodeId, nodes: &[NodeId]) -> usize {
+        match self.zone(node) {
+            "" => 1,
+            zone => nodes.iter().filter(|other| self.zone(**other) == zone).count(),
+        }
+    }
+
+    /// Returns true if some nodes are spread as evenly over zones once one of them is replaced.
     fn keeps_zones(&self, nodes: &[NodeId], from: NodeId, to: NodeId) -> bool {
-        let adds_zone = |node: NodeId| {
-            let (zone, mut rest) = (self.zone(node), nodes.iter().filter(|it| **it != from));
-            !zone.is_empty() && rest.all(|other| self.zone(*other) != zone)
-        };
-        adds_zone(to) || !adds_zone(from)
+        let rest: Vec<_> = nodes.iter().copied().filter(|node| *node != from).collect();
+        self.in_zone_of(to, &rest) <= self.in_zone_of(from, &rest)
     }
 
     /// Returns the zones of some nodes.

@@ -133,7 +133,8 @@ impl Layout {
                 // Fewer partners are not worth a move from a node that would then need shards.
                 let is_needed_there = why != Reason::Room && from.pressure < mean * NOISE;
                 let sets = movable.get(&from.node).into_iter().flatten();
-                let is_full = why == Reason::Room;
+                let is_full =
+                    self.room(from.node) == Room::Little && self.room(to.node) == Room::Enough;
                 // A full disk counts for more, if no node with room would keep the zone.
                 let keeps_zones = |voters: &[NodeId]| {
                     let keeps = |to: NodeId| self.keeps_zones(voters, from.node, to);

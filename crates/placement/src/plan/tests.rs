@@ -211,6 +211,9 @@ fn a_shard_stays_until_there_is_a_reason() {
     check("1 2 3* 4", &[1, 2, 3], &[], "Stay");
     check("1 2 3! 4* 5%", &[1, 2, 3], &[], "Drained 1 2 5");
     check("1a 2a 3b 4c*", &[1, 2, 3], &[], "Stay");
+    // The zone of a node that is away is not known after a restart.
+    check("1a 2a 3b 4c 5?", &[1, 2, 3], &[], "Zone 2 3 4");
+    check("1a 2a 3b 4c 5", &[1, 2, 3], &[], "Stay");
     check("1 2 3 4*", &[1, 2, 3], &[4], "First 1 2 3");
     // Nor does a full one, while another has room.
     check("1 2 3! 4# 5", &[1, 2, 3], &[4], "Drained 1 2 5");
@@ -246,6 +249,48 @@ fn a_zone_counts_for_more_than_the_load() {
             }
         }
     }
+}
+
+/// Three copies in one zone counted as well as two, and a drain went by way of a second copy in
+/// one.
+#[test]
+fn no_zone_has_a_majority_that_it_need_not_have() {
+    let needs_zone = |layout: &Layout, voters: &[NodeId]| {
+        let zones: Vec<_> = voters.iter().map(|node| layout.zone(*node)).collect();
+        crate::say_needed_zone(&zones).is_some()
+    };
+    for (copies, nodes, drained) in [(5, "1a 2a 3a 4b 5c 6b 7c", 7), (3, "1a 2b 3c 4c 5a 6b", 3)] {
+        let mut world = World::new(6, 40);
+        (world.layout.copies, world.layout.nodes) = (copies, layout(nodes).nodes);
+        world.settle();
+        world.layout.nodes.get_mut(&NodeId(drained)).unwrap().is_drained = true;
+        for _ in 0..2000 {
+            for shard in world.layout.shards.values() {
+                assert!(!needs_zone(&world.layout, &shard.voters), "{nodes}: {shard:?}");
+            }
+            world.round();
+        }
+        assert!(world.layout.shards.values().all(|it| !it.voters.contains(&NodeId(drained))));
+    }
+    let (layout, first) = (layout("1a 2a 3a 4b 5c 6b 7c"), ids(&[1, 2, 3, 4, 5]));
+    assert!(needs_zone(&layout, &first));
+    let (from, _) = layout.other_zone(1, &first, ids(&[6, 7]), Some(NodeId(1))).unwrap();
+    assert!(ids(&[2, 3]).contains(&from));
+}
+
+/// It kept half as much as the others, and that grew until the disk was full.
+#[test]
+fn a_disk_that_is_nearly_full_gives_shards_away_although_it_is_alone_in_its_zone() {
+    let mut layout = layout("1a 2a 3b 4b 5c#");
+    layout.nodes.get_mut(&NodeId(5)).unwrap().capacity_bytes = 1050 << 20;
+    for group in 0..40 {
+        let voters =
+            if group < 10 { [1 + group % 2, 3 + group % 2, 5] } else { [1, 2 + group % 2, 4] };
+        let usage = Some(ShardUsage { bytes: 100 << 20, ..ShardUsage::default() });
+        layout.shards.insert(3 + group, Placed { voters: ids(&voters), usage, ..placed() });
+    }
+    let leaves = |plan: &Plan| plan.was.contains(&NodeId(5)) && !plan.nodes.contains(&NodeId(5));
+    assert!(layout.balance().iter().any(|(_, plan)| leaves(plan)));
 }
 
 #[test]

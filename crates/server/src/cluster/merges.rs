@@ -57,7 +57,10 @@ pub(super) async fn merge(
     let begin = Instant::now();
     let (mut was_there, mut has_begun) = (false, false);
     while begin.elapsed() < MERGE_TIME {
-        match pair(&known(route), shard, next).map_err(|what| to_status(&Error::Invalid(what)))? {
+        let members = node.status().members;
+        let zone = |node: u64| members.iter().find(|it| it.node.0 == node).map(|it| &*it.zone);
+        let found = pair(&known(route), (shard, next), |one, other| zone(one) == zone(other));
+        match found.map_err(|what| to_status(&Error::Invalid(what)))? {
             Pair::Gone if was_there || begin.elapsed() > KNOWN_TIME => return Ok(true),
             Pair::Gone | Pair::Unclear => {}
             Pair::Apart { at, needs } => {
@@ -108,7 +111,11 @@ fn known(route: &Route) -> Vec<Known> {
 }
 
 /// Finds two shards. Fails with a sentence if they cannot be merged.
-fn pair(known: &[Known], shard: u64, next: u64) -> Result<Pair, String> {
+fn pair(
+    known: &[Known],
+    (shard, next): (u64, u64),
+    share_zone: impl Fn(u64, u64) -> bool,
+) -> Result<Pair, String> {
     let no_shard = || format!("there is no shard {shard}: `holm cluster shards` lists them");
     let at = known.iter().position(|(known, ..)| *known == shard).ok_or_else(no_shard)?;
     if !known.iter().any(|(known, ..)| *known == next) {
@@ -132,12 +139,13 @@ fn pair(known: &[Known], shard: u64, next: u64) -> Result<Pair, String> {
              `holm cluster` says what to do"
         ));
     }
-    let missing = |all: &[u64], of: &[u64]| all.iter().find(|node| !of.contains(node)).copied();
+    let givers = on.iter().filter(|node| !has.contains(node));
+    let takers = has.iter().filter(|node| !on.contains(node));
+    let moves = givers.flat_map(|from| takers.clone().map(move |to| (*from, *to)));
+    // Within a zone first, because the merge may be given up after any move.
+    let needs = moves.min_by_key(|(from, to)| !share_zone(*from, *to));
     // The first shard is on all nodes, whichever of them vote.
-    let needs = match (missing(on, has), missing(has, on)) {
-        (Some(from), Some(to)) if shard != FIRST_SHARD => Some((NodeId(from), NodeId(to))),
-        _ => None,
-    };
+    let needs = needs.filter(|_| shard != FIRST_SHARD).map(|(from, to)| (NodeId(from), NodeId(to)));
     Ok(Pair::Apart { at: start.clone(), needs })
 }
 
@@ -161,6 +169,9 @@ mod tests {
             let needs = needs.map(|(from, to)| (NodeId(from), NodeId(to)));
             Ok(Pair::Apart { at: Bytes::from_static(at.as_bytes()), needs })
         };
+        let pair = |known: &[Known], shard, next| pair(known, (shard, next), |a, b| a % 3 == b % 3);
+        let elsewhere = [shard(3, "d", &[1, 2, 3]), shard(4, "m", &[5, 6, 7])];
+        assert_eq!(pair(&elsewhere, 3, 4), apart("m", Some((5, 2))));
         assert_eq!(pair(&known, 7, 5), apart("m", Some((3, 1))));
         assert_eq!(pair(&known, 5, 6), apart("p", None));
         assert_eq!(pair(&known, 2, 7), apart("d", None));
