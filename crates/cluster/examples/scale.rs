@@ -292,6 +292,7 @@ impl World {
                 Output::Reply { id, response } => self.answered(at, id, response),
                 Output::Trace(_)
                 | Output::Trouble(_)
+                | Output::SnapshotRepeated(_)
                 | Output::Damage(_)
                 | Output::Difference(_) => {}
             }

@@ -10,6 +10,7 @@
 //! Commits that arrive during a step or a write of the log are sent and written together
 //! afterwards: one message to each node, one write.
 
+mod lag;
 mod members;
 mod pace;
 mod quiet;
@@ -93,6 +94,7 @@ pub(crate) struct Driver {
     flush_after: Ticks,
     chunks: Chunks,
     troubles: Troubles,
+    lag: lag::Lag,
     /// Nodes that were given up: what they send is ignored.
     given_up: Vec<NodeId>,
     /// Why this node itself was removed, or given up.
@@ -151,6 +153,7 @@ impl Driver {
             flush_after: Ticks(0),
             chunks: Chunks::default(),
             troubles: Troubles::default(),
+            lag: lag::Lag::default(),
         })
     }
 
@@ -390,6 +393,12 @@ impl Driver {
                 }
                 Output::Trace(what) => tracing::debug!(event = "replica", what),
                 Output::Trouble(what) => self.troubles.log(&what, now),
+                Output::SnapshotRepeated(shard) => tracing::warn!(
+                    event = "snapshot_repeated",
+                    shard,
+                    "commits wait for it if they are more than can be kept meanwhile: more \
+                     --memory keeps more"
+                ),
                 Output::Damage(what) => self.troubles.add_damage(what, now),
                 Output::Difference(found) => differences::log(&found),
             }
@@ -452,10 +461,10 @@ impl Driver {
             self.keep_address(&nodes);
         }
         let addresses = self.shared.addresses();
-        if !config.contains(self.replica().id()) {
-            // A new replica does not know the members yet, but one of the known nodes leads.
-            nodes.extend(addresses.iter().map(|(node, _)| node));
-        }
+        // A new replica does not know the members yet, and one that was away lacks the latest. One
+        // of those may lead, and needs an answer before it sends the entries that name it.
+        let is_new = !config.contains(self.replica().id());
+        nodes.extend(addresses.iter().map(|(node, _)| node).filter(|it| is_new || *it > highest));
         nodes.retain(|node| !self.given_up.contains(node));
         self.outgoing.keep(&nodes);
         self.admit(&addresses);
@@ -469,6 +478,7 @@ impl Driver {
             self.tell_shards();
             (self.weakest, self.newest) = (None, self.node.newest_write());
             let (mut placement, mut actions) = (self.shared.placement(), Vec::new());
+            placement.set_full(self.node.engine().is_short_of_space());
             self.placer.place(
                 &mut self.node,
                 &mut placement,

@@ -139,7 +139,7 @@ impl Node {
         self.shared.placement().set_stopping();
     }
 
-    /// Sets whether new connections to this node fail. If so, other nodes lead its shards, unless
+    /// Sets whether this node turns clients away. If so, other nodes lead its shards, unless
     /// they are no better off. Called again and again, because it may win an election.
     pub fn set_closed(&self, is_closed: bool) {
         self.shared.placement().set_closed(is_closed);

@@ -94,6 +94,8 @@ impl Shared {
                 highest: NodeId(0),
                 members: Vec::new(),
                 is_changing: false,
+                is_behind: false,
+                former_voters: Vec::new(),
                 weakest: None,
                 differences: Vec::new(),
                 commit_rounds: [0; 2],

@@ -25,6 +25,9 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// True until the last change of the members is applied here: it may still be undone.
     pub is_changing: bool,
+    /// The voters before a change that is not committed to its end: a majority of them is needed,
+    /// too. Empty otherwise.
+    pub former_voters: Vec<NodeId>,
     /// The shard that can lose the fewest nodes; `None` if there is one shard.
     pub weakest: Option<Weakest>,
     /// Shards whose copies differ, and the node with the wrong one, if it is known. Only the leader
@@ -36,6 +39,8 @@ pub struct Status {
     pub disk_problem: Option<String>,
     /// False until a node that has joined has its first snapshot.
     pub has_data: bool,
+    /// Whether its copy of the first shard has lacked a commit for some seconds.
+    pub is_behind: bool,
     /// The newest commit in its copies.
     pub newest: Timestamp,
 }
@@ -51,6 +56,8 @@ pub struct MemberStatus {
     pub is_voter: bool,
     /// Whether it is to have no votes until it starts again.
     pub is_drained: bool,
+    /// Whether its disk has no room for more commits.
+    pub is_full: bool,
     /// Its zone; empty if it has told none.
     pub zone: String,
     /// Number of log entries that it has not confirmed.

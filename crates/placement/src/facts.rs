@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
-//!   | is damaged | stops | copies | settings | is cut off
+//!   | is damaged | hands over | copies | settings | is cut off | is full
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
@@ -37,14 +37,16 @@ pub(crate) struct Facts {
     pub(crate) plans: BTreeMap<u64, Plan>,
     pub(crate) usage: Option<Usage>,
     pub(crate) is_damaged: bool,
-    /// It hands its shards over: it is about to end, or takes no new connections.
-    pub(crate) is_stopping: bool,
+    /// It hands its shards over: it is about to end, or turns clients away.
+    pub(crate) hands_over: bool,
     /// How many copies of each shard it asks for; 0 if it has not told.
     pub(crate) copies: u8,
     /// The other settings that all nodes should have alike, as they are encoded.
     pub(crate) settings: String,
     /// It does not reach the leader of the first shard, and so gets no time.
     pub(crate) is_cut_off: bool,
+    /// Its disk has no room for more commits.
+    pub(crate) is_full: bool,
 }
 
 impl Reason {
@@ -82,9 +84,9 @@ impl Facts {
         }
         if let Some(usage) = &self.usage {
             usage.encode(&mut out);
-            out.extend([self.is_damaged.into(), self.is_stopping.into(), self.copies]);
+            out.extend([self.is_damaged.into(), self.hands_over.into(), self.copies]);
             put_bytes(&mut out, self.settings.as_bytes());
-            out.push(self.is_cut_off.into());
+            out.extend([self.is_cut_off, self.is_full].map(u8::from));
         }
         Bytes::from(out)
     }
@@ -117,10 +119,11 @@ impl Facts {
             plans.insert(group, Plan { was, nodes, why });
         }
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
-        let [is_damaged, is_stopping] = [0, 1].map(|at| reader.rest().get(at) == Some(&1));
+        let [is_damaged, hands_over] = [0, 1].map(|at| reader.rest().get(at) == Some(&1));
         let copies = reader.rest().get(2).copied().unwrap_or_default();
         let settings = reader.take(3).and_then(|_| reader.bytes());
-        let is_cut_off = settings.is_ok() && reader.rest().first() == Some(&1);
+        let [is_cut_off, is_full] =
+            [0, 1].map(|at| settings.is_ok() && reader.rest().get(at) == Some(&1));
         let settings = String::from_utf8_lossy(settings.unwrap_or_default()).into_owned();
         Ok(Facts {
             zone,
@@ -129,10 +132,11 @@ impl Facts {
             plans,
             usage,
             is_damaged,
-            is_stopping,
+            hands_over,
             copies,
             settings,
             is_cut_off,
+            is_full,
         })
     }
 }
@@ -170,7 +174,9 @@ mod tests {
         assert_eq!(Facts::decode(&damaged.encode()), Some(damaged));
         let cut_off = Facts { is_cut_off: true, ..facts.clone() };
         assert_eq!(Facts::decode(&cut_off.encode()), Some(cut_off));
-        let stopping = Facts { is_stopping: true, ..facts.clone() };
+        let full = Facts { is_full: true, ..facts.clone() };
+        assert_eq!(Facts::decode(&full.encode()), Some(full));
+        let stopping = Facts { hands_over: true, ..facts.clone() };
         assert_eq!(Facts::decode(&stopping.encode()), Some(stopping));
         assert_eq!(Facts::decode(&[&bytes[..], b"more"].concat()), Some(facts));
     }

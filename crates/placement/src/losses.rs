@@ -60,7 +60,12 @@ pub(crate) fn has_gap(all: &[ShardView]) -> bool {
 
 /// Returns the shard that can lose the fewest nodes; `None` if there is one shard only. `is_there`
 /// tells whether a node of the cluster answers: a leader that is gone has not told of its own end.
-pub(crate) fn weakest(all: &[ShardView], is_there: impl Fn(NodeId) -> bool) -> Option<Weakest> {
+/// A node that `is_full` votes, but stands in for no other when commits need its disk.
+pub(crate) fn weakest(
+    all: &[ShardView],
+    is_there: impl Fn(NodeId) -> bool,
+    is_full: impl Fn(NodeId) -> bool,
+) -> Option<Weakest> {
     let known = all.iter().filter(|view| !view.voters.is_empty());
     let mut stopped = 0;
     let all = known.map(|ShardView { group, voters, .. }| {
@@ -68,7 +73,8 @@ pub(crate) fn weakest(all: &[ShardView], is_there: impl Fn(NodeId) -> bool) -> O
         let ready = voters.iter().filter(is_ready).count();
         let missing = voters.iter().filter(|voter| !is_ready(voter)).map(|(node, _)| *node);
         let majority = voters.len() / 2 + 1;
-        let (can_lose, has_majority) = (ready.saturating_sub(majority), ready >= majority);
+        let full = voters.iter().filter(is_ready).filter(|(node, _)| is_full(*node)).count();
+        let (can_lose, has_majority) = (ready.saturating_sub(majority + full), ready >= majority);
         stopped += usize::from(!has_majority);
         Weakest { can_lose, has_majority, shard: *group, missing: missing.collect(), stopped }
     });
@@ -149,6 +155,17 @@ mod tests {
         assert_eq!(look(&[first(), view(8, "q", None, true)], 400), None);
         assert_eq!(look(&[first()], 500), Some(UNKNOWN_SHARD));
         assert_eq!(look(&[], 900), None);
+    }
+
+    #[test]
+    fn a_node_with_a_full_disk_is_no_spare_and_stops_no_shard() {
+        let voters = [1, 2, 3].map(|node| (NodeId(node), true)).to_vec();
+        let all = [ShardView { voters, ..view(7, "", None, true) }];
+        let check = |full: u64| {
+            let found = weakest(&all, |_| true, |node| node.0 <= full).unwrap();
+            (found.can_lose, found.stopped)
+        };
+        assert_eq!([0, 1, 3].map(check), [(1, 0), (0, 0), (0, 0)]);
     }
 
     #[test]

@@ -170,32 +170,51 @@ impl Placement {
             let values = values.collect::<Vec<_>>().join("; ");
             format!("--{name} is {values}: start all nodes with the same")
         });
-        said.collect()
+        let has_none = |node: &&NodeId| self.facts_of(**node).is_some_and(|it| it.zone.is_empty());
+        let without: Vec<_> = self.layout.nodes.keys().filter(has_none).copied().collect();
+        let has_zones = self.layout.nodes.values().any(|node| !node.zone.is_empty());
+        let zones = (has_zones && !without.is_empty()).then(|| {
+            format!(
+                "--zone is missing at {}: copies move to other zones only once each node has one",
+                names(&without)
+            )
+        });
+        said.chain(zones).collect()
     }
 
     /// Returns true if others are to lead the shards of a node.
     pub fn is_unfit(&self, node: NodeId) -> bool {
         // Whether this node is cut off for long enough to give its own away, the caller knows.
         let is_unfit = |facts: &Facts| {
-            facts.is_damaged || facts.is_stopping || facts.is_cut_off && node != self.own
+            facts.is_damaged || facts.hands_over || facts.is_cut_off && node != self.own
         };
         self.is_drained(node) || self.facts_of(node).is_some_and(is_unfit)
     }
 
     /// Records that this node is about to stop, so that the others give it no shards to lead.
     pub fn set_stopping(&mut self) {
-        (self.is_stopping, self.facts.is_stopping, self.is_new) = (true, true, true);
+        (self.is_stopping, self.facts.hands_over, self.is_new) = (true, true, true);
     }
 
-    /// Sets whether new connections to this node fail, so that others lead its shards meanwhile.
+    /// Sets whether this node turns clients away, so that others lead its shards meanwhile.
     pub fn set_closed(&mut self, is_closed: bool) {
-        let gives_up = is_closed || self.is_stopping;
-        self.is_new |= std::mem::replace(&mut self.facts.is_stopping, gives_up) != gives_up;
+        let hands_over = is_closed || self.is_stopping;
+        self.is_new |= std::mem::replace(&mut self.facts.hands_over, hands_over) != hands_over;
     }
 
     /// Sets whether this node gets no time, so that the others give it no shards to lead.
     pub(crate) fn set_cut_off(&mut self, is_cut_off: bool) {
         self.is_new |= std::mem::replace(&mut self.facts.is_cut_off, is_cut_off) != is_cut_off;
+    }
+
+    /// Sets whether the disk of this node has no room for more commits.
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_new |= std::mem::replace(&mut self.facts.is_full, is_full) != is_full;
+    }
+
+    /// Returns true if a node has said that last.
+    pub fn is_full(&self, node: NodeId) -> bool {
+        self.facts_of(node).is_some_and(|facts| facts.is_full)
     }
 
     /// Records that this node has a damaged file. Its copies stay, and so does its vote.

@@ -274,7 +274,9 @@ impl Placer {
         let is_up = |node: &NodeId| known.get(node).is_none_or(|known| known.is_up);
         // Few, and it is asked for each copy of each shard.
         let absent: Vec<_> = nodes.iter().copied().filter(|node| !is_up(node)).collect();
-        let known = weakest(&self.all, |node| nodes.contains(&node) && !absent.contains(&node));
+        let full: Vec<_> = nodes.iter().copied().filter(|node| placement.is_full(*node)).collect();
+        let is_there = |node| nodes.contains(&node) && !absent.contains(&node);
+        let known = weakest(&self.all, is_there, |node| full.contains(&node));
         let unled = self.unled.lasting(placement.ticks(UNLED_MS), now);
         let stopped = known.iter().chain(&unled).map(|shard| shard.stopped).sum();
         // The known one first, because it names the nodes to start.

@@ -203,7 +203,8 @@ pub struct Options {
     /// does not fill the memory.
     pub uncommitted_bytes_max: usize,
     /// Maximum number of committed entries that a learner may lack when it becomes a voter (thesis
-    /// §4.2.1): if it is needed for a quorum, the group cannot commit until it has them.
+    /// §4.2.1): if it is needed for a quorum, the group cannot commit until it has them. It may
+    /// lack more if those are only the entries of the last heartbeats.
     pub promotion_lag_max: u64,
     /// Time without work after which a group falls quiet. Zero: never. Up to `heartbeat_ticks`:
     /// with the message that the last entry is committed.

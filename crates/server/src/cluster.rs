@@ -24,6 +24,7 @@ use protocol::v1::cluster_server::Cluster;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
+pub(crate) use self::description::leader_of;
 use self::description::{alone, describe};
 pub(crate) use self::growth::{Limits, split_the_large};
 pub(crate) use self::lifetimes::end_lifetimes;
@@ -104,6 +105,10 @@ impl ClusterCalls {
             shards.retain(|shard| shard.leader == node.id().0);
         }
         measured::add(&self.route, node, &mut shards, here).await;
+        if !here {
+            let members = describe(&node.status()).members;
+            shards.iter_mut().for_each(|shard| shard.leader = leader_of(shard, &members));
+        }
         shards
     }
 

@@ -131,6 +131,7 @@ fn run(
                     Output::Reply { .. }
                     | Output::Trace(_)
                     | Output::Trouble(_)
+                    | Output::SnapshotRepeated(_)
                     | Output::Damage(_)
                     | Output::Difference(_) => {}
                 }

@@ -77,6 +77,8 @@ pub enum Output {
     Trace(String),
     /// The disk has refused something that is tried again. If it lasts, an operator has to act.
     Trouble(String),
+    /// A snapshot of this shard is sent again, because the entries behind the last one were gone.
+    SnapshotRepeated(u64),
     /// A read has met a damaged table. From now on call [`Node::report_damage`] every few seconds.
     Damage(String),
     /// Replicas of a group differ.

@@ -32,7 +32,7 @@
 //! The others can overtake a write only if their disks are faster. So if all are equally slow, the
 //! leadership stays.
 
-use raft::{Body, Message, Other, ReplicaId, Role, Ticks};
+use raft::{Body, LogIndex, Message, Other, ReplicaId, Role, Ticks};
 
 use super::Replica;
 use crate::node::Output;
@@ -73,6 +73,25 @@ impl Replica {
         };
         let differs = |(index, term)| own(index).is_some_and(|own| own != term);
         message.to == self.id && message.term >= self.raft.term() && committed.any(differs)
+    }
+
+    /// Records how far the group has committed, which a heartbeat does not tell.
+    pub(super) fn note_commit(&mut self, message: &Message) {
+        if message.to == self.id && message.term >= self.raft.term() {
+            match &message.body {
+                Body::Append { commit, .. } => self.told_commit = *commit,
+                Body::Snapshot { meta, .. } => self.told_commit = meta.position.index,
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the last entry that is known to be committed, which this replica may lack.
+    pub fn known_commit(&self) -> LogIndex {
+        match self.raft.role() {
+            Role::Leader => self.raft.commit_index(),
+            _ => self.raft.commit_index().max(self.told_commit),
+        }
     }
 
     /// Hands the leadership on, if this disk is full.

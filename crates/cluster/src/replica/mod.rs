@@ -196,6 +196,8 @@ pub struct Replica {
     pub(crate) is_contradicted: bool,
     /// A call to the disk has failed since the replica was opened.
     pub(crate) has_disk_failed: bool,
+    /// The commit index that a leader has sent last, even if its entries were dropped.
+    told_commit: LogIndex,
     /// The cluster version that this program does not understand, if that is the failure.
     newer_version: Option<u64>,
 }
@@ -305,6 +307,7 @@ impl Replica {
             is_damaged: false,
             is_contradicted: false,
             has_disk_failed: false,
+            told_commit: LogIndex(0),
             newer_version: None,
             raft,
             last_write_ts: state.last_ts,
@@ -411,7 +414,7 @@ impl Replica {
         self.heard_at = self.now;
         let (before, commit) = (out.len(), self.raft.commit_index());
         let mut is_bare = false;
-        match raft::codec::decode_message(bytes) {
+        match raft::codec::decode_message(bytes).inspect(|message| self.note_commit(message)) {
             Ok(message) if self.is_about_removal(&message, out) => {}
             Ok(message) if self.has_forgotten(&message) => {
                 self.is_damaged = true;

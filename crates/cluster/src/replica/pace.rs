@@ -58,11 +58,7 @@ impl Replica {
         let Some(pace) = self.pace.as_mut().filter(|pace| pace.to == to) else { return };
         if index > pace.index {
             (pace.index, pace.again) = (index, Some(Again::default()));
-            out.push(Output::Trouble(format!(
-                "a snapshot of shard {} is sent again, and commits wait for it if they are more \
-                 than can be kept meanwhile: more --memory keeps more",
-                self.group
-            )));
+            out.push(Output::SnapshotRepeated(self.group));
         }
         pace.sent_at = now;
         pace.again.iter_mut().for_each(|again| again.sent_bytes = end);

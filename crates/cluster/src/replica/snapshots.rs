@@ -63,7 +63,7 @@ pub(super) struct PutOff {
     applied_at: Ticks,
 }
 
-/// A snapshot that is being sent. A receiver that answers keeps the one that it began with, because
+/// A snapshot that is being sent. A receiver that goes on keeps the one that it began with, because
 /// a snapshot that was replaced before its end would never arrive.
 pub(super) struct Outgoing {
     source: Arc<Source>,
@@ -78,9 +78,19 @@ pub(super) struct Outgoing {
     wanted: VecDeque<(ReplicaId, u64)>,
     /// When it was last checked whether the receivers are there.
     looked_at: Ticks,
+    /// The lowest and the highest offset that was sent before that check, and since.
+    sent: [Option<(u64, u64)>; 2],
 }
 
 impl Outgoing {
+    /// Returns true if the same chunks were sent as before the last call, and no others: the
+    /// receivers answer and take nothing, as with a full disk.
+    fn is_stalled(&mut self) -> bool {
+        let [before, since] = self.sent;
+        self.sent = [since, None];
+        since.is_some() && since == before
+    }
+
     pub(super) fn receivers(self) -> impl Iterator<Item = ReplicaId> {
         self.receivers.into_iter()
     }
@@ -188,7 +198,13 @@ impl Replica {
             self.outgoing.iter_mut().for_each(|outgoing| outgoing.looked_at = now);
             let is_gone = |other: &Other| other.heard_at.after(patience) <= now;
             let gone = self.raft.others().filter(|other| other.gets_snapshot && is_gone(other));
-            for id in gone.map(|other| other.id).collect::<Vec<_>>() {
+            let mut gone: BTreeSet<ReplicaId> = gone.map(|other| other.id).collect();
+            for outgoing in &mut self.outgoing {
+                if outgoing.is_stalled() {
+                    gone.extend(&outgoing.receivers);
+                }
+            }
+            for id in gone {
                 self.outgoing.iter_mut().for_each(|outgoing| outgoing.forget(id));
                 self.raft_step(raft::Input::SnapshotFailed(id));
             }
@@ -265,6 +281,8 @@ impl Replica {
                     outgoing.wanted.push_back((to, offset));
                     return self.settle(out);
                 }
+                let (lowest, highest) = outgoing.sent[1].unwrap_or((offset, offset));
+                outgoing.sent[1] = Some((lowest.min(offset), highest.max(offset)));
                 let known = next.and_then(|next| {
                     let at = offset + data.len() as u64;
                     outgoing.chunks.insert(at, next.clone()).filter(|known| *known != next)
@@ -321,6 +339,7 @@ impl Replica {
             receivers,
             wanted,
             looked_at: self.now,
+            sent: [None; 2],
         })
     }
 }

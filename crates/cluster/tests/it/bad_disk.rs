@@ -85,6 +85,34 @@ fn a_leader_hands_on_if_its_disk_is_full() {
     assert!(led.len() <= 4, "{led:?}");
 }
 
+/// The snapshot that it refused kept all old versions at the leader's node, whose disk filled, too.
+#[test]
+fn a_follower_with_a_full_disk_keeps_no_snapshot_of_its_leader_for_long() {
+    let mut group = Group::new(3, 5, options());
+    let leader = group.elect();
+    let full = group.others(leader)[0];
+    let disk = group.stage.disk(full);
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    let gets_snapshot = |group: &Group| {
+        group.replica(leader).unwrap().raft().others().any(|other| other.gets_snapshot)
+    };
+    let is_begun = (0..40).any(|n| {
+        assert_eq!(leaders(&mut group, 80 * n..80 * (n + 1)), [leader]);
+        group.flush(leader);
+        gets_snapshot(&group)
+    });
+    assert!(is_begun, "it has room for everything");
+    let is_given_up = (0..8 * 1000).any(|_| {
+        group.run(ELECTION_TICKS / 8);
+        !gets_snapshot(&group)
+    });
+    assert!(is_given_up);
+    group.stage.disk(full).set_capacity_bytes(u64::MAX);
+    group.run(100 * ELECTION_TICKS);
+    let applied = |id| group.replica(id).unwrap().applied().index;
+    assert_eq!(applied(full), applied(leader));
+}
+
 #[test]
 fn a_full_leader_hands_on_to_a_replica_that_answers() {
     let mut group = Group::new(5, 5, options());

@@ -94,7 +94,10 @@ impl Nodes {
                     }
                     Output::Difference(found) => self.found.push(found),
                     Output::Reply { id, response } => _ = self.replies.insert(id, response),
-                    Output::Trace(_) | Output::Trouble(_) | Output::Damage(_) => {}
+                    Output::Trace(_)
+                    | Output::Trouble(_)
+                    | Output::SnapshotRepeated(_)
+                    | Output::Damage(_) => {}
                 }
             }
         }

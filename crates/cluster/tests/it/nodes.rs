@@ -126,7 +126,10 @@ impl Nodes {
                         self.up.get_mut(&id).unwrap().step(now, done, &mut out);
                     }
                     Output::Reply { id, response } => _ = self.replies.insert(id, response),
-                    Output::Trace(_) | Output::Trouble(_) | Output::Damage(_) => {}
+                    Output::Trace(_)
+                    | Output::Trouble(_)
+                    | Output::SnapshotRepeated(_)
+                    | Output::Damage(_) => {}
                     Output::Difference(difference) => panic!("{difference:?}"),
                 }
             }

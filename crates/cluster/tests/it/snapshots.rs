@@ -35,7 +35,7 @@ struct Group {
     commits: u64,
     /// The last request that was answered.
     answered: u64,
-    troubles: usize,
+    repeated: usize,
     /// The nodes that have reported damage.
     damaged: Vec<usize>,
 }
@@ -58,7 +58,7 @@ impl Group {
             late_are_away: true,
             commits: 0,
             answered: 0,
-            troubles: 0,
+            repeated: 0,
             damaged,
         }
     }
@@ -89,8 +89,8 @@ impl Group {
                 }
                 Output::Damage(_) => self.damaged.push(at),
                 Output::Reply { id, .. } => self.answered = id,
-                Output::Trouble(_) => self.troubles += 1,
-                Output::Trace(_) | Output::Difference(_) => {}
+                Output::SnapshotRepeated(_) => self.repeated += 1,
+                Output::Trace(_) | Output::Trouble(_) | Output::Difference(_) => {}
             }
         }
     }
@@ -210,7 +210,7 @@ fn repetitions_beside_a_writer(value_bytes: usize) -> usize {
         let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
         if LATE.into_iter().all(|late| applied(late).0 + 2 >= applied(leader).0) {
             assert!(group.commits > 110, "the writer stood still");
-            return group.troubles;
+            return group.repeated;
         }
     }
     panic!("they do not catch up");

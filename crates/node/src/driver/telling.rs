@@ -86,6 +86,7 @@ impl Driver {
                 address: addresses.of(node).map(|place| place.address.clone()),
                 is_voter: config.is_voter(id),
                 is_drained: placement.is_drained(node),
+                is_full: placement.is_full(node),
                 zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),
@@ -111,6 +112,9 @@ impl Driver {
         let weakest = self.weakest.get_or_insert_with(find).clone();
         let differences = self.node.differences();
         let differences = differences.map(|(shard, at)| (shard, at.map(|at| NodeId(at.0))));
+        let (applied, commit) = (self.replica().applied().index, self.replica().known_commit());
+        let is_behind = self.lag.is_behind(applied, commit, now);
+        let joint = if config.is_joint() { config } else { self.replica().config() };
         self.shared.set_status(Status {
             node,
             leader,
@@ -119,11 +123,13 @@ impl Driver {
             highest,
             members,
             is_changing: self.replica().config() != config,
+            former_voters: joint.outgoing.iter().map(|id| NodeId(id.0)).collect(),
             weakest,
             differences: differences.collect(),
             commit_rounds: self.node.commit_rounds(),
             disk_problem: self.disk_problem(),
             has_data: self.replica().has_data(),
+            is_behind,
             newest: self.newest,
         });
     }

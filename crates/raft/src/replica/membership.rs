@@ -77,12 +77,12 @@ impl Raft {
         if all().any(|id| !current.contains(*id) && *id <= current.highest_id) {
             return Err(Refusal::IdUsed);
         }
+        let enough = self.caught_up_at(self.options.promotion_lag_max, self.now);
         let is_ready = |id: &ReplicaId| {
-            let has = self.leading.get(*id).map(|progress| progress.matched.0);
-            let enough = self.commit.0.saturating_sub(self.options.promotion_lag_max);
+            let has = self.leading.get(*id).map(|progress| progress.matched);
             current.voters.contains(id)
                 || *id == self.id
-                || current.learners.contains(id) && has.is_some_and(|has| has > 0 && has >= enough)
+                || current.learners.contains(id) && has.is_some_and(|has| has >= enough)
         };
         if !voters.iter().all(is_ready) {
             return Err(Refusal::NotCaughtUp);

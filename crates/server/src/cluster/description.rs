@@ -33,11 +33,31 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         is_drained: member.is_drained,
         zone: member.zone.clone(),
     });
-    let lacks_data = |it: &&MemberStatus| it.is_voter && it.gets_snapshot && is_there(it);
+    let lacks_data =
+        |it: &&MemberStatus| it.is_voter && (it.gets_snapshot || it.is_full) && is_there(it);
     let lacking = status.members.iter().filter(lacks_data);
     let can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
     let mut advice = advice(status, votes, there, is_there);
-    advice.extend(lacking.map(|MemberStatus { node, .. }| {
+    let former = &status.former_voters;
+    let has_voted = |it: &&MemberStatus| former.contains(&it.node) && is_there(it);
+    let before =
+        status.members.iter().filter(has_voted).count().saturating_sub(former.len() / 2 + 1);
+    let can_lose = match !former.is_empty() && before < can_lose {
+        true => {
+            advice.push("the nodes that vote are changing: wait, before a node stops".into());
+            before
+        }
+        false => can_lose,
+    };
+    let full = status.members.iter().filter(|it| it.is_full && is_there(it)).map(|it| it.node);
+    let full: Vec<_> = full.collect();
+    advice.extend(full.iter().map(|node| {
+        format!(
+            "the disk of node {node} is full, so it cannot stand in for another: give it space, \
+             delete rows, or replace it"
+        )
+    }));
+    advice.extend(lacking.filter(|it| !it.is_full).map(|MemberStatus { node, .. }| {
         format!("node {node} gets the data: wait until it has them, before another node stops")
     }));
     let weakest = status.weakest.as_ref();
@@ -47,6 +67,8 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         let missing: Vec<_> = missing.iter().copied().filter(is_member).collect();
         let nodes = names(&missing);
         match has_majority {
+            // To wait would not help.
+            true if !full.is_empty() && missing.iter().all(|node| full.contains(node)) => {}
             true if missing.is_empty() => advice.push(format!(
                 "shard {shard} lacks a copy: wait until it has another, before a node stops; \
                  `holm cluster explain {shard}` says what it waits for"
@@ -90,6 +112,14 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         advice,
         version: status.version,
     }
+}
+
+/// Returns the node that leads a shard, or 0. A node that has failed does not say that it no longer
+/// leads, and without most of its nodes a shard has no leader.
+pub(crate) fn leader_of(shard: &v1::Shard, members: &[v1::Member]) -> u64 {
+    let is_away = |node: &u64| members.iter().any(|it| it.node == *node && !it.is_there);
+    let away = shard.nodes.iter().filter(|node| is_away(node)).count();
+    if is_away(&shard.leader) || 2 * away > shard.nodes.len() { 0 } else { shard.leader }
 }
 
 /// Says what to do about a shard whose nodes are not known.
@@ -155,12 +185,16 @@ mod tests {
     /// The time of silence that stands for a node that gets a snapshot.
     const GETS_DATA: u64 = 1;
 
+    /// The same for one whose disk is full.
+    const FULL: u64 = 2;
+
     fn status(silent: &[u64], votes: &[bool]) -> NodeStatus {
         let member = |(at, (silent_ms, is_voter)): (usize, (&u64, &bool))| MemberStatus {
             node: NodeId(at as u64 + 1),
             address: Some(format!("db{}:4656", at + 1)),
             is_voter: *is_voter,
             is_drained: false,
+            is_full: *silent_ms == FULL,
             zone: String::new(),
             behind: 0,
             has_answered: true,
@@ -172,6 +206,7 @@ mod tests {
             commit_rounds: [0; 2],
             disk_problem: None,
             has_data: true,
+            is_behind: false,
             newest: base::Timestamp::ZERO,
             node: NodeId(1),
             leader: Some(NodeId(1)),
@@ -180,6 +215,7 @@ mod tests {
             highest: NodeId(9),
             members: silent.iter().zip(votes).enumerate().map(member).collect(),
             is_changing: false,
+            former_voters: Vec::new(),
             weakest: None,
             differences: Vec::new(),
         }
@@ -194,8 +230,20 @@ mod tests {
         }
     }
 
+    /// The loss of the first node would have stopped the other two.
+    #[test]
+    fn no_node_can_be_lost_until_the_votes_of_the_new_ones_are_committed() {
+        let changing = NodeStatus { former_voters: vec![NodeId(1)], ..status(&[0; 3], &[true; 3]) };
+        let described = describe(&changing);
+        assert_eq!(described.can_lose, 0);
+        assert!(described.advice[0].contains("are changing"), "{:?}", described.advice);
+        let former_voters = [1, 2, 3].map(NodeId).to_vec();
+        assert_eq!(describe(&NodeStatus { former_voters, ..changing }).can_lose, 1);
+    }
+
     #[test]
     fn it_is_said_what_can_be_lost_and_what_to_do() {
+        check(&[0, 0, FULL], &[true; 3], 0, &["the disk of node 3 is full"]);
         check(&[0], &[true], 0, &["2 more nodes"]);
         check(&[0, 0], &[true, false], 0, &["one more node"]);
         check(&[0, 0, 0], &[true, false, false], 0, &["as soon as they have all the data"]);

@@ -611,6 +611,7 @@ impl ClusterNode {
                     }
                     Output::Disk { ticket } => out.push((0, NodeOutput::Disk(ticket))),
                     Output::Difference(found) => self.difference = Some(found),
+                    Output::SnapshotRepeated(_) => {}
                     Output::Trace(line) | Output::Trouble(line) | Output::Damage(line) => {
                         if let Some(traces) = &mut self.traces {
                             traces.push(line);
