@@ -57,7 +57,8 @@ groups:
             Read the end of its log before each start: `journalctl -u holm`. If the memory ran out, lower
             the setting `memory` or raise the limit.
 
-      # The count begins at zero with each start, so the alert ends with the restart after the repair.
+      # The count begins at zero with each start, so the alert ends with the restart after the repair; and
+      # when a node of a cluster has dropped its data to get them anew.
       - alert: HolmDataDamaged
         expr: sum by (job, instance) (holm_requests_answered_total{job=~"holm.*", code="DataLoss"}) > 0
         labels: {severity: critical}

@@ -30,7 +30,7 @@ pub(crate) fn report(host: &Host, route: &Route, node: &Node) -> (Stats, v1::Sta
         Stats { engine: node.engine_stats(), visible: node.status().newest, ..Stats::default() };
     let mut status = host.report(&stats, node.directory());
     status.open_transactions = route.services().iter().map(|it| it.sessions.open() as u32).sum();
-    host.observer.iter().for_each(|observer| observer.report(&mut status));
+    host.complete(&mut status);
     (stats, status)
 }
 

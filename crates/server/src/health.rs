@@ -14,6 +14,7 @@
 //! | `starting` | the directory is being opened, or the node waits to join a cluster | yes | no |
 //! | `draining` | a shutdown has begun | yes | no |
 //! | `leader` | the cluster has no leader, or this node does not know it | yes | no |
+//! | `users` | the node is behind the cluster, and refuses users | yes | no |
 //! | `space` | little disk space is free (a warning) | yes | yes |
 //! | `place` | the directory was moved or replaced (a warning) | yes | yes |
 //! | `certificates` | one ends within a month (a warning) | yes | until its own has ended |
@@ -35,6 +36,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health as HealthService;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use crate::identity::OUTDATED;
 use crate::service::Service;
 
 /// Age of the last check after which the disk is considered hanging.
@@ -81,6 +83,7 @@ pub(crate) struct Health {
     last: Mutex<Look>,
     is_starting: AtomicBool,
     is_draining: AtomicBool,
+    is_behind: AtomicBool,
     /// Whether a node of a cluster knows the leader; `None` for a standalone server.
     has_leader: Mutex<Option<bool>>,
     /// What fails of the work that the process does beside serving, by its name.
@@ -123,6 +126,7 @@ impl Health {
             last: Mutex::new(last),
             is_starting: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
+            is_behind: AtomicBool::new(false),
             has_leader: Mutex::new(None),
             failing: Mutex::default(),
             accepts: watch::Sender::new(true),
@@ -164,6 +168,13 @@ impl Health {
     pub(crate) fn set_leader(&self, has_leader: Option<bool>) {
         *self.has_leader.lock().unwrap_or_else(PoisonError::into_inner) = has_leader;
         self.judge(Instant::now());
+    }
+
+    /// Records whether a node refuses users because it is behind its cluster.
+    pub(crate) fn set_behind(&self, is_behind: bool) {
+        if self.is_behind.swap(is_behind, Ordering::Relaxed) != is_behind {
+            self.judge(Instant::now());
+        }
     }
 
     /// Records why some work beside serving fails, or that it does not.
@@ -208,6 +219,9 @@ impl Health {
         if is_starting {
             let what = "the server opens its directory, or waits to join a cluster";
             checks.push(("starting", Finding::Problem(what.to_string())));
+        }
+        if self.is_behind.load(Ordering::Relaxed) {
+            checks.push(("users", Finding::Problem(format!("{OUTDATED}: see `holm cluster`"))));
         }
         let has_leader = *self.has_leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(has_leader) = has_leader {

@@ -328,6 +328,17 @@ impl Host {
         self.semaphores.requests.inside() > self.semaphores.watches.inside()
     }
 
+    /// Adds what the observer knows to a status, and the shards that do not answer.
+    pub(crate) fn complete(&self, status: &mut v1::StatusResponse) {
+        self.observer.iter().for_each(|observer| observer.report(status));
+        let node = self.node.get().and_then(Weak::upgrade).map(|node| node.status());
+        // Without a leader that is said already.
+        let weakest = node.filter(|node| node.leader.is_some()).and_then(|node| node.weakest);
+        if let Some(stopped) = weakest.map(|it| it.stopped as u64).filter(|stopped| *stopped > 0) {
+            status.problems.push(unled(stopped));
+        }
+    }
+
     /// Reports a rejected call to the observer.
     pub(crate) fn tell_refused(&self, operation: Operation, status: &Status) {
         if let Some(observer) = &self.observer {
@@ -347,6 +358,12 @@ impl Host {
             }
         }
     }
+}
+
+/// Says that so many shards have no leader.
+pub(crate) fn unled(shards: u64) -> String {
+    let shards = base::text::count(shards, "shard");
+    format!("no node leads {shards}, whose keys cannot be read or written now")
 }
 
 /// Sums up the levels of all trees.

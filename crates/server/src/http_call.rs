@@ -188,7 +188,14 @@ impl Dispatch {
                     let Ok(answer) = serve_here(here, request).await;
                     answer
                 };
-                Box::pin(async move { Ok(route.hand_on(request.map(Body::new), serve).await) })
+                let host = self.host.clone();
+                Box::pin(async move {
+                    let answer = route.hand_on(request.map(Body::new), serve).await;
+                    Ok(answer.unwrap_or_else(|refusal| {
+                        operation.inspect(|operation| host.tell_refused(*operation, &refusal));
+                        refusal.into_http()
+                    }))
+                })
             }
         };
         let host = self.host.clone();

@@ -11,7 +11,8 @@
 //! to, with everything that it reads and writes. What that node asks of others on its behalf
 //! carries a proof that only nodes have. Without users, every caller may do everything.
 //!
-//! Nodes read the accounts from their own copy of the first shard, several times a second.
+//! Nodes read the accounts from their own copy of the first shard, several times a second. A node
+//! whose copy is behind does nothing for users on its own word.
 //!
 //! # Not here
 //! Without certificates, every program that reaches the port can pass for a node of a cluster.
@@ -46,6 +47,10 @@ pub(crate) const NODE: &str = "holm-node";
 
 /// Interval at which a node looks whether accounts have changed.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Why a node refuses users.
+pub(crate) const OUTDATED: &str =
+    "this node lacks recent commits, so it does not know the rights of users";
 
 /// The other end of a connection.
 #[derive(Debug, Clone, Default)]
@@ -82,6 +87,8 @@ pub(crate) struct Users {
     reading: Mutex<()>,
     /// The node has no data yet, so no users does not mean that there are none.
     are_unknown: AtomicBool,
+    /// The node's copy lacks commits, which may have changed the accounts.
+    are_outdated: AtomicBool,
 }
 
 impl Users {
@@ -105,6 +112,31 @@ impl Users {
             true => Err(no_leader("this node has no data yet: ask another one".into())),
             false => Ok(()),
         }
+    }
+
+    /// Records whether the copy with the accounts is behind.
+    pub(crate) fn set_behind(&self, is_behind: bool) {
+        self.are_outdated.store(is_behind && self.are_there(), Ordering::Release);
+    }
+
+    /// Returns true if users may have lost rights without this node knowing.
+    pub(crate) fn are_outdated(&self) -> bool {
+        self.are_outdated.load(Ordering::Acquire)
+    }
+
+    /// Fails then, for calls that no other node checks. `other` returns the address of a node that
+    /// knows the rights.
+    pub(crate) fn check_are_current<'a>(
+        &self,
+        caller: &Caller,
+        other: impl FnOnce() -> Option<&'a str>,
+    ) -> Result<(), Status> {
+        if !self.are_outdated() || *caller == Caller::Node {
+            return Ok(());
+        }
+        let through = other().map(|other| format!("{}{other}", protocol::THROUGH));
+        let through = through.unwrap_or_default();
+        Err(no_leader(format!("{OUTDATED}, and does not serve the database{through}")))
     }
 
     /// Takes over the accounts of a database.
@@ -324,6 +356,7 @@ impl<M: Asks> Guard<M> {
         if self.caller == Caller::Anybody || self.caller.has_ended() {
             return Err(ended("the users or the token have changed: log in again"));
         }
+        self.users.check_are_current(&self.caller, || None)?;
         table.may(&self.caller, &self.message)
     }
 }

@@ -136,6 +136,14 @@ impl Metrics {
         answers.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 
+    /// Begins the count of requests that met damage at zero, as a restart does, because the damaged
+    /// files are gone: an alert goes by it.
+    pub(crate) fn forget_damage(&self) {
+        for answers in &self.operations {
+            answers.codes[Code::DataLoss as usize].store(0, Ordering::Relaxed);
+        }
+    }
+
     pub(crate) fn set_commit_rounds(&self, counts: [u64; 2]) {
         for (kept, count) in self.commit_rounds.iter().zip(counts) {
             kept.store(count, Ordering::Relaxed);

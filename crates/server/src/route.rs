@@ -179,11 +179,14 @@ impl Route {
     }
 
     /// Forwards a call to the leader; waits for one during an election.
+    ///
+    /// # Errors
+    /// If no leader has answered.
     pub(crate) async fn hand_on(
         &self,
         request: http::Request<Body>,
         serve: impl AsyncFnOnce(&Here, http::Request<Body>) -> http::Response<Body>,
-    ) -> http::Response<Body> {
+    ) -> Result<http::Response<Body>, Status> {
         let mut changes = self.changes.subscribe();
         let was_handed_on = request.headers().contains_key(HANDED_ON);
         let path = &request.uri().path().to_string();
@@ -201,22 +204,21 @@ impl Route {
         match tokio::time::timeout(LEADER_TIME, found).await.as_ref().map(|now| now.of(path)) {
             Ok(Served::Split(split)) => {
                 let Ok(answer) = split.database.clone().call(request).await;
-                answer
+                Ok(answer)
             }
-            Ok(Served::Here(here)) => serve(here, request).await,
+            Ok(Served::Here(here)) => Ok(serve(here, request).await),
             // Other calls, such as a checkpoint, go on at a node that leads no more.
             Ok(Served::Away(Some(leader))) if !was_handed_on && path.starts_with(DATABASE) => {
                 let leads = |address: &str| self.now().leader_at(address).is_some();
-                let answered = leader.while_leading(leads, leader.answer(request)).await;
-                answered.unwrap_or_else(Status::into_http)
+                leader.while_leading(leads, leader.answer(request)).await?
             }
             Ok(Served::Away(Some(leader))) if !was_handed_on => leader.answer(request).await,
             Ok(Served::Away(_)) => {
-                no_leader("another node leads the cluster now: ask again".into()).into_http()
+                Err(no_leader("another node leads the cluster now: ask again".into()))
             }
             Err(_) => {
                 let what = "no node leads the cluster: most of those that vote have to be there";
-                no_leader(what.into()).into_http()
+                Err(no_leader(what.into()))
             }
         }
     }

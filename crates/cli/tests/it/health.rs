@@ -1,10 +1,12 @@
 //! What the nodes of a cluster say of themselves and of the others, when something is wrong.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use crate::bed::Bed;
 use crate::cluster::{can_lose, five, lead, node, spoil_tables, three, until, wait_for};
-use crate::moves::shards;
+use crate::moves::{put_on, shards};
 use crate::served::Served;
 
 fn until_ready(node: &Served, is_ready: bool) {
@@ -128,4 +130,56 @@ fn the_highest_number_of_copies_counts_until_no_node_asks_for_it() {
             all => Err(format!("{all:?}").into()),
         });
     }
+}
+
+/// The status said that all was well, a dead node led the shard, and no call had failed.
+#[test]
+fn a_shard_without_a_majority_shows_in_the_status_the_list_and_the_metrics() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    let url = nodes[0].url();
+    bed.ok(&["--db", &url, "put", "z", "1"]);
+    bed.ok(&["--db", &url, "cluster", "split", "m"]);
+    put_on(&bed, &nodes[0], 2, [1, 4, 5]);
+    lead(&bed, &nodes[0], "1");
+    nodes.truncate(3);
+    wait_for(|| {
+        let said = bed.holm(&["--db", &url, "status"], b"");
+        let text = String::from_utf8(said.out).unwrap();
+        let is_named = said.code == 1 && text.contains("no node leads 1 shard,");
+        if is_named && shards(&bed, &nodes[0])[0].1 == 0 { Ok(()) } else { Err(text.into()) }
+    });
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let options = holm_client::Options::new().timeout(Duration::from_secs(2));
+    wait_for(|| {
+        let get = async {
+            let db = options.clone().open(&url).await?;
+            db.get(&db.keyspace("default").await?, "z").await
+        };
+        runtime.block_on(get).unwrap_err();
+        let pages: String = nodes.iter().map(|node| node.page("/metrics").1).collect();
+        let counts = pages.lines().filter_map(|it| it.split_once("\"get\",code=\"Unavailable\"} "));
+        let failed: u64 = counts.map(|(_, count)| count.parse::<u64>().unwrap()).sum();
+        if failed > 0 { Ok(()) } else { Err(pages.into()) }
+    });
+}
+
+/// It sent nothing to a node that was no member as far as it knew, and so never learnt better.
+#[test]
+fn a_node_that_has_missed_a_join_follows_the_node_that_has_joined() {
+    let bed = Bed::new();
+    let mut nodes = three(&bed);
+    let (url, address) = (nodes[0].url(), nodes[2].address.clone());
+    nodes[2].signal("-TERM");
+    nodes[2].wait();
+    let new = node(&bed, "n4", &["--join", &nodes[0].address]);
+    let status = until(&bed, &nodes[0], |status| status["members"][3]["is_there"] == true);
+    let number = status["members"][3]["node"].to_string();
+    wait_for(|| match bed.holm(&["--db", &url, "cluster", "drain", "2"], b"") {
+        said if said.code == 0 => Ok(()),
+        said => Err(said.err.into()),
+    });
+    lead(&bed, &nodes[0], &number);
+    nodes[2] = node(&bed, "n3", &["--listen", &address]);
+    until(&bed, &new, can_lose(1));
 }

@@ -13,7 +13,9 @@ use protocol::v1;
 use serde::Serialize;
 
 use super::asked::Answer;
+use crate::cluster::leader_of;
 use crate::health::{Check, Finding};
+use crate::host::unled;
 use crate::metrics::Point;
 use crate::slow::{Slow, milliseconds};
 
@@ -311,10 +313,11 @@ fn health(known: &Known) -> Health<'_> {
     let shards = known.shards.iter().flat_map(|shards| shards.value.iter());
     let lost = shards.filter(|shard| known.leader_of(shard) == 0).count() as u64;
     if lost > 0 {
-        let shards = text::count(lost, "shard");
-        let text = format!("no node leads {shards}, whose keys cannot be read or written now");
-        let state = State::Problem;
-        findings.push(Found { about: "shards", state, text: text.into(), next: "" });
+        // The status has counted them at another moment.
+        findings
+            .retain(|found| ![1, 2].map(unled).iter().any(|it| words(it).eq(words(&found.text))));
+        let (state, text) = (State::Problem, unled(lost).into());
+        findings.push(Found { about: "shards", state, text, next: "" });
     }
     findings.sort_by_key(|found| std::cmp::Reverse(found.state));
     let members = known.members.as_ref().map(|members| &*members.value);
@@ -513,13 +516,9 @@ fn keyspaces(answer: &Answer<Vec<(String, u64)>>) -> Keyspaces<'_> {
 }
 
 impl Known {
-    /// Returns the node that leads a shard, or 0. A node that has failed does not say that it no
-    /// longer leads, and without most of its nodes a shard has no leader.
+    /// Returns the node that leads a shard, or 0.
     fn leader_of(&self, shard: &v1::Shard) -> u64 {
-        let members = self.members.as_ref().map_or(&[][..], |members| &members.value.members);
-        let is_away = |node: &u64| members.iter().any(|it| it.node == *node && !it.is_there);
-        let away = shard.nodes.iter().filter(|node| is_away(node)).count();
-        if is_away(&shard.leader) || 2 * away > shard.nodes.len() { 0 } else { shard.leader }
+        leader_of(shard, self.members.as_ref().map_or(&[][..], |members| &members.value.members))
     }
 
     /// Returns how long ago a timestamp was.

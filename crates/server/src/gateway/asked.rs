@@ -43,6 +43,9 @@ pub(super) enum Moment {
 pub(super) trait Asked: Clone + Send + Sync + 'static {
     type Answer: Send + 'static;
 
+    /// The name of its operation in metrics.
+    const METHOD: &str;
+
     /// True if no copy may answer it, however old its timestamp is, as when it leaves state behind.
     const NEEDS_LEADER: bool = false;
 
@@ -121,6 +124,8 @@ macro_rules! one_answer {
     ($method:ident, $answer:ident) => {
         one_answer_here!($method, $answer);
 
+        const METHOD: &str = stringify!($method);
+
         fn there<'l>(leader: &'l Leader, head: &'l Head, message: Self) -> Later<'l, Reply<Self>> {
             let (mut client, request) = (leader.client(), head.forwarding(message));
             Box::pin(async move { client.$method(request).await })
@@ -132,6 +137,8 @@ macro_rules! one_answer {
 macro_rules! small_answer {
     ($method:ident, $answer:ident) => {
         one_answer_here!($method, $answer);
+
+        const METHOD: &str = stringify!($method);
 
         fn there<'l>(leader: &'l Leader, _: &'l Head, message: Self) -> Later<'l, Reply<Self>> {
             Box::pin(leader.ask(message))
@@ -152,6 +159,8 @@ macro_rules! one_answer_here {
 /// Implements the way to another node for a method with a stream of messages as its answer.
 macro_rules! many_answers_there {
     ($method:ident) => {
+        const METHOD: &str = stringify!($method);
+
         fn there<'l>(leader: &'l Leader, head: &'l Head, message: Self) -> Later<'l, Reply<Self>> {
             let (mut client, request) = (leader.stream_client(), head.forwarding(message));
             Box::pin(async move { Ok(client.$method(request).await?.map(StreamExt::boxed)) })

@@ -33,7 +33,7 @@ use transaction::{Direction, ReadSet, WriteSet};
 use super::calls::range_of;
 use super::held::{Held, Which};
 use super::map::Touched;
-use super::several::{Admitted, engine_key, keys_of, label, too_wide};
+use super::several::{engine_key, keys_of, label, too_wide};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
 use crate::observe::Operation;
@@ -72,16 +72,16 @@ struct Executed {
 }
 
 impl Executed {
-    /// Ends the call with these results.
-    fn end(self, ts: Timestamp, mut call: Call) -> Answered<Response<v1::ExecuteResponse>> {
+    /// Returns the answer with these results, whose memory stays reserved for the call.
+    fn answer(self, ts: Timestamp, call: &mut Call) -> Response<v1::ExecuteResponse> {
         let Executed { results, failed_check, answer } = self;
         call.keep(answer);
-        call.end(Ok(v1::ExecuteResponse {
+        Response::new(v1::ExecuteResponse {
             commit_ts: ts.raw(),
             results,
             failed_check,
             pause_ms: 0,
-        }))
+        })
     }
 }
 
@@ -93,6 +93,21 @@ impl Gateway {
         head: &Head,
         asked: v1::ExecuteRequest,
     ) -> Answered<Response<v1::ExecuteResponse>> {
+        let (asked, mut call) = self.admit(head, Operation::Execute, Needs::New, asked)?;
+        call.label.clone_from(&asked.label);
+        call.items = asked.operations.len() as u64;
+        call.note_operations(&asked.operations);
+        let answer = self.execute_admitted(shards, head, asked, &mut call).await;
+        call.end_with(answer)
+    }
+
+    async fn execute_admitted(
+        &self,
+        shards: &[&Shard],
+        head: &Head,
+        asked: v1::ExecuteRequest,
+        call: &mut Call,
+    ) -> Answered<Response<v1::ExecuteResponse>> {
         check_items("operations", asked.operations.len()).map_err(|error| to_status(&error))?;
         let written = of_operations(&asked.operations);
         let writes_any = written.is_some();
@@ -100,10 +115,6 @@ impl Gateway {
             self.map.check_ways(shards)?;
         }
         let anchor = self.anchor(asked.id.as_ref(), asked.anchored, written).await?;
-        let Admitted { message: asked, mut call } =
-            self.admit(head, Operation::Execute, Needs::New, asked)?;
-        call.label.clone_from(&asked.label);
-        call.items = asked.operations.len() as u64;
         // A scan may end in the first of its shards.
         let is_scan = |it: &v1::Operation| matches!(it.action, Some(Action::Scan(_)));
         let touches_all = writes_any && !asked.operations.iter().any(is_scan);
@@ -129,7 +140,7 @@ impl Gateway {
             ended => {
                 return match self.committed_before(head, &asked).await? {
                     Some(ts) => self.answer_again(head, &asked.operations, ts, call).await,
-                    None => ended?.0.end(read_ts, call),
+                    None => Ok(ended?.0.answer(read_ts, call)),
                 };
             }
         };
@@ -157,7 +168,7 @@ impl Gateway {
         let pause_ms = self.pause_ms(&commit.writes);
         let ts = match self.drive(commit, shards).await? {
             Ok(ts) => ts,
-            Err(failed) => return failed.end(call),
+            Err(failed) => return Err(failed.status()),
         };
         drop(held);
         // An earlier attempt may be the one that has committed, even later, and have read more.
@@ -169,7 +180,7 @@ impl Gateway {
             drop(executed);
             self.answer_again(head, &asked.operations, ts, call).await?
         } else {
-            executed.end(ts, call)?
+            executed.answer(ts, call)
         };
         answer.get_mut().pause_ms = pause_ms;
         Ok(self.point_to(anchor, answer))
@@ -194,7 +205,7 @@ impl Gateway {
         head: &Head,
         asked: &v1::ExecuteRequest,
         refusal: Status,
-        call: Call,
+        call: &mut Call,
     ) -> Answered<Response<v1::ExecuteResponse>> {
         let ts = self.committed_before(head, asked).await?.ok_or(refusal)?;
         self.answer_again(head, &asked.operations, ts, call).await
@@ -226,10 +237,10 @@ impl Gateway {
         head: &Head,
         operations: &[v1::Operation],
         ts: Timestamp,
-        call: Call,
+        call: &mut Call,
     ) -> Answered<Response<v1::ExecuteResponse>> {
         match self.steps(head, operations, ts.prev()).await {
-            Ok((executed, ..)) => Executed { failed_check: None, ..executed }.end(ts, call),
+            Ok((executed, ..)) => Ok(Executed { failed_check: None, ..executed }.answer(ts, call)),
             Err(status) => Err(has_committed(&status, ts)),
         }
     }

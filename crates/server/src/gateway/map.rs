@@ -31,7 +31,7 @@ pub(crate) struct Shard {
 
 impl Shard {
     /// Returns the way to its leader, if that is another node.
-    fn way(&self) -> Option<&Arc<Leader>> {
+    pub(super) fn way(&self) -> Option<&Arc<Leader>> {
         match &self.at {
             At::There(leader) => Some(leader),
             At::Here(_) | At::Nowhere => None,

@@ -39,6 +39,7 @@ mod rows;
 mod several;
 mod waits;
 
+use std::error::Error as _;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -264,6 +265,11 @@ impl Gateway {
         let (metadata, mut connection, message) = request.into_parts();
         let users = &self.host.users;
         let caller = users.admit(operation, metadata.as_ref(), &connection, &message);
+        let first_leader = || Some(self.map.first().ok()?.way()?.address());
+        let caller = caller.and_then(|caller| match operation {
+            Operation::Hello => Ok(caller),
+            _ => users.check_are_current(&caller, first_leader).map(|()| caller),
+        });
         let caller = caller.inspect_err(|status| self.host.tell_refused(operation, status))?;
         connection.insert(Caller::Node);
         Ok((Head { metadata, connection, caller }, message))
@@ -346,19 +352,31 @@ impl Gateway {
         {
             return Ok(answer);
         }
+        // What a shard answers is counted there.
+        let unanswered = |status: Status| {
+            let operation = Operation::ALL.iter().find(|it| it.name() == M::METHOD);
+            operation.inspect(|operation| self.host.tell_refused(**operation, &status));
+            status
+        };
         match &shard.at {
             At::Here(led) => self.answer(led, head, message).await,
             At::There(leader) if !head.was_forwarded() => {
-                self.map.check_way(shard)?;
-                let answered = self.await_leader(leader, M::there(leader, head, message)).await;
-                let mut answer = answered.map_err(|it| leader.explain_for(shard.place, &it))?;
+                self.map.check_way(shard).map_err(unanswered)?;
+                let asked = M::there(leader, head, message);
+                let answered = self.await_leader(leader, async { Ok(asked.await) }).await;
+                let mut answer = answered.map_err(unanswered)?.map_err(|status| {
+                    let said = leader.explain_for(shard.place, &status);
+                    if status.source().is_some() { unanswered(said) } else { said }
+                })?;
                 shard.tell_leader(&mut answer);
                 Ok(answer)
             }
-            At::There(_) => Err(no_leader("another node leads the shard now: ask again".into())),
+            At::There(_) => {
+                Err(unanswered(no_leader("another node leads the shard now: ask again".into())))
+            }
             At::Nowhere => {
                 let what = format!("no node leads shard {} now: ask again", shard.place.shard);
-                Err(no_leader(what))
+                Err(unanswered(no_leader(what)))
             }
         }
     }

@@ -42,8 +42,8 @@ pub(super) struct Failed {
 
 impl Failed {
     /// Ends the call with the error.
-    pub(super) fn end<A>(self, call: Call) -> Answered<Response<A>> {
-        call.end(Err(self.error)).map_err(|status| in_shard(status, self.shard))
+    pub(super) fn status(&self) -> Status {
+        in_shard(to_status(&self.error), self.shard)
     }
 }
 
@@ -78,22 +78,16 @@ pub(super) fn keys_of(reads: &ReadSet, writes: &WriteSet) -> (Vec<Bytes>, usize)
     (keys, reads.memory_bytes() + writes.memory_bytes())
 }
 
-/// A call that has passed the checks which every call passes.
-pub(super) struct Admitted<M> {
-    pub(super) message: M,
-    pub(super) call: Call,
-}
-
 impl Gateway {
+    /// Has a call pass the checks that every call passes.
     pub(super) fn admit<M: Asks>(
         &self,
         head: &Head,
         operation: Operation,
         needs: Needs,
         message: M,
-    ) -> Answered<Admitted<M>> {
-        let admitted = Call::admit(&self.host, SEVERAL, operation, needs, head.with(message));
-        admitted.map(|(message, call)| Admitted { message, call })
+    ) -> Answered<(M, Call)> {
+        Call::admit(&self.host, SEVERAL, operation, needs, head.with(message))
     }
 
     /// Returns the key beside which the outcome of a transaction is recorded; `None` if that is in
@@ -117,6 +111,19 @@ impl Gateway {
         head: &Head,
         asked: v1::CommitRequest,
     ) -> Answered<Response<v1::CommitResponse>> {
+        let (asked, mut call) = self.admit(head, Operation::Commit, Needs::Old, asked)?;
+        call.label.clone_from(&asked.label);
+        let answer = self.commit_admitted(shards, head, asked, &mut call).await;
+        call.end_with(answer)
+    }
+
+    async fn commit_admitted(
+        &self,
+        shards: &[&Shard],
+        head: &Head,
+        asked: v1::CommitRequest,
+        call: &mut Call,
+    ) -> Answered<Response<v1::CommitResponse>> {
         named(asked.id).map_err(|error| to_status(&error))?;
         self.map.check_ways(shards)?;
         let anchor = self.anchor(asked.id.as_ref(), asked.anchored, of_writes(&asked.writes));
@@ -125,16 +132,13 @@ impl Gateway {
             // Other nodes may have taken them.
             self.note_locks(asked.id);
         }
-        let Admitted { message: asked, mut call } =
-            self.admit(head, Operation::Commit, Needs::Old, asked)?;
-        call.label.clone_from(&asked.label);
         let (id, named_anchor) = (asked.id, anchor_of(&asked));
         if let Some(refusal) = too_wide(shards.len()) {
             // An earlier attempt may have committed, before some of these shards were split.
             return self.settle(head, id, named_anchor).await?.ok_or(refusal);
         }
         let mut held = Held::new(self, id, &asked.label);
-        let commit = self.gather(asked, anchor.clone(), &mut call).await?;
+        let commit = self.gather(asked, anchor.clone(), call).await?;
         let written = || keys_of(&commit.reads, &commit.writes);
         if let Some(deadlock) = held.lock(Which::Held, shards, head, written).await? {
             // An earlier request may have committed it, or be about to.
@@ -145,9 +149,9 @@ impl Gateway {
         match self.drive(commit, shards).await? {
             Ok(ts) => {
                 let answer = v1::CommitResponse { commit_ts: ts.raw(), pause_ms };
-                Ok(self.point_to(anchor, call.end(Ok(answer))?))
+                Ok(self.point_to(anchor, Response::new(answer)))
             }
-            Err(failed) => failed.end(call),
+            Err(failed) => Err(failed.status()),
         }
     }
 

@@ -281,3 +281,21 @@ fn a_wrong_password_and_an_unknown_user_take_the_same_way() {
     let shown = format!("{:?}", describe(&accounts));
     assert!(!shown.contains("argon2"), "{shown}");
 }
+
+/// A node with a full disk took no more commits, and let a removed user read and write.
+#[test]
+fn a_node_that_is_behind_serves_only_other_nodes() {
+    let users = Arc::new(Users::default());
+    users.set_behind(true);
+    assert!(!users.are_outdated(), "without users there are no rights to lose");
+    users.learn(&accounts(&[grant(Right::Read, "k", "")]));
+    let root = users.log_in("root", "correct horse", Duration::from_secs(3600)).unwrap();
+    let watch = users.guard(&root, WatchRequest::default());
+    users.set_behind(true);
+    for refused in [users.check_are_current(&root, || None), watch.check()] {
+        assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
+    }
+    users.check_are_current(&Caller::Node, || None).unwrap();
+    users.set_behind(false);
+    watch.check().unwrap();
+}

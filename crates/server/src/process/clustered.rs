@@ -43,8 +43,8 @@ const RELEASE_TIME: Duration = Duration::from_secs(30);
 /// Interval at which the node is told whether its disk has room.
 const ROOM_EVERY: Duration = Duration::from_secs(10);
 
-/// Interval at which a node checks whether its certificate has ended.
-const CERTIFICATE_EVERY: Duration = Duration::from_secs(1);
+/// Interval at which a node checks whether it turns clients away.
+const CLOSED_EVERY: Duration = Duration::from_secs(1);
 
 /// Free space below which a node gives copies of shards away, in bytes, and as a share of the
 /// volume: less than some shards, and more than what `/readyz` warns of. With twice as much it gets
@@ -195,6 +195,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             if self.join(seeds, CanFound::No).await?.is_none() {
                 return Ok(());
             }
+            self.telemetry.metrics.forget_damage();
         }
     }
 
@@ -312,12 +313,16 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     /// Reads the accounts of users now, and from now on when they change.
     async fn look_after_users(&self, node: &Arc<Node>) -> Result<(), ProcessError> {
         let reading = node.clone();
-        let users = self.options.users.clone();
+        let (users, health) = (self.options.users.clone(), self.health.clone());
         let learn = move |node: &Node| {
-            match node.status().has_data {
+            // Before the accounts are read, so that those are at least as new.
+            let status = node.status();
+            match status.has_data {
                 true => users.learn(&accounts_in(node.rows_in(&account_keys())?)),
                 false => users.wait_for_data(),
             }
+            users.set_behind(status.is_behind);
+            health.set_behind(users.are_outdated());
             node::Result::Ok(())
         };
         let first = learn.clone();
@@ -411,10 +416,13 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             disk_space(&directory).into_iter().for_each(|disk| node.tell_room(room(disk)));
         };
         tokio::spawn(keep_looking(Arc::downgrade(node), ROOM_EVERY, look));
-        if let Some(certs) = self.options.certs.clone() {
-            let look = move |node: &Node| node.set_closed(certs.has_ended());
-            tokio::spawn(keep_looking(Arc::downgrade(node), CERTIFICATE_EVERY, look));
-        }
+        let (certs, users) = (self.options.certs.clone(), self.options.users.clone());
+        let look = move |node: &Node| {
+            node.set_closed(
+                certs.as_ref().is_some_and(|it| it.has_ended()) || users.are_outdated(),
+            );
+        };
+        tokio::spawn(keep_looking(Arc::downgrade(node), CLOSED_EVERY, look));
         tokio::spawn(end_lifetimes(running.route()));
         tokio::spawn(move_watches(running.route()));
         let limits = Limits {

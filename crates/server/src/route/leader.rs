@@ -340,9 +340,12 @@ impl Leader {
     }
 
     /// Forwards a call as it is.
-    pub(super) async fn answer(&self, mut request: http::Request<Body>) -> http::Response<Body> {
+    pub(super) async fn answer(
+        &self,
+        mut request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Status> {
         if self.is_lost() {
-            return no_leader(self.refusal(None)).into_http();
+            return Err(no_leader(self.refusal(None)));
         }
         let is_stream = STREAMS.iter().any(|method| request.uri().path().ends_with(method));
         let mut channel = {
@@ -351,21 +354,15 @@ impl Leader {
         };
         request.headers_mut().insert(HANDED_ON, HeaderValue::from_static("1"));
         request.headers_mut().insert(DATABASE, self.mark.database.clone());
-        if let Err(refusal) = self.name_user(&mut request) {
-            return refusal.into_http();
-        }
+        self.name_user(&mut request)?;
         let ready = std::future::poll_fn(|cx| channel.poll_ready(cx)).await;
         let answered = match ready {
             Ok(()) => channel.call(request).await,
             Err(error) => Err(error),
         };
-        match answered {
-            Ok(mut answer) => {
-                answer.headers_mut().insert(LEADER, self.header.clone());
-                answer
-            }
-            Err(error) => self.failed(&error).into_http(),
-        }
+        let mut answer = answered.map_err(|error| self.failed(&error))?;
+        answer.headers_mut().insert(LEADER, self.header.clone());
+        Ok(answer)
     }
 
     /// Gives a call the token of the user that the client's certificate names, because the leader
@@ -451,7 +448,8 @@ mod tests {
             let alone = leader.client().begin(v1::BeginRequest::default()).await.err();
             let small = leader.ask(v1::BeginRequest::default()).await.err();
             let asked = http::Request::post("/holm.v1.Database/Begin").body(Body::empty());
-            let whole = Status::from_header_map(leader.answer(asked.unwrap()).await.headers());
+            let whole =
+                Status::from_header_map(leader.answer(asked.unwrap()).await.unwrap().headers());
             let is_refused = |it: Option<Status>| {
                 it.is_some_and(|status| status.message() == protocol::OTHER_DATABASE)
             };
@@ -465,7 +463,7 @@ mod tests {
         let (_silent, leader) = Leader::silent();
         leader.while_leading(|_| true, sleep(Duration::from_secs(3))).await.unwrap();
         let (start, asked) = (Instant::now(), http::Request::new(Body::empty()));
-        let refused = Status::from_header_map(leader.answer(asked).await.headers()).unwrap();
+        let refused = leader.answer(asked).await.unwrap_err();
         assert!(refused.message().ends_with("does not answer this node"), "{refused:?}");
         assert_eq!(start.elapsed(), Duration::ZERO);
     }

@@ -212,9 +212,7 @@ impl Service {
             Some(gateway) => gateway.services().map(|it| it.sessions.open() as u32).sum(),
             None => self.sessions.open() as u32,
         };
-        if let Some(observer) = &self.host.observer {
-            observer.report(&mut status);
-        }
+        self.host.complete(&mut status);
         let ahead = self.db.clock_ahead();
         if ahead >= AHEAD_SHOWN_MIN {
             let ahead = quantity::show(ahead);

@@ -127,6 +127,7 @@ impl Database for Service {
     ) -> Result<Response<ExecuteResponse>, Status> {
         let (request, mut call) = self.enter(Operation::Execute, Needs::New, request)?;
         call.check_route(request.route.as_ref())?;
+        call.note_operations(&request.operations);
         let answer = self.run(request, &mut call).await;
         self.end(call, answer).await
     }

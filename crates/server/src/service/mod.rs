@@ -481,23 +481,28 @@ impl Call {
         self.room = answer.into_room();
     }
 
-    /// Ends the call with its answer.
-    pub(crate) fn end<M>(mut self, answer: Result<M>) -> Answered<Response<M>> {
-        match answer {
-            Ok(message) => {
-                self.code = Some(Code::Ok);
-                let mut response = Response::new(message);
-                if let Some(room) = self.room.take() {
-                    response.extensions_mut().insert(Room::new(room));
-                }
-                Ok(response)
-            }
-            Err(error) => {
-                let status = to_status(&error);
-                self.code = Some(status.code());
-                Err(status)
-            }
+    /// Has the call counted as a read, and not as a commit, if its operations write nothing.
+    pub(crate) fn note_operations(&mut self, operations: &[v1::Operation]) {
+        if protocol::anchor::of_operations(operations).is_none() {
+            self.operation = Operation::BatchGet;
         }
+    }
+
+    /// Ends the call with its answer.
+    pub(crate) fn end<M>(self, answer: Result<M>) -> Answered<Response<M>> {
+        self.end_with(answer.map(Response::new).map_err(|error| to_status(&error)))
+    }
+
+    /// The same for what is a response or a status already.
+    pub(crate) fn end_with<M>(
+        mut self,
+        mut answer: Answered<Response<M>>,
+    ) -> Answered<Response<M>> {
+        self.code = Some(answer.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        if let (Ok(response), Some(room)) = (&mut answer, self.room.take()) {
+            response.extensions_mut().insert(Room::new(room));
+        }
+        answer
     }
 }
 

@@ -66,6 +66,21 @@ async fn each_call_is_told_once_however_it_ended() {
     assert_eq!(*seen.0.lock().unwrap(), expected);
 }
 
+/// The reads of etcd's clients counted as commits, and hid the slow ones among those.
+#[tokio::test]
+async fn operations_that_write_nothing_are_told_as_a_read() {
+    let seen = Arc::new(Seen::default());
+    let world = World::with(|options| options.observer = Some(seen.clone())).await;
+    let (get, delete) = (operation::Action::Get(bytes("a")), operation::Action::Delete(bytes("a")));
+    for (action, expected) in [(get, "batch_get Ok"), (delete, "execute Ok")] {
+        let step = protocol::v1::Operation { keyspace: "k".into(), action: Some(action) };
+        let asked = ExecuteRequest { id: world.id(), operations: vec![step], ..Default::default() };
+        world.client.clone().execute(asked).await.unwrap();
+        let told = seen.0.lock().unwrap().pop().unwrap();
+        assert!(told.starts_with(expected), "{told}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_call_whose_time_is_over_is_told_as_its_client_sees_it() {
     let _still = stand_still();
