@@ -1,5 +1,5 @@
-//! A server in this process, on a simulated disk. Its clock is manual and its database has no
-//! background threads, so that only what a client asks for is synced or compacted.
+//! A server in this process, on a simulated disk. Its clock is manual and its background does
+//! nothing by itself, so that only what a client asks for is synced or compacted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,10 @@ async fn serve(db: &Db) -> (Running, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_batches_of_an_import_survive_a_crash_of_the_server() {
     let (bed, disk) = (Bed::new(), SimDisk::new());
-    let db = Options::new().open_in(environment(&disk), "db").unwrap();
+    // A commit beside another call is written by the background.
+    let threaded = Environment { has_background: true, ..environment(&disk) };
+    let options = Options::new().buffered(Duration::from_secs(3600), u64::MAX);
+    let db = options.open_in(threaded, "db").unwrap();
     let (_server, url) = serve(&db).await;
     // The last line ends the import before its last commit, which would sync all batches.
     let rows: String =
