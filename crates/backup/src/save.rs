@@ -27,6 +27,7 @@ use crate::hex::{from_digits, to_digits};
 use crate::lifetimes;
 use crate::part::{CONTENTS_BYTES_MAX, Contents};
 use crate::set::{FORMAT, Kind, Part, Set, Space};
+use crate::time;
 
 /// Bytes of rows after which a file is written.
 const PART_BYTES: usize = 16 << 20;
@@ -130,7 +131,8 @@ impl Backups {
         since: Option<Timestamp>,
         options: &SaveOptions,
     ) -> Result<(Set, bool)> {
-        let begun = self.unfinished(db, since).await?;
+        let begun =
+            self.unfinished(db, since, time::ago(options.kept_for.max(GOES_ON_WITHIN))).await?;
         let has_gone_on = begun.is_some();
         let earlier = match since {
             Some(since) => Some(db.at(since).await?),
@@ -190,11 +192,13 @@ impl Backups {
         Ok(found)
     }
 
-    /// Returns the newest backup that can go on, with the name of its note.
+    /// Returns the newest backup that can go on, with the name of its note; none of a moment before
+    /// `oldest`, because each attempt renews the hold of that moment, even if the place stays full.
     async fn unfinished(
         &self,
         db: &Database,
         since: Option<Timestamp>,
+        oldest: Timestamp,
     ) -> Result<Option<(String, Unfinished, Snapshot)>> {
         let mut found = Vec::new();
         for file in self.place.list(UNFINISHED).await? {
@@ -202,7 +206,7 @@ impl Backups {
             let Ok(Some(unfinished)) = self.read::<Unfinished>(&name).await else { continue };
             let set = &unfinished.set;
             let is_ours = set.format == FORMAT && set.database == id_of(db);
-            if is_ours && set.from == since.unwrap_or_default() {
+            if is_ours && set.from == since.unwrap_or_default() && set.through >= oldest {
                 found.push((name, unfinished));
             }
         }
@@ -560,9 +564,11 @@ mod tests {
         writer.write("a", None);
         let mut goes_on_after = async |error| {
             writer.break_off(&Error::Database(error)).await.unwrap();
-            backups.unfinished(&db, None).await.unwrap().is_some()
+            backups.unfinished(&db, None, Timestamp::ZERO).await.unwrap().is_some()
         };
         assert!(goes_on_after(holm_client::Error::Finished).await);
+        let too_old = backups.unfinished(&db, None, from.next()).await.unwrap();
+        assert!(too_old.is_none(), "a place that stayed full kept its moment for ever");
         assert!(
             !goes_on_after(holm_client::Error::TooOld { asked: from, oldest: from.next() }).await
         );
