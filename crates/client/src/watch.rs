@@ -24,7 +24,8 @@ const AGAIN_AFTER: Duration = Duration::from_millis(1);
 /// A feed of committed changes to a range, a transaction at a time, in commit order.
 ///
 /// A slow reader misses no changes and does not block writers. After a broken connection, the watch
-/// reconnects and continues without a gap.
+/// reconnects and continues without a gap. After that, or a minute in which nothing was read, a
+/// server must still have the changes: within its retention or a hold.
 pub struct Watch {
     core: Core,
     stopper: WatchStopper,

@@ -324,6 +324,12 @@ impl Db {
         Ok(KeptPast { db: self.clone(), ts })
     }
 
+    /// Returns the oldest timestamp whose versions are kept, for whatever reason.
+    #[doc(hidden)]
+    pub fn oldest_kept(&self) -> Timestamp {
+        self.inner().shard.engine().oldest_kept()
+    }
+
     /// Returns all holds, sorted by name, including expired ones.
     pub fn holds(&self) -> Vec<Hold> {
         self.inner().holds()

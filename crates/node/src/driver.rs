@@ -451,8 +451,12 @@ impl Driver {
         let mut nodes: Vec<_> = config.members().iter().map(|id| NodeId(id.0)).collect();
         // A node with a higher number may have joined in an entry that is not here yet.
         let highest = NodeId(config.highest_id.0);
+        // A removal that is not committed may be taken back, and that node may lead by then.
+        let applied = self.replica().config().members().into_iter().map(|id| NodeId(id.0));
+        let leaving: Vec<_> = applied.filter(|node| !nodes.contains(node)).collect();
         if config.contains(self.replica().id()) {
-            let left = self.shared.forget_others(|node| nodes.contains(&node) || node > highest);
+            let is_kept = |node| nodes.contains(&node) || leaving.contains(&node) || node > highest;
+            let left = self.shared.forget_others(is_kept);
             if !left.is_empty() {
                 // A shard that was lost with them is never announced again.
                 self.placer.forget(&left);
@@ -465,6 +469,7 @@ impl Driver {
         // of those may lead, and needs an answer before it sends the entries that name it.
         let is_new = !config.contains(self.replica().id());
         nodes.extend(addresses.iter().map(|(node, _)| node).filter(|it| is_new || *it > highest));
+        nodes.extend(leaving);
         nodes.retain(|node| !self.given_up.contains(node));
         self.outgoing.keep(&nodes);
         self.admit(&addresses);

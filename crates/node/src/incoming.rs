@@ -196,13 +196,15 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
     let status = shared.status();
     let recovery = shared.recovery();
     let is_member = |id| status.members.iter().any(|member| member.node == id);
+    let is_given_up = |id| recovery.as_ref().is_some_and(|it| it.lost.contains(&id));
     if let Some(from) = hello.from
         && is_member(node)
         && !is_member(from)
         && from <= status.highest
+        // A removal that is not committed may have been taken back, and that node may lead.
+        && (is_given_up(from) || !status.is_changing)
     {
-        let is_given_up = recovery.as_ref().is_some_and(|it| it.lost.contains(&from));
-        let what = match is_given_up {
+        let what = match is_given_up(from) {
             true => format!(
                 "node {from} was given up, and the cluster was recovered without it: its data \
                  are not used any more. Move its directory away; with --join it comes back as a \
@@ -215,15 +217,10 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
         };
         // It has to stop: it would hand calls on by an outdated map, and several such nodes would
         // be a majority of the members that they know.
-        let is_final = is_given_up || !status.is_changing;
-        return Some(if is_final {
-            Frame::GivenUp { what, by: node }
-        } else {
-            Frame::Refused(what)
-        });
+        return Some(Frame::GivenUp { what, by: node });
     }
     if let Some(from) = hello.from
-        && recovery.is_some_and(|recovery| recovery.lost.contains(&from))
+        && is_given_up(from)
     {
         return Some(Frame::Refused(format!(
             "node {from} is given up by a plan that node {node} has accepted (`holm cluster \

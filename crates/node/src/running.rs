@@ -273,6 +273,11 @@ impl Node {
         self.incoming.take(link, &self.shared);
     }
 
+    /// Returns the oldest timestamp whose versions its storage keeps, for whatever reason.
+    pub fn oldest_kept(&self) -> base::Timestamp {
+        self.engine.oldest_kept()
+    }
+
     /// Returns sizes and counts of its storage.
     pub fn engine_stats(&self) -> EngineStats {
         self.engine.stats()

@@ -1,7 +1,8 @@
 //! Finds the other nodes when all of them have new addresses.
 //!
-//! When a node starts, and while it knows no leader, it introduces itself at the addresses of
-//! `--join`. The node that answers learns this one's address, and tells all that it knows.
+//! When a node starts, and while it knows no leader or does not reach a member, it introduces
+//! itself at the addresses of `--join`. The node that answers learns this one's address, and tells
+//! all that it knows.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -34,7 +35,10 @@ impl Seeking {
                 // Nodes that were given up may have a leader among themselves.
                 seeds.iter().for_each(|seed| ask(&shared, seed));
                 while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
-                    if shared.status().leader.is_none() {
+                    let status = shared.status();
+                    if status.leader.is_none()
+                        || status.members.iter().any(|it| it.failure.is_some())
+                    {
                         seeds.iter().for_each(|seed| ask(&shared, seed));
                     }
                 }

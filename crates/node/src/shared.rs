@@ -94,6 +94,7 @@ impl Shared {
                 highest: NodeId(0),
                 members: Vec::new(),
                 is_changing: false,
+                copies: 0,
                 is_behind: false,
                 former_voters: Vec::new(),
                 weakest: None,

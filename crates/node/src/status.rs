@@ -39,6 +39,8 @@ pub struct Status {
     pub disk_problem: Option<String>,
     /// False until a node that has joined has its first snapshot.
     pub has_data: bool,
+    /// The highest number of copies of each shard that a node asks for.
+    pub copies: usize,
     /// Whether its copy of the first shard has lacked a commit for some seconds.
     pub is_behind: bool,
     /// The newest commit in its copies.

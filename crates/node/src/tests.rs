@@ -305,6 +305,9 @@ fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {
     };
     let _stopped: Vec<_> = nodes[1..].iter().map(stop).collect();
     assert!(nodes[0].remove(learner, false, Duration::from_millis(300)).is_err());
+    // It took no connection of that node any more, even if the others made that their leader.
+    until(&nodes[0], |status| status.members.len() == 3 && status.is_changing);
+    assert!(nodes[0].address_of(learner).is_some());
 }
 
 #[test]
@@ -315,6 +318,31 @@ fn nodes_that_all_have_new_addresses_find_each_other_through_a_seed() {
     let seeds = vec![after[0].address.clone()];
     after.iter_mut().for_each(|bed| bed.seeds.clone_from(&seeds));
     until_all_are_found(&after.each_ref().map(Bed::start));
+}
+
+/// The others had a leader and asked no more, and its only seed was itself.
+#[test]
+fn the_seed_is_found_if_it_is_the_last_one_to_start_at_a_new_address() {
+    let before = [Bed::new(), Bed::new(), Bed::new()];
+    let old = three(&before)[2].clone();
+    let [first, second, third] = before;
+    let anew = |bed: Bed| Bed { disk: bed.disk, ..Bed::new() };
+    let (first, second) = (anew(first), anew(second));
+    let seeds = vec![first.address.clone()];
+    let moved = |bed: Bed| Bed { seeds: seeds.clone(), ..bed }.start();
+    // The second one finds the third, which then moves, too.
+    let second = moved(second);
+    until(&old, |_| old.address_of(second.id()).as_deref() == Some(second.address()));
+    old.shared.save();
+    drop(old);
+    let third = moved(anew(third));
+    until(&second, |_| second.address_of(third.id()).as_deref() == Some(third.address()));
+    [&second, &third].into_iter().for_each(|node| until(node, |it| it.leader.is_some()));
+    // What has been asked so far gets no answer.
+    first.listener.set_nonblocking(true).unwrap();
+    while first.listener.accept().is_ok() {}
+    first.listener.set_nonblocking(false).unwrap();
+    until_all_are_found(&[first.start(), second, third]);
 }
 
 /// Several of them could have found each other, and been a second cluster.

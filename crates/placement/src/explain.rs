@@ -99,7 +99,7 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
         Reason::First => "because it is new, and hashing spreads new shards".to_string(),
         Reason::Missing => "because a node has left, or there were too few copies".to_string(),
         Reason::Drained => format!("because {} is drained", names(&gone)),
-        Reason::Zone => "so that its copies are in more zones".to_string(),
+        Reason::Zone => "so that its copies are spread more evenly over the zones".to_string(),
         Reason::Load => format!("because {} has clearly more data", names(&gone)),
         Reason::Processors => "because all its nodes are busy, and that one is not".to_string(),
         Reason::Room => format!("because the disk of {} is nearly full", names(&gone)),

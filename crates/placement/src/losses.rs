@@ -22,8 +22,8 @@ pub struct Weakest {
     pub can_lose: usize,
     /// False if it has stopped already.
     pub has_majority: bool,
-    /// The nodes that should have it, and lack data or do not answer. Empty without a majority if
-    /// it is not known which nodes those are.
+    /// The nodes that should have it, and lack data or room, or do not answer. Empty without a
+    /// majority if it is not known which nodes those are.
     pub missing: Vec<NodeId>,
     /// Number of shards that have stopped, with this one.
     pub stopped: usize,
@@ -71,10 +71,11 @@ pub(crate) fn weakest(
     let all = known.map(|ShardView { group, voters, .. }| {
         let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
         let ready = voters.iter().filter(is_ready).count();
-        let missing = voters.iter().filter(|voter| !is_ready(voter)).map(|(node, _)| *node);
         let majority = voters.len() / 2 + 1;
         let full = voters.iter().filter(is_ready).filter(|(node, _)| is_full(*node)).count();
         let (can_lose, has_majority) = (ready.saturating_sub(majority + full), ready >= majority);
+        let is_missing = |it: &&(NodeId, bool)| !is_ready(it) || has_majority && is_full(it.0);
+        let missing = voters.iter().filter(is_missing).map(|(node, _)| *node);
         stopped += usize::from(!has_majority);
         Weakest { can_lose, has_majority, shard: *group, missing: missing.collect(), stopped }
     });

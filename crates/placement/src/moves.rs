@@ -173,7 +173,7 @@ impl Placement {
         let has_none = |node: &&NodeId| self.facts_of(**node).is_some_and(|it| it.zone.is_empty());
         let without: Vec<_> = self.layout.nodes.keys().filter(has_none).copied().collect();
         let has_zones = self.layout.nodes.values().any(|node| !node.zone.is_empty());
-        let zones = (has_zones && !without.is_empty()).then(|| {
+        let zones = (has_zones && !without.is_empty() && !self.layout.is_everywhere()).then(|| {
             format!(
                 "--zone is missing at {}: copies move to other zones only once each node has one",
                 names(&without)

@@ -193,15 +193,16 @@ impl Layout {
             return self.next_for_zones(group, voters);
         }
         let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.is_up);
-        let may_vote = |node: &&NodeId| {
+        let may_vote = |node: &NodeId| {
             self.nodes.get(node).is_some_and(|it| it.is_usable() && it.room != Room::Little)
         };
-        let has_data = voters.iter().chain(learners.iter().filter(may_vote)).copied();
+        let has_data = voters.iter().copied().chain(learners.iter().copied().filter(may_vote));
         let (up, silent): (Vec<_>, Vec<_>) = has_data.filter(stays).partition(is_up);
-        let mut nodes = self.spread(group, Vec::new(), up);
-        if !silent.is_empty() {
-            // Last, or fewer copies could be mostly on nodes that are lost.
-            nodes = self.spread(group, nodes, silent);
+        let (fit, unfit): (Vec<_>, Vec<_>) = up.into_iter().partition(may_vote);
+        let mut nodes = self.spread(group, Vec::new(), fit);
+        // Last, or fewer copies could be mostly on nodes that are damaged, full or lost.
+        for others in [unfit, silent].into_iter().filter(|others| !others.is_empty()) {
+            nodes = self.spread(group, nodes, others);
         }
         let mut is_stuck = None;
         if nodes.len() < self.copies {

@@ -78,6 +78,8 @@ pub(crate) struct Metrics {
     /// The moment of the newest backup, in milliseconds since the Unix epoch; 0 if this server does
     /// not lead, or knows of none.
     pub(crate) backup_ms: AtomicU64,
+    /// The oldest moment whose versions are kept, likewise; 0 until garbage was collected.
+    pub(crate) kept_from_ms: AtomicU64,
 }
 
 /// Counters of the answers of an operation.
@@ -112,7 +114,7 @@ impl Metrics {
         });
         let begun = Instant::now();
         let (past, history, commit_rounds, has_disk_problem) = Default::default();
-        let (stopped_shards, backup_ms) = Default::default();
+        let (stopped_shards, backup_ms, kept_from_ms) = Default::default();
         let metrics = Metrics {
             begun,
             operations,
@@ -122,6 +124,7 @@ impl Metrics {
             has_disk_problem,
             stopped_shards,
             backup_ms,
+            kept_from_ms,
         };
         metrics.tick(begun);
         metrics

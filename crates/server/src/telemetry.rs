@@ -128,6 +128,7 @@ impl Telemetry {
         let backups = db.holds().into_iter().filter(|hold| hold.name.starts_with("backup."));
         let newest = backups.map(|hold| hold.from.wall_ms()).max().unwrap_or(0);
         self.metrics.backup_ms.store(newest, Ordering::Relaxed);
+        self.metrics.kept_from_ms.store(db.oldest_kept().wall_ms(), Ordering::Relaxed);
         let stats = db.stats();
         let disk = Finding::problem(problem.or(stats.damage).or(stats.background_error));
         let space = system::disk_space(db.path()).map_or(Finding::Well, space);

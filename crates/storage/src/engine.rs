@@ -462,6 +462,11 @@ impl Engine {
         collected
     }
 
+    /// Returns the oldest timestamp whose versions are kept: the floor, or that of an older reader.
+    pub fn oldest_kept(&self) -> Timestamp {
+        self.pins.watermark()
+    }
+
     /// Returns the floor: the oldest timestamp at which a reader can be registered.
     pub fn oldest_readable(&self) -> Timestamp {
         self.pins.floor()

@@ -140,7 +140,7 @@ fn a_shard_without_a_majority_shows_in_the_status_the_list_and_the_metrics() {
     let url = nodes[0].url();
     bed.ok(&["--db", &url, "put", "z", "1"]);
     bed.ok(&["--db", &url, "cluster", "split", "m"]);
-    put_on(&bed, &nodes[0], 2, [1, 4, 5]);
+    put_on(&bed, &nodes[0], 3, [1, 4, 5]);
     lead(&bed, &nodes[0], "1");
     nodes.truncate(3);
     wait_for(|| {
@@ -182,4 +182,23 @@ fn a_node_that_has_missed_a_join_follows_the_node_that_has_joined() {
     lead(&bed, &nodes[0], &number);
     nodes[2] = node(&bed, "n3", &["--listen", &address]);
     until(&bed, &new, can_lose(1));
+}
+
+/// It erased all its data at once, whatever other nodes had damage, too.
+#[test]
+fn a_node_stays_if_damage_keeps_it_from_erasing_a_shard() {
+    let bed = Bed::new();
+    ["a", "z"].iter().for_each(|key| _ = bed.ok(&["--db", "n1", "put", key, "1"]));
+    let mut nodes = three(&bed);
+    let _fourth = node(&bed, "n4", &["--join", &nodes[0].address]);
+    until(&bed, &nodes[0], |status| status["members"][3]["is_there"] == true);
+    spoil_tables(&bed, "n3", &nodes[2]);
+    lead(&bed, &nodes[0], "1");
+    bed.ok(&["--db", &nodes[0].url(), "cluster", "split", "m"]);
+    put_on(&bed, &nodes[0], 3, [1, 2, 4]);
+    let trouble = nodes[2].log_to("disk_trouble");
+    assert!(trouble["what"].as_str().unwrap().contains("has to stay"), "{trouble}");
+    until(&bed, &nodes[0], |it| {
+        it["members"][2]["node"] == 3 && it["members"][2]["is_there"] == true
+    });
 }

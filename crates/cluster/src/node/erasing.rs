@@ -11,6 +11,7 @@
 //! so the node looks for them after each start, too.
 
 use base::{KeyRange, Timestamp, key};
+use raft::Ticks;
 use storage::memtable::Direction;
 use storage::{Value, Visit};
 
@@ -19,8 +20,9 @@ use crate::options::FIRST_GROUP;
 use crate::replica::Replica;
 use crate::state::{Kept, parts_of, state_key};
 
-/// Election timeouts until strays are erased that a full disk has kept.
-const STRAYS_TIMEOUTS: u64 = 40;
+/// Election timeouts until strays are erased that a full disk has kept, or anything that a damaged
+/// table has: each attempt rewrites the table up to the damage.
+const AGAIN_TIMEOUTS: u64 = 40;
 
 impl Node {
     /// Erases the replica of a group that goes on without it. If the disk has no space for that, it
@@ -73,8 +75,8 @@ impl Node {
             Ok(()) => {}
             Err(error) if is_flushed && !self.may_erase_later(&error) => self.fail_erasing(&error),
             Err(why) => {
-                let pause = STRAYS_TIMEOUTS * self.options.raft.election_timeout_ticks;
-                self.strays_at = Some(self.now.after(pause));
+                self.strays_at = Some(self.again_at());
+                out.extend(Output::damage(&why));
                 out.push(Output::Trouble(format!("the data of a former shard has to stay: {why}")));
             }
         }
@@ -107,8 +109,14 @@ impl Node {
         strays
     }
 
+    /// Returns true if the node goes on after rows could not be erased or replaced. With a damaged
+    /// table it stays until the others can spare it: they may have damage, too.
     pub(super) fn may_erase_later(&self, error: &storage::Error) -> bool {
-        error.is_disk_full() && self.engine.is_certain()
+        (error.is_disk_full() || Output::damage(error).is_some()) && self.engine.is_certain()
+    }
+
+    fn again_at(&self) -> Ticks {
+        self.now.after(AGAIN_TIMEOUTS * self.options.raft.election_timeout_ticks)
     }
 
     pub(super) fn fail_erasing(&mut self, error: &storage::Error) {
@@ -118,6 +126,10 @@ impl Node {
 
     fn put_off(&mut self, group: u64, why: &storage::Error, out: &mut Vec<Output>) {
         self.rests_until = self.now.after(self.options.raft.heartbeat_ticks);
+        if let Some(damage) = Output::damage(why) {
+            self.erases_at = self.again_at();
+            out.push(damage);
+        }
         out.push(Output::Trouble(format!("the data of shard {group} has to stay: {why}")));
     }
 

@@ -165,6 +165,8 @@ pub struct Node {
     reshapes: u64,
     /// After a failure in the background, steps do no background work until then.
     rests_until: Ticks,
+    /// No replica is erased before, because that has met a damaged table.
+    erases_at: Ticks,
     /// The watermark that the engine has.
     collected: Timestamp,
     /// No version that was ever written here is newer.
@@ -382,7 +384,10 @@ impl Node {
                 self.failure.get_or_insert(what.to_string());
                 return false;
             }
-            if !is_clearing && replica.is_removed() && self.rests_until <= self.now {
+            if !is_clearing
+                && replica.is_removed()
+                && self.rests_until.max(self.erases_at) <= self.now
+            {
                 self.remove_replica(group, out);
                 is_more = true;
             } else if !is_clearing && let Some(arrived) = replica.take_arrived() {

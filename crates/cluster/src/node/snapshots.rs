@@ -148,7 +148,8 @@ impl Node {
         match snapshot.install(&ranges, state.newest_version(), floor) {
             Ok(()) if replaces_all => self.forget_seals(),
             Ok(()) => {}
-            Err(error) if error.is_disk_full() && self.engine.is_certain() => {
+            Err(error) if self.may_erase_later(&error) => {
+                out.extend(Output::damage(&error));
                 return self.postpone(group, id, &error, out);
             }
             Err(error) => {

@@ -27,6 +27,19 @@ use crate::options::FIRST_GROUP;
 const RECORDS_FORGOTTEN_MAX: usize = 1024;
 
 impl Replica {
+    /// Fails if the cluster has a version that this program does not know.
+    pub(super) fn check_version(&mut self, version: u64) -> Result<(), String> {
+        let known = self.version_max;
+        if version <= known {
+            return Ok(());
+        }
+        self.newer_version = Some(version);
+        Err(format!(
+            "the cluster has version {version} from here on, and this program knows versions up to \
+             {known}: start this node with a newer program"
+        ))
+    }
+
     /// Applies entries up to an index, which is committed.
     pub(super) fn apply_to(&mut self, index: LogIndex, out: &mut Vec<Output>) {
         let index =
@@ -143,14 +156,7 @@ impl Replica {
                 })?;
             }
             Body::Version(version) => {
-                if version > self.version_max {
-                    let known = self.version_max;
-                    self.newer_version = Some(version);
-                    return Err(format!(
-                        "the cluster has version {version} from here on, and this program knows \
-                         versions up to {known}: start this node with a newer program"
-                    ));
-                }
+                self.check_version(version)?;
                 self.state.version = self.state.version.max(version);
             }
             Body::Promise { ts, part } => {

@@ -96,7 +96,7 @@ impl Replica {
             return Ok(Response::Refused(Refusal::Unsupported).into());
         }
         // A replica that is behind or gone would only make clients wait for nothing.
-        let lag = self.raft.caught_up_at(0, self.now);
+        let lag = LogIndex(self.raft.commit_index().0.saturating_sub(self.lag_max()));
         let patience = self.options.raft.election_timeout_ticks;
         let is_near = |other: raft::Other| {
             other.matched >= lag && self.raft.hears(other.id, patience + 1, self.now)
@@ -107,6 +107,10 @@ impl Replica {
         };
         let freeze = |ts| log.append_last(ts, Body::Freeze { ts });
         Ok(Taken::Ordered(Answer::Done, shard.order(self.stamp_ms(), freeze)?))
+    }
+
+    fn lag_max(&self) -> u64 {
+        self.options.raft.promotion_lag_max
     }
 
     /// Begins to settle the merge of a frozen group. It was not read later than at `read_upto`.

@@ -64,6 +64,11 @@ impl Replica {
         pace.again.iter_mut().for_each(|again| again.sent_bytes = end);
     }
 
+    /// Forgets the snapshots of a receiver that was given up: it was not the log that outran it.
+    pub(super) fn end_pace(&mut self, to: ReplicaId) {
+        self.pace.take_if(|pace| pace.to == to);
+    }
+
     /// Records that entries were proposed, which take so much memory.
     pub(super) fn pace_entries(&mut self, bytes: usize) {
         if let Some(again) = self.pace.as_mut().and_then(|pace| pace.again.as_mut()) {

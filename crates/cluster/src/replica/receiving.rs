@@ -230,6 +230,10 @@ impl Replica {
             let shard = self.group;
             out.push(Output::Trouble(format!("a snapshot of shard {shard} is not taken: {what}")));
         }
+        // The entry with the version may be in the snapshot.
+        if let Some(Err(what)) = written.state.as_ref().map(|it| self.check_version(it.version)) {
+            return self.fail(what);
+        }
         let is_it = |incoming: &&mut Box<Incoming>| incoming.attempt == attempt;
         let incoming = self.incoming.as_mut().filter(is_it).filter(|_| replica == self.id);
         let Some(incoming) = incoming else { return };

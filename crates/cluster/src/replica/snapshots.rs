@@ -205,6 +205,7 @@ impl Replica {
                 }
             }
             for id in gone {
+                self.end_pace(id);
                 self.outgoing.iter_mut().for_each(|outgoing| outgoing.forget(id));
                 self.raft_step(raft::Input::SnapshotFailed(id));
             }

@@ -100,6 +100,7 @@ impl Driver {
             }
         });
         let (leader, term, members) = (self.leader(), self.replica().term().0, members.collect());
+        let copies = placement.copies_for(0);
         drop(placement);
         let (node, highest) = (self.shared.node, NodeId(config.highest_id.0));
         let version = self.replica().version();
@@ -129,6 +130,7 @@ impl Driver {
             commit_rounds: self.node.commit_rounds(),
             disk_problem: self.disk_problem(),
             has_data: self.replica().has_data(),
+            copies,
             is_behind,
             newest: self.newest,
         });

@@ -215,7 +215,10 @@ fn a_shard_stays_until_there_is_a_reason() {
     check("1a 2a 3b 4c 5?", &[1, 2, 3], &[], "Zone 2 3 4");
     check("1a 2a 3b 4c 5", &[1, 2, 3], &[], "Stay");
     check("1 2 3 4*", &[1, 2, 3], &[4], "First 1 2 3");
-    // Nor does a full one, while another has room.
+    // With fewer copies those of such nodes go first.
+    check("1* 2# 3 4 5", &[1, 2, 3, 4, 5], &[], "First 3 4 5");
+    check("1 2 3 4* 5#", &[1, 2, 3, 4, 5], &[], "First 1 2 3");
+    // A full one gets none either, while another has room.
     check("1 2 3! 4# 5", &[1, 2, 3], &[4], "Drained 1 2 5");
     check("1 2 3! 4#", &[1, 2, 3], &[4], "Drained 1 2 4");
     check("1a 2a 3b 4c#", &[1, 2, 3], &[], "Stay");

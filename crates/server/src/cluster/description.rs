@@ -68,7 +68,7 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         let nodes = names(&missing);
         match has_majority {
             // To wait would not help.
-            true if !full.is_empty() && missing.iter().all(|node| full.contains(node)) => {}
+            true if !missing.is_empty() && missing.iter().all(|node| full.contains(node)) => {}
             true if missing.is_empty() => advice.push(format!(
                 "shard {shard} lacks a copy: wait until it has another, before a node stops; \
                  `holm cluster explain {shard}` says what it waits for"
@@ -91,6 +91,11 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         advice.insert(1, format!("{stopped} shards do not answer in all"));
     }
     advice.extend(status.differences.iter().map(|(shard, node)| match node {
+        Some(node) if votes == 1 && status.members.iter().any(|it| it.is_voter && it.node == *node) => format!(
+            "node {node} has {}, and is the only one that votes: once another node is 0 behind, \
+             stop it and run `holm cluster recover plan`; without one, restore a backup",
+            if *shard == node::DAMAGED { "a damaged file" } else { "other data than most" }
+        ),
         Some(node) if *shard == node::DAMAGED => format!(
             "node {node} has a damaged file: it gets its data anew by itself after some minutes, \
              if all other nodes are there and can spare it"
@@ -119,7 +124,11 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
 pub(crate) fn leader_of(shard: &v1::Shard, members: &[v1::Member]) -> u64 {
     let is_away = |node: &u64| members.iter().any(|it| it.node == *node && !it.is_there);
     let away = shard.nodes.iter().filter(|node| is_away(node)).count();
-    if is_away(&shard.leader) || 2 * away > shard.nodes.len() { 0 } else { shard.leader }
+    if is_away(&shard.leader) || away > 0 && 2 * away >= shard.nodes.len() {
+        0
+    } else {
+        shard.leader
+    }
 }
 
 /// Says what to do about a shard whose nodes are not known.
@@ -174,6 +183,10 @@ fn advice(
                 "{missing} more nodes make a cluster that can lose one: `holm start --join`"
             ),
         });
+    } else if status.members.len() < status.copies {
+        let (missing, copies) = (status.copies - status.members.len(), status.copies);
+        let missing = base::text::count(missing as u64, "more node");
+        advice.push(format!("--replicas {copies} needs {missing}: `holm start --join`"));
     }
     advice
 }
@@ -205,6 +218,7 @@ mod tests {
         NodeStatus {
             commit_rounds: [0; 2],
             disk_problem: None,
+            copies: 3,
             has_data: true,
             is_behind: false,
             newest: base::Timestamp::ZERO,
@@ -239,6 +253,21 @@ mod tests {
         assert!(described.advice[0].contains("are changing"), "{:?}", described.advice);
         let former_voters = [1, 2, 3].map(NodeId).to_vec();
         assert_eq!(describe(&NodeStatus { former_voters, ..changing }).can_lose, 1);
+    }
+
+    #[test]
+    fn the_advice_goes_by_the_number_of_copies() {
+        let four = NodeStatus { copies: 5, ..status(&[0; 4], &[true, true, true, false]) };
+        assert_eq!(describe(&four).advice, ["--replicas 5 needs 1 more node: `holm start --join`"]);
+        let differences = vec![(node::DAMAGED, Some(NodeId(1)))];
+        let two = describe(&NodeStatus { differences, ..status(&[0; 2], &[true, false]) });
+        assert!(two.advice.last().unwrap().contains("recover plan"), "{:?}", two.advice);
+        let members = describe(&status(&[0, 0, 60_000, 60_000], &[true; 4])).members;
+        let shard =
+            |nodes: &[u64]| v1::Shard { leader: 1, nodes: nodes.into(), ..Default::default() };
+        let leaders =
+            [&[1, 2, 3][..], &[1, 2, 3, 4], &[1, 3]].map(|on| leader_of(&shard(on), &members));
+        assert_eq!(leaders, [1, 0, 0]);
     }
 
     #[test]

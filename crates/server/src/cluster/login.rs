@@ -1,5 +1,6 @@
 //! Logins. Each node knows the accounts, so none needs a leader for them.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use holm::Error;
@@ -8,6 +9,7 @@ use protocol::v1::{LoginRequest, LoginResponse};
 use tonic::Status;
 
 use crate::host::Host;
+use crate::route::no_leader;
 
 /// How long the token of a login lasts. Clients log in again before that.
 const LASTS: Duration = Duration::from_secs(3600);
@@ -15,6 +17,8 @@ const LASTS: Duration = Duration::from_secs(3600);
 /// How long a client believes that there are no users: it logs in for good soon after the first one
 /// was added.
 const LASTS_WITHOUT_USERS: Duration = Duration::from_secs(10);
+
+const WRONG: &str = "the user or the password is wrong";
 
 pub(super) async fn log_in(host: &Host, request: LoginRequest) -> Result<LoginResponse, Status> {
     let LoginRequest { user, password } = request;
@@ -35,6 +39,15 @@ pub(super) async fn log_in(host: &Host, request: LoginRequest) -> Result<LoginRe
     });
     match checking.await.map_err(|failed| Status::internal(failed.to_string()))? {
         Some(token) => Ok(LoginResponse { token, lasting_ms: LASTS.as_millis() as u64 }),
-        None => Err(to_status(&Error::Denied("the user or the password is wrong".into()))),
+        None if may_be_stale(host) => Err(no_leader(format!(
+            "{WRONG}, or this node has not heard of a change: it has no leader, or is behind"
+        ))),
+        None => Err(to_status(&Error::Denied(WRONG.into()))),
     }
+}
+
+/// Returns true if other nodes may know newer accounts, so that the client should ask those.
+fn may_be_stale(host: &Host) -> bool {
+    let node = host.node.get().and_then(Weak::upgrade);
+    host.users.are_outdated() || node.is_some_and(|node| node.status().leader.is_none())
 }

@@ -57,14 +57,25 @@ pub(super) async fn merge(
     let begin = Instant::now();
     let (mut was_there, mut has_begun) = (false, false);
     while begin.elapsed() < MERGE_TIME {
-        let members = node.status().members;
+        let (all, members) = (known(route), node.status().members);
         let zone = |node: u64| members.iter().find(|it| it.node.0 == node).map(|it| &*it.zone);
-        let found = pair(&known(route), (shard, next), |one, other| zone(one) == zone(other));
+        let found = pair(&all, (shard, next), |one, other| zone(one) == zone(other));
         match found.map_err(|what| to_status(&Error::Invalid(what)))? {
             Pair::Gone if was_there || begin.elapsed() > KNOWN_TIME => return Ok(true),
             Pair::Gone | Pair::Unclear => {}
             Pair::Apart { at, needs } => {
                 was_there = true;
+                let has_one = |it: u64| {
+                    all.iter().any(|(of, _, on)| [shard, next].contains(of) && on.contains(&it))
+                };
+                if let Some(full) = members.iter().find(|it| it.is_full && has_one(it.node.0)) {
+                    // It would not take the entry, and the shard's clients would wait for nothing.
+                    let what = format!(
+                        "shard {next} cannot be merged now: the disk of node {} is full",
+                        full.node
+                    );
+                    return Err(to_status(&Error::Invalid(what)));
+                }
                 let node = node.clone();
                 let left = MERGE_TIME.saturating_sub(begin.elapsed());
                 has_begun |= needs.is_some();

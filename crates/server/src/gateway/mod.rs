@@ -266,10 +266,11 @@ impl Gateway {
         let users = &self.host.users;
         let caller = users.admit(operation, metadata.as_ref(), &connection, &message);
         let first_leader = || Some(self.map.first().ok()?.way()?.address());
-        let caller = caller.and_then(|caller| match operation {
-            Operation::Hello => Ok(caller),
-            _ => users.check_are_current(&caller, first_leader).map(|()| caller),
-        });
+        let caller = match (operation, caller.as_ref().unwrap_or(&Caller::Unknown)) {
+            (Operation::Hello, _) => caller,
+            // A refusal may be out of date, too.
+            (_, known) => users.check_are_current(known, first_leader).and(caller),
+        };
         let caller = caller.inspect_err(|status| self.host.tell_refused(operation, status))?;
         connection.insert(Caller::Node);
         Ok((Head { metadata, connection, caller }, message))

@@ -99,6 +99,13 @@ fn process(page: &mut Page, shown: &Shown<'_>) {
         .backup_ms
         .load(Ordering::Relaxed)
         / 1000);
+    let kept_ms = match shown.metrics.kept_from_ms.load(Ordering::Relaxed) {
+        0 => 0,
+        from_ms => shown.stats.visible.wall_ms().saturating_sub(from_ms),
+    };
+    let what = "How far before the newest commit old versions are kept: more than the retention for \
+                a hold or a reader.";
+    page.gauge("holm_engine_past_kept_seconds", what).is(kept_ms / 1000);
     if let Some(left) = shown.certificates_left {
         let what = "Time until the first certificate ends.";
         page.gauge("holm_process_certificates_left_seconds", what).is(left.as_secs());

@@ -445,6 +445,10 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 let host = host.upgrade()?;
                 let (route, node) = (route.upgrade()?, node.upgrade()?);
                 let status = node.status();
+                observer
+                    .metrics
+                    .kept_from_ms
+                    .store(node.oldest_kept().wall_ms(), Ordering::Relaxed);
                 observer.metrics.set_commit_rounds(status.commit_rounds);
                 let stopped = status.weakest.map_or(0, |weakest| weakest.stopped as u64);
                 let stopped = stopped.max(status.leader.is_none().into());
