@@ -452,8 +452,7 @@ impl Driver {
         // A node with a higher number may have joined in an entry that is not here yet.
         let highest = NodeId(config.highest_id.0);
         // A removal that is not committed may be taken back, and that node may lead by then.
-        let applied = self.replica().config().members().into_iter().map(|id| NodeId(id.0));
-        let leaving: Vec<_> = applied.filter(|node| !nodes.contains(node)).collect();
+        let leaving = self.leaving(&config);
         if config.contains(self.replica().id()) {
             let is_kept = |node| nodes.contains(&node) || leaving.contains(&node) || node > highest;
             let left = self.shared.forget_others(is_kept);

@@ -202,7 +202,7 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
         && !is_member(from)
         && from <= status.highest
         // A removal that is not committed may have been taken back, and that node may lead.
-        && (is_given_up(from) || !status.is_changing)
+        && (is_given_up(from) || !status.leaving.contains(&from))
     {
         let what = match is_given_up(from) {
             true => format!(
@@ -217,7 +217,12 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
         };
         // It has to stop: it would hand calls on by an outdated map, and several such nodes would
         // be a majority of the members that they know.
-        return Some(Frame::GivenUp { what, by: node });
+        let is_final = is_given_up(from) || !status.is_changing;
+        return Some(if is_final {
+            Frame::GivenUp { what, by: node }
+        } else {
+            Frame::Refused(what)
+        });
     }
     if let Some(from) = hello.from
         && is_given_up(from)

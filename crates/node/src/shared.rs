@@ -96,6 +96,7 @@ impl Shared {
                 is_changing: false,
                 copies: 0,
                 is_behind: false,
+                leaving: Vec::new(),
                 former_voters: Vec::new(),
                 weakest: None,
                 differences: Vec::new(),

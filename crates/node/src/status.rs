@@ -25,6 +25,8 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// True until the last change of the members is applied here: it may still be undone.
     pub is_changing: bool,
+    /// The nodes whose removal is not known to be committed. They are not among `members`.
+    pub leaving: Vec<NodeId>,
     /// The voters before a change that is not committed to its end: a majority of them is needed,
     /// too. Empty otherwise.
     pub former_voters: Vec<NodeId>,

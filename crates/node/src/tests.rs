@@ -306,7 +306,7 @@ fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {
     let _stopped: Vec<_> = nodes[1..].iter().map(stop).collect();
     assert!(nodes[0].remove(learner, false, Duration::from_millis(300)).is_err());
     // It took no connection of that node any more, even if the others made that their leader.
-    until(&nodes[0], |status| status.members.len() == 3 && status.is_changing);
+    until(&nodes[0], |status| status.leaving == [learner]);
     assert!(nodes[0].address_of(learner).is_some());
 }
 

@@ -20,8 +20,8 @@ use crate::options::FIRST_GROUP;
 use crate::replica::Replica;
 use crate::state::{Kept, parts_of, state_key};
 
-/// Election timeouts until strays are erased that a full disk has kept, or anything that a damaged
-/// table has: each attempt rewrites the table up to the damage.
+/// Election timeouts before erasing is tried again after it met a damaged table, which each attempt
+/// rewrites up to the damage. Strays wait as long for a full disk.
 const AGAIN_TIMEOUTS: u64 = 40;
 
 impl Node {
@@ -115,7 +115,7 @@ impl Node {
         (error.is_disk_full() || Output::damage(error).is_some()) && self.engine.is_certain()
     }
 
-    fn again_at(&self) -> Ticks {
+    pub(super) fn again_at(&self) -> Ticks {
         self.now.after(AGAIN_TIMEOUTS * self.options.raft.election_timeout_ticks)
     }
 

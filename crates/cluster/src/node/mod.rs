@@ -165,7 +165,7 @@ pub struct Node {
     reshapes: u64,
     /// After a failure in the background, steps do no background work until then.
     rests_until: Ticks,
-    /// No replica is erased before, because that has met a damaged table.
+    /// Erasing pauses until then, after it met a damaged table.
     erases_at: Ticks,
     /// The watermark that the engine has.
     collected: Timestamp,

@@ -149,7 +149,6 @@ impl Node {
             Ok(()) if replaces_all => self.forget_seals(),
             Ok(()) => {}
             Err(error) if self.may_erase_later(&error) => {
-                out.extend(Output::damage(&error));
                 return self.postpone(group, id, &error, out);
             }
             Err(error) => {
@@ -174,9 +173,13 @@ impl Node {
     /// Makes the replica ask for another snapshot later.
     fn postpone(&mut self, group: u64, id: u64, why: &storage::Error, out: &mut Vec<Output>) {
         out.push(Output::Trouble(format!("a snapshot of shard {group} has to wait: {why}")));
-        if let Some(replica) = self.touch(group) {
-            replica.spoil_snapshot(id);
+        let (damage, again_at) = (Output::damage(why), self.again_at());
+        match self.touch(group) {
+            Some(replica) if damage.is_some() => replica.spoil_snapshot_until(id, again_at),
+            Some(replica) => replica.spoil_snapshot(id),
+            None => {}
         }
+        out.extend(damage);
     }
 }
 

@@ -64,7 +64,8 @@ impl Replica {
         pace.again.iter_mut().for_each(|again| again.sent_bytes = end);
     }
 
-    /// Forgets the snapshots of a receiver that was given up: it was not the log that outran it.
+    /// Forgets the snapshots of a receiver that was given up, so that its next one is no
+    /// repetition.
     pub(super) fn end_pace(&mut self, to: ReplicaId) {
         self.pace.take_if(|pace| pace.to == to);
     }

@@ -265,7 +265,11 @@ impl Replica {
 
     /// Records that a snapshot has failed. The leader learns it after a pause.
     pub(crate) fn spoil_snapshot(&mut self, id: u64) {
-        let until = self.now.after(self.options.raft.snapshot_retry_ticks);
+        self.spoil_snapshot_until(id, self.now.after(self.options.raft.snapshot_retry_ticks));
+    }
+
+    /// The same with the end of that pause.
+    pub(crate) fn spoil_snapshot_until(&mut self, id: u64, until: Ticks) {
         self.spoiled = Some(Spoiled { id, until });
     }
 

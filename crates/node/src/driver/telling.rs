@@ -73,6 +73,12 @@ impl Driver {
         (self.options.on_shards)(self.placer.shards().clone());
     }
 
+    /// Returns the nodes that the newest configuration lacks, and the applied one has.
+    pub(super) fn leaving(&self, config: &Config) -> Vec<NodeId> {
+        let applied = self.replica().config().members().into_iter();
+        applied.filter(|id| !config.contains(*id)).map(|id| NodeId(id.0)).collect()
+    }
+
     pub(super) fn tell_status(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
         let last = self.replica().raft().last().index;
         let others: HashMap<_, _> =
@@ -124,6 +130,7 @@ impl Driver {
             highest,
             members,
             is_changing: self.replica().config() != config,
+            leaving: self.leaving(config),
             former_voters: joint.outgoing.iter().map(|id| NodeId(id.0)).collect(),
             weakest,
             differences: differences.collect(),

@@ -65,10 +65,12 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     if let Some(Weakest { shard, missing, has_majority, .. }) = weakest {
         let is_member = |node: &NodeId| status.members.iter().any(|it| it.node == *node);
         let missing: Vec<_> = missing.iter().copied().filter(is_member).collect();
-        let nodes = names(&missing);
+        let awaited = missing.iter().copied().filter(|node| !has_majority || !full.contains(node));
+        let awaited: Vec<_> = awaited.collect();
+        let nodes = names(&awaited);
         match has_majority {
             // To wait would not help.
-            true if !missing.is_empty() && missing.iter().all(|node| full.contains(node)) => {}
+            true if !missing.is_empty() && awaited.is_empty() => {}
             true if missing.is_empty() => advice.push(format!(
                 "shard {shard} lacks a copy: wait until it has another, before a node stops; \
                  `holm cluster explain {shard}` says what it waits for"
@@ -90,11 +92,16 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     if let Some(stopped) = weakest.map(|weakest| weakest.stopped).filter(|stopped| *stopped > 1) {
         advice.insert(1, format!("{stopped} shards do not answer in all"));
     }
+    // With a third node the others get votes.
+    let is_only_voter = |node: &NodeId| {
+        status.members.len() < 3
+            && status.members.iter().all(|it| it.is_voter == (it.node == *node))
+    };
     advice.extend(status.differences.iter().map(|(shard, node)| match node {
-        Some(node) if votes == 1 && status.members.iter().any(|it| it.is_voter && it.node == *node) => format!(
-            "node {node} has {}, and is the only one that votes: once another node is 0 behind, \
-             stop it and run `holm cluster recover plan`; without one, restore a backup",
-            if *shard == node::DAMAGED { "a damaged file" } else { "other data than most" }
+        Some(node) if *shard == node::DAMAGED && is_only_voter(node) => format!(
+            "node {node} has a damaged file, and is the only one that votes: once the other one \
+             is 0 behind, stop node {node} and run `holm cluster recover plan`; without another \
+             node, restore a backup"
         ),
         Some(node) if *shard == node::DAMAGED => format!(
             "node {node} has a damaged file: it gets its data anew by itself after some minutes, \
@@ -186,7 +193,9 @@ fn advice(
     } else if status.members.len() < status.copies {
         let (missing, copies) = (status.copies - status.members.len(), status.copies);
         let missing = base::text::count(missing as u64, "more node");
-        advice.push(format!("--replicas {copies} needs {missing}: `holm start --join`"));
+        advice.push(format!(
+            "--replicas {copies} needs {missing}: `holm start --join`, or restart all with fewer"
+        ));
     }
     advice
 }
@@ -229,6 +238,7 @@ mod tests {
             highest: NodeId(9),
             members: silent.iter().zip(votes).enumerate().map(member).collect(),
             is_changing: false,
+            leaving: Vec::new(),
             former_voters: Vec::new(),
             weakest: None,
             differences: Vec::new(),
@@ -258,7 +268,7 @@ mod tests {
     #[test]
     fn the_advice_goes_by_the_number_of_copies() {
         let four = NodeStatus { copies: 5, ..status(&[0; 4], &[true, true, true, false]) };
-        assert_eq!(describe(&four).advice, ["--replicas 5 needs 1 more node: `holm start --join`"]);
+        assert!(describe(&four).advice[0].starts_with("--replicas 5 needs 1 more node"));
         let differences = vec![(node::DAMAGED, Some(NodeId(1)))];
         let two = describe(&NodeStatus { differences, ..status(&[0; 2], &[true, false]) });
         assert!(two.advice.last().unwrap().contains("recover plan"), "{:?}", two.advice);

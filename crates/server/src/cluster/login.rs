@@ -1,6 +1,5 @@
 //! Logins. Each node knows the accounts, so none needs a leader for them.
 
-use std::sync::Weak;
 use std::time::Duration;
 
 use holm::Error;
@@ -9,6 +8,7 @@ use protocol::v1::{LoginRequest, LoginResponse};
 use tonic::Status;
 
 use crate::host::Host;
+use crate::identity::OUTDATED;
 use crate::route::no_leader;
 
 /// How long the token of a login lasts. Clients log in again before that.
@@ -39,15 +39,7 @@ pub(super) async fn log_in(host: &Host, request: LoginRequest) -> Result<LoginRe
     });
     match checking.await.map_err(|failed| Status::internal(failed.to_string()))? {
         Some(token) => Ok(LoginResponse { token, lasting_ms: LASTS.as_millis() as u64 }),
-        None if may_be_stale(host) => Err(no_leader(format!(
-            "{WRONG}, or this node has not heard of a change: it has no leader, or is behind"
-        ))),
+        None if host.users.are_outdated() => Err(no_leader(format!("{WRONG}, or {OUTDATED}"))),
         None => Err(to_status(&Error::Denied(WRONG.into()))),
     }
-}
-
-/// Returns true if other nodes may know newer accounts, so that the client should ask those.
-fn may_be_stale(host: &Host) -> bool {
-    let node = host.node.get().and_then(Weak::upgrade);
-    host.users.are_outdated() || node.is_some_and(|node| node.status().leader.is_none())
 }

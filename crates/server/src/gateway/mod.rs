@@ -266,11 +266,13 @@ impl Gateway {
         let users = &self.host.users;
         let caller = users.admit(operation, metadata.as_ref(), &connection, &message);
         let first_leader = || Some(self.map.first().ok()?.way()?.address());
-        let caller = match (operation, caller.as_ref().unwrap_or(&Caller::Unknown)) {
-            (Operation::Hello, _) => caller,
-            // A refusal may be out of date, too.
-            (_, known) => users.check_are_current(known, first_leader).and(caller),
+        // Its refusal may be out of date, too. A client greets before it learns of other nodes.
+        let known = caller.as_ref().unwrap_or(&Caller::Unknown);
+        let is_current = match operation {
+            Operation::Hello => Ok(()),
+            _ => users.check_are_current(known, first_leader),
         };
+        let caller = is_current.and(caller);
         let caller = caller.inspect_err(|status| self.host.tell_refused(operation, status))?;
         connection.insert(Caller::Node);
         Ok((Head { metadata, connection, caller }, message))

@@ -103,8 +103,7 @@ fn process(page: &mut Page, shown: &Shown<'_>) {
         0 => 0,
         from_ms => shown.stats.visible.wall_ms().saturating_sub(from_ms),
     };
-    let what = "How far before the newest commit old versions are kept: more than the retention for \
-                a hold or a reader.";
+    let what = "Age of the oldest versions that are kept. Holds and readers add to the retention.";
     page.gauge("holm_engine_past_kept_seconds", what).is(kept_ms / 1000);
     if let Some(left) = shown.certificates_left {
         let what = "Time until the first certificate ends.";
