@@ -36,19 +36,12 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     let lacks_data =
         |it: &&MemberStatus| it.is_voter && (it.gets_snapshot || it.is_full) && is_there(it);
     let lacking = status.members.iter().filter(lacks_data);
-    let can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
+    let mut can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
     let mut advice = advice(status, votes, there, is_there);
-    let former = &status.former_voters;
-    let has_voted = |it: &&MemberStatus| former.contains(&it.node) && is_there(it);
-    let before =
-        status.members.iter().filter(has_voted).count().saturating_sub(former.len() / 2 + 1);
-    let can_lose = match !former.is_empty() && before < can_lose {
-        true => {
-            advice.push("the nodes that vote are changing: wait, before a node stops".into());
-            before
-        }
-        false => can_lose,
-    };
+    if let Some(former) = can_lose_of_former(status, is_there).filter(|it| *it < can_lose) {
+        advice.push("the nodes that vote are changing: wait, before a node stops".into());
+        can_lose = former;
+    }
     let full = status.members.iter().filter(|it| it.is_full && is_there(it)).map(|it| it.node);
     let full: Vec<_> = full.collect();
     advice.extend(full.iter().map(|node| {
@@ -92,12 +85,35 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     if let Some(stopped) = weakest.map(|weakest| weakest.stopped).filter(|stopped| *stopped > 1) {
         advice.insert(1, format!("{stopped} shards do not answer in all"));
     }
+    advice.extend(say_differences(status));
+    v1::MembersResponse {
+        node: status.node.0,
+        leader: status.leader.map_or(0, |leader| leader.0),
+        members: members.collect(),
+        can_lose: weakest.map_or(can_lose, |weakest| weakest.can_lose) as u32,
+        advice,
+        version: status.version,
+    }
+}
+
+/// Returns how many of the former voters can be lost, while a change needs their majority, too.
+fn can_lose_of_former(
+    status: &NodeStatus,
+    is_there: impl Fn(&MemberStatus) -> bool,
+) -> Option<usize> {
+    let former = &status.former_voters;
+    let there = status.members.iter().filter(|it| former.contains(&it.node) && is_there(it));
+    (!former.is_empty()).then(|| there.count().saturating_sub(former.len() / 2 + 1))
+}
+
+/// Says what becomes of nodes that are damaged, or differ from others.
+fn say_differences(status: &NodeStatus) -> Vec<String> {
     // With a third node the others get votes.
     let is_only_voter = |node: &NodeId| {
         status.members.len() < 3
             && status.members.iter().all(|it| it.is_voter == (it.node == *node))
     };
-    advice.extend(status.differences.iter().map(|(shard, node)| match node {
+    let said = status.differences.iter().map(|(shard, node)| match node {
         Some(node) if *shard == node::DAMAGED && is_only_voter(node) => format!(
             "node {node} has a damaged file, and is the only one that votes: once the other one \
              is 0 behind, stop node {node} and run `holm cluster recover plan`; without another \
@@ -115,15 +131,8 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
             "nodes have different data in shard {shard}, and it is unknown which are right: keep a \
              copy of each directory before a node is removed"
         ),
-    }));
-    v1::MembersResponse {
-        node: status.node.0,
-        leader: status.leader.map_or(0, |leader| leader.0),
-        members: members.collect(),
-        can_lose: weakest.map_or(can_lose, |weakest| weakest.can_lose) as u32,
-        advice,
-        version: status.version,
-    }
+    });
+    said.collect()
 }
 
 /// Returns the node that leads a shard, or 0. A node that has failed does not say that it no longer
