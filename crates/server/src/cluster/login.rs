@@ -39,7 +39,9 @@ pub(super) async fn log_in(host: &Host, request: LoginRequest) -> Result<LoginRe
     });
     match checking.await.map_err(|failed| Status::internal(failed.to_string()))? {
         Some(token) => Ok(LoginResponse { token, lasting_ms: LASTS.as_millis() as u64 }),
-        None if host.users.are_outdated() => Err(no_leader(format!("{WRONG}, or {OUTDATED}"))),
+        None if host.users.are_outdated() => {
+            Err(no_leader(format!("{WRONG}, or {OUTDATED}: ask another one")))
+        }
         None => Err(to_status(&Error::Denied(WRONG.into()))),
     }
 }

@@ -71,7 +71,8 @@ pub(super) async fn merge(
                 if let Some(full) = members.iter().find(|it| it.is_full && has_one(it.node.0)) {
                     // It would not take the entry, and the shard's clients would wait for nothing.
                     let what = format!(
-                        "shard {next} cannot be merged now: the disk of node {} is full",
+                        "shard {next} cannot be merged now: the disk of node {} is full; give it \
+                         space, or replace it",
                         full.node
                     );
                     return Err(to_status(&Error::Invalid(what)));
