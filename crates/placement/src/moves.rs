@@ -1,5 +1,4 @@
-//! Carries out the placement of shards: what each node announces for it ([`crate::facts`]), and the
-//! plans that are under way.
+//! Carries out the placement of shards: the plans that are under way.
 //!
 //! ```text
 //!   all nodes ══ zone, usage, drained nodes, plans ═► Layout ─► plan.rs ─► Plan
@@ -12,25 +11,19 @@
 //! it stays, so that is also the memory of an operator's move. A plan is announced until it is
 //! carried out, and the next leader of the shard takes it over. A plan of an operator is announced
 //! for longer, so that the load does not move the shard again; after a restart of all nodes it may.
-//!
-//! Nodes may ask for different numbers of copies, as they do while an operator changes it. The
-//! highest one counts: with its own, each leader would undo what the last one did.
-//!
-//! A node is drained until it starts again: then its address has a later time.
+
+mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use cluster::{FIRST_GROUP, Replica, Request, node_of};
 use raft::{Config, ReplicaId, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
-use crate::explain::names;
 use crate::facts::Facts;
 use crate::leaders::LAG_MAX;
 use crate::losses::has_gap;
-use crate::plan::{BUSY, Candidate, Layout, Next, Placed, Plan, Reason, Relief, Room};
-use crate::usage::{ShardUsage, Usage};
+use crate::plan::{Candidate, Layout, Next, Placed, Plan, Reason, Relief};
 use crate::view::ShardView;
 
 /// Time without a message after which a node gets no copies. Nodes announce themselves every
@@ -125,129 +118,6 @@ impl Placement {
         std::mem::take(&mut self.is_new)
     }
 
-    /// Returns true if the program of a node carries plans out.
-    pub(crate) fn knows_plans(&self, node: NodeId) -> bool {
-        self.facts_of(node).is_some()
-    }
-
-    /// Returns true if a node is to have neither votes nor leaderships.
-    pub fn is_drained(&self, node: NodeId) -> bool {
-        self.facts.drained.contains_key(&node)
-    }
-
-    /// Returns the zone of a node; empty if it has told none.
-    pub fn zone_of(&self, node: NodeId) -> &str {
-        self.facts_of(node).map_or("", |facts| &facts.zone)
-    }
-
-    /// Returns how many copies a group should have that has so many `now`. It gets fewer only once
-    /// each node that answers has told how many it asks for.
-    pub fn copies_for(&self, now: usize) -> usize {
-        let mut nodes = self.layout.nodes.values().filter(|node| node.is_up);
-        let have_told = nodes.clone().count() > 1 && nodes.all(|node| node.processors.is_some());
-        if have_told { self.layout.copies } else { self.layout.copies.max(now) }
-    }
-
-    /// Sets the names and values of the settings that all nodes should have alike.
-    pub fn set_settings(&mut self, settings: &[(&str, String)]) {
-        let lines = settings.iter().map(|(name, value)| [name, " ", value, "\n"].concat());
-        self.facts.settings = lines.collect();
-    }
-
-    /// Says in which settings the nodes differ, one sentence for each.
-    pub fn disagreements(&self) -> Vec<String> {
-        let mut all: BTreeMap<&str, BTreeMap<String, Vec<NodeId>>> = BTreeMap::new();
-        for node in self.layout.nodes.keys() {
-            let Some(Facts { copies, settings, .. }) = self.facts_of(*node) else { continue };
-            let others = settings.lines().filter_map(|line| line.split_once(' '));
-            let copies = (*copies > 0).then(|| ("replicas", copies.to_string()));
-            for (name, value) in others.map(|(name, value)| (name, value.into())).chain(copies) {
-                all.entry(name).or_default().entry(value).or_default().push(*node);
-            }
-        }
-        let said = all.into_iter().filter(|(_, values)| values.len() > 1).map(|(name, values)| {
-            let values = values.iter().map(|(value, nodes)| format!("{value} at {}", names(nodes)));
-            let values = values.collect::<Vec<_>>().join("; ");
-            format!("--{name} is {values}: start all nodes with the same")
-        });
-        let has_none = |node: &&NodeId| self.facts_of(**node).is_some_and(|it| it.zone.is_empty());
-        let without: Vec<_> = self.layout.nodes.keys().filter(has_none).copied().collect();
-        let has_zones = self.layout.nodes.values().any(|node| !node.zone.is_empty());
-        let zones = (has_zones && !without.is_empty() && !self.layout.is_everywhere()).then(|| {
-            format!(
-                "--zone is missing at {}: copies move to other zones only once each node has one",
-                names(&without)
-            )
-        });
-        said.chain(zones).collect()
-    }
-
-    /// Returns true if others are to lead the shards of a node.
-    pub fn is_unfit(&self, node: NodeId) -> bool {
-        // Whether this node is cut off for long enough to give its own away, the caller knows.
-        let is_unfit = |facts: &Facts| {
-            facts.is_damaged || facts.hands_over || facts.is_cut_off && node != self.own
-        };
-        self.is_drained(node) || self.facts_of(node).is_some_and(is_unfit)
-    }
-
-    /// Records that this node is about to stop, so that the others give it no shards to lead.
-    pub fn set_stopping(&mut self) {
-        (self.is_stopping, self.facts.hands_over, self.is_new) = (true, true, true);
-    }
-
-    /// Sets whether this node turns clients away, so that others lead its shards meanwhile.
-    pub fn set_closed(&mut self, is_closed: bool) {
-        let hands_over = is_closed || self.is_stopping;
-        self.is_new |= std::mem::replace(&mut self.facts.hands_over, hands_over) != hands_over;
-    }
-
-    /// Sets whether this node gets no time, so that the others give it no shards to lead.
-    pub(crate) fn set_cut_off(&mut self, is_cut_off: bool) {
-        self.is_new |= std::mem::replace(&mut self.facts.is_cut_off, is_cut_off) != is_cut_off;
-    }
-
-    /// Sets whether the disk of this node has no room for more commits.
-    pub fn set_full(&mut self, is_full: bool) {
-        self.is_new |= std::mem::replace(&mut self.facts.is_full, is_full) != is_full;
-    }
-
-    /// Returns true if a node has said that last.
-    pub fn is_full(&self, node: NodeId) -> bool {
-        self.facts_of(node).is_some_and(|facts| facts.is_full)
-    }
-
-    /// Records that this node has a damaged file. Its copies stay, and so does its vote.
-    pub fn set_damaged(&mut self) {
-        self.facts.is_damaged = true;
-    }
-
-    /// Sets whether the disk of this node has room for more data.
-    pub fn set_room(&mut self, room: Room) {
-        self.facts.room = room;
-    }
-
-    /// Sets what this node has measured.
-    pub fn set_usage(&mut self, usage: Usage, now: Ticks) {
-        self.busy_since = (usage.processors >= BUSY).then(|| self.busy_since.unwrap_or(now));
-        self.has_new_usage |= differs(self.facts.usage.as_ref(), Some(&usage));
-        self.facts.usage = Some(usage);
-    }
-
-    /// Returns the last measures of the shards; of the first one only if this node leads it.
-    pub fn shard_usage(&self) -> BTreeMap<u64, ShardUsage> {
-        let first = self.facts.usage.as_ref().and_then(|it| it.shards.get_key_value(&FIRST_GROUP));
-        let others = self.layout.shards.iter();
-        let others = others.filter_map(|(group, shard)| Some((group, shard.usage.as_ref()?)));
-        first.into_iter().chain(others).map(|(group, usage)| (*group, usage.clone())).collect()
-    }
-
-    /// Has a node be emptied until it starts again.
-    pub fn drain(&mut self, node: NodeId, addresses: &Addresses) {
-        let started = addresses.of(node).map_or(0, |place| place.since_ms);
-        self.is_new |= self.facts.drained.insert(node, started) != Some(started);
-    }
-
     /// Has the leader of a shard carry a plan out.
     pub(crate) fn order(&mut self, group: u64, plan: Plan, now: Ticks) {
         self.is_new |= self.facts.plans.get(&group) != Some(&plan);
@@ -257,29 +127,6 @@ impl Placement {
     fn hold(&mut self, group: u64, plan: Plan, now: Ticks) {
         self.facts.plans.insert(group, plan);
         self.held_until.insert(group, now.after(self.ticks(HELD_MS)));
-    }
-
-    /// Takes a message of another node.
-    pub(crate) fn hear(&mut self, from: NodeId, bytes: &[u8], now: Ticks) {
-        let heard = self.heard.entry(from).or_default();
-        heard.at = now;
-        // Of a message that is cut short, nothing is used: another one follows.
-        if let Some(mut facts) = Facts::decode(bytes) {
-            // A node that has just started again has not told yet.
-            if facts.usage.is_none() {
-                facts.copies = heard.facts.as_ref().map_or(0, |old| old.copies);
-            }
-            // An order may be for a shard that this node leads.
-            self.is_stale |= heard.facts.as_ref().is_none_or(|old| old.plans != facts.plans);
-            let before = heard.facts.as_ref().and_then(|old| old.usage.as_ref());
-            self.has_new_usage |= differs(before, facts.usage.as_ref());
-            heard.facts = Some(facts);
-        }
-    }
-
-    /// Returns the message for all other nodes.
-    pub(crate) fn encode(&self) -> Bytes {
-        self.facts.encode()
     }
 
     /// Returns requests to the groups that this node leads, which bring them to the nodes where
@@ -359,43 +206,6 @@ impl Placement {
             stay.chain([ReplicaId(new.0)]).collect()
         };
         Some([exchanged(&config.voters, from, to), exchanged(&config.learners, to, from)])
-    }
-
-    fn facts_of(&self, node: NodeId) -> Option<&Facts> {
-        if node == self.own { Some(&self.facts) } else { self.heard.get(&node)?.facts.as_ref() }
-    }
-
-    fn look_at_nodes(&mut self, first: &Config, addresses: &Addresses, now: Ticks) {
-        let heard = self.heard.values().filter_map(|heard| heard.facts.as_ref());
-        for (node, started) in heard.flat_map(|facts| &facts.drained) {
-            let known = self.facts.drained.entry(*node).or_default();
-            *known = (*known).max(*started);
-        }
-        let is_same = |node: &NodeId, started: &mut u64| {
-            addresses.of(*node).is_some_and(|place| place.since_ms <= *started)
-        };
-        self.facts.drained.retain(is_same);
-        let nodes = sorted(&first.members()).into_iter().map(|node| {
-            let (heard, facts) = (self.heard.get(&node), self.facts_of(node));
-            let usage = facts.and_then(|facts| facts.usage.as_ref());
-            let answers = heard.is_some_and(|heard| heard.at.after(self.ticks(SILENT_MS)) > now);
-            let candidate = Candidate {
-                zone: facts.map(|facts| facts.zone.clone()).unwrap_or_default(),
-                is_up: node == self.own || answers,
-                is_drained: self.is_drained(node),
-                is_damaged: facts.is_some_and(|facts| facts.is_damaged),
-                is_cut_off: facts.is_some_and(|facts| facts.is_cut_off),
-                room: facts.map(|facts| facts.room).unwrap_or_default(),
-                capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
-                cores: usage.map_or(0, |usage| usage.cores),
-                processors: usage.map(|usage| usage.processors),
-            };
-            (node, candidate)
-        });
-        self.layout.nodes = nodes.collect();
-        self.heard.retain(|node, _| self.layout.nodes.contains_key(node));
-        let asked = self.heard.values().flat_map(|heard| &heard.facts).map(|facts| facts.copies);
-        self.layout.copies = asked.fold(self.facts.copies, u8::max).into();
     }
 
     fn look_at_shards(&mut self, all: &[ShardView], leads: impl Fn(u64) -> bool, now: Ticks) {
@@ -554,11 +364,6 @@ impl Placement {
     }
 }
 
-/// Returns true if two measures of a node differ in those of its shards.
-fn differs(before: Option<&Usage>, now: Option<&Usage>) -> bool {
-    before.map(|usage| &usage.shards) != now.map(|usage| &usage.shards)
-}
-
 /// Returns the nodes of some replicas.
 fn sorted(ids: &[ReplicaId]) -> Vec<NodeId> {
     let mut nodes: Vec<_> = ids.iter().map(|id| NodeId(node_of(*id).0)).collect();
@@ -602,46 +407,7 @@ fn next_members(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_node_is_unfit_while_it_is_closed_and_for_good_once_it_stops() {
-        let mut placement = Placement::new(NodeId(1), "", 3, 1);
-        let set = |placement: &mut Placement, is_closed| {
-            placement.set_closed(is_closed);
-            (placement.is_unfit(NodeId(1)), placement.take_news())
-        };
-        let seen = [false, true, true, false].map(|is_closed| set(&mut placement, is_closed));
-        assert_eq!(seen, [(false, false), (true, true), (true, false), (false, true)]);
-        placement.set_stopping();
-        assert_eq!(set(&mut placement, false), (true, true));
-    }
-
-    #[test]
-    fn the_highest_number_of_copies_counts() {
-        let mut nodes = [3, 3, 5].map(|copies| Placement::new(NodeId(0), "", copies, 1));
-        (1..).zip(&mut nodes).for_each(|(id, node)| node.own = NodeId(id));
-        let first = |nodes: &mut [Placement; 3]| {
-            for from in [1, 2] {
-                let bytes = nodes[from].encode();
-                nodes[0].hear(NodeId(from as u64 + 1), &bytes, Ticks(1));
-            }
-            nodes[0].look_at_nodes(&Config::new(&[1, 2, 3], &[]), &Addresses::default(), Ticks(1));
-            ([3, 5].map(|now| nodes[0].copies_for(now)), nodes[0].disagreements().join("|"))
-        };
-        assert_eq!(first(&mut nodes), ([3, 5], String::new()), "the others have not told");
-        nodes.iter_mut().for_each(|node| node.set_usage(Usage::default(), Ticks(1)));
-        let (copies, said) = first(&mut nodes);
-        assert!(said.starts_with("--replicas is 3 at nodes 1 and 2; 5 at node 3:"), "{said}");
-        assert_eq!(copies, [5, 5]);
-        nodes[2] = Placement::new(NodeId(3), "", 3, 1);
-        assert_eq!(first(&mut nodes).0, [5, 5], "it has just started again");
-        nodes[2].set_usage(Usage::default(), Ticks(1));
-        assert_eq!(first(&mut nodes), ([3, 3], String::new()));
-        nodes[0].set_settings(&[("backup", "not set".into()), ("retention", "1h".into())]);
-        nodes[1].set_settings(&[("backup", "set".into()), ("retention", "1h".into())]);
-        let said = "--backup is not set at node 1; set at node 2: start all nodes with the same";
-        assert_eq!(first(&mut nodes).1, said);
-    }
+    use crate::plan::Room;
 
     #[test]
     fn a_plan_is_void_once_it_waits_for_a_node_that_is_gone() {
