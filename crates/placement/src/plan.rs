@@ -254,6 +254,7 @@ impl Layout {
         let mut usable =
             self.nodes.iter().filter(|(node, it)| it.is_usable() && !voters.contains(node));
         if most < 2
+            || cfg!(mutant = "stays_in_few_zones")
             || self.without_zone(voters).next().is_some()
             || !usable.any(|(node, _)| self.in_zone_of(*node, voters) + 1 < most)
         {

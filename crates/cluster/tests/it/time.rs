@@ -42,7 +42,11 @@ fn a_node_that_cannot_ask_for_the_time_gives_its_groups_to_one_that_can() {
         let first = nodes.elect();
         for id in nodes.ids() {
             let now = nodes.stage.now();
-            nodes.stage.node_mut(id).unwrap().order(now, Order::Place { started: now });
+            nodes
+                .stage
+                .node_mut(id)
+                .unwrap()
+                .order(now, Order::Place { started: now, copies: 3, zone: None });
         }
         nodes.run(5 * ELECTION_TICKS);
         let cut_off = leader_of(&mut nodes, SECOND);

@@ -130,9 +130,13 @@ impl<N: Node> World<N> {
                     }
                 }
             }
-            Fault::Membership if self.has_placement && random.chance(400) => self.operate(random),
+            Fault::Membership if self.layout.is_some() && random.chance(400) => {
+                self.operate(random)
+            }
             // Nodes join, and the others give them copies.
-            Fault::Membership if self.has_placement && random.chance(500) => self.change(0, random),
+            Fault::Membership if self.layout.is_some() && random.chance(500) => {
+                self.change(0, random)
+            }
             Fault::Membership => {
                 let group = self.any_group(random);
                 self.change(group, random);
@@ -308,7 +312,7 @@ impl<N: Node> World<N> {
     /// Acts as the operator: replaces nodes that were given up.
     pub(crate) fn mend(&mut self) {
         self.queue.push(self.now.after(MEND_MICROS), Event::Mend);
-        let is_left_to_nodes = |group: &usize| self.has_placement && *group != 0;
+        let is_left_to_nodes = |group: &usize| self.layout.is_some() && *group != 0;
         let groups: Vec<_> =
             self.judges.keys().copied().filter(|it| !is_left_to_nodes(it)).collect();
         groups.into_iter().for_each(|group| self.mend_group(group));

@@ -32,9 +32,6 @@ pub type NodeId = ReplicaId;
 /// The number of a piece of disk work. Tickets increase within one process.
 pub type Ticket = u64;
 
-/// The number of copies of each group but the first, where nodes place them.
-pub(crate) const COPIES: usize = 3;
-
 /// The environment of a node when it opens.
 #[derive(Clone)]
 pub struct Host {
@@ -277,6 +274,10 @@ pub enum Order {
     Place {
         /// The time of the world: later for each process.
         started: Time,
+        /// The number of copies of each group but the first.
+        copies: usize,
+        /// The zone of the node, if the world has zones.
+        zone: Option<u64>,
     },
     /// Have a node give its groups away, until it starts again.
     Drain(NodeId),

@@ -5,18 +5,20 @@
 //!   faults, splits, merges, joins, deaths, drains, moves ─► calm ─► clients end ─► rest
 //! ```
 //!
-//! At rest each group has [`COPIES`] voters and no learner, on nodes that are members, alive and
-//! not drained. No other node has a replica of it, and neither members nor leaders change any more.
+//! At rest each group has three or five voters and no learner, on nodes that are members, alive
+//! and not drained, and as evenly in the zones as those nodes allow. No other node has a replica of
+//! it, and neither members nor leaders change any more.
 //! The check reads the configurations of the groups, not the plans of the nodes.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use env::SeededRandom;
 use raft::{Config, LogIndex, ReplicaId, Term};
 
 use super::clock::SECOND;
 use super::judge::{Verdict, Violation, machine_of};
-use super::node::{COPIES, Node, NodeId, Order};
+use super::node::{Node, NodeId, Order};
 use super::run::{World, of_group};
 use super::trace::Who;
 
@@ -26,6 +28,43 @@ const REST_MICROS: u64 = 6 * SECOND;
 
 /// Time in which the placement has to come to rest. Each leader moves one group at a time.
 const PLACED_MICROS: u64 = 120 * SECOND;
+
+/// The copies and zones of a world.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Layout {
+    pub(super) copies: usize,
+    /// The number of zones, and the seed that gives each machine one. Their sizes differ.
+    zones: Option<(u64, u64)>,
+    /// The operator moves copies. These stay where they are put, so their zones are not checked.
+    has_moves: bool,
+}
+
+impl Layout {
+    pub(super) fn draw(random: &mut SeededRandom) -> Layout {
+        let copies = if random.chance(250) { 5 } else { 3 };
+        let zones = random.chance(500).then(|| (2 + random.below(3), random.next_u64()));
+        Layout { copies, zones, has_moves: zones.is_none() || random.chance(250) }
+    }
+
+    pub(super) fn zone_of(self, machine: usize) -> Option<u64> {
+        self.zones.map(|(zones, seed)| SeededRandom::new(seed ^ machine as u64).below(zones))
+    }
+
+    /// Returns a usable machine without a copy whose zone has at least two fewer than another.
+    fn in_thin_zone(self, voters: &BTreeSet<usize>, usable: &BTreeSet<usize>) -> Option<usize> {
+        let copies_beside =
+            |at: &usize| voters.iter().filter(|it| self.zone_of(**it) == self.zone_of(*at)).count();
+        let most = voters.iter().map(copies_beside).max()?;
+        usable.difference(voters).copied().find(|at| copies_beside(at) + 2 <= most)
+    }
+}
+
+impl fmt::Display for Layout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} copies of their groups", self.copies)?;
+        self.zones.map_or(Ok(()), |(zones, _)| write!(f, " in {zones} zones"))
+    }
+}
 
 impl<N: Node> World<N> {
     pub(super) fn order(&mut self, index: usize, order: Order) {
@@ -42,6 +81,7 @@ impl<N: Node> World<N> {
         let (at, node) = (random.below(count) as usize, ReplicaId(1 + random.below(count)));
         let order = match random.chance(250) {
             true => Order::Drain(node),
+            false if self.layout.is_some_and(|layout| !layout.has_moves) => return,
             false => Order::Move { to: node, seed: random.next_u64() },
         };
         self.trace.line(self.now, Who::Node(at), || format!("-> {order:?}"));
@@ -49,7 +89,7 @@ impl<N: Node> World<N> {
     }
 
     /// Runs until the groups are where they belong, and stay there.
-    pub(super) fn judge_placement(&mut self) -> Verdict {
+    pub(super) fn judge_placement(&mut self, layout: Layout) -> Verdict {
         let until = self.now.after(PLACED_MICROS);
         loop {
             (0..self.machines.len()).for_each(|index| self.order(index, Order::Rest));
@@ -57,7 +97,7 @@ impl<N: Node> World<N> {
             self.run_until(self.now.after(REST_MICROS))?;
             let moving = self.last_changes().into_iter().find(|now| !before.contains(now));
             let moving = moving.map(|(group, _)| format!("changes go on{}", of_group(group)));
-            match self.misplaced().or(moving) {
+            match self.misplaced(layout).or(moving) {
                 None => return Ok(()),
                 Some(what) if self.now >= until => return Err(Violation::new("placement", what)),
                 Some(_) => {}
@@ -80,7 +120,7 @@ impl<N: Node> World<N> {
     }
 
     /// Describes a group that is not where it belongs.
-    fn misplaced(&self) -> Option<String> {
+    fn misplaced(&self, layout: Layout) -> Option<String> {
         let Some(first) = self.config_of(0) else { return Some("there is no leader".into()) };
         let members = machines(&first.members());
         let node = |at: usize| self.machines[at].node.as_ref();
@@ -90,17 +130,27 @@ impl<N: Node> World<N> {
             let of = of_group(group);
             let Some(config) = self.config_of(group) else { return Some(format!("no leader{of}")) };
             let (voters, learners) = (machines(&config.voters), machines(&config.learners));
-            let is_right = match members.len() <= COPIES {
+            let is_right = match members.len() <= layout.copies {
                 true => {
                     [&voters, &learners] == [&machines(&first.voters), &machines(&first.learners)]
                 }
                 // The operator is told to add a node.
-                false if usable.len() < COPIES => true,
-                false => voters.len() == COPIES && voters.is_subset(&usable) && learners.is_empty(),
+                false if usable.len() < layout.copies => true,
+                false => {
+                    voters.len() == layout.copies
+                        && voters.is_subset(&usable)
+                        && learners.is_empty()
+                }
             };
             if !is_right || config.is_joint() {
                 let (voters, learners, usable) = (shown(&voters), shown(&learners), shown(&usable));
                 return Some(format!("voters {voters}, learners {learners}, usable {usable}{of}"));
+            }
+            let has_choice = usable.len() > layout.copies && !layout.has_moves;
+            if let Some(at) = layout.in_thin_zone(&voters, &usable).filter(|_| has_choice) {
+                let zones: Vec<_> = voters.iter().filter_map(|it| layout.zone_of(*it)).collect();
+                let (voters, node) = (shown(&voters), at + 1);
+                return Some(format!("voters {voters} in zones {zones:?} leave n{node} out{of}"));
             }
         }
         members.into_iter().find_map(|at| {

@@ -86,8 +86,9 @@ impl<N: Node> World<N> {
                                 state.term, last.index, last.term
                             )
                         });
-                        if self.has_placement {
-                            self.order(index, Order::Place { started: now });
+                        if let Some(layout) = self.layout {
+                            let (copies, zone) = (layout.copies, layout.zone_of(index));
+                            self.order(index, Order::Place { started: now, copies, zone });
                         }
                         for group in self.groups_at(index) {
                             self.step_in(index, group, NodeInput::Wake);

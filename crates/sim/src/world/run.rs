@@ -20,6 +20,7 @@ use super::network::Network;
 use super::node::{Node, NodeId, NodeInput, NodeOutput, Promise, Ticket};
 use super::outcome::{Outcome, Totals};
 use super::owners::Owners;
+use super::placed::Layout;
 use super::request::{ReplicaRequest, Reply};
 use super::setup::Setup;
 use super::trace::{Trace, Who};
@@ -102,8 +103,8 @@ pub(crate) struct World<N: Node> {
     pub(super) founders: Vec<u64>,
     /// All sets of clients begin with one group, which is split later.
     pub(crate) has_splits: bool,
-    /// The nodes place these groups themselves.
-    pub(crate) has_placement: bool,
+    /// Set if the nodes place these groups themselves.
+    pub(super) layout: Option<Layout>,
     pub(crate) now: Time,
     pub(crate) queue: super::queue::Queue<Event>,
     pub(crate) machines: Vec<Machine<N>>,
@@ -180,7 +181,7 @@ impl<N: Node> World<N> {
         let node_config = N::draw_config(&mut random);
         let has_placement = N::can_place(&node_config) && stream(seed, 104).chance(500);
         let mut world = World::with_config(setup, workload, nodes, node_config);
-        world.has_placement = has_placement;
+        world.layout = has_placement.then(|| Layout::draw(&mut stream(seed, 107)));
         (0..nodes).for_each(|index| world.start(index));
         world
     }
@@ -203,7 +204,7 @@ impl<N: Node> World<N> {
             setup: setup.clone(),
             node_config,
             has_splits,
-            has_placement: false,
+            layout: None,
             now: Time(0),
             queue: super::queue::Queue::new(),
             machines: Vec::new(),
@@ -252,7 +253,7 @@ impl<N: Node> World<N> {
     fn live(&mut self) -> Verdict {
         let present = self.intensities.present();
         let nodes = self.founders.len();
-        let placed = if self.has_placement { " that place their groups" } else { "" };
+        let placed = self.layout.map(|layout| format!(" that place {layout}")).unwrap_or_default();
         let line = || format!("= {nodes} nodes{placed}, faults: {present}");
         self.trace.line(self.now, Who::World, line);
         self.schedule_faults();
@@ -286,8 +287,8 @@ impl<N: Node> World<N> {
             self.run_until(self.now.after(100 * MS))?;
         }
         self.finish_watchers()?;
-        if self.has_placement {
-            self.judge_placement()?;
+        if let Some(layout) = self.layout {
+            self.judge_placement(layout)?;
         }
         self.machines
             .iter()

@@ -314,8 +314,9 @@ impl Node for ClusterNode {
 
     fn order(&mut self, now: Time, order: Order) {
         match (order, &mut self.placing) {
-            (Order::Place { started }, placing) => {
-                *placing = Some(Placing::new(&self.node, &self.raft_options, started));
+            (Order::Place { started, copies, zone }, placing) => {
+                *placing =
+                    Some(Placing::new(&self.node, &self.raft_options, started, copies, zone));
             }
             (Order::Drain(node), Some(placing)) => placing.drain(node),
             (Order::Move { to, seed }, Some(placing)) => {

@@ -15,7 +15,7 @@ use raft::{ReplicaId, Ticks};
 
 use super::{ANNOUNCED_GROUP, ClusterNode, number_of};
 use crate::world::clock::{MS, Time};
-use crate::world::node::{COPIES, NodeOutput, Promise};
+use crate::world::node::{NodeOutput, Promise};
 
 /// Microseconds of the world in a millisecond of the placement. It runs four times as fast as on a
 /// server, as elections there are four times as fast as here.
@@ -40,13 +40,20 @@ pub(super) struct Placing {
 }
 
 impl Placing {
-    pub(super) fn new(node: &cluster::Node, raft: &raft::Options, started: Time) -> Placing {
+    pub(super) fn new(
+        node: &cluster::Node,
+        raft: &raft::Options,
+        started: Time,
+        copies: usize,
+        zone: Option<u64>,
+    ) -> Placing {
+        let zone = zone.map(|zone| format!("z{zone}")).unwrap_or_default();
         let own = NodeId(node.id().0);
         let mut addresses = Addresses::default();
         addresses.learn(own, Place { address: own.to_string(), since_ms: 1 + started.0 });
         Placing {
             placer: Placer::new(raft),
-            placement: Placement::new(own, "", COPIES, TICKS_PER_MS),
+            placement: Placement::new(own, &zone, copies, TICKS_PER_MS),
             addresses,
             look_at: Ticks(0),
             measure_at: Ticks(0),
@@ -106,7 +113,8 @@ impl Placing {
         let first = first.raft().current_config().1.clone();
         if now >= self.measure_at {
             self.measure_at = now.after(MEASURE_TICKS);
-            self.placement.set_usage(usage_of(node), now);
+            let has_zone = !self.placement.zone_of(NodeId(node.id().0)).is_empty();
+            self.placement.set_usage(usage_of(node, has_zone), now);
             let is_short = node.engine().is_short_of_space();
             self.placement.set_room(if is_short { Room::Little } else { Room::Enough });
             // Servers tell them when they connect.
@@ -124,7 +132,7 @@ impl Placing {
 }
 
 /// Returns the measures of a node. A third of the groups have a load, and disks have three sizes.
-fn usage_of(node: &cluster::Node) -> Usage {
+fn usage_of(node: &cluster::Node, has_zone: bool) -> Usage {
     let led = node.groups().filter(|group| node.replica(*group).is_some_and(Replica::is_ready));
     let measured = led.map(|group| {
         let mut random = SeededRandom::new(group);
@@ -134,7 +142,9 @@ fn usage_of(node: &cluster::Node) -> Usage {
     });
     let shards: std::collections::BTreeMap<_, _> = measured.collect();
     let processors = shards.values().map(|shard| shard.processors).sum::<u64>().min(ALL_PROCESSORS);
-    Usage { capacity_bytes: (2 + node.id().0 % 3) << 30, cores: 4, processors, shards }
+    // A node that is alone in its zone needs room for all groups.
+    let unit = if has_zone { 8 << 30 } else { 1 << 30 };
+    Usage { capacity_bytes: (2 + node.id().0 % 3) * unit, cores: 4, processors, shards }
 }
 
 impl ClusterNode {
