@@ -327,7 +327,7 @@ impl Db {
     /// Returns the oldest timestamp whose versions are kept, for whatever reason.
     #[doc(hidden)]
     pub fn oldest_kept(&self) -> Timestamp {
-        self.inner().shard.engine().oldest_kept()
+        transaction::oldest_kept(self.inner().shard.engine())
     }
 
     /// Returns all holds, sorted by name, including expired ones.

@@ -275,7 +275,7 @@ impl Node {
 
     /// Returns the oldest timestamp whose versions its storage keeps, for whatever reason.
     pub fn oldest_kept(&self) -> base::Timestamp {
-        self.engine.oldest_kept()
+        transaction::oldest_kept(&self.engine)
     }
 
     /// Returns sizes and counts of its storage.

@@ -78,7 +78,7 @@ pub(crate) struct Metrics {
     /// The moment of the newest backup, in milliseconds since the Unix epoch; 0 if this server does
     /// not lead, or knows of none.
     pub(crate) backup_ms: AtomicU64,
-    /// The oldest moment whose versions are kept, likewise; 0 until garbage was collected.
+    /// The oldest moment whose versions are kept, likewise; 0 without a keyspace.
     pub(crate) kept_from_ms: AtomicU64,
 }
 

@@ -24,6 +24,7 @@ mod room;
 mod sequencer;
 
 mod backlog;
+mod kept;
 mod scan;
 mod shard;
 mod snapshot;
@@ -32,6 +33,7 @@ mod watch;
 
 pub use backlog::too_large_to_watch;
 pub use eval::{Footprint, Newer, Verdict, evaluate, find_newer};
+pub use kept::oldest_kept;
 pub use locks::{Deadlock, Interrupt, Locker, Locking};
 pub use log::{Appended, CommitLog};
 pub use options::TransactionOptions;

@@ -74,3 +74,11 @@ fn a_keyspace_of_another_database_changes_nothing_unless_it_is_the_same_here() {
     assert_eq!(to.get(&orders, "a").unwrap().unwrap(), "order");
     to.put(&both, "a", "1").unwrap();
 }
+
+#[test]
+fn a_past_that_was_never_collected_begins_with_the_first_keyspace() {
+    let db = Place::simulated().open(options().retention(std::time::Duration::MAX));
+    let (first, second) = (db.keyspace("z").unwrap(), db.keyspace("a").unwrap());
+    db.put(&second, "k", "1").unwrap();
+    assert_eq!(Some(db.oldest_kept()), db.created(&first).unwrap());
+}
