@@ -16,8 +16,9 @@
 //! leader by then, it knows that address from the one before.
 
 use std::cell::Cell;
+use std::fmt::Display;
 use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -35,6 +36,7 @@ use crate::incoming::{answer, read_hello};
 use crate::link::Link;
 use crate::no_link::{Found, NoLink};
 use crate::outgoing::introduce;
+use crate::seeds::{addresses_of, is_only_own};
 use crate::wire::{Frame, Hello, VERSION};
 
 /// The number of a node that founds a cluster.
@@ -182,7 +184,7 @@ pub fn join(
     directory: &Path,
     certs: Option<&NodeCerts>,
     listening: &Listening,
-    seeds: &[String],
+    seeds: &[impl ToSocketAddrs + Display],
     mut goes_on: impl FnMut(Option<&str>, bool) -> bool,
 ) -> Result<Option<Identity>> {
     // A damaged node erases what it has, and must get that from its own cluster.
@@ -194,10 +196,10 @@ pub fn join(
     let (mut ask, mut member): (Option<String>, Option<String>) = (None, None);
     let mut another_founds = false;
     while goes_on(member.as_deref(), std::mem::take(&mut another_founds)) {
-        let (mut own, mut failures) = (0, Vec::new());
+        let (mut own, mut failures) = (Vec::new(), Vec::new());
         let asked = ask.take();
-        let redirect = asked.iter().map(|address| (address, false));
-        for (address, is_seed) in redirect.chain(seeds.iter().map(|seed| (seed, true))) {
+        let found: Vec<_> = seeds.iter().map(addresses_of).collect();
+        for address in asked.iter().chain(found.iter().flatten()) {
             match ask_to_join(address, earlier, certs, clock, listening) {
                 Ok(Frame::Joined { database, .. }) if earlier.is_some_and(|it| it != database) => {
                     failures.push(format!("{address}: {OTHER_DATABASE}"));
@@ -233,7 +235,7 @@ pub fn join(
                 }
                 Ok(_) => failures.push(format!("{address}: what answers there is no node")),
                 // The others may still take this node's earlier life for their leader.
-                Err(None) => own += usize::from(is_seed),
+                Err(None) => own.push(address),
                 Err(Some(NoLink { what, found })) => {
                     // A node answers nothing while it founds, which takes long on a slow disk.
                     another_founds |= found == Found::Silent;
@@ -241,11 +243,11 @@ pub fn join(
                 }
             }
         }
-        if own == seeds.len() {
+        if member.is_none() && found.iter().all(|addresses| is_only_own(addresses, &own)) {
             return Err(Error::Refused(format!(
                 "--join names this node itself ({}): name another one, or leave --join out to \
                  found a cluster here",
-                seeds.join(", ")
+                seeds.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             )));
         }
         if told.elapsed() >= TELL_EVERY {
@@ -358,6 +360,51 @@ mod tests {
         }
     }
 
+    /// Tells the next node that connects to ask later.
+    fn put_off(listener: &TcpListener, what: &str, ask: Option<String>) {
+        let (mut socket, _) = listener.accept().unwrap();
+        socket.read_exact(&mut [0; PREFACE.len()]).unwrap();
+        let mut link = Link::plain(socket);
+        read_hello(&mut link).unwrap().unwrap();
+        answer(&mut link, &Frame::Later { what: what.into(), ask }).unwrap();
+    }
+
+    struct Name([SocketAddr; 3]);
+
+    impl ToSocketAddrs for Name {
+        type Iter = std::array::IntoIter<SocketAddr, 3>;
+
+        fn to_socket_addrs(&self) -> std::io::Result<Self::Iter> {
+            Ok(self.0.into_iter())
+        }
+    }
+
+    impl Display for Name {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            self.0[0].fmt(f)
+        }
+    }
+
+    #[test]
+    fn each_address_of_a_name_is_asked() {
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let all = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let [_own, waiting, member] = listeners;
+        std::thread::spawn(move || {
+            put_off(&waiting, NOT_JOINED, None);
+            put_off(&member, "there is no leader", None);
+        });
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
+        let (listening, mut members) = (Listening { listen: all[0], advertised: None }, Vec::new());
+        let goes_on = |member: Option<&str>, _| {
+            members.push(member.map(String::from));
+            members.len() < 2
+        };
+        let (clock, seeds) = (Pauses::default(), [Name(all)]);
+        join(&disk, &clock, Path::new("db"), None, &listening, &seeds, goes_on).unwrap();
+        assert_eq!(members, [None, Some(all[2].to_string())]);
+    }
+
     #[test]
     fn a_node_waits_before_it_asks_again_for_a_leader_that_cannot_be_reached() {
         const ATTEMPTS: usize = 6;
@@ -366,12 +413,7 @@ mod tests {
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let follower = std::thread::spawn(move || {
             for _ in 0..ATTEMPTS {
-                let (mut socket, _) = listener.accept().unwrap();
-                socket.read_exact(&mut [0; PREFACE.len()]).unwrap();
-                let mut link = Link::plain(socket);
-                read_hello(&mut link).unwrap().unwrap();
-                let ask = Some(closed.clone());
-                answer(&mut link, &Frame::Later { what: "ask the leader".into(), ask }).unwrap();
+                put_off(&listener, "ask the leader", Some(closed.clone()));
             }
         });
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());

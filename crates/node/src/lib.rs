@@ -39,6 +39,7 @@ mod outgoing;
 mod presence;
 mod recovery;
 mod running;
+mod seeds;
 mod seeking;
 mod shards;
 mod shared;

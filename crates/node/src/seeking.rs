@@ -15,6 +15,7 @@ use crate::identity::Identity;
 use crate::incoming::COPIED;
 use crate::join::Listening;
 use crate::outgoing::introduce;
+use crate::seeds::addresses_of;
 use crate::shared::Shared;
 use crate::wire::{Frame, Hello};
 
@@ -33,13 +34,13 @@ impl Seeking {
             let (shared, seeds) = (shared.clone(), seeds.to_vec());
             std::thread::Builder::new().name("holm-seeks".into()).spawn(move || {
                 // Nodes that were given up may have a leader among themselves.
-                seeds.iter().for_each(|seed| ask(&shared, seed));
+                seeds.iter().flat_map(addresses_of).for_each(|seed| ask(&shared, &seed));
                 while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
                     let status = shared.status();
                     if status.leader.is_none()
                         || status.members.iter().any(|it| it.failure.is_some())
                     {
-                        seeds.iter().for_each(|seed| ask(&shared, seed));
+                        seeds.iter().flat_map(addresses_of).for_each(|seed| ask(&shared, &seed));
                     }
                 }
             })?;
