@@ -22,6 +22,7 @@ use base::{KeyRange, text};
 use bytes::Bytes;
 use storage::memtable::Direction;
 use storage::{ReadPin, Rows, Visit};
+use types::Emptied;
 
 use crate::ReadSet;
 use crate::Result;
@@ -81,17 +82,24 @@ impl fmt::Debug for Row {
 pub(crate) struct Source<'t> {
     pin: &'t ReadPin,
     writes: Option<&'t WriteSet>,
+    /// The ranges that those have emptied, until the first batch is read.
+    emptied: Option<&'t RefCell<Emptied>>,
     /// The read set to add to, if reads are tracked.
     reads: Option<&'t RefCell<ReadSet>>,
 }
 
 impl<'t> Source<'t> {
     pub(crate) fn of(pin: &'t ReadPin) -> Source<'t> {
-        Source { pin, writes: None, reads: None }
+        Source { pin, writes: None, emptied: None, reads: None }
     }
 
-    pub(crate) fn with_writes(self, writes: &'t WriteSet) -> Source<'t> {
-        Source { writes: (!writes.is_empty()).then_some(writes), ..self }
+    pub(crate) fn with_writes(
+        self,
+        writes: &'t WriteSet,
+        emptied: &'t RefCell<Emptied>,
+    ) -> Source<'t> {
+        let (writes, emptied) = (!writes.is_empty()).then_some((writes, emptied)).unzip();
+        Source { writes, emptied, ..self }
     }
 
     pub(crate) fn recording(self, reads: Option<&'t RefCell<ReadSet>>) -> Source<'t> {
@@ -103,6 +111,8 @@ impl<'t> Source<'t> {
 pub struct Scan<'t> {
     source: Source<'t>,
     range: KeyRange,
+    /// The part that is searched, if the range begins with emptied keys.
+    rest: Option<Box<KeyRange>>,
     direction: Direction,
     rows: Rows<'t>,
     /// The last buffered key that was merged.
@@ -165,10 +175,13 @@ impl<'t> Scan<'t> {
         // A range that ends before it starts is empty; the engine need not handle such ranges.
         let end = if range.is_empty() { Some(range.start.clone()) } else { range.end.clone() };
         let range = KeyRange { start: range.start, end };
-        let rows = source.pin.rows(range.clone(), direction);
+        let ts = source.pin.ts();
+        let rest = source.emptied.and_then(|it| it.borrow().rest_of(&range, direction, ts));
+        let rows = source.pin.rows(rest.as_ref().unwrap_or(&range).clone(), direction);
         Scan {
             source,
             range,
+            rest: rest.map(Box::new),
             direction,
             rows,
             passed: None,
@@ -215,7 +228,8 @@ impl<'t> Scan<'t> {
         });
         let mut batch =
             Batch::new(buffer.unwrap_or_default(), ends, self.batch_rows, self.hidden_prefix);
-        let Scan { source, range, direction, rows, passed, .. } = self;
+        let Scan { source, range, rest, direction, rows, passed, .. } = self;
+        let range = rest.as_deref().unwrap_or(range);
         let (writes, direction) = (source.writes, *direction);
         rows.expect(batch.rows_max);
         let is_at_end = match writes {
@@ -261,7 +275,28 @@ impl<'t> Scan<'t> {
         self.batch = Bytes::from(batch.bytes);
         self.ends = batch.ends;
         self.taken = 0;
+        self.note_emptied();
         Ok(())
+    }
+
+    /// Records the keys before the first row as emptied, if the scan has met buffered deletions.
+    fn note_emptied(&mut self) {
+        let Some((emptied, writes)) = self.source.emptied.take().zip(self.source.writes) else {
+            return;
+        };
+        let range = self.rest.as_deref().unwrap_or(&self.range);
+        if self.passed.is_some()
+            && matches!(writes.next_in(range, self.direction, None), Some((_, None)))
+        {
+            let first = self.ends.first().map(|(end, _)| self.with_prefix(&self.batch[..*end]));
+            emptied.borrow_mut().add(range, self.direction, self.source.pin.ts(), first.as_deref());
+        }
+    }
+
+    /// Returns the engine key of a returned key.
+    fn with_prefix(&self, key: &[u8]) -> Bytes {
+        let prefix = &self.range.start[..self.hidden_prefix.min(self.range.start.len())];
+        Bytes::from([prefix, key].concat())
     }
 
     /// Passes the remaining rows by reference to `take`, at most `rows_max`, until it returns
@@ -334,8 +369,7 @@ impl<'t> Scan<'t> {
     fn record(&mut self) {
         let Some(reads) = self.source.reads.take() else { return };
         let whole = self.exhausted && !self.has_failed && self.taken == self.ends.len();
-        let prefix = &self.range.start[..self.hidden_prefix.min(self.range.start.len())];
-        let last = self.last_returned().map(|last| Bytes::from([prefix, last].concat()));
+        let last = self.last_returned().map(|last| self.with_prefix(last));
         let range = match (last, self.direction) {
             _ if whole => self.range.clone(),
             (None, _) => return,

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod check;
+mod emptied;
 mod error;
 pub mod file_url;
 mod options;
@@ -17,6 +18,7 @@ pub mod storage;
 mod value;
 mod write_set;
 
+pub use emptied::Emptied;
 pub use error::{Conflict, Error, KeyspaceName, Result, Touched};
 pub use options::{Durability, Isolation, KeyspaceOptions, PORT, check_keyspace_name};
 pub use read_set::ReadSet;

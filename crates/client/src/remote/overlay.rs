@@ -13,10 +13,10 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
-use base::KeyRange;
 use base::key::PREFIX_BYTES;
+use base::{KeyRange, Timestamp};
 use bytes::Bytes;
-use types::{Direction, WriteSet};
+use types::{Direction, Emptied, WriteSet};
 
 use crate::scan::Row;
 
@@ -29,8 +29,9 @@ pub(crate) struct Overlay {
     passed: Option<Bytes>,
 }
 
-/// Number of writes in the range up to which they are counted. With more, all others count, too.
-const COUNTED_MAX: usize = 256;
+/// Number of writes in the range that are searched for deletions. If others hide rows, too, the
+/// scan asks for more.
+const COUNTED_MAX: usize = 64;
 
 /// The next result of the merge.
 #[derive(Debug)]
@@ -47,14 +48,33 @@ impl Overlay {
         Overlay { range, direction, passed: None }
     }
 
-    /// Returns the maximum number of stored rows that the writes can hide.
-    pub(crate) fn hides_at_most(&self, writes: &WriteSet) -> usize {
+    /// Leaves out the emptied keys at which the scan would begin, also of the same range as user
+    /// keys.
+    pub(crate) fn skip(&mut self, emptied: &Emptied, read_ts: Timestamp, user_keys: &mut KeyRange) {
+        let Some(rest) = emptied.rest_of(&self.range, self.direction, read_ts) else { return };
+        match self.direction {
+            _ if rest.is_empty() => user_keys.end = Some(user_keys.start.clone()),
+            Direction::Forward => user_keys.start = rest.start.slice(PREFIX_BYTES..),
+            Direction::Reverse => {
+                user_keys.end = rest.end.as_ref().map(|end| end.slice(PREFIX_BYTES..))
+            }
+        }
+        self.range = rest;
+    }
+
+    /// Records the keys before the first row as emptied, if the scan has met buffered writes.
+    pub(crate) fn note_first(&self, row: Option<&Row>, emptied: &mut Emptied, read_ts: Timestamp) {
+        if let Some(passed) = &self.passed {
+            let first = row.map(|row| [&passed[..PREFIX_BYTES], row.key()].concat());
+            emptied.add(&self.range, self.direction, read_ts, first.as_deref());
+        }
+    }
+
+    /// Returns the number of deletions among the first writes of the range.
+    pub(crate) fn first_deletions(&self, writes: &WriteSet) -> usize {
         let next = |passed: Option<&Bytes>| writes.next_in(&self.range, self.direction, passed);
         let inside = std::iter::successors(next(None), |(key, _)| next(Some(key)));
-        match inside.take(COUNTED_MAX).count() {
-            COUNTED_MAX => writes.len(),
-            count => count,
-        }
+        inside.take(COUNTED_MAX).filter(|(_, value)| value.is_none()).count()
     }
 
     /// Returns the next result, given the remaining rows of the page and whether it is the last

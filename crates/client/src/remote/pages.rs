@@ -30,6 +30,8 @@ pub(crate) struct Pages {
     is_reverse: bool,
     /// Number of rows still wanted; `usize::MAX` if there is no limit.
     left: usize,
+    /// The number that was wanted at first, or when it was last raised.
+    limit: usize,
     /// The read timestamp; 0 for the newest, before the first batch.
     read_ts: Timestamp,
     open: Option<Open<v1::ScanResponse>>,
@@ -65,6 +67,7 @@ impl Pages {
             rest: range,
             is_reverse,
             left: limit,
+            limit,
             read_ts: Timestamp::ZERO,
             open: None,
             is_over,
@@ -80,6 +83,15 @@ impl Pages {
         let (remote, keyspace) = (self.remote.clone(), self.keyspace.clone());
         let pages = Pages::new(remote, keyspace, self.rest.clone(), self.is_reverse, self.left);
         Pages { skips_lost: self.skips_lost, is_keys_only: self.is_keys_only, ..pages }
+    }
+
+    /// Asks for more rows if all have come: the transaction's deletions have hidden some. The limit
+    /// grows, so that many deletions take few requests.
+    pub(super) fn raise_used_limit(&mut self) {
+        if self.left == 0 {
+            self.limit = self.limit.saturating_mul(4);
+            (self.left, self.open, self.is_over) = (self.limit, None, self.rest.is_empty());
+        }
     }
 
     /// Returns pages with what has changed since a timestamp, behind a key.

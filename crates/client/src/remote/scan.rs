@@ -47,6 +47,8 @@ pub(crate) struct Rows<'t> {
     fetch: Fetch<'t>,
     /// The fetched page.
     page: Page,
+    /// True once the first row, or the end, was found.
+    has_begun: bool,
 }
 
 /// A page that is being fetched.
@@ -68,21 +70,35 @@ impl<'t> Rows<'t> {
         }
         let remote = source.moment().remote();
         let range = asked.keyspace.id_in(remote)?.range(&asked.range);
-        let overlay = Overlay::new(range, asked.is_reverse);
-        let hidden = match source {
-            Source::Transaction(txn) => overlay.hides_at_most(&txn.gathered().writes),
-            Source::Snapshot(_) => 0,
-        };
-        let limit = asked.left.saturating_add(hidden);
-        let (keyspace, range) = (asked.keyspace.clone(), asked.range.clone());
+        let mut overlay = Overlay::new(range, asked.is_reverse);
+        let (keyspace, mut range, mut limit) =
+            (asked.keyspace.clone(), asked.range.clone(), asked.left);
+        if let Source::Transaction(txn) = source {
+            let gathered = txn.gathered();
+            if let Some(read_ts) = txn.moment().get() {
+                overlay.skip(&gathered.emptied, read_ts, &mut range);
+            }
+            limit = limit.saturating_add(overlay.first_deletions(&gathered.writes));
+        }
         let mut pages = Pages::new(remote.clone(), keyspace, range, asked.is_reverse, limit);
         (pages.skips_lost, pages.is_keys_only) = (asked.skips_lost, asked.is_keys_only);
         let page = Page { rows: VecDeque::new(), is_last: false };
-        Ok(Rows { source, overlay, fetch: Fetch::Idle(pages), page })
+        Ok(Rows { source, overlay, fetch: Fetch::Idle(pages), page, has_begun: false })
     }
 
     /// Returns the next row.
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Row>>> {
+        let row = ready!(self.poll_merged(cx))?;
+        if !std::mem::replace(&mut self.has_begun, true)
+            && let Source::Transaction(txn) = self.source
+            && let Some(read_ts) = txn.moment().get()
+        {
+            self.overlay.note_first(row.as_ref(), &mut txn.gathered().emptied, read_ts);
+        }
+        Poll::Ready(Ok(row))
+    }
+
+    fn poll_merged(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Row>>> {
         loop {
             let Page { rows, is_last } = &mut self.page;
             let merged = match self.source {
@@ -116,8 +132,9 @@ impl<'t> Rows<'t> {
 impl<'t> Fetch<'t> {
     fn poll(&mut self, source: Source<'t>, cx: &mut Context<'_>) -> Poll<Result<Page>> {
         if let Fetch::Idle(_) = self
-            && let Fetch::Idle(pages) = std::mem::replace(self, Fetch::Over)
+            && let Fetch::Idle(mut pages) = std::mem::replace(self, Fetch::Over)
         {
+            pages.raise_used_limit();
             *self = Fetch::Busy(Box::pin(source.fetch(pages)));
         }
         let Fetch::Busy(fetching) = self else { return Poll::Ready(Ok(Page::end())) };

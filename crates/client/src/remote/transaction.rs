@@ -21,7 +21,7 @@ use protocol::v1;
 use tokio::time::{Instant, sleep};
 use types::check::{check_key, check_label, check_value};
 use types::{Conflict, Durability, Error, KeyspaceName, Result, Savepoint, Touched, TxnId};
-use types::{ReadSet, WriteSet};
+use types::{Emptied, ReadSet, WriteSet};
 
 use super::moment::Moment;
 use super::nodes::Node;
@@ -41,6 +41,7 @@ pub(crate) struct Gathered {
     /// True once something was read that `reads` does not contain.
     has_unlisted: bool,
     pub(crate) writes: WriteSet,
+    pub(crate) emptied: Emptied,
 }
 
 pub(crate) struct Transaction {
@@ -144,7 +145,7 @@ impl Transaction {
         let prefix = keyspace.id_in(self.moment.remote())?.prefix();
         self.begin_checks();
         let has_lifetimes = self.has_lifetimes;
-        let writes = &mut self.gathered_mut().writes;
+        let Gathered { writes, emptied, .. } = self.gathered_mut();
         // The earlier lifetime was that of the earlier value.
         let lifetime = has_lifetimes.then(|| lifetime_row(keyspace, key));
         let lifetime = lifetime.filter(|row| writes.get(row).is_some_and(Option::is_some));
@@ -152,6 +153,7 @@ impl Transaction {
             None => (Bytes::from([&prefix[..], key].concat()), None),
             Some(value) => {
                 let (key, value) = writes.copy(&prefix, key, value);
+                emptied.cut(&key);
                 (key, Some(value))
             }
         };
@@ -221,6 +223,7 @@ impl Transaction {
 
     pub(crate) fn rollback_to(&mut self, savepoint: Savepoint) -> Result<()> {
         self.check_open()?;
+        self.gathered_mut().emptied.clear();
         self.gathered_mut().writes.rollback_to(savepoint)
     }
 

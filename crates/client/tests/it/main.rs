@@ -15,6 +15,7 @@ mod histories;
 mod lifetimes;
 mod limits;
 mod proxy;
+mod queue;
 mod runner;
 mod scenarios;
 mod scripts;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holm::{Db, Durability, Keyspace, Options};
+use holm::{Db, Durability, Keyspace, KeyspaceOptions, Options};
 
 use crate::world::Place;
 
@@ -65,5 +65,23 @@ fn very_many_deletes_at_the_head_of_a_queue_do_not_slow_the_next_look() {
     db.transact(|txn| txn.delete_range(&queue, ..)).unwrap();
     for _ in 0..LOOKS {
         assert_eq!(last(&db, &queue), None);
+    }
+}
+
+/// Each scan stepped over all rows that the transaction had taken before, which took minutes.
+#[test]
+fn one_transaction_takes_very_many_rows_from_both_ends() {
+    let db = Place::simulated().open(Options::new());
+    let hashed = db.keyspace_with("hashed", KeyspaceOptions::new().hashed(4)).unwrap();
+    for queue in [db.keyspace("queue").unwrap(), hashed] {
+        db.transact(|txn| (0..LOOKS).try_for_each(|n| txn.put(&queue, place(n), "work"))).unwrap();
+        let mut txn = db.begin();
+        for n in 0..LOOKS / 2 {
+            let head = txn.scan(&queue, ..).limit(1).next().unwrap().unwrap();
+            let last = txn.scan(&queue, ..).reverse().limit(1).next().unwrap().unwrap();
+            assert_eq!([head.key(), last.key()], [place(n), place(LOOKS - 1 - n)]);
+            txn.delete(&queue, head.key()).and_then(|()| txn.delete(&queue, last.key())).unwrap();
+        }
+        assert_eq!(txn.scan(&queue, ..).count(), 0);
     }
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use storage::ReadPin;
 use storage::memtable::Direction;
 use storage::sync::Ordering;
+use types::Emptied;
 
 use crate::ReadSet;
 use crate::check::{check_engine_range, check_key, check_value};
@@ -49,6 +50,7 @@ pub struct Transaction {
     /// True once anything was read that is not in the read set.
     read_untracked: Cell<bool>,
     pub(crate) writes: WriteSet,
+    emptied: RefCell<Emptied>,
     holds_locks: bool,
     is_finished: bool,
     /// The commit gets a later timestamp than this. With a transaction id this is the id's start,
@@ -88,6 +90,7 @@ impl Transaction {
             reads: RefCell::default(),
             read_untracked: Cell::new(false),
             writes: WriteSet::default(),
+            emptied: RefCell::default(),
             holds_locks: false,
             is_finished: false,
             promised: Vec::new(),
@@ -304,7 +307,7 @@ impl Transaction {
             self.read_untracked.set(true);
         }
         let source = Source::of(&self.pin)
-            .with_writes(&self.writes)
+            .with_writes(&self.writes, &self.emptied)
             .recording(tracks.then_some(&self.reads));
         Ok(Scan::new(source, range, direction))
     }
@@ -317,6 +320,7 @@ impl Transaction {
         self.check_writable()?;
         check_key(&key)?;
         check_value(value.len())?;
+        self.emptied.get_mut().cut(&key);
         self.writes.write(key, Some(value))
     }
 
@@ -397,6 +401,7 @@ impl Transaction {
     /// `NoSuchSavepoint`, `Finished`.
     pub fn rollback_to(&mut self, savepoint: Savepoint) -> Result<()> {
         self.check_open()?;
+        self.emptied.get_mut().clear();
         self.writes.rollback_to(savepoint)
     }
 
