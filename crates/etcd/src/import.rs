@@ -1,7 +1,7 @@
 //! Takes over the data of an etcd: from a running one, or from the file of a snapshot.
 //!
 //! ```text
-//!   first time     all rows at one revision ──────────────────► the head: from now on it is there
+//!   first time     all rows, and what changes meanwhile ──────► the head: from now on it is there
 //!   again          what has changed since then, in seconds ───► the next head
 //! ```
 //!
@@ -190,7 +190,7 @@ struct Target<'p> {
     deleted: u64,
     progress: &'p mut (dyn FnMut(u64) + Send),
     is_continued: bool,
-    /// The leases of the keys that an earlier import has left, whole or not.
+    /// The leases of the keys that are here, also from an earlier import, whole or not.
     attached: HashMap<Vec<u8>, i64>,
     /// True if there was no key.
     is_empty: bool,
@@ -244,6 +244,16 @@ impl Target<'_> {
         self.apply(gone).await
     }
 
+    /// Returns the number of keys.
+    async fn count(&self) -> Result<i64> {
+        let (now, all) = (self.store.db.snapshot().await?, Span::new(&[0], &[0]));
+        let (mut count, mut rows) = (0, now.scan(&self.store.rows, all.rows()).keys_only());
+        while rows.try_next().await?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
     /// Returns the head, and a batch that commits only if that stays as it is. Users may have been
     /// changed since the import began, but no keys.
     async fn unchanged(&self) -> Result<(Head, Batch)> {
@@ -293,7 +303,9 @@ impl Target<'_> {
             for (_, row) in some.iter().flatten() {
                 *(if row.is_some() { &mut self.keys } else { &mut self.deleted }) += 1;
             }
-            for written in join_all(some.into_iter().map(|part| self.write(part))).await {
+            let batches = some.into_iter().map(|part| self.batch_of(part));
+            let batches: Vec<Batch> = batches.collect::<Result<_>>()?;
+            for written in join_all(batches.into_iter().map(|it| self.store.db.execute(it))).await {
                 written?;
             }
             (self.progress)(self.keys + self.deleted);
@@ -309,7 +321,7 @@ impl Target<'_> {
         }
     }
 
-    async fn write(&self, changes: Vec<Change>) -> Result<()> {
+    fn batch_of(&mut self, changes: Vec<Change>) -> Result<Batch> {
         let store = &self.store;
         // Durably: a server could lose it in a crash, and take the next ones afterwards.
         let mut batch = Batch::new().label("import").durability(Durability::Sync);
@@ -319,7 +331,7 @@ impl Target<'_> {
                 Err(_) if row.is_none() => continue,
                 checked => checked?,
             }
-            let before = self.attached.get(&key).copied().unwrap_or_default();
+            let before = self.attached.remove(&key).unwrap_or_default();
             let now = row.as_ref().map_or(0, |row| row.lease);
             let attached = |lease: i64| typed::encode(&(lease, key.clone()));
             if before != 0 && before != now {
@@ -327,6 +339,7 @@ impl Target<'_> {
             }
             if now != 0 {
                 batch = batch.put(&store.attached, attached(now), Bytes::new());
+                self.attached.insert(key.clone(), now);
             }
             let Some(row) = row else {
                 batch = batch.delete(&store.rows, row_key(&key));
@@ -343,8 +356,7 @@ impl Target<'_> {
             };
             batch = batch.put(&store.rows, row_key(&key), write(&record)?);
         }
-        store.db.execute(batch).await?;
-        Ok(())
+        Ok(batch)
     }
 
     /// Replaces the leases, in parts.

@@ -1,26 +1,23 @@
 //! Reads a running etcd, as one of its clients.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+mod changes;
+
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
 
+use self::changes::Changes;
 use super::{ImportError, Imported, Origin, Result, Target};
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::{
     AuthenticateRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
-    WatchCreateRequest, WatchRequest, watch_request,
 };
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::mvccpb::event::EventType;
 use crate::refusal;
 use crate::span::Span;
 
@@ -36,6 +33,11 @@ const ANSWER_BYTES: i64 = 4 << 20;
 /// Bytes of an answer with several rows above which fewer are asked for: long rows may follow short
 /// ones.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// Window of the connection, in bytes. Events wait there while rows are written, and the HTTP/2
+/// library ends a connection whose unread short frames, at 256 bytes each, fill half of it. With
+/// this much, the smaller window of their stream stops the sender first.
+const WINDOW_BYTES: u32 = 64 << 20;
 
 /// A running etcd, and how to get in.
 #[derive(Debug, Clone, Default)]
@@ -63,8 +65,10 @@ impl Etcd<'_> {
             |what: String| ImportError::Source(format!("etcd at {}: {what}", remote.address));
         let scheme = if remote.authority.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{}", remote.address));
-        let mut endpoint =
-            endpoint.map_err(|error| about(error.to_string()))?.connect_timeout(CONNECT_TIME);
+        let mut endpoint = endpoint
+            .map_err(|error| about(error.to_string()))?
+            .connect_timeout(CONNECT_TIME)
+            .initial_connection_window_size(WINDOW_BYTES);
         if let Some(authority) = &remote.authority {
             let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authority));
             if let Some((certificate, key)) = &remote.identity {
@@ -119,6 +123,34 @@ impl Etcd<'_> {
         Ok(self.wait(self.kv().range(self.request(request))).await?.into_inner())
     }
 
+    /// Counts the keys at the newest revision.
+    async fn count(&self) -> Result<RangeResponse> {
+        self.range(RangeRequest { count_only: true, ..keys_from(vec![0]) }).await
+    }
+
+    /// Returns false if a revision is compacted.
+    async fn keeps(&self, revision: i64) -> Result<bool> {
+        let any = RangeRequest { key: vec![0], revision, ..RangeRequest::default() };
+        Ok(self.range_if_kept(any).await?.is_some())
+    }
+
+    /// Returns the newest rows from a key on, and adapts the limit of rows to their length.
+    async fn page(&self, from: &[u8], limit: &mut i64) -> Result<RangeResponse> {
+        let page = loop {
+            let asked = RangeRequest { limit: *limit, ..keys_from(from.to_vec()) };
+            if *limit == 1 {
+                break self.range(asked).await?;
+            }
+            match self.range_if_short(asked).await? {
+                Some(page) => break page,
+                None => *limit = (*limit / 16).max(1),
+            }
+        };
+        let bytes: usize = page.kvs.iter().map(|row| row.key.len() + row.value.len()).sum();
+        *limit = (*limit * ANSWER_BYTES / (bytes as i64).max(1)).clamp(1, ROWS_MAX);
+        Ok(page)
+    }
+
     /// Returns the number of keys at a revision; `None` if that is compacted.
     async fn count_at(&self, revision: i64) -> Result<Option<i64>> {
         let count = RangeRequest { revision, count_only: true, ..keys_from(vec![0]) };
@@ -132,7 +164,7 @@ impl Etcd<'_> {
         Ok(self.wait(asked).await?.map(tonic::Response::into_inner))
     }
 
-    /// The same for several rows; `None` if the answer is too long, or they are compacted.
+    /// The same for several rows; `None` if the answer is too long.
     async fn range_if_short(&self, request: RangeRequest) -> Result<Option<RangeResponse>> {
         let mut client = self.kv().max_decoding_message_size(ANSWER_BYTES_MAX);
         let is_long = |it: &Status| matches!(it.code(), Code::OutOfRange | Code::ResourceExhausted);
@@ -173,7 +205,7 @@ async fn unless<A>(
 /// Checks that its keys can be read.
 pub(super) async fn check(remote: &Remote) -> Result<()> {
     let etcd = Etcd::open(remote).await?;
-    etcd.range(RangeRequest { count_only: true, ..keys_from(vec![0]) }).await.map(drop)
+    etcd.count().await.map(drop)
 }
 
 /// All keys from this one on.
@@ -188,20 +220,19 @@ pub(super) async fn import(
     origin: Option<Origin>,
 ) -> Result<Imported> {
     let etcd = Etcd::open(remote).await?;
-    let first = etcd.range(RangeRequest { count_only: true, ..keys_from(vec![0]) }).await?;
+    let first = etcd.count().await?;
     let header = first.header.unwrap_or_default();
-    let (cluster, revision) = (header.cluster_id, header.revision);
+    let (cluster, mut revision, mut keys) = (header.cluster_id, header.revision, first.count);
     let known = origin
         .filter(|origin| origin.cluster == cluster && origin.revision == target.head.revision);
     target.look(known.is_some()).await?;
     // An etcd that starts on an empty directory has the same id.
     if let Some(origin) = &known
-        && first.count * 2 < origin.last_keys()
+        && keys * 2 < origin.last_keys()
         && (revision < origin.revision
             || etcd.count_at(origin.revision).await?.is_some_and(|keys| keys != origin.last_keys()))
     {
-        let (keys, keys_before, revision_before) =
-            (first.count, origin.last_keys(), origin.revision);
+        let (keys_before, revision_before) = (origin.last_keys(), origin.revision);
         return Err(ImportError::SourceLost { keys, revision, keys_before, revision_before });
     }
     if let Some(origin) = known.as_ref().filter(|origin| origin.revision <= revision)
@@ -215,10 +246,10 @@ pub(super) async fn import(
             target.break_with(origin).await?;
         }
         target.newest.clear();
-        rows_at(&etcd, target, revision).await?;
+        (revision, keys) = all_rows(&etcd, target, revision).await?;
     }
     let newest = std::mem::take(&mut target.newest);
-    let origin = Origin { cluster, revision, keys: first.count, newest };
+    let origin = Origin { cluster, revision, keys, newest };
     target.end(revision, &etcd.leases().await?, Some(origin)).await
 }
 
@@ -239,19 +270,22 @@ async fn is_same_history(etcd: &Etcd<'_>, target: &Target<'_>, origin: &Origin) 
     Ok(true)
 }
 
-/// Takes over all rows at a revision, and removes those that are not there any more.
-async fn rows_at(etcd: &Etcd<'_>, target: &mut Target<'_>, revision: i64) -> Result<()> {
+/// Takes over all rows, and removes those that are not there any more. Returns the revision that
+/// they are of, `from` or a later one, and their number.
+///
+/// One revision may not be kept for so long: Kubernetes compacts every five minutes. So each page
+/// is read at the newest, and a watch brings the keys before it to that one.
+async fn all_rows(etcd: &Etcd<'_>, target: &mut Target<'_>, from: i64) -> Result<(i64, i64)> {
+    let outrun = || {
+        let what = "it has compacted changes before the import got them: import again";
+        etcd.failed(&Status::aborted(what))
+    };
+    let mut changes = Changes::after(etcd, from).await?;
     let (mut next, mut limit) = (vec![0], ROWS_FIRST);
     loop {
-        let asked = RangeRequest { revision, limit, ..keys_from(next.clone()) };
-        let page = match limit {
-            1 => Some(etcd.range(asked).await?),
-            _ => etcd.range_if_short(asked).await?,
-        };
-        let Some(page) = page else {
-            limit = (limit / 16).max(1);
-            continue;
-        };
+        let page = etcd.page(&next, &mut limit).await?;
+        let mut changed = changes.until(revision_of(&page)).await?.ok_or_else(outrun)?;
+        changed.retain(|(key, _)| *key < next);
         let end = match page.kvs.last() {
             Some(last) if page.more => [&last.key[..], b"\0"].concat(),
             _ => vec![0],
@@ -259,15 +293,23 @@ async fn rows_at(etcd: &Etcd<'_>, target: &mut Target<'_>, revision: i64) -> Res
         let has: HashSet<&[u8]> = page.kvs.iter().map(|row| &row.key[..]).collect();
         target.keep_only(&Span::new(&next, &end), |key| has.contains(key)).await?;
         next = end;
-        let bytes: usize = page.kvs.iter().map(|row| row.key.len() + row.value.len()).sum();
-        limit = (limit * ANSWER_BYTES / (bytes as i64).max(1)).clamp(1, ROWS_MAX);
-        target
-            .apply(page.kvs.into_iter().map(|row| (row.key.clone(), Some(row))).collect())
-            .await?;
+        changed.extend(page.kvs.into_iter().map(|row| (row.key.clone(), Some(row))));
+        target.apply(changed).await?;
         if !page.more {
-            return Ok(());
+            break;
         }
     }
+    let all = etcd.count().await?;
+    target.apply(changes.until(revision_of(&all)).await?.ok_or_else(outrun)?).await?;
+    // The watch may lack deletions then, which leaves too many keys.
+    if !etcd.keeps(from).await? && target.count().await? != all.count {
+        return Err(outrun());
+    }
+    Ok((revision_of(&all), all.count))
+}
+
+fn revision_of(answer: &RangeResponse) -> i64 {
+    answer.header.as_ref().map_or(0, |header| header.revision)
 }
 
 /// Takes over what has changed since an import; returns false if some of it is compacted.
@@ -277,54 +319,17 @@ async fn changes_since(
     origin: &Origin,
     to: i64,
 ) -> Result<bool> {
-    let from = origin.revision;
-    if from == to {
+    if origin.revision == to {
         return Ok(true);
     }
-    let create = WatchCreateRequest {
-        key: vec![0],
-        range_end: vec![0],
-        start_revision: from + 1,
-        ..WatchCreateRequest::default()
+    let Some(changes) = Changes::after(etcd, origin.revision).await?.until(to).await? else {
+        return Ok(false);
     };
-    let create = watch_request::RequestUnion::CreateRequest(create);
-    // The stream of requests stays open as long as the sender.
-    let (requests, stream) = mpsc::channel(1);
-    let _ = requests.send(WatchRequest { request_union: Some(create) }).await;
-    let client = WatchClient::new(etcd.channel.clone());
-    let mut client = client.max_decoding_message_size(usize::MAX);
-    let asked = client.watch(etcd.request(ReceiverStream::new(stream)));
-    let mut answers = etcd.wait(asked).await?.into_inner();
-    let mut changes: HashMap<Vec<u8>, Option<KeyValue>> = HashMap::new();
-    let mut seen = from;
-    while seen < to {
-        let Some(answer) = etcd.wait(answers.message()).await? else {
-            let ended = Status::new(Code::Unavailable, "it has ended the watch");
-            return Err(etcd.failed(&ended));
-        };
-        if answer.canceled {
-            return match answer.compact_revision {
-                0 => Err(etcd.failed(&Status::unavailable(answer.cancel_reason))),
-                _ => Ok(false),
-            };
-        }
-        for event in answer.events {
-            let is_delete = event.r#type() == EventType::Delete;
-            let Some(row) = event.kv else { continue };
-            seen = seen.max(row.mod_revision);
-            // What comes later belongs to the next import.
-            if row.mod_revision <= to {
-                changes.insert(row.key.clone(), (!is_delete).then_some(row));
-            }
-        }
-    }
-    // A watch from a revision that was compacted meanwhile lacks the deletions of that one.
-    let before = RangeRequest { key: vec![0], revision: from, ..RangeRequest::default() };
-    if etcd.range_if_kept(before).await?.is_none() {
+    if !etcd.keeps(origin.revision).await? {
         return Ok(false);
     }
     // The source may be restored before the next import, and not have these changes then.
     target.break_with(origin.clone()).await?;
-    target.apply(changes.into_iter().collect()).await?;
+    target.apply(changes).await?;
     Ok(true)
 }

@@ -8,6 +8,8 @@ use futures_util::FutureExt;
 use holm_client::Database;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 
 use crate::server::{Server, in_order};
 
@@ -117,6 +119,39 @@ async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {
     delete(&server, "k4").await;
     server.call("kv/compaction", None, json!({ "revision": "44" })).await;
     assert!(!target.import(&from(&server)).await.unwrap().is_continued);
+}
+
+/// All pages were read at the first revision, so a long import never ended beside Kubernetes.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_goes_on_while_the_source_is_changed_and_compacted() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    // More than the first page.
+    for number in 0..200 {
+        put(&server, &format!("m{number:03}"), "old", 0).await;
+    }
+    let mut meanwhile = Some(async {
+        for key in ["k1", "leased", "a", "m199", "z"] {
+            put(&server, key, "new", 0).await;
+        }
+        delete(&server, "k4").await;
+        delete(&server, "m198").await;
+        put(&server, "k2", "leased", 7).await;
+        let done = server.call("kv/compaction", None, json!({ "revision": "244" })).await;
+        assert_eq!(done["header"]["revision"], "251");
+    });
+    let mut after_page = |_| {
+        meanwhile
+            .take()
+            .into_iter()
+            .for_each(|it| block_in_place(|| Handle::current().block_on(it)));
+    };
+    assert_eq!(import(&target.db, &from(&server), &mut after_page).await.unwrap().revision, 251);
+    assert!(target.import(&from(&server)).await.unwrap().is_continued);
+    let imported = target.serve().await;
+    assert_eq!(in_order(&all(&imported).await), in_order(&all(&server).await));
+    let lease = imported.call("lease/timetolive", None, json!({ "ID": "7", "keys": true })).await;
+    assert_eq!(lease["keys"], json!(["azI="]), "k2 alone, in base64");
 }
 
 /// Makes a target take a server for the one that it has imported: an etcd keeps its id when it is
