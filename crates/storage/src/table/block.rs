@@ -19,6 +19,8 @@
 //!   are compressed. The CRC-32C covers the contents as they are stored, the compression byte and
 //!   the block's offset in the file as a `u64`: so it also detects a block that the disk returned
 //!   from another place of the file.
+//! * *compression* 3 (since format 4) is none, with padding behind the contents: zeros, and one
+//!   byte with their number.
 //! * *shared* is the length of the prefix shared with the previous key; it is 0 at a restart.
 //!   *restarts* are the offsets of such entries, rising, the first one 0. (Data blocks of format 1
 //!   had this layout, too, and were searched by their restarts.)
@@ -41,6 +43,12 @@ use crate::Value;
 
 /// Bytes behind the contents of each block: the compression byte and the checksum.
 pub(crate) const TRAILER_BYTES: usize = 5;
+
+/// Maximum length of the padding of a block, in bytes: a sixteenth of a page.
+pub(crate) const PADDING_BYTES_MAX: usize = 256;
+
+/// The compression byte of a block with padding.
+const PADDED: u8 = 3;
 
 const KIND_PUT: u64 = 0;
 const KIND_TOMBSTONE: u64 = 1;
@@ -69,7 +77,7 @@ impl Flaw {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Handle {
     pub(crate) offset: u64,
-    /// Length of the contents, without the trailer.
+    /// Length of the contents and their padding, without the trailer.
     pub(crate) len: u32,
 }
 
@@ -93,9 +101,19 @@ pub(crate) fn seal(
     offset: u64,
     compression: Compression,
 ) -> Handle {
+    seal_as(out, start, offset, compression.method())
+}
+
+/// The same for uncompressed contents, which get `zeros` bytes of padding and one more.
+pub(crate) fn seal_padded(out: &mut Vec<u8>, start: usize, offset: u64, zeros: u8) -> Handle {
+    out.resize(out.len() + usize::from(zeros), 0);
+    out.push(zeros);
+    seal_as(out, start, offset, PADDED)
+}
+
+fn seal_as(out: &mut Vec<u8>, start: usize, offset: u64, method: u8) -> Handle {
     let stored = out.get(start..).unwrap_or_default();
     let len = u32::try_from(stored.len()).expect("a block is bounded by ENTRY_BYTES_MAX");
-    let method = compression.method();
     let crc = checksum::of(&[stored, &[method], &offset.to_le_bytes()]);
     out.push(method);
     codec::put_u32(out, crc);
@@ -129,6 +147,11 @@ pub(crate) fn check(stored: &[u8], offset: u64) -> Decoded<(Compression, usize)>
     let len = contents.len();
     match Compression::from_method(method) {
         Some(compression) => Ok((compression, len)),
+        None if method == PADDED => {
+            let len = contents.last().and_then(|zeros| len.checked_sub(1 + usize::from(*zeros)));
+            let flaw = || Flaw::new(0, "the block is shorter than its padding");
+            Ok((Compression::None, len.ok_or_else(flaw)?))
+        }
         None => {
             let what =
                 format!("the block is compressed with method {method}, which is not known here");

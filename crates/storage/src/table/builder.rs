@@ -1,4 +1,14 @@
 //! Writes a table from start to end, in large sequential writes.
+//!
+//! # Blocks and pages
+//! ```text
+//!   pages    |               |               |               |
+//!   blocks   | data        ░ | data       ░░ | index | data ░|        ░ padding
+//! ```
+//!
+//! Without compression, a short entry that would cross the end of a page begins a block on the next
+//! page. A point read then loads one page instead of two. Long entries would waste too much space
+//! that way, and so would compressed blocks: half of what compression saves.
 
 use std::path::{Path, PathBuf};
 
@@ -8,11 +18,11 @@ use base::{Timestamp, text};
 use bytes::Bytes;
 use env::File;
 
-use super::block::{BlockBuilder, Handle, seal};
+use super::block::{BlockBuilder, Handle, PADDING_BYTES_MAX, TRAILER_BYTES, seal, seal_padded};
 use super::compression::{Compression, Compressor};
 use super::data::DataBlockBuilder;
 use super::filter::{self, FilterBuilder};
-use super::footer::{FORMAT_VERSION, Footer};
+use super::footer::{FORMAT_VERSION, Footer, UNPADDED_VERSION};
 use super::index::{PartitionHandle, encode_handle, put_separator};
 use super::position::{Position, SUFFIX_BYTES};
 use super::properties::{TableBounds, TableProperties};
@@ -26,6 +36,9 @@ const ENTRY_BYTES_MAX: usize = TRANSACTION_BYTES_MAX;
 /// Bytes that are buffered before a write. Large enough that the system call costs little beside
 /// them, small enough to stay in the processor's cache.
 const WRITE_BYTES: usize = 512 << 10;
+
+/// The unit in which the system reads and caches files, in bytes.
+const PAGE_BYTES: usize = 4 << 10;
 
 /// The layout of a table. Every table can be read, whatever options it was written with.
 #[derive(Debug, Clone)]
@@ -116,6 +129,9 @@ pub struct TableBuilder {
     is_multiple: bool,
     /// An encoded key under construction; kept to reuse the allocation.
     separator: Vec<u8>,
+    /// Whether blocks end with pages, and whether one was padded for that.
+    fits_pages: bool,
+    has_padding: bool,
     has_failed: bool,
 }
 
@@ -145,6 +161,9 @@ impl TableBuilder {
             hash: 0,
             is_multiple: false,
             separator: Vec::new(),
+            fits_pages: options.compression == Compression::None
+                && options.block_bytes == PAGE_BYTES,
+            has_padding: false,
             has_failed: false,
             options,
         }
@@ -185,9 +204,13 @@ impl TableBuilder {
         let is_new_key = last.is_none_or(|last| compare(last.key, key).is_ne());
 
         // Each entry has two small numbers, an offset and a tag beside key and value.
-        let len_max = self.data.len() + key.len() + SUFFIX_BYTES + value_len + 16;
-        if !self.data.is_empty() && len_max > self.options.block_bytes {
-            self.finish_data_block(Some(position))?;
+        let len_max = key.len() + SUFFIX_BYTES + value_len + 16;
+        let ends_page = self.fits_pages
+            && len_max <= PADDING_BYTES_MAX
+            && len_max > self.left_in_page(self.data.len());
+        let is_full = self.data.len() + len_max > self.options.block_bytes;
+        if !self.data.is_empty() && (ends_page || is_full) {
+            self.finish_data_block(Some(position), ends_page)?;
         }
         if is_new_key {
             self.hash = filter::hash(key);
@@ -224,7 +247,7 @@ impl TableBuilder {
     pub fn finish(mut self) -> Result<TableSummary> {
         assert!(!self.has_failed, "a table is not finished after a failed write");
         if !self.data.is_empty() {
-            self.finish_data_block(None)?;
+            self.finish_data_block(None, false)?;
         }
         if !self.index.is_empty() {
             self.finish_partition();
@@ -242,8 +265,8 @@ impl TableBuilder {
         }
         let contents = self.properties.encode();
         let properties = self.put_block(&contents);
-        self.buffer
-            .extend_from_slice(&Footer { version: FORMAT_VERSION, top_index, properties }.encode());
+        let version = if self.has_padding { FORMAT_VERSION } else { UNPADDED_VERSION };
+        self.buffer.extend_from_slice(&Footer { version, top_index, properties }.encode());
         self.write_buffer()?;
         if !cfg!(mutant = "table_is_not_synced") {
             self.file.sync().map_err(Error::io(&self.path, "sync"))?;
@@ -251,13 +274,25 @@ impl TableBuilder {
         Ok(TableSummary { bytes: self.written, properties: self.properties })
     }
 
+    /// Returns the bytes up to the end of a page behind a next block with contents of this length.
+    fn left_in_page(&self, len: usize) -> usize {
+        let end = self.bytes() + (len + TRAILER_BYTES) as u64;
+        (end.next_multiple_of(PAGE_BYTES as u64) - end) as usize
+    }
+
     /// Ends the data block; `next` is the position of the following entry.
-    fn finish_data_block(&mut self, next: Option<Position<'_>>) -> Result<()> {
+    fn finish_data_block(&mut self, next: Option<Position<'_>>, ends_page: bool) -> Result<()> {
         let (start, at) = (self.buffer.len(), self.bytes());
         self.contents.clear();
         self.data.finish(&mut self.contents);
+        let padding = if ends_page { self.left_in_page(self.contents.len()) } else { 0 };
+        let zeros = padding.checked_sub(1).and_then(|zeros| u8::try_from(zeros).ok());
         let compression = self.compressor.put(&mut self.buffer, &self.contents);
-        let handle = seal(&mut self.buffer, start, at, compression);
+        let handle = match zeros {
+            Some(zeros) => seal_padded(&mut self.buffer, start, at, zeros),
+            None => seal(&mut self.buffer, start, at, compression),
+        };
+        self.has_padding |= zeros.is_some();
         self.properties.data_blocks += 1;
         self.properties.raw_bytes += self.contents.len() as u64;
         self.separator.clear();

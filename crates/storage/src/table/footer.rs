@@ -26,11 +26,14 @@ use super::block::{Flaw, Handle};
 /// Length of the footer.
 pub(crate) const FOOTER_BYTES: usize = 48;
 
-/// The format version that is written, and the newest that can be read.
+/// The newest format version.
 ///
 /// Format 2 has another layout of data blocks, compresses them, and may have no filters. Format 3
-/// may refer to values in value files.
-pub const FORMAT_VERSION: u32 = 3;
+/// may refer to values in value files. Format 4 may pad blocks.
+pub const FORMAT_VERSION: u32 = 4;
+
+/// The version of a table without padding, so that earlier programs read it.
+pub(crate) const UNPADDED_VERSION: u32 = 3;
 
 /// The first byte is not text, and a conversion of line ends changes the last ones, as in PNG.
 const MAGIC: [u8; 8] = *b"\x89HOLMT\r\n";

@@ -10,10 +10,6 @@
 //! ```
 //!
 //! Filter and index of a partition are adjacent, and are read with one call and kept together.
-//!
-//! Data blocks are not aligned to pages of 4 KiB: compressed ones are smaller than that, so that
-//! padding would waste half of what compression saves, and a block that straddles two pages is
-//! still one request to the disk.
 
 use std::cell::Cell;
 use std::path::Path;

@@ -124,22 +124,22 @@ fn a_newer_format_and_a_newer_compression_are_refused_by_name() {
     let bytes = disk.read_file(PATH).unwrap();
     let mut newer = bytes.clone();
     let footer = newer.len() - 48;
-    newer[footer + 12] = 4;
+    newer[footer + 12] = 5;
     let crc = base::checksum::of(&[&newer[footer..footer + 44]]);
     newer[footer + 44..].copy_from_slice(&crc.to_le_bytes());
     disk.write_file(PATH, &newer).unwrap();
-    assert!(matches!(open(&disk), Err(Error::NewerFormat { found: 4, known: 3, .. })));
+    assert!(matches!(open(&disk), Err(Error::NewerFormat { found: 5, known: 4, .. })));
 
     disk.write_file(PATH, &bytes).unwrap();
     let first = open(&disk).unwrap().describe().unwrap().blocks[0].clone();
     let mut compressed = bytes;
     let trailer = first.bytes as usize - 5;
-    compressed[trailer] = 3;
+    compressed[trailer] = 4;
     let crc = base::checksum::of(&[&compressed[..=trailer], &0u64.to_le_bytes()]);
     compressed[trailer + 1..trailer + 5].copy_from_slice(&crc.to_le_bytes());
     disk.write_file(PATH, &compressed).unwrap();
     let refused = get(&open(&disk).unwrap(), b"", Timestamp::MAX).unwrap_err().to_string();
-    assert!(refused.contains("method 3") && refused.contains("newer program"), "{refused}");
+    assert!(refused.contains("method 4") && refused.contains("newer program"), "{refused}");
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! `testdata/small.txt` shows the output of the current builder. `UPDATE_SCRIPTS=1 cargo test -p
 //! storage golden` rewrites it, for review. `testdata/format_1.table` and `format_2.table` are the
 //! same table in these formats, `format_2_zstd.table` is in format 2 with Zstandard;
-//! `format_3.table` refers to values. These files are never rewritten, and must open for ever.
+//! `format_3.table` refers to values, and `format_4.table` has padding. These files are never
+//! rewritten, and must open for ever.
 //!
 //! The printer here decodes by the drawings in `block`, `data`, `filter`, `index`, `properties` and
 //! `footer`, on purpose without their code.
@@ -26,6 +27,7 @@ const TEXT: &str = "small.txt";
 const FORMAT_1: &str = "format_1.table";
 const FORMAT_2: &str = "format_2.table";
 const FORMAT_3: &str = "format_3.table";
+const FORMAT_4: &str = "format_4.table";
 const FORMAT_2_ZSTD: &str = "format_2_zstd.table";
 
 fn testdata(name: &str) -> PathBuf {
@@ -107,23 +109,29 @@ fn a_table_that_refers_to_values_opens_for_ever() {
 }
 
 #[test]
+fn a_table_with_padding_opens_for_ever() {
+    let (disk, model) = (SimDisk::new(), rows(40, 100));
+    if is_update() && !testdata(FORMAT_4).exists() {
+        build(&disk, &model, uncompressed());
+        std::fs::write(testdata(FORMAT_4), disk.read_file(PATH).unwrap()).unwrap();
+    }
+    let bytes = std::fs::read(testdata(FORMAT_4)).unwrap();
+    // The count of 34 entries, interval and flags; zeros, their number, and the compression byte.
+    assert!(bytes[..4092].ends_with(&[&[34, 0, 0, 0, 16, 1][..], &[0; 106], &[106, 3]].concat()));
+    disk.write_file(PATH, &bytes).unwrap();
+    let table = open(&disk).unwrap();
+    check_has(&table, &model);
+    assert_eq!(table.describe().unwrap().format_version, 4);
+}
+
+#[test]
 fn every_format_opens_for_ever() {
     for (name, format_version) in [(FORMAT_1, 1), (FORMAT_2, 2), (FORMAT_2_ZSTD, 2)] {
         let bytes = std::fs::read(testdata(name)).unwrap();
         let disk = SimDisk::new();
         disk.write_file(PATH, &bytes).unwrap();
         let table = open(&disk).unwrap();
-        table.verify().unwrap();
-        let (mut scan, mut found) = (table.scan(KeyRange::all()), Model::new());
-        while let Some(entry) = scan.next().unwrap() {
-            found.extend([owned(entry)]);
-        }
-        assert_eq!(found, small_model(), "{name}");
-        for ((key, inverted_ts), value) in small_model() {
-            let ts = Timestamp::from_raw(!inverted_ts);
-            let expected = Found { ts, value: value.map(bytes::Bytes::from) };
-            assert_eq!(get(&table, &key, ts).unwrap(), Some(expected), "{name}");
-        }
+        check_has(&table, &small_model());
         assert_eq!(table.properties().creator, "holm test");
         let description = table.describe().unwrap();
         assert_eq!(description.format_version, format_version);

@@ -4,6 +4,7 @@ mod cached;
 mod damage;
 mod golden;
 mod model;
+mod pages;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -62,6 +63,30 @@ fn open_cached(disk: &SimDisk, cache_bytes: usize) -> (Table, TableContext) {
 
 fn owned(entry: Entry<'_>) -> Owned {
     ((entry.key.to_vec(), !entry.ts.raw()), entry.value.as_inline().map(<[u8]>::to_vec))
+}
+
+/// Returns a table's content: so many rows with values of one length.
+fn rows(count: u32, value_bytes: usize) -> Model {
+    (0..count).map(|n| ((n.to_be_bytes().to_vec(), !1), Some(vec![n as u8; value_bytes]))).collect()
+}
+
+fn uncompressed() -> TableOptions {
+    TableOptions { compression: Compression::None, ..TableOptions::default() }
+}
+
+/// Checks that a table is sound, and has the entries of a model for scans and for point reads.
+fn check_has(table: &Table, model: &Model) {
+    table.verify().unwrap();
+    let (mut scan, mut found) = (table.scan(base::KeyRange::all()), Model::new());
+    while let Some(entry) = scan.next().unwrap() {
+        found.extend([owned(entry)]);
+    }
+    assert_eq!(&found, model);
+    for ((key, inverted_ts), value) in found {
+        let ts = Timestamp::from_raw(!inverted_ts);
+        let expected = Found { ts, value: value.map(bytes::Bytes::from) };
+        assert_eq!(get(table, &key, ts).unwrap(), Some(expected));
+    }
 }
 
 /// Returns options with such small blocks that a few entries fill many of them.
