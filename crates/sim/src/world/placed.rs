@@ -17,6 +17,7 @@ use env::SeededRandom;
 use raft::{Config, LogIndex, ReplicaId, Term};
 
 use super::clock::SECOND;
+use super::faults::stream;
 use super::judge::{Verdict, Violation, machine_of};
 use super::node::{Node, NodeId, Order};
 use super::run::{World, of_group};
@@ -40,7 +41,9 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub(super) fn draw(random: &mut SeededRandom) -> Layout {
+    pub(super) fn draw(seed: u64) -> Layout {
+        // In this stream, the seeds that tests keep have the layout with which they failed.
+        let mut random = stream(seed, 100_079);
         let copies = if random.chance(250) { 5 } else { 3 };
         let zones = random.chance(500).then(|| (2 + random.below(3), random.next_u64()));
         Layout { copies, zones, has_moves: zones.is_none() || random.chance(250) }

@@ -181,7 +181,7 @@ impl<N: Node> World<N> {
         let node_config = N::draw_config(&mut random);
         let has_placement = N::can_place(&node_config) && stream(seed, 104).chance(500);
         let mut world = World::with_config(setup, workload, nodes, node_config);
-        world.layout = has_placement.then(|| Layout::draw(&mut stream(seed, 107)));
+        world.layout = has_placement.then(|| Layout::draw(seed));
         (0..nodes).for_each(|index| world.start(index));
         world
     }
