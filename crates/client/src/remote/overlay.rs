@@ -48,8 +48,8 @@ impl Overlay {
         Overlay { range, direction, passed: None }
     }
 
-    /// Leaves out the emptied keys at which the scan would begin, also of the same range as user
-    /// keys.
+    /// Shortens the range by the emptied keys at which the scan would begin. `user_keys` is that
+    /// range for the server, and is shortened alike.
     pub(crate) fn skip(&mut self, emptied: &Emptied, read_ts: Timestamp, user_keys: &mut KeyRange) {
         let Some(rest) = emptied.rest_of(&self.range, self.direction, read_ts) else { return };
         match self.direction {

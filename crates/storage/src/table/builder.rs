@@ -129,7 +129,7 @@ pub struct TableBuilder {
     is_multiple: bool,
     /// An encoded key under construction; kept to reuse the allocation.
     separator: Vec<u8>,
-    /// Whether blocks end with pages, and whether one was padded for that.
+    /// Whether blocks may be padded to the end of a page, and whether one was.
     fits_pages: bool,
     has_padding: bool,
     has_failed: bool,
@@ -274,7 +274,7 @@ impl TableBuilder {
         Ok(TableSummary { bytes: self.written, properties: self.properties })
     }
 
-    /// Returns the bytes up to the end of a page behind a next block with contents of this length.
+    /// Returns the bytes that would be left in the page after a block with `len` bytes of contents.
     fn left_in_page(&self, len: usize) -> usize {
         let end = self.bytes() + (len + TRAILER_BYTES) as u64;
         (end.next_multiple_of(PAGE_BYTES as u64) - end) as usize
