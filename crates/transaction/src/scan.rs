@@ -285,8 +285,11 @@ impl<'t> Scan<'t> {
             return;
         };
         let range = self.rest.as_deref().unwrap_or(&self.range);
+        // The whole key of the first row is known only if all keys have the same hidden prefix.
+        let prefix = self.range.start.get(..self.hidden_prefix);
         if self.passed.is_some()
             && matches!(writes.next_in(range, self.direction, None), Some((_, None)))
+            && prefix.is_some_and(|prefix| KeyRange::prefix(prefix).covers(range))
         {
             let first = self.ends.first().map(|(end, _)| self.with_prefix(&self.batch[..*end]));
             emptied.borrow_mut().add(range, self.direction, self.source.pin.ts(), first.as_deref());
@@ -388,7 +391,7 @@ impl Iterator for Scan<'_> {
     type Item = Result<Row>;
 
     fn next(&mut self) -> Option<Result<Row>> {
-        // A batch of buffered deletions is empty, but need not be the last.
+        // Only the last batch can be empty.
         while self.taken == self.ends.len() {
             if self.exhausted {
                 return None;

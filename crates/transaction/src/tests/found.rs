@@ -329,3 +329,18 @@ fn a_flush_keeps_the_log_of_commits_in_flight() {
     assert_eq!(found.get(&key("a")).unwrap().unwrap(), "1");
     assert_eq!(found.get(&key("b")).unwrap().unwrap(), "2");
 }
+
+/// The key of its first row was given the prefix of the range's start. So too much counted as
+/// emptied, and the next scan skipped the row.
+#[test]
+fn a_scan_that_hides_different_prefixes_empties_no_row() {
+    let mut txn = begin(&shard(&SimDisk::new()));
+    let other = base::KeyspaceId(2);
+    txn.put(other.encode(b"b").into(), Bytes::new()).unwrap();
+    txn.delete(other.encode(b"c").into()).unwrap();
+    for _ in 0..2 {
+        let both = KeyRange::new(key("a"), other.encode(b"z"));
+        let rows = txn.scan(both, crate::Direction::Reverse).unwrap();
+        assert_eq!(rows.hiding_prefix(other.prefix().len()).count(), 1);
+    }
+}
