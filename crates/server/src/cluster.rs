@@ -17,6 +17,7 @@ mod watches;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::stream::BoxStream;
 use node::{Node, NodeId};
 use protocol::error::to_status;
 use protocol::v1;
@@ -275,6 +276,25 @@ impl Cluster for ClusterCalls {
             Served::Split(split) => split.gateway.close(request).await.map(Response::new),
             _ => Err(no_leader("the database has one shard here".into())),
         }
+    }
+
+    type FeedStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
+
+    async fn feed(&self, request: Request<v1::FeedRequest>) -> Answered<Self::FeedStream> {
+        if let Some(gateway) = self.host.gateway() {
+            return gateway.serve_feed(request).await;
+        }
+        self.host.admit(Operation::Watch, request)?;
+        Err(no_leader("the database has one shard here".into()))
+    }
+
+    async fn advance_feed(
+        &self,
+        request: Request<v1::AdvanceFeedRequest>,
+    ) -> Answered<v1::AdvanceFeedResponse> {
+        let v1::AdvanceFeedRequest { feed, ts } = self.host.admit(Operation::Watch, request)?;
+        self.host.feeds.advance(feed, ts);
+        Ok(Response::new(v1::AdvanceFeedResponse {}))
     }
 
     async fn plan_recovery(

@@ -21,7 +21,7 @@ use transaction::{SpareRoom, WAITING_BYTES_MAX};
 use crate::admission::{Permit, Semaphore};
 use crate::connections::Connections;
 use crate::deadlocks::Deadlocks;
-use crate::gateway::{Copying, Gaps, Gateway};
+use crate::gateway::{Copying, Gaps, Gateway, NodeFeeds};
 use crate::health::Health;
 use crate::identity::{Asks, Users};
 use crate::idle::IdleTimeouts;
@@ -63,6 +63,7 @@ pub(crate) struct Host {
     pub(crate) started: Instant,
     pub(crate) counts: Counts,
     pub(crate) deadlocks: Deadlocks,
+    pub(crate) feeds: NodeFeeds,
     pub(crate) gaps: Gaps,
     /// The node, if the server is one of a cluster.
     pub(crate) node: OnceLock<Weak<node::Node>>,
@@ -199,6 +200,7 @@ impl Host {
             started: Instant::now(),
             counts: Counts::default(),
             deadlocks: Deadlocks::default(),
+            feeds: NodeFeeds::default(),
             gaps: Gaps::default(),
             node: OnceLock::new(),
             relayed: OnceLock::new(),

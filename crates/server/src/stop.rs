@@ -29,8 +29,8 @@ use crate::service::Service;
 /// Time without progress after which a shutdown ends a read.
 const STALL_MAX: Duration = Duration::from_secs(3);
 
-/// The method that waits for events.
-const LISTENING: &str = "/holm.v1.Database/Watch";
+/// The methods that wait for events.
+const LISTENING: [&str; 2] = ["/holm.v1.Database/Watch", "/holm.v1.Cluster/Feed"];
 
 /// The prefix of the methods that work for clients. All others report on the server.
 const WORKING: &str = "/holm.v1.";
@@ -75,7 +75,7 @@ impl Stop {
                 () = retired => {}
             }
         });
-        let listens = path == LISTENING || !path.starts_with(WORKING);
+        let listens = LISTENING.contains(&path) || !path.starts_with(WORKING);
         Stop { begun, has_begun: false, listens, idle: host.limits.idle, stalled: None }
     }
 

@@ -62,6 +62,7 @@ use tonic::{Extensions, Request, Response, Status};
 
 use self::asked::{Asked, Moment};
 pub(crate) use self::copy::{Copying, copy_to};
+pub(crate) use self::feeds::NodeFeeds;
 pub(crate) use self::lifetimes::Ending;
 pub(crate) use self::locks::Lockers;
 pub(crate) use self::lost::Gaps;

@@ -57,7 +57,7 @@ asks! { Free: HelloRequest, LoginRequest }
 asks! {
     Users: OpenKeyspaceRequest, ListKeyspacesRequest, BeginRequest, KeepAliveRequest,
     RollbackRequest, TransactionStatusRequest, ListHoldsRequest, SyncRequest, StatusRequest,
-    MembersRequest, ShardsRequest, CloseRequest,
+    MembersRequest, ShardsRequest, CloseRequest, AdvanceFeedRequest,
 }
 
 asks! {
@@ -122,6 +122,12 @@ impl Asks for ScanRequest {
 impl Asks for WatchRequest {
     fn touches(&self, touch: Each<'_>) {
         range(Right::Read, &self.keyspace, self.range.as_ref(), touch);
+    }
+}
+
+impl Asks for FeedRequest {
+    fn touches(&self, touch: Each<'_>) {
+        self.parts.iter().for_each(|part| part.touches(touch));
     }
 }
 

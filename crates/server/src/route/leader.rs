@@ -54,7 +54,7 @@ const STREAMS_AHEAD_BYTES: u32 = (1 << 31) - 1;
 const STREAM_AHEAD_BYTES: u32 = 256 << 10;
 
 /// The methods that are answered by rows or changes.
-const STREAMS: [&str; 2] = ["/Scan", "/Watch"];
+const STREAMS: [&str; 3] = ["/Scan", "/Watch", "/Feed"];
 
 /// Contains the leader's address, for clients.
 const LEADER: HeaderName = HeaderName::from_static(protocol::LEADER);
@@ -296,6 +296,16 @@ impl Leader {
     ) -> Result<v1::CloseResponse, Status> {
         let mut client = self.cluster();
         client.close(request).await.map(tonic::Response::into_inner)
+    }
+
+    /// Watches some shards that the node leads.
+    pub(crate) async fn feed(
+        &self,
+        request: tonic::Request<v1::FeedRequest>,
+    ) -> Result<tonic::Response<tonic::Streaming<v1::WatchResponse>>, Status> {
+        let streams = self.connections().streams.clone();
+        let client = ClusterClient::with_interceptor(streams, self.mark.clone());
+        client.max_decoding_message_size(usize::MAX).feed(request).await
     }
 
     /// Has the node, which leads the cluster, remove one that a recovery has given up.

@@ -11,15 +11,17 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
 use holm::{Change, ChangeSet, Db, Error, Keyspace, Result, Watch, WatchFrom};
 use prost::encoding::encoded_len_varint;
 use protocol::error::status;
 use protocol::v1::error::Kind;
 use protocol::{MESSAGE_BYTES_MAX, v1};
+use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 use tokio_stream::Stream;
+use tokio_stream::wrappers::WatchStream;
 use tonic::{Code, Status};
 use transaction::{Room, SpareRoom, WAITING_BYTES_MAX, too_large_to_watch};
 
@@ -38,16 +40,20 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// for its positions. Earlier programs say 1. Also marks the parts of a scan that is merged.
 pub(crate) const EAGER: &str = "holm-eager";
 
-/// Number of feeds for merged watches that take as much memory as one watch, at most. Each feed
-/// looks for a new position all the time, even if nothing waits in it.
+/// Number of feeds for merged watches that take as much memory as one watch, at most.
 const FEEDS_PER_WATCH: usize = 16;
 
 /// The least interval of its positions.
 const EAGER_PROGRESS_EVERY: Duration = Duration::from_millis(10);
 
-/// The interval for each shard of a merged watch, so that an idle one costs no more with a thousand
-/// shards than with a hundred. Asking a shard for its position takes about as long.
+/// The interval for each shard of a watch that an earlier program merges, so that an idle one costs
+/// no more with a thousand shards than with a hundred.
 const EAGER_PROGRESS_PER_SHARD: Duration = Duration::from_micros(100);
+
+/// Comes with the request of a feed that this node merges with others: the timestamp up to which
+/// the node is known to have led the shard. Such a feed has no timer while it is idle.
+#[derive(Clone)]
+pub(crate) struct Reached(pub(crate) watch::Receiver<Timestamp>);
 
 /// Counts a client's watch.
 ///
@@ -75,6 +81,7 @@ impl Service {
         &self,
         request: &v1::WatchRequest,
         merged: Option<usize>,
+        reached: Option<Reached>,
     ) -> Answered<Changes> {
         let place = match merged {
             None => enter_watch(&self.host)?,
@@ -86,6 +93,7 @@ impl Service {
             }
         };
         let progress_every = match (merged, request.progress_ms) {
+            _ if reached.is_some() => EAGER_PROGRESS_EVERY,
             (Some(shards), _) => {
                 let shards = u32::try_from(shards).unwrap_or(u32::MAX);
                 (EAGER_PROGRESS_PER_SHARD * shards).min(PROGRESS_EVERY)
@@ -94,7 +102,7 @@ impl Service {
             (None, ms) => Duration::from_millis(ms.into()),
         };
         let progress_every = progress_every.max(EAGER_PROGRESS_EVERY);
-        let feed = self.open_feed(request, merged.unwrap_or(1), progress_every, place);
+        let feed = self.open_feed(request, merged.unwrap_or(1), progress_every, reached, place);
         feed.map_err(|error| status_in_stream(&self.db, &error))
     }
 
@@ -103,6 +111,7 @@ impl Service {
         request: &v1::WatchRequest,
         shards: usize,
         progress_every: Duration,
+        reached: Option<Reached>,
         place: Permit,
     ) -> Result<Changes> {
         let range = key_range(request.range.as_ref())?;
@@ -125,6 +134,7 @@ impl Service {
             has_begun: false,
             progress,
             confirming: None,
+            reached: reached.map(|reached| (begin, WatchStream::new(reached.0))),
             idle: self.host.idle.clone(),
             call: None,
             guard: None,
@@ -176,6 +186,8 @@ pub(crate) struct Changes {
     /// A position without changes, once this node is known to have led the shard up to there. A
     /// deposed leader lets time pass, too, and lacks the commits of the next one.
     confirming: Option<BoxFuture<'static, Option<Timestamp>>>,
+    /// Takes the place of those confirmations: the last value of [`Reached`], and the next ones.
+    reached: Option<(Timestamp, WatchStream<Timestamp>)>,
     idle: Arc<IdleTimeouts>,
     call: Option<Call>,
     guard: Option<Guard<v1::WatchRequest>>,
@@ -186,6 +198,57 @@ impl Changes {
     pub(super) fn for_call(mut self, call: Call, guard: Guard<v1::WatchRequest>) -> Changes {
         (self.call, self.guard) = (Some(call), Some(guard));
         self
+    }
+
+    /// Returns how often it is polled at least, unless the client has stopped reading.
+    fn polled_every(&self) -> Duration {
+        if self.reached.is_some() { PROGRESS_EVERY } else { self.progress.period() }
+    }
+
+    /// Returns the timestamp up to which there are no more changes, if this node still leads.
+    fn skip_quiet(&self) -> Timestamp {
+        let ts = self.idle.with(&self.watch, self.polled_every(), || Err(()), Watch::skip_quiet);
+        ts.unwrap_or(self.told)
+    }
+
+    /// Returns a later position at the next tick that has one.
+    fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<Timestamp> {
+        loop {
+            if let Some(confirming) = &mut self.confirming {
+                let confirmed = ready!(confirming.poll_unpin(cx));
+                self.confirming = None;
+                if let Some(ts) = confirmed.filter(|ts| *ts > self.told) {
+                    return Poll::Ready(ts);
+                }
+            }
+            ready!(self.progress.poll_tick(cx));
+            let ts = self.skip_quiet();
+            if ts > self.told {
+                let db = self.source.db.clone();
+                let confirm = async move { db.confirm_newest().await.ok().map(|()| ts) };
+                self.confirming = Some(confirm.boxed());
+            }
+        }
+    }
+
+    /// Returns a later position, up to [`Reached`].
+    fn poll_reached(&mut self, cx: &mut Context<'_>) -> Poll<Timestamp> {
+        let Some((reached, later)) = &mut self.reached else { return Poll::Pending };
+        while let Poll::Ready(Some(ts)) = later.poll_next_unpin(cx) {
+            *reached = ts;
+        }
+        let reached = *reached;
+        if reached <= self.told {
+            return Poll::Pending;
+        }
+        loop {
+            let ts = self.skip_quiet().min(reached);
+            if ts > self.told && !self.source.db.has_moved() {
+                return Poll::Ready(ts);
+            }
+            // A transaction of several shards is undecided, and its end may wake no watch.
+            ready!(self.progress.poll_tick(cx));
+        }
     }
 
     fn tell(&mut self, ts: Timestamp, changes: Vec<Change>) -> v1::WatchResponse {
@@ -214,8 +277,7 @@ impl Stream for Changes {
             return Poll::Ready(Some(Ok(feed.tell(feed.told, Vec::new()))));
         }
         // After a long pause of the client, the watch is opened again at its position.
-        // It is polled with each tick, unless the client has stopped reading.
-        let (open, every) = (|| feed.source.open(Some(feed.told)), feed.progress.period());
+        let (open, every) = (|| feed.source.open(Some(feed.told)), feed.polled_every());
         let next = feed.idle.with(&feed.watch, every, open, |watch| watch.poll_change(cx));
         let next = match next {
             Ok(next) => next,
@@ -237,23 +299,11 @@ impl Stream for Changes {
             }
             Poll::Pending => {}
         }
-        loop {
-            if let Some(confirming) = &mut feed.confirming {
-                let confirmed = ready!(confirming.poll_unpin(cx));
-                feed.confirming = None;
-                if let Some(ts) = confirmed.filter(|ts| *ts > feed.told) {
-                    return Poll::Ready(Some(Ok(feed.tell(ts, Vec::new()))));
-                }
-            }
-            ready!(feed.progress.poll_tick(cx));
-            let ts = feed.idle.with(&feed.watch, every, || Err(()), |watch| watch.skip_quiet());
-            let ts = ts.unwrap_or(feed.told);
-            if ts > feed.told {
-                let db = feed.source.db.clone();
-                let confirm = async move { db.confirm_newest().await.ok().map(|()| ts) };
-                feed.confirming = Some(confirm.boxed());
-            }
-        }
+        let ts = match feed.reached {
+            Some(_) => ready!(feed.poll_reached(cx)),
+            None => ready!(feed.poll_confirmed(cx)),
+        };
+        Poll::Ready(Some(Ok(feed.tell(ts, Vec::new()))))
     }
 }
 
