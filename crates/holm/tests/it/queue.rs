@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holm::{Db, Durability, Keyspace, KeyspaceOptions, Options};
+use holm::{Db, Durability, Keyspace, KeyspaceOptions, Options, TableOptions};
 
 use crate::world::Place;
 
@@ -84,4 +84,49 @@ fn one_transaction_takes_very_many_rows_from_both_ends() {
         }
         assert_eq!(txn.scan(&queue, ..).count(), 0);
     }
+}
+
+/// Returns how many blocks are looked at by the second of two equal scans.
+fn blocks_of_second(db: &Db, scan: impl Fn()) -> u64 {
+    let blocks = || {
+        scan();
+        let cache = db.stats().engine.block_cache;
+        cache.hits + cache.misses
+    };
+    let before = blocks();
+    blocks() - before
+}
+
+/// Returns a queue in tables, of whose rows only some are left.
+fn worked_off(options: KeyspaceOptions, left: &[u64]) -> (Db, Keyspace) {
+    let table = TableOptions { block_bytes: 256, ..TableOptions::default() };
+    let db = Place::simulated().open(Options::new().table(table));
+    let queue = db.keyspace_with("queue", options).unwrap();
+    db.transact(|txn| (0..LOOKS).try_for_each(|n| txn.put(&queue, place(n), "work"))).unwrap();
+    let taken = || (0..LOOKS).filter(|n| !left.contains(n));
+    db.transact(|txn| taken().try_for_each(|n| txn.delete(&queue, place(n)))).unwrap();
+    db.flush().unwrap();
+    (db, queue)
+}
+
+/// One job that stayed at the head had each scan step over all that were taken behind it.
+#[test]
+fn deleted_rows_between_others_are_skipped() {
+    for is_reverse in [false, true] {
+        let (db, queue) = worked_off(KeyspaceOptions::new(), &[0, LOOKS / 2, LOOKS - 1]);
+        let blocks = blocks_of_second(&db, || {
+            let now = db.snapshot();
+            let rows = now.scan(&queue, ..);
+            assert_eq!(if is_reverse { rows.reverse() } else { rows }.count(), 3);
+        });
+        assert!((1..400).contains(&blocks), "{blocks} blocks");
+    }
+}
+
+/// Gaps were kept for sixteen buckets at most.
+#[test]
+fn deleted_rows_are_skipped_in_each_of_many_buckets() {
+    let (db, queue) = worked_off(KeyspaceOptions::new().hashed(64), &[LOOKS - 1]);
+    let blocks = blocks_of_second(&db, || assert_eq!(head(&db, &queue), Some(LOOKS - 1)));
+    assert!((1..400).contains(&blocks), "{blocks} blocks");
 }

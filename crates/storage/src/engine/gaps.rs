@@ -8,7 +8,8 @@
 //!
 //! Without gaps, taking the first row of a queue again and again would step over all rows taken
 //! before: a million of them within the retention. So a scan that had to step over many records the
-//! gap here, and the next scan that begins there starts behind it.
+//! gap here, and the next scan that begins there starts behind it. A scan that meets many deleted
+//! keys later on begins anew there, so a row that stays at the head does not hide the gap.
 //!
 //! # Why no row is overlooked
 //! A range without rows at `ts` has none later either, until a commit puts a row there. Such a
@@ -34,9 +35,12 @@
 //! A first live key for each keyspace would not help, because a queue may be a prefix among others.
 //! Range tombstones would not either: programs that delete row by row make none.
 
+mod certain;
+
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
+use self::certain::Certain;
 use crate::memtable::Direction;
 use crate::sync::{AtomicUsize, Mutex, Ordering, fence, lock};
 
@@ -44,9 +48,9 @@ use crate::sync::{AtomicUsize, Mutex, Ordering, fence, lock};
 /// builds, so that all tests exercise gaps.
 pub(super) const STEPS_MIN: usize = if cfg!(debug_assertions) { 4 } else { 128 };
 
-/// Maximum number of gaps: one for each queue that is emptied at the same time. Each commit checks
-/// all.
-const GAPS_MAX: usize = 16;
+/// Number of deleted keys in a row after which a scan begins anew, to look for a gap. Beside so
+/// many steps its seeks cost little.
+pub(super) const STEPS_MAX: usize = if cfg!(debug_assertions) { 6 } else { 512 };
 
 /// The known gaps.
 #[derive(Default)]
@@ -58,23 +62,15 @@ pub(super) struct Gaps {
 
 #[derive(Default)]
 struct Known {
-    /// The newest last.
-    gaps: Vec<Gap>,
+    certain: Certain,
+    /// Those that scans are checking, each with a number.
+    uncertain: Vec<(u64, KeyRange)>,
     next: u64,
 }
 
-struct Gap {
-    number: u64,
-    start: Bytes,
-    end: Bytes,
-    /// Readers at earlier timestamps may see rows in the gap.
-    ts: Timestamp,
-    is_certain: bool,
-}
-
-impl Gap {
-    fn touches(&self, other: &Gap) -> bool {
-        self.start <= other.end && other.start <= self.end
+impl Known {
+    fn len(&self) -> usize {
+        self.certain.len() + self.uncertain.len()
     }
 }
 
@@ -84,22 +80,7 @@ impl Gaps {
         if self.count.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let known = lock(&self.known);
-        let mut usable = known.gaps.iter().filter(|gap| gap.is_certain && gap.ts <= ts);
-        match (direction, &range.end) {
-            (Direction::Forward, _) => {
-                let gap = usable.find(|gap| gap.start <= range.start && range.start < gap.end);
-                if let Some(gap) = gap {
-                    range.start = gap.end.clone();
-                }
-            }
-            (Direction::Reverse, Some(end)) => {
-                if let Some(gap) = usable.find(|gap| gap.start < *end && *end <= gap.end) {
-                    range.end = Some(gap.start.clone());
-                }
-            }
-            (Direction::Reverse, None) => {}
-        }
+        lock(&self.known).certain.shorten(range, ts, direction);
         // The range may be empty now.
         if let Some(end) = &mut range.end {
             *end = end.clone().max(range.start.clone());
@@ -120,25 +101,21 @@ impl Gaps {
         let mut known = lock(&self.known);
         let number = known.next;
         known.next += 1;
-        let gap = Gap { number, start: start.clone(), end: end.clone(), ts, is_certain: false };
-        known.gaps.push(gap);
-        if known.gaps.len() > GAPS_MAX {
-            known.gaps.remove(0);
-        }
-        self.count.store(known.gaps.len(), Ordering::Relaxed);
+        let range = KeyRange { start: start.clone(), end: Some(end.clone()) };
+        known.uncertain.push((number, range.clone()));
+        self.count.store(known.len(), Ordering::Relaxed);
         drop(known);
         fence(Ordering::SeqCst);
-        let has_newer = has_newer(&KeyRange { start, end: Some(end) });
+        let has_newer = has_newer(&range);
         let mut known = lock(&self.known);
         // The gap was removed if a row was put there meanwhile.
-        if let Some(at) = known.gaps.iter().position(|gap| gap.number == number) {
-            let mut gap = known.gaps.remove(at);
+        if let Some(at) = known.uncertain.iter().position(|(of, _)| *of == number) {
+            known.uncertain.swap_remove(at);
             if matches!(has_newer, Ok(false)) {
-                gap.is_certain = true;
-                known.add(gap);
+                known.certain.add(start, end, ts);
             }
         }
-        self.count.store(known.gaps.len(), Ordering::Relaxed);
+        self.count.store(known.len(), Ordering::Relaxed);
         has_newer.map(|_| ())
     }
 
@@ -151,50 +128,18 @@ impl Gaps {
         }
         let mut known = lock(&self.known);
         for key in keys {
-            let is_in = |gap: &Gap| gap.start[..] <= *key && *key < gap.end[..];
-            while let Some(at) = known.gaps.iter().position(is_in) {
-                let gap = known.gaps.remove(at);
-                if gap.is_certain {
-                    let (start, end) = (base::range::successor(key), Bytes::copy_from_slice(key));
-                    let before = Gap { start: gap.start, end, ..gap };
-                    let after = Gap { start, end: gap.end, ..gap };
-                    let parts = [before, after].into_iter().filter(|part| part.start < part.end);
-                    known.gaps.extend(parts);
-                    // Here, because each of the next keys is looked for in all pieces.
-                    known.limit();
-                }
-            }
+            known.uncertain.retain(|(_, range)| !range.contains(key));
+            known.certain.cut(key);
         }
-        self.count.store(known.gaps.len(), Ordering::Relaxed);
+        self.count.store(known.len(), Ordering::Relaxed);
     }
 
     /// Removes all gaps.
     pub(super) fn clear(&self) {
         fence(Ordering::SeqCst);
-        lock(&self.known).gaps.clear();
+        let mut known = lock(&self.known);
+        *known = Known { next: known.next, ..Known::default() };
         self.count.store(0, Ordering::Relaxed);
-    }
-}
-
-impl Known {
-    /// Adds a certain gap, merged with the certain gaps that it touches.
-    fn add(&mut self, mut gap: Gap) {
-        let touches = |gap: &Gap, old: &Gap| old.is_certain && old.touches(gap);
-        while let Some(at) = self.gaps.iter().position(|old| touches(&gap, old)) {
-            let old = self.gaps.remove(at);
-            gap = Gap {
-                start: gap.start.min(old.start),
-                end: gap.end.max(old.end),
-                ts: gap.ts.max(old.ts),
-                ..gap
-            };
-        }
-        self.gaps.push(gap);
-    }
-
-    fn limit(&mut self) {
-        let too_many = self.gaps.len().saturating_sub(GAPS_MAX);
-        self.gaps.drain(..too_many);
     }
 }
 
@@ -258,25 +203,32 @@ mod tests {
         check(&gaps, ["b", "z"], 9, Direction::Forward, ["b", "z"]);
     }
 
-    /// Each key was looked for in all pieces that the keys before it had left.
     #[test]
-    fn a_commit_of_many_rows_never_leaves_many_pieces() {
-        let gaps = Gaps::default();
-        found(&gaps, "a", "z", 1);
-        let keys: Vec<String> = (0..2000).map(|n| format!("k{n:04}")).collect();
-        gaps.cut(keys.iter().map(|key| key.as_bytes()));
-        // The capacity shows how long the list was meanwhile.
-        assert!(lock(&gaps.known).gaps.capacity() <= 2 * GAPS_MAX);
-        check(&gaps, ["k1999a", "z"], 1, Direction::Forward, ["z", "z"]);
+    fn many_rows_leave_few_pieces_and_both_ends() {
+        for step in [1, 777, 1999] {
+            let gaps = Gaps::default();
+            found(&gaps, "a", "z", 1);
+            let keys: Vec<String> = (0..2000).map(|n| format!("k{:04}", n * step % 2000)).collect();
+            gaps.cut(keys.iter().map(|key| key.as_bytes()));
+            assert!(lock(&gaps.known).len() <= 20);
+            check(&gaps, ["a", "z"], 1, Direction::Forward, ["k0000", "z"]);
+            check(&gaps, ["k1999a", "z"], 1, Direction::Forward, ["z", "z"]);
+        }
     }
 
+    /// Only the last sixteen were kept, so with more queues each scan missed its own.
     #[test]
-    fn no_more_are_known_than_a_commit_can_look_at() {
+    fn thousands_are_kept_and_those_in_use_outlast_the_others() {
         let gaps = Gaps::default();
-        for n in 0..3 * GAPS_MAX {
-            found(&gaps, &format!("{n:02}a"), &format!("{n:02}b"), 1);
+        let check_kept = |n: usize| {
+            let [start, end] = ["a", "b"].map(|side| format!("{n:05}{side}"));
+            check(&gaps, [&start, "z"], 1, Direction::Forward, [&end, "z"]);
+        };
+        for n in 0..20_000 {
+            found(&gaps, &format!("{n:05}a"), &format!("{n:05}b"), 1);
+            check_kept(0);
         }
-        assert_eq!(lock(&gaps.known).gaps.len(), GAPS_MAX);
-        check(&gaps, ["47a", "z"], 1, Direction::Forward, ["47b", "z"]);
+        assert!(lock(&gaps.known).len() < 10_000);
+        (18_000..20_000).for_each(check_kept);
     }
 }

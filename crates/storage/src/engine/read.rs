@@ -24,7 +24,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
 use super::Engine;
-use super::gaps::STEPS_MIN;
+use super::gaps::{STEPS_MAX, STEPS_MIN};
 use super::past::each_after;
 use super::view::View;
 use crate::Result;
@@ -237,22 +237,27 @@ impl Rows<'_> {
         &mut self,
         mut take: impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
     ) -> Result<bool> {
-        if self.is_done {
-            return Ok(true);
-        }
         let engine = &self.pin.engine;
-        engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction);
-        if self.range.is_empty() {
-            self.is_done = true;
-            return Ok(true);
-        }
-        engine.counters.scans.fetch_add(1, Ordering::Relaxed);
-        let (direction, range) = (self.direction, &mut self.range);
-        let mut stop = Stop { range, direction, is_stopped: false, gap: None };
-        self.pin.visit_until(&mut stop, self.expected, &mut take)?;
-        self.is_done = !stop.is_stopped;
-        if let Some(gap) = stop.gap {
-            engine.gaps.found(gap, self.pin.ts, |range| self.pin.has_rows_since(range))?;
+        let mut steps_max = STEPS_MAX;
+        while !self.is_done {
+            engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction);
+            if self.range.is_empty() {
+                self.is_done = true;
+                break;
+            }
+            engine.counters.scans.fetch_add(1, Ordering::Relaxed);
+            let mut stop = Stop::new(&mut self.range, self.direction, steps_max);
+            self.pin.visit_until(&mut stop, self.expected, &mut take)?;
+            self.is_done = !stop.is_stopped;
+            if let Some(gap) = stop.gap {
+                engine.gaps.found(gap, self.pin.ts, |range| self.pin.has_rows_since(range))?;
+            }
+            steps_max = match stop.pause {
+                None => break,
+                Some(Pause::BehindRows) => STEPS_MAX,
+                // So a long range of deleted keys takes few seeks.
+                Some(Pause::WithoutRows) => steps_max.saturating_mul(2),
+            };
         }
         Ok(self.is_done)
     }
@@ -265,8 +270,8 @@ impl ReadPin {
         if self.newest_in_range(range, self.ts)?.is_some() {
             return Ok(true);
         }
-        let (range, direction) = (&mut range.clone(), Direction::Forward);
-        let mut stop = Stop { range, direction, is_stopped: false, gap: None };
+        let mut range = range.clone();
+        let mut stop = Stop::new(&mut range, Direction::Forward, usize::MAX);
         self.visit_until(&mut stop, 1, &mut |_, _, _| Visit::Stop)?;
         Ok(stop.is_stopped)
     }
@@ -286,14 +291,14 @@ impl ReadPin {
             let pin = view.active.pin_reader(self.ts);
             let range = stop.range.clone();
             let mut rows = pin.scan(&range.start, range.end.as_deref(), stop.direction);
-            let mut next = rows.next();
-            stop.begin(rows.hidden(), next.as_ref().map(|row| row.key));
-            while let Some(row) = next {
+            while let Some(next) = rows.next_within(stop.steps_max) {
+                let Ok(row) = next.map_err(|key| stop.pause_at(key)) else { break };
+                stop.begin(rows.hidden(), Some(row.key));
                 if stop.is_after(row.key, take(row.key, row.ts, row.value)) {
                     break;
                 }
-                next = rows.next();
             }
+            stop.begin(rows.hidden(), None);
             return Ok(());
         }
         visit_merged(&view, &runs, self.ts, expected, stop, take)
@@ -307,14 +312,43 @@ struct Stop<'r> {
     is_stopped: bool,
     /// A gap found at the beginning of the batch.
     gap: Option<(Bytes, Bytes)>,
+    has_begun: bool,
+    /// Number of deleted keys in a row at which the batch pauses, to look for a gap.
+    steps_max: usize,
+    pause: Option<Pause>,
+}
+
+/// Where a batch has paused.
+enum Pause {
+    BehindRows,
+    WithoutRows,
 }
 
 impl Stop<'_> {
-    /// Records a gap if many keys were stepped over before the first row, if there is one.
+    fn new(range: &mut KeyRange, direction: Direction, steps_max: usize) -> Stop<'_> {
+        let (is_stopped, has_begun) = (false, false);
+        Stop { range, direction, is_stopped, gap: None, has_begun, steps_max, pause: None }
+    }
+
+    /// Has the batch go on later with a deleted key, the last of `steps_max` in a row.
+    #[cold]
+    fn pause_at(&mut self, key: &[u8]) {
+        self.pause = Some(if self.has_begun { Pause::BehindRows } else { Pause::WithoutRows });
+        self.begin(self.steps_max, Some(key));
+        self.is_after(key, Visit::StopBefore);
+    }
+
+    /// Records a gap if many keys were stepped over before the first row, if there is one. Only the
+    /// first call counts.
+    #[inline]
     fn begin(&mut self, steps: usize, first: Option<&[u8]>) {
-        if steps < STEPS_MIN {
-            return;
+        if !std::mem::replace(&mut self.has_begun, true) && steps >= STEPS_MIN {
+            self.note_gap(first);
         }
+    }
+
+    #[cold]
+    fn note_gap(&mut self, first: Option<&[u8]>) {
         let KeyRange { start, end } = &*self.range;
         // The gap must not exceed the range, because not everything outside of it was checked.
         self.gap = match (self.direction, end, first) {
@@ -494,20 +528,22 @@ fn visit_forward(
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
     let KeyRange { start, end } = stop.range.clone();
-    // The number of deleted keys, until the first row comes.
-    let (mut deleted, mut failed) = (Some(0), None);
+    // The number of deleted keys since the last row.
+    let (mut deleted, mut failed) = (0, None);
     rows.visit(
         oldest,
         (&start, end.as_deref()),
         #[inline(always)]
         |Entry { key, ts, value }| {
             if value.is_tombstone() {
-                deleted = deleted.map(|keys| keys + 1);
-                return ControlFlow::Continue(());
+                deleted += 1;
+                if deleted < stop.steps_max {
+                    return ControlFlow::Continue(());
+                }
+                stop.pause_at(key);
+                return ControlFlow::Break(());
             }
-            if let Some(deleted) = deleted.take() {
-                stop.begin(deleted, Some(key));
-            }
+            stop.begin(std::mem::take(&mut deleted), Some(key));
             match take_row(Row { key, ts, value }, values, take) {
                 Ok(Visit::Next) => return ControlFlow::Continue(()),
                 Ok(visit) => _ = stop.is_after(key, visit),
@@ -516,7 +552,7 @@ fn visit_forward(
             ControlFlow::Break(())
         },
     )?;
-    stop.begin(deleted.unwrap_or(0), None);
+    stop.begin(deleted, None);
     failed.map_or(Ok(()), Err)
 }
 
@@ -527,17 +563,21 @@ fn visit_reverse(
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
     let KeyRange { start, end } = stop.range.clone();
-    let mut rows = rows.down_to(start);
+    let mut rows = rows.down_to(start, stop.steps_max);
     let mut is_valid = match &end {
         Some(end) => rows.seek_before(end)?,
         None => rows.seek_last()?,
     };
-    stop.begin(rows.deleted(), rows.row().map(|row| row.key));
     while is_valid && let Some(row) = rows.row() {
+        stop.begin(rows.deleted(), Some(row.key));
         if stop.is_after(row.key, take_row(row, values, take)?) {
             break;
         }
         is_valid = rows.prev()?;
+    }
+    match rows.paused_at() {
+        Some(key) => stop.pause_at(key),
+        None => stop.begin(rows.deleted(), None),
     }
     Ok(())
 }

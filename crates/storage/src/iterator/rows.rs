@@ -63,6 +63,10 @@ pub struct VisibleRows<C> {
     deleted: usize,
     /// The key before which no row is looked for in reverse.
     start: Bytes,
+    /// Number of deleted keys in a row after which a movement in reverse gives up, and whether one
+    /// has.
+    deleted_max: usize,
+    is_paused: bool,
 }
 
 impl<C: Cursor> VisibleRows<C> {
@@ -78,12 +82,19 @@ impl<C: Cursor> VisibleRows<C> {
             value_ts: Timestamp::ZERO,
             deleted: 0,
             start: Bytes::new(),
+            deleted_max: usize::MAX,
+            is_paused: false,
         }
     }
 
-    /// Has movements in reverse end at a key, however many deleted ones lie before it.
-    pub(crate) fn down_to(self, start: Bytes) -> VisibleRows<C> {
-        VisibleRows { start, ..self }
+    /// Has movements in reverse end at a key, or after some deleted ones in a row.
+    pub(crate) fn down_to(self, start: Bytes, deleted_max: usize) -> VisibleRows<C> {
+        VisibleRows { start, deleted_max, ..self }
+    }
+
+    /// Returns the last of those deleted keys, if a movement has ended there.
+    pub(crate) fn paused_at(&self) -> Option<&[u8]> {
+        self.is_paused.then_some(&self.key)
     }
 
     /// Returns the number of deleted keys that were skipped so far.
@@ -270,6 +281,7 @@ impl<C: Cursor> VisibleRows<C> {
     /// Goes to the last visible row at or before the cursor, which reaches each key at its oldest
     /// version.
     fn find_reverse(&mut self) -> Result<bool> {
+        let before = self.deleted;
         while let Some(entry) = self.cursor.entry()
             && entry.key >= &self.start[..]
         {
@@ -279,6 +291,10 @@ impl<C: Cursor> VisibleRows<C> {
                 return Ok(true);
             }
             self.deleted += 1;
+            if self.deleted - before == self.deleted_max {
+                self.is_paused = true;
+                break;
+            }
             self.leave_key_reverse()?;
         }
         Ok(false)

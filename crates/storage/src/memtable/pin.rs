@@ -278,19 +278,31 @@ impl Scan<'_> {
     }
 }
 
-impl<'p> Iterator for Scan<'p> {
-    type Item = Row<'p>;
-
-    fn next(&mut self) -> Option<Row<'p>> {
+impl<'p> Scan<'p> {
+    /// Returns the next row, or as an error the last of `steps` keys in a row that have none.
+    #[inline]
+    pub(crate) fn next_within(&mut self, steps: usize) -> Option<Result<Row<'p>, &'p [u8]>> {
+        let before = self.hidden;
         loop {
             let entry = self.walk.next()?;
             if let Some(version) = entry.visible(self.ts)
                 && let Value::Put(value) = version.value()
             {
-                return Some(Row { key: entry.key(), ts: version.ts(), value });
+                return Some(Ok(Row { key: entry.key(), ts: version.ts(), value }));
             }
             self.hidden += 1;
+            if self.hidden - before == steps {
+                return Some(Err(entry.key()));
+            }
         }
+    }
+}
+
+impl<'p> Iterator for Scan<'p> {
+    type Item = Row<'p>;
+
+    fn next(&mut self) -> Option<Row<'p>> {
+        self.next_within(usize::MAX)?.ok()
     }
 }
 
