@@ -37,6 +37,11 @@ const ENTRY_BYTES_MAX: usize = TRANSACTION_BYTES_MAX;
 /// them, small enough to stay in the processor's cache.
 const WRITE_BYTES: usize = 512 << 10;
 
+/// A partition that ends with a longer separator than this has room for [`SEPARATORS_MIN`] of them,
+/// because its last one stays in memory.
+const LONG_SEPARATOR_BYTES: usize = 1 << 10;
+const SEPARATORS_MIN: usize = 16;
+
 /// The unit in which the system reads and caches files, in bytes.
 const PAGE_BYTES: usize = 4 << 10;
 
@@ -49,7 +54,8 @@ pub struct TableOptions {
     /// Number of entries that share a prefix with the same full key, at most 255: more save more
     /// bytes, fewer are searched faster.
     pub restart_interval: usize,
-    /// An index block ends, and its partition with it, once it has this length.
+    /// An index block ends, and its partition with it, once it has this length. With very long
+    /// keys it gets longer.
     pub index_block_bytes: usize,
     /// Bits of the Bloom filter per user key; ten give one false positive in a hundred, zero
     /// disables the filter.
@@ -302,7 +308,9 @@ impl TableBuilder {
             (None, _) => {}
         }
         self.index.add(&self.separator, Value::Put(&encode_handle(handle)));
-        if self.index.len() >= self.options.index_block_bytes {
+        let separator = self.separator.len();
+        let least = if separator > LONG_SEPARATOR_BYTES { SEPARATORS_MIN * separator } else { 0 };
+        if self.index.len() >= self.options.index_block_bytes.max(least) {
             self.finish_partition();
         }
         if self.buffer.len() >= WRITE_BYTES {

@@ -120,3 +120,15 @@ fn small_model() -> Model {
     let owned = entries.map(|(key, ts, value)| ((key.to_vec(), !ts), value.map(<[u8]>::to_vec)));
     Model::from(owned)
 }
+
+/// The index in memory had the key of every second block.
+#[test]
+fn long_keys_that_differ_at_their_ends_take_little_memory() {
+    let key = |n: u16| [&[7; 9000][..], &n.to_be_bytes()].concat();
+    let model: Model = (0..320).map(|n| ((key(n), !1), Some(vec![1; 5000]))).collect();
+    let disk = SimDisk::new();
+    build(&disk, &model, TableOptions::default());
+    let table = open(&disk).unwrap();
+    assert!(table.top_bytes() < 320 * 9000 / 12, "{} bytes", table.top_bytes());
+    assert!((0..320).all(|n| get(&table, &key(n), Timestamp::MAX).unwrap().is_some()));
+}
