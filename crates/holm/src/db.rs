@@ -520,6 +520,8 @@ impl Db {
     /// If other handles, transactions, snapshots or watches are left, everything is made durable
     /// now, and the directory is freed with the last of them.
     ///
+    /// A database that is only ever open for moments is compacted here, now and then.
+    ///
     /// # Errors
     /// `LogFailed` if the log failed, now or before: what was acknowledged as durable is safe.
     pub fn close(self) -> Result<()> {

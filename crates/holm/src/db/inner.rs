@@ -40,6 +40,8 @@ pub(crate) struct Inner {
     /// True if this database maintains its log and tables. In a replicated group, the replica does.
     pub(crate) owns_engine: bool,
     pub(super) recovery: Recovery,
+    /// [`storage::Engine::excess_runs`] at the opening.
+    pub(super) excess_runs: usize,
     names: RwLock<Names>,
     /// That of the names, without their lock.
     pub(crate) opening: u64,
@@ -98,6 +100,7 @@ impl Inner {
         let compactions = if recovery.is_some() { compaction_threads() } else { 0 };
         let names = Names::new();
         Inner {
+            excess_runs: recovery.map_or(0, |_| shard.engine().excess_runs()),
             shard,
             options: options.into(),
             owns_engine: recovery.is_some(),
@@ -177,7 +180,7 @@ impl Inner {
 
 impl Open {
     pub(super) fn end(&self) -> Result<()> {
-        self.inner.is_stopping.store(true, Ordering::Relaxed);
+        let was_closed = self.inner.is_stopping.swap(true, Ordering::Relaxed);
         self.background.stop();
         if !self.inner.owns_engine {
             return Ok(());
@@ -186,6 +189,9 @@ impl Open {
         if engine.log_bytes() > LOG_BYTES_AT_CLOSE && self.inner.shard.log().failure().is_none() {
             // If this fails, the log still has all the data.
             let _ = self.inner.shard.flush();
+        }
+        if !was_closed && self.inner.shard.log().failure().is_none() {
+            self.inner.closing_work();
         }
         let closed = engine.close();
         // Pending commits may outlive the database, and so learn what has become of them.

@@ -23,6 +23,9 @@ const SCRUB_BYTES_MAX: u64 = 1 << 30;
 /// database should take no processor time.
 const SCRUB_REST_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// Bytes that compactions have read after which a closing database begins only those for its runs.
+const CLOSING_BYTES: u64 = 32 << 20;
+
 impl Inner {
     /// Writes commits to the disk if no thread waits for them, and prepares the log's next segment.
     pub(crate) fn log_work(&self) {
@@ -53,12 +56,7 @@ impl Inner {
         if self.owns_engine {
             self.shard.look_after_disk();
         }
-        // This also detects changes of the system's clock.
-        let keep_from = self.keep_from().min(self.shard.visible());
-        self.save_clock();
-        self.holds.collect(keep_from, self.clock.hold_ms(), |keep_from| {
-            self.shard.collect(keep_from);
-        });
+        self.collect();
         if !self.owns_engine {
             return;
         }
@@ -89,6 +87,34 @@ impl Inner {
         }
         if engine.rest() {
             self.wake_compaction(0);
+        }
+    }
+
+    /// Gives up the versions past the retention that nothing holds.
+    fn collect(&self) {
+        // This also detects changes of the system's clock.
+        let keep_from = self.keep_from().min(self.shard.visible());
+        self.save_clock();
+        self.holds.collect(keep_from, self.clock.hold_ms(), |keep_from| {
+            self.shard.collect(keep_from);
+        });
+    }
+
+    /// Compacts if this opening has added runs to too many, and was too short for the background.
+    /// A database that is always opened so would grow without end.
+    pub(super) fn closing_work(&self) {
+        let engine = self.shard.engine();
+        if engine.excess_runs() <= self.excess_runs || engine.stats().compactions > 0 {
+            return;
+        }
+        self.collect();
+        let mut read_bytes = 0;
+        while engine.excess_runs() > 0 || read_bytes < CLOSING_BYTES {
+            let compacted = engine.compact_next(self.stamp_ms(), |_| ControlFlow::Continue(()));
+            // A failure changes nothing, and the next opening tries again.
+            let Ok(Compacted::Something) = compacted else { return };
+            let done = engine.stats();
+            read_bytes = done.compaction_read_bytes + done.moved_value_bytes;
         }
     }
 

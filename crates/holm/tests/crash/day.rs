@@ -159,6 +159,27 @@ fn what_grows_and_is_deleted_gives_its_space_back_each_time() {
     }
 }
 
+/// Each opening left a run, and none lasted until the background looked for compactions.
+#[test]
+fn a_database_that_is_only_opened_for_moments_does_not_fill_the_disk() {
+    const ROUNDS: u64 = 50;
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+    let options = Options::new().retention(Duration::from_millis(MINUTE_MS));
+    // More than closing leaves in the log.
+    let large: String = (0..8000).map(|n| value(0, n)).collect();
+    for round in 0..ROUNDS {
+        clock.advance(MINUTE_MS);
+        let db = open(&disk, &clock, &options).unwrap();
+        let runs = db.stats().engine.read_amplification();
+        assert!(runs < 15, "round {round}: {runs} runs");
+        db.put(&db.keyspace("rows").unwrap(), "k", large.as_str()).unwrap();
+        db.close().unwrap();
+    }
+    assert!(used_bytes(&disk) < ROUNDS / 2 * large.len() as u64, "{} bytes", used_bytes(&disk));
+    let db = open(&disk, &clock, &options).unwrap();
+    assert!(db.get(&db.keyspace("rows").unwrap(), "k").unwrap().unwrap() == large);
+}
+
 fn as_text(key: &[u8], value: &[u8]) -> (String, String) {
     (String::from_utf8(key.to_vec()).unwrap(), String::from_utf8(value.to_vec()).unwrap())
 }

@@ -228,6 +228,13 @@ impl Engine {
         upper.any(|level| level.tables().any(is_costly))
     }
 
+    /// Returns the number of runs in level 0 beyond those at which a compaction is due.
+    pub fn excess_runs(&self) -> usize {
+        let most = self.compaction.l0_runs_max.max(self.compaction.tiered_runs_max);
+        let shape = Shape::from(&*self.view.load().version);
+        shape.trees.iter().map(|tree| tree.levels[0].len().saturating_sub(most)).sum()
+    }
+
     /// Returns the compaction debt: the approximate bytes that are due to be compacted.
     pub fn debt_bytes(&self) -> u64 {
         let shape = Shape::from(&*self.view.load().version);
