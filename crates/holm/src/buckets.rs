@@ -6,7 +6,8 @@
 //!   bucket 2   c        ─┘
 //! ```
 //!
-//! One row of each bucket is in memory.
+//! The next rows of each bucket are in memory, within one limit for all. A value beyond the share
+//! of its bucket is read again when its row is returned.
 //!
 //! # Invariants
 //! * What counts as read is the same as in an ordered keyspace, in each bucket: everything up to
@@ -78,12 +79,13 @@ impl<'t> Merged<'t> {
         parts: Vec<Scan<'t>>,
         reader: Option<&'t transaction::Transaction>,
     ) -> Merged<'t> {
+        let count = parts.len();
         Merged {
             keyspace,
             range,
             direction,
-            heads: BinaryHeap::with_capacity(parts.len()),
-            parts,
+            heads: BinaryHeap::with_capacity(count),
+            parts: parts.into_iter().map(|part| part.one_of(count)).collect(),
             taken_from: None,
             has_begun: false,
             is_exhausted: false,
@@ -115,6 +117,7 @@ impl<'t> Merged<'t> {
             self.is_exhausted = true;
             return Ok(None);
         };
+        let row = self.parts[part].with_value(row)?;
         self.taken_from = Some(part);
         self.last = Some(row.clone());
         Ok(Some(row))

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use env::{ManualClock, RealDisk, SeededRandom};
-use holm::{Db, Durability, Environment, KeyRange, Keyspace, Options};
+use holm::{Db, Durability, Environment, KeyRange, Keyspace, KeyspaceOptions, Options};
 
 /// Counts allocated bytes, and their maximum.
 struct Counting;
@@ -246,6 +246,17 @@ fn run_all(db: &Db, budget: usize, each: impl Fn()) -> Vec<Found> {
     found
 }
 
+/// Returns the memory that a scan of large values in many buckets takes.
+fn scan_buckets(db: &Db) -> usize {
+    let hashed = db.keyspace_with("hashed", KeyspaceOptions::new().hashed(1024)).unwrap();
+    let value = vec![7; 100 << 10];
+    (0..500).for_each(|n| _ = db.put(&hashed, key(n), &value).unwrap());
+    let before = LIVE.load(Ordering::Relaxed);
+    PEAK.store(before, Ordering::Relaxed);
+    assert_eq!(db.snapshot().scan(&hashed, ..).limit(10).count(), 10);
+    PEAK.load(Ordering::Relaxed) - before
+}
+
 #[test]
 fn whatever_is_done_the_budget_holds_all_of_it() {
     let budget = 32 << 20;
@@ -261,8 +272,10 @@ fn whatever_is_done_the_budget_holds_all_of_it() {
     let options = Options::new().memory(budget).retention(Duration::from_secs(1));
     let db = options.open_in(environment, &path).unwrap();
     let found = run_all(&db, budget, || clock.advance(10));
+    let scanned = scan_buckets(&db);
     db.close().unwrap();
     std::fs::remove_dir_all(&path).unwrap();
+    assert!(scanned <= budget / 2, "a scan of many buckets took {scanned} bytes");
     for Found { workload, counted, metered, .. } in found {
         assert!(counted - before <= budget, "{workload:?} took {counted} bytes of {budget}");
         // An eighth is left for memory without a meter.

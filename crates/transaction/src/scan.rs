@@ -34,6 +34,9 @@ const BATCH_ROWS_MIN: usize = 16;
 const BATCH_ROWS_MAX: usize = 512;
 /// Bytes after which a batch is closed: rows that are kept hold their whole batch in memory.
 const BATCH_BYTES: usize = 64 << 10;
+/// Bytes for the batches of all scans that are merged, and for the last value of each batch.
+const MERGED_BATCH_BYTES: usize = 2 << 20;
+const MERGED_VALUE_BYTES: usize = 8 << 20;
 /// Maximum number of rows passed by reference from one view: versions that were flushed, compacted
 /// or deleted meanwhile are kept until the next view is taken, which costs a seek.
 const LENT_ROWS_MAX: usize = 16 << 10;
@@ -125,6 +128,9 @@ pub struct Scan<'t> {
     taken: usize,
     /// How many rows the next batch gets.
     batch_rows: usize,
+    limits: Limits,
+    /// True if the last row of the batch lacks its value.
+    lacks_value: bool,
     /// Length of the prefix that is removed from each returned key.
     hidden_prefix: usize,
     /// The last key returned from an earlier batch, without the hidden prefix.
@@ -133,8 +139,18 @@ pub struct Scan<'t> {
     has_failed: bool,
 }
 
+/// The size of a batch, in bytes.
+#[derive(Clone, Copy)]
+struct Limits {
+    batch: usize,
+    /// A longer value is left out, and ends the batch.
+    value: usize,
+}
+
 /// Rows that are being collected in one buffer.
 struct Batch {
+    limits: Limits,
+    lacks_value: bool,
     bytes: Vec<u8>,
     ends: Vec<(usize, usize)>,
     rows_max: usize,
@@ -148,16 +164,19 @@ impl Batch {
         mut ends: Vec<(usize, usize)>,
         rows_max: usize,
         hidden_prefix: usize,
+        limits: Limits,
     ) -> Batch {
         ends.clear();
-        Batch { bytes, ends, rows_max, hidden_prefix }
+        Batch { limits, lacks_value: false, bytes, ends, rows_max, hidden_prefix }
     }
 
     fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.lacks_value = value.len() > self.limits.value;
+        let value = if self.lacks_value { &[] } else { value };
         if self.ends.is_empty() {
             // Rows of one table tend to have the same size.
             let expected = (key.len() + value.len() + 8) * self.rows_max;
-            self.bytes.reserve(expected.min(2 * BATCH_BYTES));
+            self.bytes.reserve(expected.min(2 * self.limits.batch));
         }
         self.bytes.extend_from_slice(key.get(self.hidden_prefix..).unwrap_or_default());
         let key_end = self.bytes.len();
@@ -166,7 +185,9 @@ impl Batch {
     }
 
     fn is_full(&self) -> bool {
-        self.ends.len() >= self.rows_max || self.bytes.len() >= BATCH_BYTES
+        self.ends.len() >= self.rows_max
+            || self.bytes.len() >= self.limits.batch
+            || self.lacks_value
     }
 }
 
@@ -189,6 +210,8 @@ impl<'t> Scan<'t> {
             ends: Vec::new(),
             taken: 0,
             batch_rows: BATCH_ROWS_MIN,
+            limits: Limits { batch: BATCH_BYTES, value: usize::MAX },
+            lacks_value: false,
             hidden_prefix: 0,
             returned_before: None,
             exhausted: false,
@@ -196,7 +219,8 @@ impl<'t> Scan<'t> {
         }
     }
 
-    /// Removes the first bytes of each returned key: the keyspace's prefix.
+    /// Removes the first bytes of each returned key: the keyspace's prefix. All keys of the range
+    /// have to share it, or the read set gets a wrong range.
     pub fn hiding_prefix(mut self, bytes: usize) -> Scan<'t> {
         self.hidden_prefix = bytes;
         self
@@ -215,6 +239,34 @@ impl<'t> Scan<'t> {
         self
     }
 
+    /// Shares its memory with other scans that are merged with it. Large values are then left out:
+    /// each row has to pass [`Scan::with_value`] before the next one is taken.
+    #[doc(hidden)]
+    pub fn one_of(mut self, scans: usize) -> Scan<'t> {
+        let [batch, value] = [MERGED_BATCH_BYTES, MERGED_VALUE_BYTES].map(|all| all / scans.max(1));
+        self.limits = Limits { batch: batch.clamp(1, BATCH_BYTES), value };
+        self
+    }
+
+    /// Completes the last row returned, if its value was left out.
+    ///
+    /// # Errors
+    /// Disk errors.
+    #[doc(hidden)]
+    pub fn with_value(&self, row: Row) -> Result<Row> {
+        if !self.lacks_value || self.taken < self.ends.len() {
+            return Ok(row);
+        }
+        let key = self.with_prefix(row.key());
+        let value = match self.source.writes.and_then(|writes| writes.get(&key)) {
+            Some(own) => own.clone(),
+            None => self.source.pin.get(&key)?.map(|(_, value)| value),
+        };
+        // Only the rows of a shard that has left this node can be gone.
+        let value = value.ok_or(crate::Error::Finished)?;
+        Ok(Row { bytes: [row.key(), &value].concat().into(), key_len: row.key_len })
+    }
+
     /// Copies the next rows into one buffer.
     fn fill(&mut self) -> Result<()> {
         if self.source.reads.is_some() {
@@ -226,8 +278,13 @@ impl<'t> Scan<'t> {
             buffer.clear();
             Vec::from(buffer)
         });
-        let mut batch =
-            Batch::new(buffer.unwrap_or_default(), ends, self.batch_rows, self.hidden_prefix);
+        let mut batch = Batch::new(
+            buffer.unwrap_or_default(),
+            ends,
+            self.batch_rows,
+            self.hidden_prefix,
+            self.limits,
+        );
         let Scan { source, range, rest, direction, rows, passed, .. } = self;
         let range = rest.as_deref().unwrap_or(range);
         let (writes, direction) = (source.writes, *direction);
@@ -273,7 +330,7 @@ impl<'t> Scan<'t> {
         self.exhausted = is_at_end && !batch.is_full();
         self.batch_rows = (self.batch_rows * 4).min(BATCH_ROWS_MAX);
         self.batch = Bytes::from(batch.bytes);
-        self.ends = batch.ends;
+        (self.ends, self.lacks_value) = (batch.ends, batch.lacks_value);
         self.taken = 0;
         self.note_emptied();
         Ok(())

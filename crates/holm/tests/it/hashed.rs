@@ -287,3 +287,24 @@ fn the_number_of_buckets_is_limited_and_stays() {
     }
     assert_eq!(db.keyspace("ordered").unwrap().buckets(), None);
 }
+
+#[test]
+fn values_that_wait_outside_of_the_memory_are_returned_whole() {
+    let (db, rows) = open(KeyspaceOptions::new().hashed(1024));
+    let row = |n: u16, round: u16| {
+        let len = [0, 10, 10, 9000][usize::from(n + round) % 4];
+        (n.to_be_bytes().to_vec(), vec![(n + round) as u8; len])
+    };
+    let mut expected: Vec<_> = (0..1500).map(|n| row(n, 0)).collect();
+    db.transact(|txn| expected.iter().try_for_each(|it| txn.put(&rows, &it.0, &it.1))).unwrap();
+    let mut txn = db.begin();
+    for n in (0..1500).step_by(3) {
+        let (key, value) = row(n, 1);
+        txn.put(&rows, &key, &value).unwrap();
+        expected[usize::from(n)] = (key, value);
+    }
+    let owned = |row: holm::Row| (row.key().to_vec(), row.value().to_vec());
+    assert!(txn.scan(&rows, ..).map(Result::unwrap).map(owned).eq(expected.clone()));
+    expected.reverse();
+    assert!(txn.scan(&rows, ..).reverse().map(Result::unwrap).map(owned).eq(expected));
+}
