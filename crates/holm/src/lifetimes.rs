@@ -173,7 +173,13 @@ impl Transaction {
         let until_ms = due_ms.saturating_add(self.db.ahead_ms());
         let key = keyspace.key(key);
         let by_key = by_key(rows, &key);
-        if let Some(old) = self.core.get(by_key.clone())? {
+        // No read of the transaction, which would conflict with the end of the last lifetime. If
+        // another commit comes in between, its row by time stays until that time, and ends nothing.
+        let old = match self.core.own_write(&by_key) {
+            Some(own) => own.clone(),
+            None => self.db.shard.snapshot().get(&by_key)?,
+        };
+        if let Some(old) = old {
             self.delete_times(rows, until_of(&old), &key)?;
         }
         self.core.put(by_key, Bytes::copy_from_slice(&until_ms.to_be_bytes()))?;

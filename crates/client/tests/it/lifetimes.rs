@@ -67,3 +67,36 @@ async fn a_lifetime_that_the_transaction_has_no_room_for_is_not_set_in_part() {
     drop(keys);
     world.end().await;
 }
+
+/// It conflicted with other lifetimes of the key; at a server even with earlier ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_put_with_a_lifetime_has_read_nothing() {
+    everywhere(|db: Database| async move {
+        let keys = db.keyspace("keys").await.unwrap();
+        let (mut first, mut second) = (db.begin(), db.begin());
+        for (txn, lifetime) in [(&mut first, Duration::ZERO), (&mut second, HOUR)] {
+            txn.put(&keys, "k", "1").unwrap();
+            assert!(txn.set_lifetime(&keys, "k", lifetime).await.unwrap());
+        }
+        first.commit().await.unwrap();
+        second.commit().await.unwrap();
+        assert_eq!(db.lifetime(&keys, "k").await.unwrap(), Some(HOUR));
+    })
+    .await;
+}
+
+/// A server counted the name of the keyspace as a part of the key.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lifetimes_of_the_longest_keys_can_be_asked_for() {
+    everywhere(|db: Database| async move {
+        let keys = db.keyspace(&"k".repeat(40)).await.unwrap();
+        let longest = vec![7; limits::KEY_BYTES_MAX];
+        let mut txn = db.begin();
+        txn.put(&keys, &longest[32..], "1").unwrap();
+        txn.set_lifetime(&keys, &longest[32..], HOUR).await.unwrap();
+        txn.commit().await.unwrap();
+        assert_eq!(db.lifetime(&keys, &longest[32..]).await.unwrap(), Some(HOUR));
+        assert_eq!(db.lifetime(&keys, &longest).await.unwrap(), None);
+    })
+    .await;
+}

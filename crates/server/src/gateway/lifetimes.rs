@@ -197,7 +197,9 @@ impl Gateway {
             return self.ask(self.find(&rows.encode(&asked.key))?, head, asked).await;
         }
         let (keyspace, key) = lifetimes::named_key(&asked.key).map_err(|error| failed(&error))?;
-        let key = self.keyspace(keyspace).await?.encode(key);
+        let id = self.keyspace(keyspace).await?;
+        // A key that is too long for a lifetime has none.
+        let Ok(key) = check_key(key).map(|()| id.encode(key)) else { return none() };
         let read_ts = self.now(head).await?;
         let Given { until_ms: Some(until_ms), is_current: true } =
             self.given(head, &key, read_ts).await?

@@ -33,13 +33,13 @@ impl Service {
         call: &mut Call,
     ) -> Result<v1::GetResponse> {
         self.host.counts.reads.fetch_add(1, Ordering::Relaxed);
-        check_key(&request.key)?;
         if request.keyspace == LIFETIMES && request.key.is_empty() {
             return Ok(self.read_lifetimes_clock());
         }
         if request.keyspace == LIFETIMES && !self.db.is_part() {
             return self.read_lifetime(&request.key);
         }
+        check_key(&request.key)?;
         let keyspace = self.keyspace(&request.keyspace)?;
         self.load.note(|| Some(engine_key(&keyspace, &request.key)));
         let snapshot = self.snapshot(request.read_ts)?;
