@@ -179,7 +179,7 @@ impl Batch {
     }
 
     /// Applies the limits of a server here too, so that a batch that runs on a directory also runs
-    /// on a server.
+    /// on a server. Only the size of the answer has no limit on a directory.
     fn check_size(&self) -> Result<()> {
         check_items("operations", self.steps.len())?;
         self.steps.iter().try_for_each(|(_, step)| match step {

@@ -99,6 +99,9 @@ impl TransactionBuilder {
     /// If a transaction with this id has already committed, [`TransactionBuilder::run`] changes
     /// nothing. Its closure still runs and sees the writes of the first time, so its result may
     /// differ. To avoid that, call [`Database::outcome`] first.
+    ///
+    /// In a database with several shards, a conflict can use the id up. `run` then ends with
+    /// `GivenUp`: nothing was written, and the next attempt needs a new id.
     pub fn id(mut self, id: TxnId) -> TransactionBuilder {
         self.settings.id = Some(id);
         self

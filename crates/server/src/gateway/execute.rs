@@ -27,7 +27,7 @@ use protocol::v1::database_server::Database;
 use protocol::v1::operation::Action;
 use protocol::{check_items, check_scan_limit, v1};
 use tonic::{Response, Status};
-use transaction::check::add_to_counter;
+use transaction::check::{add_to_counter, check_label};
 use transaction::{Direction, ReadSet, WriteSet};
 
 use super::calls::range_of;
@@ -43,6 +43,13 @@ use crate::service::{
 
 /// Number of steps whose keys are read together, so that not each costs a round between nodes.
 const STEPS_AHEAD: usize = 256;
+
+/// Number of steps and rows after which other calls get the thread. Reads of shards that this node
+/// leads wait for nothing.
+const TURN_ITEMS: u64 = 256;
+
+/// As how many of those a scan counts by itself, since it may look into many shards and buckets.
+const SCAN_ITEMS: u64 = 32;
 
 /// Larger values are not kept: they would take the memory that the answer needs for them.
 const BYTES_AHEAD_MAX: usize = 1 << 20;
@@ -150,6 +157,7 @@ impl Gateway {
             drop(executed);
             return self.refuse(head, &asked, refusal, call).await;
         }
+        check_label(Some(&asked.label)).map_err(|error| to_status(&error))?;
         let id = named(asked.id).map_err(|error| to_status(&error))?;
         let is_range = |it: &v1::Operation| matches!(it.action, Some(Action::DeleteRange(_)));
         if asked.operations.iter().any(is_range) {
@@ -282,7 +290,7 @@ impl Gateway {
             ahead: None,
         };
         let (mut results, mut failed_check) = (Vec::with_capacity(operations.len()), None);
-        let mut keyspace = "";
+        let (mut keyspace, mut items) = ("", 0);
         for (position, operation) in operations.iter().enumerate() {
             if !operation.keyspace.is_empty() {
                 keyspace = &operation.keyspace;
@@ -296,7 +304,13 @@ impl Gateway {
                 let what = format!("operation {position} says nothing that this server knows");
                 return Err(to_status(&Error::Invalid(what)));
             };
+            if items >= TURN_ITEMS {
+                items = 0;
+                tokio::task::yield_now().await;
+            }
             let (result, has_failed) = steps.step(keyspace, action).await?;
+            let is_scan = matches!(action, Action::Scan(_) | Action::DeleteRange(_));
+            items += if is_scan { SCAN_ITEMS + result.rows.len() as u64 + result.count } else { 1 };
             results.push(result);
             if has_failed {
                 failed_check = Some(position as u32);
@@ -451,19 +465,6 @@ impl Steps<'_> {
         Ok(found.value)
     }
 
-    /// Returns the writes of earlier steps in a range, by the user's keys.
-    fn own_writes(&self, id: KeyspaceId, range: &KeyRange) -> BTreeMap<Bytes, Option<Bytes>> {
-        let mut own = BTreeMap::new();
-        for keys in id.ranges(range).filter(|_| !self.writes.is_empty()) {
-            let mut passed = None;
-            while let Some((key, value)) = self.writes.next_in(&keys, Direction::Forward, passed) {
-                own.insert(key::user_key(key), value.clone());
-                passed = Some(key);
-            }
-        }
-        own
-    }
-
     /// Returns the first rows of a range, with the writes of earlier steps.
     async fn rows(
         &mut self,
@@ -473,7 +474,8 @@ impl Steps<'_> {
         (reverse, keys_only): (bool, bool),
         limit: usize,
     ) -> Answered<Vec<(Bytes, Bytes)>> {
-        let own = self.own_writes(id, range);
+        let direction = if reverse { Direction::Reverse } else { Direction::Forward };
+        let own = own_writes(&self.writes, id, range, direction, limit);
         // Each own write may take a row away.
         let needed = limit.saturating_add(own.len());
         let asked = v1::ScanRequest {
@@ -519,5 +521,46 @@ impl Steps<'_> {
         };
         self.reads.add_scanned(id, &passed);
         Ok(rows)
+    }
+}
+
+/// Returns the writes of earlier steps that concern the first `limit` rows of a range, by the
+/// user's keys. Those rows end with so many puts at the latest.
+fn own_writes(
+    writes: &WriteSet,
+    id: KeyspaceId,
+    range: &KeyRange,
+    direction: Direction,
+    limit: usize,
+) -> BTreeMap<Bytes, Option<Bytes>> {
+    let mut own = BTreeMap::new();
+    for keys in id.ranges(range).filter(|_| !writes.is_empty()) {
+        let (mut passed, mut puts) = (None, 0);
+        while puts < limit
+            && let Some((key, value)) = writes.next_in(&keys, direction, passed)
+        {
+            own.insert(key::user_key(key), value.clone());
+            (passed, puts) = (Some(key), puts + usize::from(value.is_some()));
+        }
+    }
+    own
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each scan of a batch copied all of them.
+    #[test]
+    fn a_short_scan_takes_only_the_first_writes() {
+        let (id, mut writes) = (KeyspaceId(7), WriteSet::default());
+        for key in 0..100 {
+            writes.write(id.encode(&[key]).into(), (key % 2 == 1).then(Bytes::new)).unwrap();
+        }
+        let keys = |direction| -> Vec<u8> {
+            own_writes(&writes, id, &KeyRange::all(), direction, 2).into_keys().flatten().collect()
+        };
+        assert_eq!(keys(Direction::Forward), [0, 1, 2, 3]);
+        assert_eq!(keys(Direction::Reverse), [97, 98, 99]);
     }
 }
