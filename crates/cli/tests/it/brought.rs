@@ -223,6 +223,10 @@ fn a_table_is_read_in_the_encoding_that_it_marks() {
 #[test]
 fn the_header_is_found_and_its_names_are_understood() {
     check_table("comment.csv", "# exported 2024-03-05, \"all\nid,name\n1,Anna\n2,Ben\n");
+    check_table("sorted.csv", "# sorted by name, id\nid,name\n1,Anna\n2,Ben\n");
+    check_table("sorted-2.csv", "#by name, id, date\nid;name\n1;Anna\n2;Ben\n");
+    let id_and_land = &["--key", "id", "--value", "land"];
+    check_import("numbered.csv", "#,id,land\n1,land,ID\n", id_and_land, &[("land", "ID")], "");
     check_table("joined.csv", "id,name\n1,Anna\n\u{feff}id,name\n2,Ben\n");
     check_table("spaces.csv", "id ,name \n1,Anna\n2,Ben\n");
     check_table("trailing.csv", "id,name,\n1,Anna,\n2,Ben,\n");

@@ -167,18 +167,25 @@ impl Head<'_> {
         let others = DELIMITERS.iter().map(|(it, _)| *it).filter(|it| Some(*it) != said);
         let ways: Vec<Vec<HeadRow>> =
             said.into_iter().chain(others).map(|it| self.rows(begin, it)).collect();
-        for rows in &ways {
-            // A line that begins with `#` can be a header.
+        // A line that begins with `#` can be a header. But a comment may name a column, too, so
+        // such a line counts last if it has words behind the mark, or other cells than the next
+        // row.
+        let candidates = ways.iter().flat_map(|rows| {
             let first = rows.iter().position(|row| !row.is_comment).unwrap_or(rows.len());
-            let found = rows.iter().take(first + 1).find(|row| row.roles(shape).is_ok());
-            let Some(row) = found else { continue };
-            check_names(&row.columns, shape)
-                .and_then(|()| refuse_hidden(row, &ways))
-                .map_err(|what| Some((row.line, what)))?;
-            let header = Header { dialect: row.dialect, columns: row.columns.clone() };
-            return Ok((header, row.end));
-        }
-        Err(self.explain(&ways, shape))
+            rows.iter().take(first + 1).map(move |row| {
+                let has_words = row.columns.first().is_some_and(|cell| cell.starts_with("# "));
+                let differs =
+                    rows.get(first).is_some_and(|it| it.columns.len() != row.columns.len());
+                (row.is_comment && (has_words || differs), row)
+            })
+        });
+        let fitting = candidates.filter(|(_, row)| row.roles(shape).is_ok());
+        let found = fitting.min_by_key(|(seems_comment, _)| *seems_comment).map(|(_, row)| row);
+        let Some(row) = found else { return Err(self.explain(&ways, shape)) };
+        check_names(&row.columns, shape)
+            .and_then(|()| refuse_hidden(row, &ways))
+            .map_err(|what| Some((row.line, what)))?;
+        Ok((Header { dialect: row.dialect, columns: row.columns.clone() }, row.end))
     }
 
     /// Splits the first rows, without empty ones.

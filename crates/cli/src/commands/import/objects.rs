@@ -221,11 +221,20 @@ fn read(text: &[u8], shape: &Shape) -> Read {
                 Err(_) => Read::Object(length, Err(encoding::refusal(text, false).into())),
             }
         }
-        Some(Err(error)) if !error.is_eof() => {
+        Some(Err(error)) if !error.is_eof() && !ends_in_number(text, &error) => {
             Read::Other(error.line(), error.column(), without_place(&error))
         }
         _ => Read::Beginning,
     }
+}
+
+/// Returns true if all that is wrong is a missing digit at the end, as in `1.`. The parser calls
+/// that an invalid number, and not the end of its input.
+fn ends_in_number(text: &[u8], error: &serde_json::Error) -> bool {
+    let is_at_end = || offset_of(text, error.line().max(1), error.column()) + 1 >= text.len();
+    matches!(text.last(), Some(b'-' | b'+' | b'.' | b'e' | b'E'))
+        && without_place(error).starts_with("invalid number")
+        && is_at_end()
 }
 
 /// Moves to the next line if the rest of this one is blank, so that a continued import starts at
@@ -469,6 +478,19 @@ mod tests {
             }
             (found, expected) => panic!("{line}: {found:?}, not {expected:?}"),
         }
+    }
+
+    /// A record was refused if a read happened to end inside one of its numbers.
+    #[test]
+    fn an_object_can_be_cut_anywhere() {
+        let shape = Shape { key: Some("id".into()), value: None, quotes: None };
+        let text = r#"{"id": -1.5e+3, "é😀\ud83d\ude00\n": [0.25E-2, true, false, null, -0],
+            "b": {"c\u00e9": "é😀\ud83d\ude00\\", "d": -12.5, "e": [], "f": {}} }"#;
+        for len in 1..text.len() {
+            assert!(matches!(read(&text.as_bytes()[..len], &shape), Read::Beginning), "{len}");
+        }
+        assert!(matches!(read(text.as_bytes(), &shape), Read::Object(_, Ok(_))));
+        check(r#"{"id": 1.x, "b": -"#, Some("id"), None, Err("invalid number"));
     }
 
     #[test]
