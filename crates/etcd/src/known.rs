@@ -87,6 +87,8 @@ pub(crate) struct Known {
     bytes: usize,
     /// Ranges as they are at the newest revision that is known.
     ranges: HashMap<Range, Vec<(Bytes, Bytes)>>,
+    /// Number of rows that were read as ranges for this transaction.
+    pub(crate) scanned: usize,
     /// How often something was read.
     #[cfg(test)]
     pub(crate) reads: usize,
@@ -118,7 +120,7 @@ impl Known {
     /// Forgets everything if it is too much. Only between transactions, because one may need all
     /// that it has read.
     pub(crate) fn trim(&mut self) {
-        self.ranges = HashMap::new();
+        (self.ranges, self.scanned) = (HashMap::new(), 0);
         if self.bytes > KNOWN_BYTES_MAX {
             self.forget();
         }
@@ -169,6 +171,7 @@ impl Known {
                 scans.push(values.collect(now.scan(store.keyspace(*place), keys.clone())));
             }
             let rows = try_join_all(scans).await?;
+            self.scanned += rows.iter().map(Vec::len).sum::<usize>();
             self.ranges.extend(some.iter().cloned().zip(rows));
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use holm_client::{Result, Watch, WatchFrom};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -33,6 +33,10 @@ const AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// How long a server leaves the end of a lease to the leader. It would do the same work, and need
 /// the lock to get between the leader's transactions.
 const LEFT_TO_LEADER: Duration = Duration::from_secs(1);
+
+/// Leases that wait for their end in the queue of writes, at most. After a restart all with the
+/// same time are due at once, and the writes of clients have to get in between.
+const ENDED_AT_ONCE: usize = 32;
 
 #[derive(Clone, Copy)]
 struct Known {
@@ -148,7 +152,8 @@ impl Leases {
                     (id, lease, writer.ask(Caller::Server, expire).await)
                 }
             });
-            for (id, lease, reply) in join_all(ended).await {
+            let mut ended = stream::iter(ended).buffer_unordered(ENDED_AT_ONCE);
+            while let Some((id, lease, reply)) = ended.next().await {
                 let Ok(Reply::Lease(_, left)) = reply else { continue };
                 // Otherwise the watch knows more.
                 if self.lock().get(&id).is_some_and(|known| known.lease == lease) {

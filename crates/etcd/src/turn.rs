@@ -43,7 +43,7 @@ const LEASE_MAX: i64 = 9_000_000_000;
 /// Deletions of one transaction that are listed, in one row: so many fit, however long their keys
 /// are. A request with more is alone in its transaction, whose deletions then all have its one
 /// revision.
-const DELETED_MAX: usize = 500;
+pub(crate) const DELETED_MAX: usize = 500;
 
 /// Bytes of keys that are deleted in one transaction when their lease ends. It may write 64 MB, and
 /// each key is written twice, up to twice as long.

@@ -25,7 +25,7 @@ use crate::login::Caller;
 use crate::refusal::{self, failed};
 use crate::relay::{Peers, Relay, Rivals};
 use crate::store::{HEAD, Store};
-use crate::turn::{Ask, Asked, Reply, Stop, Turn};
+use crate::turn::{Ask, Asked, DELETED_MAX, Reply, Stop, Turn};
 
 /// Requests of one transaction, at most.
 const TOGETHER_MAX: usize = 512;
@@ -290,7 +290,6 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
             }
             Ok(replies) => replies,
         };
-        most = TOGETHER_MAX;
         let (mut later, before) = (Vec::new(), waiting.len());
         for reply in replies {
             match (waiting.pop_front(), reply) {
@@ -301,6 +300,17 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         }
         later.into_iter().rev().for_each(|job| waiting.push_front(job));
         prepared = some - (before - waiting.len());
+        most = next_most(most, some - prepared, waiting.len(), known.scanned);
+    }
+}
+
+/// Returns how many requests the next transaction takes, after one that has answered some and has
+/// `scanned` rows. Ranges are read anew each time, also for requests that then have to wait.
+fn next_most(most: usize, answered: usize, waiting: usize, scanned: usize) -> usize {
+    match waiting {
+        0 => TOGETHER_MAX,
+        _ if scanned > DELETED_MAX && answered < most => answered.max(1),
+        _ => (2 * most).min(TOGETHER_MAX),
     }
 }
 

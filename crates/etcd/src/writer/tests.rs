@@ -545,3 +545,27 @@ async fn several_servers_give_each_revision_once() {
     let shared = store.record(&now, b"all").await.unwrap().unwrap();
     assert!(shared.version > 0 && shared.create < shared.modified);
 }
+
+/// Each transaction read the keys of all that waited, and ended one.
+#[tokio::test]
+async fn large_leases_that_end_together_are_read_a_few_times_each() {
+    const LEASES: i64 = 16;
+    let environment =
+        holm::Environment { disk: Arc::new(env::SimDisk::new()), ..holm::Environment::system() };
+    let db = holm::Options::new().open_in(environment, "db").unwrap();
+    let writer = Writer::start(Store::open(db.clone().into()).await.unwrap());
+    let ask = async |ask| writer.ask(Caller::Server, ask).await.unwrap();
+    for id in 1..=LEASES + 1 {
+        ask(Ask::Grant { id, ttl: 60 }).await;
+        join_all((0..=DELETED_MAX).map(|key| ask(put(&format!("{id}/{key}"), id)))).await;
+    }
+    db.flush().unwrap();
+    let blocks_for = async |ids: std::ops::RangeInclusive<i64>| {
+        let before = db.stats().engine.block_cache;
+        join_all(ids.map(|id| ask(Ask::Revoke(id)))).await;
+        let after = db.stats().engine.block_cache;
+        (after.hits + after.misses - before.hits - before.misses) as i64
+    };
+    let (one, all) = (blocks_for(1..=1).await, blocks_for(2..=LEASES + 1).await);
+    assert!(one > 0 && all <= 4 * LEASES * one, "{one} blocks for one, {all} for all");
+}
