@@ -63,6 +63,8 @@ impl Deref for Api {
 pub(crate) struct Parts {
     /// Kilobytes of large requests.
     pub(crate) request_kb: Arc<Semaphore>,
+    /// The places of watches that read the past.
+    pub(crate) replays: Semaphore,
     pub(crate) store: Store,
     pub(crate) writer: Writer,
     pub(crate) feed: Feed,
@@ -105,6 +107,7 @@ impl Api {
         let node = AtomicU64::new(member.id);
         let api = Api(Arc::new(Parts {
             request_kb,
+            replays: Semaphore::new(crate::watch::REPLAYS_MAX),
             store,
             writer,
             feed,

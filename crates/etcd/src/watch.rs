@@ -13,44 +13,40 @@
 //! * What is said about progress is true for all watches of the stream: nothing comes later with
 //!   that revision or an earlier one. So nothing is said while one of them catches up.
 
-use std::collections::{BTreeMap, VecDeque};
+mod behind;
+mod current;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holm_client::{Error, WatchFrom};
 use prost::Message;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
+pub(crate) use self::behind::REPLAYS_MAX;
+use self::behind::catch_up;
+use self::current::Current;
 use crate::accounts::Right;
-use crate::ahead::Ahead;
-use crate::feed::{Commit, Event, is_over};
+use crate::feed::{Commit, Event};
 use crate::interests::Interest;
 use crate::login::Caller;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::proto::mvccpb;
-use crate::refusal::failed;
 use crate::row::Head;
 use crate::services::Api;
 use crate::span::Span;
-use crate::store::before;
 
 /// How often a watch without events is told how far it is, if it wants that.
 const PROGRESS_EVERY: Duration = Duration::from_secs(600);
 
 /// How often a stream passes over changes that do not concern it, while those are still at hand.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// The pause after a failure.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
-
-/// How often a watch that catches up asks the database again if that refuses: for a minute.
-const REFUSALS_MAX: u32 = 300;
 
 /// Length above which an answer is divided: between revisions, and within one if the watch wants
 /// fragments.
@@ -70,8 +66,8 @@ const NO_WATCH: i64 = -1;
 
 type Sender = mpsc::Sender<Result<WatchResponse, Status>>;
 
-/// Watches of one stream that catch up at once. Each has a watch of the database, with its memory,
-/// also while the client does not read.
+/// Watches of one stream that catch up at once. Each holds some events, also while the client does
+/// not read.
 const CATCHING_UP_MAX: usize = 16;
 
 /// The client does not listen any more.
@@ -240,7 +236,7 @@ pub(crate) struct Watchers {
     api: Api,
     caller: Caller,
     out: Out,
-    watchers: BTreeMap<i64, Watcher>,
+    watchers: Current,
     /// Watches that catch up, and whether each was cancelled.
     behind: BTreeMap<i64, Arc<AtomicBool>>,
     caught_up: (mpsc::Sender<Caught>, mpsc::Receiver<Caught>),
@@ -262,7 +258,7 @@ impl Watchers {
     pub(crate) fn new(api: Api, caller: Caller, out: Sender) -> Watchers {
         let replaced = api.feed.began().replaced;
         let seen = *api.feed.news().borrow();
-        let (watchers, behind) = (BTreeMap::new(), BTreeMap::new());
+        let (watchers, behind) = (Current::default(), BTreeMap::new());
         Watchers {
             api,
             caller,
@@ -301,7 +297,7 @@ impl Watchers {
                 },
                 Some(caught) = self.caught_up.1.recv() => self.take_over(caught).await,
                 () = wake.notified() => self.tell_news().await,
-                _ = look.tick(), if !self.watchers.is_empty() => self.tell_news().await,
+                _ = look.tick(), if !self.watchers.all().is_empty() => self.tell_news().await,
                 Ok(()) = news.changed(), if !self.questions.is_empty() => {
                     self.answer_questions().await
                 }
@@ -318,7 +314,7 @@ impl Watchers {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
             Some(RequestUnion::CancelRequest(request)) => {
                 let id = request.watch_id;
-                if self.watchers.remove(&id).is_some() {
+                if self.watchers.remove(id) {
                     return self.cancelled(id, self.seen, 0).await;
                 }
                 if let Some(is_cancelled) = self.behind.get(&id) {
@@ -375,7 +371,8 @@ impl Watchers {
                 return Err(Gone);
             }
         };
-        let is_taken = |id: i64| self.watchers.contains_key(&id) || self.behind.contains_key(&id);
+        let is_taken =
+            |id: i64| self.watchers.all().contains_key(&id) || self.behind.contains_key(&id);
         let wrong = if request.start_revision < 0 {
             "etcdserver: mvcc: required revision has been compacted"
         } else if let Some(refused) = &refused {
@@ -456,7 +453,7 @@ impl Watchers {
             let seen = commits.partition_point(|commit| commit.last <= self.seen);
             watcher.tell_some(&self.api, &self.out, &commits[..seen]).await?;
         }
-        self.watchers.insert(watcher.id, watcher);
+        self.watchers.insert(watcher);
         Ok(())
     }
 
@@ -481,20 +478,22 @@ impl Watchers {
         let replaced = self.api.feed.began().replaced;
         let Some(commits) = commits.filter(|_| replaced == self.replaced) else {
             // The client was slower than the last changes are kept, or there was an import.
+            let watchers = self.watchers.take(self.seen, self.replaced);
             if std::mem::replace(&mut self.replaced, replaced) != replaced {
                 self.questions.clear();
             }
             self.seen = *self.api.feed.news().borrow();
-            for (_, watcher) in std::mem::take(&mut self.watchers) {
+            for watcher in watchers {
                 self.add(watcher).await?;
             }
             return Ok(());
         };
         for commits in portions(&commits) {
-            let watchers: Vec<_> = self.watchers.values().filter(|it| it.wants_previous).collect();
+            let ids = self.watchers.concerned(commits);
+            let watchers: Vec<_> = ids.iter().map(|id| &self.watchers.all()[id]).collect();
             find_previous(&self.api, &watchers, commits).await;
             for commit in commits {
-                self.tell_all(commit).await?;
+                self.tell_all(&ids, commit).await?;
             }
         }
         Ok(())
@@ -506,7 +505,7 @@ impl Watchers {
         while self.questions.pop_front_if(|revision| *revision <= self.seen).is_some() {
             // A watch from the future is not told of less than where it begins.
             let is_early = |it: &Watcher| it.next > self.seen + 1;
-            if self.behind.is_empty() && !self.watchers.values().any(is_early) {
+            if self.behind.is_empty() && !self.watchers.all().values().any(is_early) {
                 let (header, watch_id) = (Some(self.api.header(self.seen)), NO_WATCH);
                 let response = WatchResponse { header, watch_id, ..WatchResponse::default() };
                 send(&self.out, response).await?;
@@ -515,8 +514,9 @@ impl Watchers {
         Ok(())
     }
 
-    async fn tell_all(&mut self, commit: &Arc<Commit>) -> Result<(), Gone> {
-        for watcher in self.watchers.values_mut() {
+    async fn tell_all(&mut self, ids: &BTreeSet<i64>, commit: &Commit) -> Result<(), Gone> {
+        for id in ids {
+            let Some(watcher) = self.watchers.get_mut(*id) else { continue };
             watcher.tell(&self.api, &self.out, commit).await?;
         }
         self.seen = commit.last;
@@ -526,92 +526,12 @@ impl Watchers {
     async fn tell_progress(&mut self) -> Result<(), Gone> {
         let header = Some(self.api.header(self.seen));
         let is_told = |it: &&Watcher| it.wants_progress && it.next <= self.seen + 1;
-        for watcher in self.watchers.values().filter(is_told) {
+        for watcher in self.watchers.all().values().filter(is_told) {
             let watch_id = watcher.id;
             send(&self.out, WatchResponse { header, watch_id, ..WatchResponse::default() }).await?;
         }
         Ok(())
     }
-}
-
-/// Sends a watch what it has missed, from the database's past. `None` if the client is gone.
-async fn catch_up(
-    api: &Api,
-    out: &Out,
-    mut watcher: Watcher,
-    is_cancelled: &AtomicBool,
-) -> Option<Caught> {
-    let _place = out.catching_up.acquire().await.ok()?;
-    let is_wanted = || !is_cancelled.load(Ordering::Relaxed) && !out.sender.is_closed();
-    let mut refusals = 0;
-    while is_wanted() {
-        match replay(api, out, &mut watcher, &is_wanted).await {
-            Ok(Ok(true)) => return Some(Ok(watcher)),
-            Ok(Ok(false)) => return Some(Err(watcher.id)),
-            Ok(Err(Gone)) => return None,
-            // It goes on behind what was sent.
-            Err(Error::TooOld { .. }) => return Some(Err(watcher.id)),
-            // The server has a limited number of watches, and after a restart all catch up at once.
-            Err(Error::Invalid(_)) if refusals < REFUSALS_MAX => {
-                refusals += 1;
-                tokio::time::sleep(AGAIN_AFTER).await;
-            }
-            // Trying again would keep the client waiting for ever.
-            Err(error) if is_over(&error) => {
-                let _ = out.sender.send(Err(failed(&error))).await;
-                return None;
-            }
-            Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
-        }
-    }
-    Some(Ok(watcher))
-}
-
-/// Sends everything up to now, as long as it is wanted; returns false if some of it is not kept.
-async fn replay(
-    api: &Api,
-    out: &Out,
-    watcher: &mut Watcher,
-    is_wanted: &(dyn Fn() -> bool + Sync),
-) -> holm_client::Result<Result<bool, Gone>> {
-    let store = &api.store;
-    let now = store.db.snapshot().await?;
-    let head = store.head(&now).await?;
-    if watcher.next < head.first_event() {
-        return Ok(Ok(false));
-    }
-    if watcher.next <= head.revision {
-        let from = match store.transaction_of(&now, watcher.next).await? {
-            Some((_, revisions, ts)) if revisions.last >= watcher.next => before(ts),
-            Some((.., ts)) => ts,
-            // It begins before the first revision that there is.
-            None => store.first_commit(&now).await?.map_or(now.timestamp(), before),
-        };
-        let (range, until) = (watcher.span.rows(), now.timestamp());
-        // It would keep the past of the whole database for a client that has stopped reading.
-        drop(now);
-        let mut watch = store.db.watch(&store.rows, range, WatchFrom::After(from)).await?;
-        let (mut ahead, mut has_more) = (Ahead::at(watcher.next), true);
-        while has_more && is_wanted() {
-            // Several are gathered only for their previous rows. Few, since no limit counts those.
-            let (mut commits, mut room) = (Vec::new(), PREVIOUS_AT_ONCE / 4);
-            while room > 0 {
-                let Some(changes) = watch.next_change_until(until).await? else {
-                    has_more = false;
-                    break;
-                };
-                let commit = store.commit(changes, &mut ahead).await?;
-                let taken = commit.as_ref().filter(|_| watcher.wants_previous).map(weight);
-                room = room.saturating_sub(taken.unwrap_or(room));
-                commits.extend(commit.map(Arc::new));
-            }
-            if let Err(Gone) = watcher.tell_some(api, out, &commits).await {
-                return Ok(Err(Gone));
-            }
-        }
-        watcher.next = watcher.next.max(head.revision + 1);
-    }
-    Ok(Ok(true))
 }
 
 #[cfg(test)]

@@ -126,3 +126,48 @@ async fn progress_is_not_older_than_a_write_that_was_acknowledged() {
     assert!(stream.answer_questions().await.is_ok());
     assert_eq!(answers.try_recv().unwrap().unwrap().header.unwrap().revision, 2);
 }
+
+async fn put(api: &Api, key: &str) {
+    let put = PutRequest { key: key.into(), ..PutRequest::default() };
+    api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_change_is_shown_to_its_watches_and_the_others_do_not_go_back_to_it() {
+    let (_directory, api) = api().await;
+    let _listener = api.feed.listen().await;
+    put(&api, "b").await;
+    api.feed.news().wait_for(|last| *last == 2).await.unwrap();
+    let mut current = Current::default();
+    let spans = [("a", ""), ("b", ""), ("b", ""), ("b", "c"), ("b", "d"), ("c", "d")];
+    for (id, (key, end)) in (0..).zip(spans) {
+        let span = Span::new(key.as_bytes(), end.as_bytes());
+        current.insert(Watcher { span, ..watcher(&api, id) });
+    }
+    assert_eq!([2, 3, 3].map(|id| current.remove(id)), [true, true, false]);
+    assert_eq!(current.concerned(&api.feed.after(1).unwrap()), [1, 4].into());
+    assert_eq!(current.take(2, 0).iter().map(|it| it.next).collect::<Vec<_>>(), [3; 4]);
+}
+
+/// Each such watch kept megabytes, and only its stream had a limit on them.
+#[tokio::test]
+async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing() {
+    let (_directory, api) = api().await;
+    for key in ["a", "b", "c", "d"] {
+        put(&api, key).await;
+    }
+    let _others = api.replays.acquire_many(REPLAYS_MAX as u32 - 1).await.unwrap();
+    let (out, mut answers) = mpsc::channel(1);
+    let (out, is_cancelled) = (Out::new(out), AtomicBool::new(false));
+    let read = async {
+        let mut next = async || revision_of(&answers.recv().await.unwrap().unwrap().events[0]);
+        assert_eq!((next().await, api.replays.available_permits()), (2, 0));
+        tokio::time::pause();
+        drop(api.replays.acquire().await);
+        tokio::time::resume();
+        assert_eq!([next().await, next().await, next().await], [3, 4, 5]);
+    };
+    let (caught, ()) = tokio::join!(catch_up(&api, &out, watcher(&api, 1), &is_cancelled), read);
+    assert!(caught.is_some_and(|it| it.is_ok_and(|watcher| watcher.next == 6)));
+    assert!(answers.is_empty());
+}

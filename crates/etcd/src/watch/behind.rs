@@ -1,0 +1,133 @@
+//! Watches that catch up: they get what the feed no longer has from the database's past.
+//!
+//! Each needs a watch of the database for that, with megabytes of memory. So the server has a
+//! limited number of places, and a watch whose client is slow gives its place up if none is free.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use holm_client::{Error, WatchFrom};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Caught, Gone, Out, PREVIOUS_AT_ONCE, Watcher, weight};
+use crate::ahead::Ahead;
+use crate::feed::is_over;
+use crate::refusal::failed;
+use crate::services::Api;
+use crate::store::before;
+
+/// Watches of all streams that read the past at once.
+pub(crate) const REPLAYS_MAX: usize = 32;
+
+/// Time after which a watch that waits for its client gives way to others.
+const TURN: Duration = Duration::from_secs(1);
+
+/// The pause after a failure.
+const AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// How often a watch that catches up asks the database again if that refuses: for a minute.
+const REFUSALS_MAX: u32 = 300;
+
+/// How a replay has ended.
+enum Replayed {
+    All,
+    /// It has given way to others.
+    Part,
+    Compacted,
+    ClientGone,
+}
+
+/// Sends a watch what it has missed, from the database's past. `None` if the client is gone.
+pub(super) async fn catch_up(
+    api: &Api,
+    out: &Out,
+    mut watcher: Watcher,
+    is_cancelled: &AtomicBool,
+) -> Option<Caught> {
+    let _place = out.catching_up.acquire().await.ok()?;
+    let is_wanted = || !is_cancelled.load(Ordering::Relaxed) && !out.sender.is_closed();
+    let mut refusals = 0;
+    while is_wanted() {
+        match replay(api, out, &mut watcher, &is_wanted).await {
+            Ok(Replayed::All) => return Some(Ok(watcher)),
+            // It goes on behind what was sent.
+            Ok(Replayed::Part) => {}
+            Ok(Replayed::ClientGone) => return None,
+            Ok(Replayed::Compacted) | Err(Error::TooOld { .. }) => return Some(Err(watcher.id)),
+            // The server has a limited number of watches, and after a restart all catch up at once.
+            Err(Error::Invalid(_)) if refusals < REFUSALS_MAX => {
+                refusals += 1;
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
+            // Trying again would keep the client waiting for ever.
+            Err(error) if is_over(&error) => {
+                let _ = out.sender.send(Err(failed(&error))).await;
+                return None;
+            }
+            Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
+        }
+    }
+    Some(Ok(watcher))
+}
+
+/// Sends everything up to now, as long as it is wanted.
+async fn replay(
+    api: &Api,
+    out: &Out,
+    watcher: &mut Watcher,
+    is_wanted: &(dyn Fn() -> bool + Sync),
+) -> holm_client::Result<Replayed> {
+    let place = api.replays.acquire().await;
+    let mut turn_ends = Instant::now() + TURN;
+    let store = &api.store;
+    let now = store.db.snapshot().await?;
+    let head = store.head(&now).await?;
+    if watcher.next < head.first_event() {
+        return Ok(Replayed::Compacted);
+    }
+    if watcher.next <= head.revision {
+        let from = match store.transaction_of(&now, watcher.next).await? {
+            Some((_, revisions, ts)) if revisions.last >= watcher.next => before(ts),
+            Some((.., ts)) => ts,
+            // It begins before the first revision that there is.
+            None => store.first_commit(&now).await?.map_or(now.timestamp(), before),
+        };
+        let (range, until) = (watcher.span.rows(), now.timestamp());
+        // It would keep the past of the whole database for a client that has stopped reading.
+        drop(now);
+        let mut watch = store.db.watch(&store.rows, range, WatchFrom::After(from)).await?;
+        let (mut ahead, mut has_more) = (Ahead::at(watcher.next), true);
+        while has_more && is_wanted() {
+            // Several are gathered only for their previous rows. Few, since no limit counts those.
+            let (mut commits, mut room) = (Vec::new(), PREVIOUS_AT_ONCE / 4);
+            while room > 0 {
+                let Some(changes) = watch.next_change_until(until).await? else {
+                    has_more = false;
+                    break;
+                };
+                let commit = store.commit(changes, &mut ahead).await?;
+                let taken = commit.as_ref().filter(|_| watcher.wants_previous).map(weight);
+                room = room.saturating_sub(taken.unwrap_or(room));
+                commits.extend(commit.map(Arc::new));
+            }
+            let mut told = pin!(watcher.tell_some(api, out, &commits));
+            loop {
+                match timeout_at(turn_ends, &mut told).await {
+                    Ok(Ok(())) => break,
+                    Ok(Err(Gone)) => return Ok(Replayed::ClientGone),
+                    Err(_) if api.replays.available_permits() > 0 => {
+                        turn_ends = Instant::now() + TURN
+                    }
+                    Err(_) => {
+                        drop((watch, place));
+                        return Ok(told.await.map_or(Replayed::ClientGone, |()| Replayed::Part));
+                    }
+                }
+            }
+        }
+        watcher.next = watcher.next.max(head.revision + 1);
+    }
+    Ok(Replayed::All)
+}
