@@ -48,10 +48,12 @@ const CONNECTION_AHEAD_BYTES: u32 = 8 << 20;
 /// Bytes of an answer that may wait for their client.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
 
-/// Calls that a client may give up before they have begun, and the length of a frame that counts as
-/// small: more than so many of either end the connection.
+/// Calls that a client may give up before they have begun. More end the connection.
 const RESETS_MAX: usize = 10_000;
-const SMALL_FRAME_BYTES: usize = 256;
+
+/// Unread short frames, each counted as 256 bytes, at which the HTTP/2 library ends a connection.
+/// The window of a stream has to stop a burst of renewals or new watches before that.
+const SHORT_FRAMES_BYTES: usize = REQUEST_AHEAD_BYTES as usize / FRAME_BYTES * 256;
 
 /// Length of a request or an answer from which on it counts as large.
 const LARGE_BYTES: usize = 64 << 10;
@@ -82,7 +84,7 @@ pub(crate) async fn serve(
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         // A client may give up many calls at once, which must not end the others.
         .max_pending_accept_reset_streams(RESETS_MAX)
-        .data_frame_budget(2 * RESETS_MAX * SMALL_FRAME_BYTES);
+        .data_frame_budget(SHORT_FRAMES_BYTES);
     let Ok(Ok(mut http)) = timeout(PATIENCE, http.handshake::<_, Bytes>(stream)).await else {
         return;
     };

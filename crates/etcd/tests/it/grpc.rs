@@ -52,3 +52,29 @@ async fn a_transaction_inside_another_needs_the_same_rights() {
         assert_eq!(done["succeeded"] == true, is_permitted, "{key}: {done}");
     }
 }
+
+/// The connection was ended with "too_many_data_frames", and all its watches and leases with it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_short_messages_waits_in_its_stream() {
+    let server = Server::start().await;
+    let socket = tokio::net::TcpStream::connect(server.address).await.unwrap();
+    // No answer fits this window, so the server soon reads no more requests.
+    let mut builder = h2::client::Builder::new();
+    let (mut client, connection) = builder.initial_window_size(0).handshake(socket).await.unwrap();
+    tokio::spawn(connection);
+    let request = || {
+        let url = format!("http://{}/etcdserverpb.Lease/LeaseKeepAlive", server.address);
+        http::Request::post(url).header("content-type", "application/grpc").body(()).unwrap()
+    };
+    let (_answers, mut renewals) = client.send_request(request(), false).unwrap();
+    for _ in 0..60_000 {
+        renewals.send_data(bytes::Bytes::from_static(&[0, 0, 0, 0, 2, 8, 7]), false).unwrap();
+    }
+    // The stream gets capacity again when most of these are sent.
+    renewals.reserve_capacity(400_000);
+    while renewals.capacity() < 400_000 {
+        std::future::poll_fn(|cx| renewals.poll_capacity(cx)).await.unwrap().unwrap();
+    }
+    let (answer, _) = client.ready().await.unwrap().send_request(request(), true).unwrap();
+    assert_eq!(answer.await.unwrap().status(), 200);
+}
