@@ -80,11 +80,13 @@ async fn send_all(api: &Api, out: &Sender) -> Result<bool> {
         last = if last.0 == row.modified { (last.0, last.1 + 1) } else { (row.modified, 0) };
         items.push(Item::new(&revision_key(last.0, last.1), row.value_bytes));
     }
-    let leases: Vec<(Vec<u8>, Vec<u8>)> = (store.leases(&now).await?.into_iter())
+    let mut leases: Vec<(Vec<u8>, Vec<u8>)> = (store.leases(&now).await?.into_iter())
         .map(|(id, lease)| {
             (id.to_be_bytes().to_vec(), StoredLease { id, ttl: lease.ttl }.encode_to_vec())
         })
         .collect();
+    // The file has them in the order of their bytes, in which negative ids come last.
+    leases.sort();
     let compacted = revision_key(revision, 0);
     let meta = vec![
         (b"consistent_index".to_vec(), revision.to_be_bytes().to_vec()),

@@ -72,6 +72,8 @@ pub(crate) struct Plan {
 impl Plan {
     /// Plans a file with these buckets, whose names are in order and fit into one page.
     pub(crate) fn new(buckets: Vec<Bucket>) -> Plan {
+        let is_in_order = |bucket: &Bucket| bucket.items.is_sorted_by_key(|item| &item.key);
+        debug_assert!(buckets.iter().all(is_in_order), "etcd finds rows by their order");
         let mut pages = FIRST_PAGE;
         let trees = buckets.iter().enumerate().map(|(number, bucket)| {
             let tree = Tree::new(number, &bucket.items, pages);

@@ -367,6 +367,8 @@ async fn rows_of_others_are_not_overwritten() {
 async fn a_snapshot_has_everything() {
     let (server, target) = (Server::start().await, Target::new().await);
     fill(&server).await;
+    // It came first in the file, and etcd found no lease behind it.
+    server.call("lease/grant", None, json!({ "ID": "-5", "TTL": "600" })).await;
     let mut file = tempfile::NamedTempFile::new().unwrap();
     let bytes = server.snapshot().await;
     file.write_all(&bytes).unwrap();
@@ -375,7 +377,7 @@ async fn a_snapshot_has_everything() {
     let done = target.import(&source).await.unwrap();
     assert_eq!(
         done,
-        Imported { keys: 25, deleted: 0, leases: 1, revision: 43, is_continued: false }
+        Imported { keys: 25, deleted: 0, leases: 2, revision: 43, is_continued: false }
     );
     let expected = all(&server).await;
     assert_eq!(in_order(&all(&target.serve().await).await), in_order(&expected));

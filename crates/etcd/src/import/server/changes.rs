@@ -64,7 +64,7 @@ impl<'e> Changes<'e> {
                 return Ok(Some(changes.into_iter().collect()));
             }
             let answer = etcd.wait(self.answers.message()).await?;
-            let answer = answer.ok_or_else(|| failed("it has ended the watch"))?;
+            let answer = answer.ok_or_else(|| failed("it has ended the watch: import again"))?;
             if answer.canceled {
                 let is_compacted = answer.compact_revision > 0;
                 return if is_compacted { Ok(None) } else { Err(failed(&answer.cancel_reason)) };
