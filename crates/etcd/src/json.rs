@@ -98,20 +98,18 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
         (&Method::GET, "/version") => {
             return text(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" }));
         }
-        (&Method::GET, "/metrics") => {
-            let mut page = Response::new(Body::new(Full::new(metrics::page(api).await.into())));
-            let plain = http::HeaderValue::from_static("text/plain; version=0.0.4");
-            page.headers_mut().insert(header::CONTENT_TYPE, plain);
-            return page;
+        (&Method::GET, "/metrics") => return plain(StatusCode::OK, metrics::page(api).await),
+        (&Method::GET, "/livez" | "/readyz") => {
+            return match check_health(api, path == "/readyz").await {
+                Ok(()) => plain(StatusCode::OK, "ok\n".into()),
+                Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", why.message())),
+            };
         }
         (&Method::GET, "/health") => {
-            let head = tokio::select! {
-                biased;
-                head = api.head() => head,
-                () = api.contact.lost() => Err(refusal::NO_LEADER.into()),
-            };
-            let (status, health) = match head {
-                Ok(_) => (StatusCode::OK, json!({ "health": "true", "reason": "" })),
+            let query = request.uri().query().unwrap_or_default();
+            let needs_leader = !query.split('&').any(|it| it == "serializable=true");
+            let (status, health) = match check_health(api, needs_leader).await {
+                Ok(()) => (StatusCode::OK, json!({ "health": "true", "reason": "" })),
                 Err(status) => (
                     StatusCode::SERVICE_UNAVAILABLE,
                     json!({ "health": "false", "reason": status.message() }),
@@ -138,6 +136,18 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
     match translate(api, path, &method, request).await {
         Ok(response) => response,
         Err(status) => refuse(&status),
+    }
+}
+
+/// Answers a probe. One that restarts the process needs no leader, since a restart brings none.
+async fn check_health(api: &Api, needs_leader: bool) -> Result<(), Status> {
+    if !needs_leader {
+        return Ok(());
+    }
+    tokio::select! {
+        biased;
+        head = api.head() => head.map(drop),
+        () = api.contact.lost() => Err(refusal::NO_LEADER.into()),
     }
 }
 
@@ -206,12 +216,11 @@ async fn translate(
 fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage>, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let read = |value: Result<Value, serde_json::Error>| {
-        let read = value.and_then(|value| {
-            let mut value = if value.is_null() { json!({}) } else { value };
-            join_lines(&mut value, &Kind::Message(input.clone()));
-            DynamicMessage::deserialize_with_options(input.clone(), value, &options)
-        });
-        read.map_err(|error| Status::invalid_argument(error.to_string()))
+        let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
+        let value = value.map_err(invalid)?;
+        let mut value = if value.is_null() { json!({}) } else { value };
+        prepare(&mut value, &Kind::Message(input.clone()))?;
+        DynamicMessage::deserialize_with_options(input.clone(), value, &options).map_err(invalid)
     };
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(vec![DynamicMessage::new(input.clone())]);
@@ -220,20 +229,31 @@ fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
 }
 
 /// Removes line breaks from fields with bytes: `base64` wraps its output at 76 characters.
-fn join_lines(value: &mut Value, kind: &Kind) {
+///
+/// # Errors
+/// For an unknown name in an enumeration. It would be skipped like an unknown field, and so a
+/// misspelt `NOT_EQUAL` would mean `EQUAL`.
+fn prepare(value: &mut Value, kind: &Kind) -> Result<(), Status> {
     match (value, kind) {
         (Value::String(text), Kind::Bytes) => text.retain(|it| it != '\n' && it != '\r'),
-        (Value::Array(values), _) => values.iter_mut().for_each(|value| join_lines(value, kind)),
+        (Value::String(name), Kind::Enum(known)) if known.get_value_by_name(name).is_none() => {
+            let what = format!("unknown value {name:?} for enum {}", known.full_name());
+            return Err(Status::invalid_argument(what));
+        }
+        (Value::Array(values), _) => {
+            values.iter_mut().try_for_each(|value| prepare(value, kind))?
+        }
         (Value::Object(fields), Kind::Message(message)) => {
             for (name, value) in fields {
                 let field = message.get_field_by_name(name);
                 if let Some(field) = field.or_else(|| message.get_field_by_json_name(name)) {
-                    join_lines(value, &field.kind());
+                    prepare(value, &field.kind())?;
                 }
             }
         }
         _ => {}
     }
+    Ok(())
 }
 
 fn to_json(output: &MessageDescriptor, message: &Bytes) -> Result<Value, Status> {
@@ -300,6 +320,14 @@ fn text(status: StatusCode, value: &Value) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(Bytes::from(value.to_string()))));
     *response.status_mut() = status;
     with_type(response)
+}
+
+fn plain(status: StatusCode, text: String) -> Response<Body> {
+    let mut page = Response::new(Body::new(Full::new(text.into())));
+    *page.status_mut() = status;
+    let plain = http::HeaderValue::from_static("text/plain; version=0.0.4");
+    page.headers_mut().insert(header::CONTENT_TYPE, plain);
+    page
 }
 
 fn with_type(mut response: Response<Body>) -> Response<Body> {

@@ -74,6 +74,7 @@ async fn versions_and_statuses_of_http_are_those_of_etcd() {
     let server = Server::start().await;
     let page = async |path| serde_json::from_str::<Value>(&server.get(path).await).unwrap();
     assert_eq!(page("/health").await["health"], "true");
+    assert_eq!([server.get("/livez").await, server.get("/readyz").await], ["ok\n"; 2]);
     let version = page("/version").await["etcdserver"].take();
     assert!(version.as_str().unwrap().starts_with("3."), "{version}");
     assert_eq!(server.call("maintenance/status", None, json!({})).await["version"], version);
@@ -81,6 +82,8 @@ async fn versions_and_statuses_of_http_are_those_of_etcd() {
         ("kv/put", r#"{"key": "YQ=="}"#, 200),
         ("kv/put", "{}", 400),
         ("kv/put", "{", 400),
+        ("kv/txn", r#"{"compare": [{"key": "YQ==", "result": "NOT_EQUAL"}]}"#, 200),
+        ("kv/txn", r#"{"compare": [{"key": "YQ==", "result": "not_equal"}]}"#, 400),
         ("kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400),
         ("kv/put", r#"{"key": "YQ==", "lease": 99}"#, 404),
         ("lease/revoke", r#"{"ID": 99}"#, 404),
