@@ -81,6 +81,9 @@ impl<N: Node> World<N> {
                     self.end(node, End::Power, random.below(3 * SECOND));
                 }
             }
+            Fault::Blackout if self.zone_of(node).is_some() && random.chance(600) => {
+                self.fail_zone_of(node, random)
+            }
             Fault::Blackout => {
                 for node in 0..count {
                     self.end(node, End::Power, random.below(2 * SECOND));

@@ -19,6 +19,7 @@ use raft::{Config, LogIndex, ReplicaId, Term};
 use super::clock::SECOND;
 use super::faults::stream;
 use super::judge::{Verdict, Violation, machine_of};
+use super::machine::End;
 use super::node::{Node, NodeId, Order};
 use super::run::{World, of_group};
 use super::trace::Who;
@@ -29,6 +30,9 @@ const REST_MICROS: u64 = 6 * SECOND;
 
 /// Time in which the placement has to come to rest. Each leader moves one group at a time.
 const PLACED_MICROS: u64 = 120 * SECOND;
+
+/// The longest outage of a zone: long enough for moves to begin and end without it.
+const ZONE_DOWN_MICROS: u64 = 15 * SECOND;
 
 /// The copies and zones of a world.
 #[derive(Debug, Clone, Copy)]
@@ -75,6 +79,21 @@ impl<N: Node> World<N> {
         let local = machine.clock.shows(self.now);
         if let Some(node) = machine.node.as_mut() {
             node.order(local, order);
+        }
+    }
+
+    pub(super) fn zone_of(&self, machine: usize) -> Option<u64> {
+        self.layout?.zone_of(machine)
+    }
+
+    /// Has the power fail at all machines in the zone of one. They come back at about one time.
+    pub(super) fn fail_zone_of(&mut self, one: usize, random: &mut SeededRandom) {
+        self.trace.line(self.now, Who::Node(one), || "= its zone fails".to_owned());
+        let down = random.below(ZONE_DOWN_MICROS);
+        for at in 0..self.machines.len() {
+            if self.zone_of(at) == self.zone_of(one) {
+                self.end(at, End::Power, down + random.below(SECOND));
+            }
         }
     }
 
