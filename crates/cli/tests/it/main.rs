@@ -43,5 +43,6 @@ mod steady;
 mod stopped;
 mod transcript;
 mod users;
+mod watches;
 #[path = "../../../transaction/src/tests/words.rs"]
 mod words;

@@ -14,7 +14,8 @@ use crate::service::Answered;
 /// The least time between the beginnings of two rounds.
 const APART_MIN: Duration = Duration::from_millis(5);
 
-/// That time for each part, so that rounds take a small share of a processor however many there are.
+/// That time for each part, so that rounds take a small share of a processor however many there
+/// are.
 const APART_PER_PART: Duration = Duration::from_micros(100);
 
 /// A round returns the timestamp up to which no further one is needed.
