@@ -86,12 +86,13 @@ fn one_transaction_takes_very_many_rows_from_both_ends() {
     }
 }
 
-/// Returns how many blocks are looked at by the second of two equal scans.
+/// Returns about how many blocks are looked at by the second of two equal scans.
 fn blocks_of_second(db: &Db, scan: impl Fn()) -> u64 {
     let blocks = || {
         scan();
-        let cache = db.stats().engine.block_cache;
-        cache.hits + cache.misses
+        let engine = db.stats().engine;
+        // Long scans read past the cache.
+        engine.block_cache.hits + engine.table_reads.read_bytes / 256
     };
     let before = blocks();
     blocks() - before
@@ -119,7 +120,7 @@ fn deleted_rows_between_others_are_skipped() {
             let rows = now.scan(&queue, ..);
             assert_eq!(if is_reverse { rows.reverse() } else { rows }.count(), 3);
         });
-        assert!((1..400).contains(&blocks), "{blocks} blocks");
+        assert!((1..250).contains(&blocks), "{blocks} blocks");
     }
 }
 
@@ -128,5 +129,5 @@ fn deleted_rows_between_others_are_skipped() {
 fn deleted_rows_are_skipped_in_each_of_many_buckets() {
     let (db, queue) = worked_off(KeyspaceOptions::new().hashed(64), &[LOOKS - 1]);
     let blocks = blocks_of_second(&db, || assert_eq!(head(&db, &queue), Some(LOOKS - 1)));
-    assert!((1..400).contains(&blocks), "{blocks} blocks");
+    assert!((1..250).contains(&blocks), "{blocks} blocks");
 }

@@ -99,6 +99,10 @@ impl Gaps {
             return Ok(());
         }
         let mut known = lock(&self.known);
+        // The reader is older than that gap, and would check the range in vain with each scan.
+        if known.certain.covers(&start, &end) {
+            return Ok(());
+        }
         let number = known.next;
         known.next += 1;
         let range = KeyRange { start: start.clone(), end: Some(end.clone()) };
@@ -178,6 +182,7 @@ mod tests {
         found(&gaps, "f", "h", 7);
         check(&gaps, ["b", "z"], 7, Direction::Forward, ["h", "z"]);
         check(&gaps, ["b", "z"], 6, Direction::Forward, ["b", "z"]);
+        gaps.found((bytes("b"), bytes("g")), Timestamp::from_raw(6), |_| Err("checked")).unwrap();
         gaps.cut([&b"d"[..], b"x"].into_iter());
         check(&gaps, ["b", "z"], 9, Direction::Forward, ["d", "z"]);
         check(&gaps, ["da", "z"], 9, Direction::Forward, ["h", "z"]);

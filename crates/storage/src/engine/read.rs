@@ -313,7 +313,8 @@ struct Stop<'r> {
     /// A gap found at the beginning of the batch.
     gap: Option<(Bytes, Bytes)>,
     has_begun: bool,
-    /// Number of deleted keys in a row at which the batch pauses, to look for a gap.
+    /// Number of deleted keys in a row at which the batch pauses, to look for a gap. Behind a row
+    /// it is [`STEPS_MAX`].
     steps_max: usize,
     pause: Option<Pause>,
 }
@@ -342,8 +343,11 @@ impl Stop<'_> {
     /// first call counts.
     #[inline]
     fn begin(&mut self, steps: usize, first: Option<&[u8]>) {
-        if !std::mem::replace(&mut self.has_begun, true) && steps >= STEPS_MIN {
-            self.note_gap(first);
+        if !self.has_begun {
+            (self.has_begun, self.steps_max) = (true, STEPS_MAX);
+            if steps >= STEPS_MIN {
+                self.note_gap(first);
+            }
         }
     }
 
@@ -563,7 +567,8 @@ fn visit_reverse(
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
     let KeyRange { start, end } = stop.range.clone();
-    let mut rows = rows.down_to(start, stop.steps_max);
+    let mut rows = rows.down_to(start);
+    rows.pause_after(stop.steps_max);
     let mut is_valid = match &end {
         Some(end) => rows.seek_before(end)?,
         None => rows.seek_last()?,
@@ -573,6 +578,7 @@ fn visit_reverse(
         if stop.is_after(row.key, take_row(row, values, take)?) {
             break;
         }
+        rows.pause_after(stop.steps_max);
         is_valid = rows.prev()?;
     }
     match rows.paused_at() {

@@ -87,9 +87,14 @@ impl<C: Cursor> VisibleRows<C> {
         }
     }
 
-    /// Has movements in reverse end at a key, or after some deleted ones in a row.
-    pub(crate) fn down_to(self, start: Bytes, deleted_max: usize) -> VisibleRows<C> {
-        VisibleRows { start, deleted_max, ..self }
+    /// Has movements in reverse end at a key, however many deleted ones lie before it.
+    pub(crate) fn down_to(self, start: Bytes) -> VisibleRows<C> {
+        VisibleRows { start, ..self }
+    }
+
+    /// Has them also end after so many deleted keys in a row.
+    pub(crate) fn pause_after(&mut self, deleted_max: usize) {
+        self.deleted_max = deleted_max;
     }
 
     /// Returns the last of those deleted keys, if a movement has ended there.

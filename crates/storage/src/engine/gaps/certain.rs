@@ -66,6 +66,11 @@ impl Certain {
         }
     }
 
+    /// Returns true if a range lies in a gap, at whatever timestamp.
+    pub(super) fn covers(&mut self, start: &[u8], end: &Bytes) -> bool {
+        self.containing(start).is_some_and(|(_, gap)| *end <= gap.end)
+    }
+
     /// Adds a gap, merged with those that it touches.
     pub(super) fn add(&mut self, mut start: Bytes, mut end: Bytes, mut ts: Timestamp) {
         while let Some((from, old)) = self.last(Included(&end)).filter(|(_, old)| start <= old.end)
