@@ -115,6 +115,8 @@ impl Db {
                 Error::Invalid(format!("the system starts no thread for the database: {error}"))
             })?;
         }
+        // A read waits for some of the keys that have ended meanwhile, and these may be many.
+        while db.inner.owns_engine && db.inner.end_some() == Some(Duration::ZERO) {}
         Ok(db)
     }
 

@@ -281,3 +281,15 @@ fn many_keys_may_end_at_once() {
     let left = (0..4).map(|_| db.snapshot().scan(&keys, ..).count());
     assert_eq!(left.collect::<Vec<_>>(), [1500, 500, 0, 0]);
 }
+
+/// The first reads returned all but a thousand of them, however long ago they had ended.
+#[test]
+fn no_key_that_has_ended_meanwhile_is_there_after_opening() {
+    let world = World::new();
+    let (db, keys) = world.open();
+    (0..3500).for_each(|n| put(&db, &keys, &n.to_string(), SECOND));
+    db.close().unwrap();
+    world.clock.advance(60_000);
+    let (db, keys) = world.open();
+    assert_eq!(db.snapshot().scan(&keys, ..).count(), 0);
+}
