@@ -73,6 +73,8 @@ pub(crate) struct Inner {
     pub(super) compaction_error: RwLock<Option<String>>,
     /// Damage found by the background's check of tables, or by a compaction.
     pub(super) damage: RwLock<Option<String>>,
+    /// True once this opening has given up the versions past the retention.
+    pub(super) has_collected: AtomicBool,
     /// True once compactions must stop.
     pub(crate) is_stopping: AtomicBool,
     /// True for one shard of several. Its server ends the lifetimes of keys.
@@ -125,6 +127,7 @@ impl Inner {
             flush_error: RwLock::default(),
             compaction_error: RwLock::default(),
             damage: RwLock::default(),
+            has_collected: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_part: false,
             takes_time: false,

@@ -23,7 +23,7 @@ const SCRUB_BYTES_MAX: u64 = 1 << 30;
 /// database should take no processor time.
 const SCRUB_REST_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Bytes that compactions have read after which a closing database begins only those for its runs.
+/// Bytes that a closing database may read for compactions, unless it has too many runs.
 const CLOSING_BYTES: u64 = 32 << 20;
 
 impl Inner {
@@ -92,6 +92,7 @@ impl Inner {
 
     /// Gives up the versions past the retention that nothing holds.
     fn collect(&self) {
+        self.has_collected.store(true, Ordering::Relaxed);
         // This also detects changes of the system's clock.
         let keep_from = self.keep_from().min(self.shard.visible());
         self.save_clock();
@@ -108,13 +109,17 @@ impl Inner {
             return;
         }
         self.collect();
-        let mut read_bytes = 0;
-        while engine.excess_runs() > 0 || read_bytes < CLOSING_BYTES {
-            let compacted = engine.compact_next(self.stamp_ms(), |_| ControlFlow::Continue(()));
+        loop {
+            let (done, is_needed) = (engine.stats(), engine.excess_runs() > 0);
+            let before = done.compaction_read_bytes + done.moved_value_bytes;
+            let pace = |now: Progress| match is_needed || before + now.read_bytes < CLOSING_BYTES {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            };
             // A failure changes nothing, and the next opening tries again.
-            let Ok(Compacted::Something) = compacted else { return };
-            let done = engine.stats();
-            read_bytes = done.compaction_read_bytes + done.moved_value_bytes;
+            let Ok(Compacted::Something) = engine.compact_next(self.stamp_ms(), pace) else {
+                return;
+            };
         }
     }
 
@@ -149,6 +154,10 @@ impl Inner {
 
     /// Runs the most urgent compaction; false if there is none, or if it could not be done now.
     pub(crate) fn compact_work(&self) -> bool {
+        // Otherwise the compactions of short openings would keep every version.
+        if !self.has_collected.load(Ordering::Relaxed) {
+            self.collect();
+        }
         let engine = self.shard.engine();
         let mut done_bytes = 0;
         let pace = |progress: Progress| {
@@ -238,4 +247,31 @@ impl Inner {
 
 fn note(noted: &RwLock<Option<String>>, error: Option<&Error>) {
     *noted.write().unwrap_or_else(PoisonError::into_inner) = error.map(ToString::to_string);
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use std::sync::Arc;
+
+    use env::{ManualClock, SimDisk};
+
+    use crate::{Environment, Error, Options};
+
+    #[test]
+    fn the_first_compaction_of_an_opening_keeps_only_the_retention() {
+        let clock = Arc::new(ManualClock::new(1_000_000));
+        let disk = Arc::new(SimDisk::new());
+        let environment =
+            Environment { disk, clock: clock.clone(), seed: 1, has_background: false };
+        let open = || Options::new().open_in(environment.clone(), "db").unwrap();
+        let db = open();
+        let rows = db.keyspace("rows").unwrap();
+        let [old, _] = ["1", "2"].map(|value| db.put(&rows, "k", value).unwrap());
+        db.close().unwrap();
+        clock.advance(3_600_000);
+        let db = open();
+        db.inner().compact_work();
+        assert!(db.stats().engine.oldest_readable > old);
+        assert!(matches!(db.at(old), Err(Error::TooOld { .. })));
+    }
 }
