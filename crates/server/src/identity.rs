@@ -321,7 +321,8 @@ fn audit(
     may: Result<(), Status>,
 ) -> Result<Caller, Status> {
     // There are thousands of these a second.
-    let is_routine = operation == Operation::Relay && matches!(caller, Caller::Node);
+    let is_routine =
+        matches!(operation, Operation::Relay | Operation::Watch) && matches!(caller, Caller::Node);
     let (user, operation) = (caller.name(), operation.name());
     if let Err(refusal) = &may {
         tracing::warn!(event = "audit", user, operation, code = ?refusal.code());

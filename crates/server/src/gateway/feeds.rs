@@ -142,7 +142,8 @@ impl Feeds {
         }
         self.ask_quiet(cx)?;
         let through = self.changes.through();
-        let is_overdue = || self.told_at.elapsed() >= Duration::from_millis(PROGRESS_MS);
+        // A little early, or it could just miss the regular positions of the nodes.
+        let is_overdue = || self.told_at.elapsed() >= Duration::from_millis(PROGRESS_MS) * 4 / 5;
         // Positions without changes are only passed on now and then.
         if through >= self.owed || through > self.told && is_overdue() {
             (self.told, self.told_at, self.owed) = (through, Instant::now(), later(through));

@@ -57,7 +57,7 @@ asks! { Free: HelloRequest, LoginRequest }
 asks! {
     Users: OpenKeyspaceRequest, ListKeyspacesRequest, BeginRequest, KeepAliveRequest,
     RollbackRequest, TransactionStatusRequest, ListHoldsRequest, SyncRequest, StatusRequest,
-    MembersRequest, ShardsRequest, CloseRequest, AdvanceFeedRequest,
+    MembersRequest, ShardsRequest, CloseRequest,
 }
 
 asks! {
@@ -65,6 +65,7 @@ asks! {
     CheckpointRequest, FoundRequest, LeadRequest, DrainRequest, RemoveRequest, SplitRequest,
     MergeRequest, MoveRequest, ExplainRequest, TransactionsRequest, PlanRecoveryRequest,
     RecoverRequest, RecoverNodeRequest, RelayRequest, CreateTokenRequest, ListUsersRequest,
+    FeedRequest, AdvanceFeedRequest,
 }
 
 asks! { FirstUser: ChangeUserRequest }
@@ -122,12 +123,6 @@ impl Asks for ScanRequest {
 impl Asks for WatchRequest {
     fn touches(&self, touch: Each<'_>) {
         range(Right::Read, &self.keyspace, self.range.as_ref(), touch);
-    }
-}
-
-impl Asks for FeedRequest {
-    fn touches(&self, touch: Each<'_>) {
-        self.parts.iter().for_each(|part| part.touches(touch));
     }
 }
 

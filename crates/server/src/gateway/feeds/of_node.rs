@@ -96,7 +96,7 @@ impl Gateway {
         request: Request<v1::FeedRequest>,
     ) -> Answered<Response<Messages<v1::WatchResponse>>> {
         let (head, asked) = self.enter(Operation::Watch, request)?;
-        let guard = self.host.users.guard(&head.caller, asked.clone());
+        let guard = self.host.users.guard(&head.caller, v1::FeedRequest::default());
         let (number, changes) = self.feed_here(&head, asked.parts).await?;
         let mut answer = Response::new(changes.map(move |next| guard.check().and(next)).boxed());
         answer.metadata_mut().insert(NUMBER, number.into());
