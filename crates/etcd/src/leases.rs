@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use holm_client::{Result, Watch, WatchFrom};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -34,9 +34,13 @@ const AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// the lock to get between the leader's transactions.
 const LEFT_TO_LEADER: Duration = Duration::from_secs(1);
 
-/// Leases that wait for their end in the queue of writes, at most. After a restart all with the
-/// same time are due at once, and the writes of clients have to get in between.
-const ENDED_AT_ONCE: usize = 32;
+/// Leases that are ended together, at least and at most. After a restart all with the same time are
+/// due at once, and the writes of clients have to get in between.
+const TOGETHER_MIN: usize = 16;
+const TOGETHER_MAX: usize = 512;
+
+/// The number doubles as long as they take less than this. Leases with many keys take longer.
+const TOGETHER_TIME: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy)]
 struct Known {
@@ -145,21 +149,23 @@ impl Leases {
             let newest = *period.borrow_and_update();
             let follows = writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
             let due = self.due(newest, if follows { LEFT_TO_LEADER } else { Duration::ZERO });
-            let ended = due.into_iter().map(|(id, lease)| {
-                let writer = &writer;
-                async move {
-                    let expire = Ask::Expire { id, renewals: lease.renewals };
-                    (id, lease, writer.ask(Caller::Server, expire).await)
-                }
-            });
-            let mut ended = stream::iter(ended).buffer_unordered(ENDED_AT_ONCE);
-            while let Some((id, lease, reply)) = ended.next().await {
-                let Ok(Reply::Lease(_, left)) = reply else { continue };
-                // Otherwise the watch knows more.
-                if self.lock().get(&id).is_some_and(|known| known.lease == lease) {
-                    self.set(id, left);
-                }
+            let (mut due, mut together) = (due.into_iter(), TOGETHER_MIN);
+            while due.len() > 0 {
+                let began = Instant::now();
+                join_all(due.by_ref().take(together).map(|it| self.end(&writer, it))).await;
+                together =
+                    if began.elapsed() < TOGETHER_TIME { 2 * together } else { together / 2 };
+                together = together.clamp(TOGETHER_MIN, TOGETHER_MAX);
             }
+        }
+    }
+
+    async fn end(&self, writer: &Writer, (id, lease): (i64, Lease)) {
+        let expire = Ask::Expire { id, renewals: lease.renewals };
+        let Ok(Reply::Lease(_, left)) = writer.ask(Caller::Server, expire).await else { return };
+        // Otherwise the watch knows more.
+        if self.lock().get(&id).is_some_and(|known| known.lease == lease) {
+            self.set(id, left);
         }
     }
 }

@@ -21,7 +21,8 @@ use crate::store::before;
 /// Watches of all streams that read the past at once.
 pub(crate) const REPLAYS_MAX: usize = 32;
 
-/// Time after which a watch that waits for its client gives way to others.
+/// Time of waiting for its client after which a watch gives way to others. The time that it has
+/// read is added twice, because it may have to read as much again.
 const TURN: Duration = Duration::from_secs(1);
 
 /// The pause after a failure.
@@ -80,7 +81,7 @@ async fn replay(
     is_wanted: &(dyn Fn() -> bool + Sync),
 ) -> holm_client::Result<Replayed> {
     let place = api.replays.acquire().await;
-    let mut turn_ends = Instant::now() + TURN;
+    let (began, mut waited) = (Instant::now(), Duration::ZERO);
     let store = &api.store;
     let now = store.db.snapshot().await?;
     let head = store.head(&now).await?;
@@ -112,6 +113,8 @@ async fn replay(
                 room = room.saturating_sub(taken.unwrap_or(room));
                 commits.extend(commit.map(Arc::new));
             }
+            let since = Instant::now();
+            let mut turn_ends = began + TURN + 3 * (since - began).saturating_sub(waited);
             let mut told = pin!(watcher.tell_some(api, out, &commits));
             loop {
                 match timeout_at(turn_ends, &mut told).await {
@@ -126,6 +129,7 @@ async fn replay(
                     }
                 }
             }
+            waited += since.elapsed();
         }
         watcher.next = watcher.next.max(head.revision + 1);
     }
