@@ -45,6 +45,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// Size of changes that are never worth a full backup, however small the last one was.
 const CHANGES_BYTES_MIN: u64 = 1 << 20;
 
+/// Number of backups of changes after which there is a full one, however small they are. A restore
+/// needs each of them, and none can be pruned before.
+const CHAIN_MAX: usize = 1000;
+
 /// For how long an interrupted backup can go on.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(86_400);
 
@@ -92,15 +96,15 @@ fn note_of(set: &Set) -> String {
 
 impl Backups {
     /// Makes a backup of a database as it is now, while it is in use. The first one has all rows.
-    /// Later ones have what has changed since, unless that has become as much as a full one, or the
-    /// database does not know any more. A backup that was interrupted goes on.
+    /// Later ones have what has changed since, unless that has become as much as a full one, there
+    /// were a thousand of them, or the database does not know any more. A backup that was
+    /// interrupted goes on.
     ///
     /// # Errors
     /// `Invalid` if the place has backups of another database; errors of both.
     pub async fn save(&self, db: &Database, options: &SaveOptions) -> Result<Set> {
         let sets = self.sets().await?;
-        let full = sets.iter().rfind(|set| set.kind == Kind::Full).map_or(0, Set::bytes);
-        let wants_full = options.is_full || is_worth_full(full, changed_bytes(&sets));
+        let wants_full = options.is_full || is_full_due(&sets);
         let since = self.since(db, &sets).await?.filter(|_| !wants_full);
         let is_too_old = |saved: &Result<(Set, bool)>| {
             matches!(saved, Err(Error::Database(holm_client::Error::TooOld { .. })))
@@ -231,6 +235,14 @@ pub(crate) fn changed_bytes(sets: &[Set]) -> u64 {
     let full = full.map_or(Timestamp::ZERO, |full| full.through);
     let later = sets.iter().filter(|set| set.kind != Kind::Full && set.through > full);
     later.map(Set::bytes).sum()
+}
+
+/// Returns true if the backup after these has all rows.
+pub(crate) fn is_full_due(sets: &[Set]) -> bool {
+    let full = sets.iter().rfind(|set| set.kind == Kind::Full);
+    let (bytes, through) = full.map_or((0, Timestamp::ZERO), |it| (it.bytes(), it.through));
+    let chain = sets.iter().filter(|set| set.kind == Kind::Changes && set.through > through);
+    is_worth_full(bytes, changed_bytes(sets)) || chain.count() >= CHAIN_MAX
 }
 
 /// Returns true if so much has changed that a full backup takes no more.

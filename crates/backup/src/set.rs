@@ -205,6 +205,16 @@ mod tests {
         set
     }
 
+    /// The backups of a quiet database could not be pruned for years.
+    #[test]
+    fn a_long_chain_of_small_changes_ends_with_a_full_backup() {
+        let mut sets = vec![set(Kind::Full, 0, 1)];
+        sets.extend((1..=1000).map(|from| set(Kind::Changes, from, from + 1)));
+        sets.push(set(Kind::Full, 0, 1002));
+        let is_due = [1000, 1001, 1002].map(|count| crate::save::is_full_due(&sets[..count]));
+        assert_eq!(is_due, [false, true, false]);
+    }
+
     #[test]
     fn the_sets_that_lead_to_a_moment_are_found() {
         use Kind::{Changes, Full, Log};
