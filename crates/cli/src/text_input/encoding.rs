@@ -13,7 +13,7 @@ use super::invalid;
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// Maximum number of bytes used to guess the encoding.
-const GUESS_BYTES_MAX: usize = 64 << 10;
+pub(crate) const GUESS_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum number of bytes of a word that are shown, on each side of its first invalid character.
 const WORD_BYTES_MAX: usize = 24;

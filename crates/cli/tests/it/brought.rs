@@ -221,6 +221,20 @@ fn a_table_is_read_in_the_encoding_that_it_marks() {
 }
 
 #[test]
+fn a_damaged_byte_costs_its_own_line_and_no_other() {
+    // All rows behind the quote were passed over as one bad line.
+    let open = b"id,v\na,\xc3\xa9\nq,\"open\nb,1\nz,\xff\n";
+    check_refused("open.csv", open, &["--key", "id"], "line 3: a quote is opened here");
+    check_refused("two.csv", b"id,v,w\na,\xc3,\xa9\n", &["--key", "id"], "line 2: it is not UTF-8");
+    // The text that shows the file to be UTF-8 comes with a later read.
+    let (bed, long) = (Bed::new(), "x".repeat(20_000));
+    let rest = format!("{{\"id\":2,\"v\":\"{long}\"}}\n{{\"id\":\"日本\"}}\n");
+    bed.write("late.jsonl", &[b"{\"id\":\"a\xffb\"}\n", rest.as_bytes()].concat());
+    let said = bed.holm(&["import", "late.jsonl", "--key", "id", "--skip-bad"], b"");
+    assert_eq!(said.out, b"imported 2 records into default, passed over 1 bad line\n", "{said:?}");
+}
+
+#[test]
 fn the_header_is_found_and_its_names_are_understood() {
     check_table("comment.csv", "# exported 2024-03-05, \"all\nid,name\n1,Anna\n2,Ben\n");
     check_table("sorted.csv", "# sorted by name, id\nid,name\n1,Anna\n2,Ben\n");

@@ -53,6 +53,17 @@ impl Delimited {
             };
             let line = source.place().line;
             let (line, record) = match fault {
+                // It may be cut where the buffer ends, so the next row cannot be found.
+                Ok(()) | Err(rows::Fault::Encoding(_) | rows::Fault::Followed(_))
+                    if end > RECORD_BYTES_MAX =>
+                {
+                    let what = format!("it has more than {RECORD_BYTES_MAX} bytes");
+                    (line, Err(Fault::Rest(what)))
+                }
+                Err(rows::Fault::Encoding(at)) if source.lacks_sample(at) => {
+                    source.read_more()?;
+                    continue;
+                }
                 Err(fault) => {
                     let is_of_quotes = !matches!(fault, rows::Fault::Encoding(_));
                     let (at, mut fault) = fault.told(text, source.is_utf8());
@@ -65,10 +76,6 @@ impl Delimited {
                     let what = "a field in quotes goes over lines that are rows by their tabs: say \
                                 --quotes text if they are, or else --quotes csv";
                     (line, Err(Fault::File(what.to_string())))
-                }
-                Ok(()) if end > RECORD_BYTES_MAX => {
-                    let what = format!("it has more than {RECORD_BYTES_MAX} bytes");
-                    (line, Err(Fault::Rest(what)))
                 }
                 Ok(()) if self.is_blank() => {
                     source.advance(end);

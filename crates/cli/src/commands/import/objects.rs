@@ -160,7 +160,8 @@ impl Objects {
             && (error.error_len().is_some() || source.is_ended())
         {
             let line = place.line + line_ends(&ahead[..error.valid_up_to()]);
-            return match encoding::refusal(ahead, source.is_utf8()).into() {
+            while source.lacks_sample(error.valid_up_to()) && source.read_more()? {}
+            return match encoding::refusal(source.ahead(), source.is_utf8()).into() {
                 Fault::Record(what) => self.bad(source, line, what),
                 fault => Ok(Some(Item { line, record: Err(fault) })),
             };

@@ -157,12 +157,15 @@ impl Dialect {
             _ => followed,
         };
         let fault = match String::from_utf8(fields) {
-            Ok(text) => {
+            // The bytes of two fields may look like one character.
+            Ok(text) if row.ends.iter().all(|end| text.is_char_boundary(*end)) => {
                 row.text = text;
                 fault
             }
+            // These may have swallowed many rows, which must not be skipped as one bad line.
+            _ if matches!(fault, Some(Fault::Unclosed(_) | Fault::FollowedLater(_))) => fault,
             // Takes precedence over other errors, since it may be their cause.
-            Err(_) => {
+            _ => {
                 let valid =
                     std::str::from_utf8(&text[..end]).map_or_else(|it| it.valid_up_to(), |_| 0);
                 Some(Fault::Encoding(valid))

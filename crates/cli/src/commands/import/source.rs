@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use crate::exit::{Failure, Result};
 use crate::form::shown;
+use crate::text_input::encoding::GUESS_BYTES_MAX;
 use crate::text_input::{TextInput, refuse};
 
 /// Number of bytes per read. Room for more would be filled with zeros for each piece that a pipe
@@ -78,6 +79,12 @@ impl Source {
     /// Returns true if the processed text has shown that the file is UTF-8.
     pub(super) fn is_utf8(&self) -> bool {
         self.is_utf8
+    }
+
+    /// Returns true if more has to be read behind a byte that is not UTF-8, to tell whether the
+    /// file is.
+    pub(super) fn lacks_sample(&self, at: usize) -> bool {
+        !self.is_utf8 && !self.is_ended && self.ahead().len() < at + GUESS_BYTES_MAX
     }
 
     /// Returns the column of the position in bytes, counted from 1.
