@@ -229,7 +229,7 @@ fn a_damaged_byte_costs_its_own_line_and_no_other() {
     // The text that shows the file to be UTF-8 comes with a later read.
     let (bed, long) = (Bed::new(), "x".repeat(20_000));
     let rest = format!("{{\"id\":2,\"v\":\"{long}\"}}\n{{\"id\":\"日本\"}}\n");
-    bed.write("late.jsonl", &[b"{\"id\":\"a\xffb\"}\n", rest.as_bytes()].concat());
+    bed.write("late.jsonl", [b"{\"id\":\"a\xffb\"}\n", rest.as_bytes()].concat());
     let said = bed.holm(&["import", "late.jsonl", "--key", "id", "--skip-bad"], b"");
     assert_eq!(said.out, b"imported 2 records into default, passed over 1 bad line\n", "{said:?}");
 }
