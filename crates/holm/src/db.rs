@@ -101,11 +101,14 @@ impl Db {
     pub(crate) fn start(inner: Inner) -> Result<Db> {
         let background = Background::default();
         let db = Db { inner: Arc::new(Open { inner: Arc::new(inner), background }) };
+        // If the opening fails, its closing must not compact: the holds may be unknown.
+        db.inner.is_stopping.store(true, Ordering::Relaxed);
         db.load_names()?;
         db.inner.holds.load(&db)?;
         db.inner.clock.load(&db.inner.shard, !db.inner.owns_engine)?;
         db.inner.save_clock();
         db.inner.recall_pauses();
+        db.inner.is_stopping.store(false, Ordering::Relaxed);
         db.inner.keep_from();
         if db.inner.names().find(lifetimes::NAME).is_some() {
             db.inner.lifetimes.note(0);
