@@ -127,7 +127,9 @@ fn deleted_rows_between_others_are_skipped() {
 /// Gaps were kept for sixteen buckets at most.
 #[test]
 fn deleted_rows_are_skipped_in_each_of_many_buckets() {
-    let (db, queue) = worked_off(KeyspaceOptions::new().hashed(64), &[LOOKS - 1]);
-    let blocks = blocks_of_second(&db, || assert_eq!(head(&db, &queue), Some(LOOKS - 1)));
+    // Each bucket keeps rows, or the gaps of neighbours would be one.
+    let left = Vec::from_iter(LOOKS - 500..LOOKS);
+    let (db, queue) = worked_off(KeyspaceOptions::new().hashed(64), &left);
+    let blocks = blocks_of_second(&db, || assert_eq!(head(&db, &queue), Some(left[0])));
     assert!((1..250).contains(&blocks), "{blocks} blocks");
 }
