@@ -521,6 +521,17 @@ impl Node {
         self.replicas.iter().map(|(group, replica)| (*group, replica))
     }
 
+    /// Returns a number that rises whenever a replica is made or may change.
+    pub fn changes(&self) -> u64 {
+        self.replicas.changes()
+    }
+
+    /// Returns the groups whose replicas may have changed since [`Node::changes`] returned a
+    /// number, in order. For zero these are all.
+    pub fn changed_since(&self, changes: u64) -> impl Iterator<Item = u64> {
+        self.replicas.changed_since(changes)
+    }
+
     /// Returns its replica of a group.
     pub fn replica(&self, group: u64) -> Option<&Replica> {
         self.replicas.get(&group)

@@ -2,6 +2,9 @@
 //!
 //! A step looks each of its replicas up dozens of times, and they rarely come or go. So they are in
 //! a sorted list. Each is allocated alone, so that the list is short.
+//!
+//! Each access that may change a replica is numbered. So a checker can tell which replicas it has
+//! to look at again, without trusting the code that it checks.
 
 use std::cell::OnceCell;
 
@@ -12,23 +15,34 @@ use crate::replica::Replica;
 
 #[derive(Default)]
 pub(super) struct Replicas {
-    by_group: Vec<(u64, Box<Replica>)>,
+    by_group: Vec<Slot>,
+    /// The number of the last access that may have changed a replica.
+    changes: u64,
     /// The first keys of those that have any, in order, and their groups. Made when it is needed.
     order: OnceCell<Vec<(Bytes, u64)>>,
+}
+
+struct Slot {
+    group: u64,
+    replica: Box<Replica>,
+    /// As [`Replicas::changes`], for this one.
+    changed: u64,
 }
 
 impl Replicas {
     pub(super) fn insert(&mut self, group: u64, replica: Replica) {
         self.forget_order();
+        self.changes += 1;
+        let slot = Slot { group, replica: Box::new(replica), changed: self.changes };
         match self.position(group) {
-            Ok(at) => *self.by_group[at].1 = replica,
-            Err(at) => self.by_group.insert(at, (group, Box::new(replica))),
+            Ok(at) => self.by_group[at] = slot,
+            Err(at) => self.by_group.insert(at, slot),
         }
     }
 
     pub(super) fn remove(&mut self, group: &u64) -> Option<Replica> {
         self.forget_order();
-        self.position(*group).ok().map(|at| *self.by_group.remove(at).1)
+        self.position(*group).ok().map(|at| *self.by_group.remove(at).replica)
     }
 
     /// Returns where a group is, or where it would be.
@@ -36,8 +50,8 @@ impl Replicas {
         // Most nodes have all groups, or all up to some one.
         let usual = group.wrapping_sub(FIRST_GROUP) as usize;
         match self.by_group.get(usual) {
-            Some((found, _)) if *found == group => Ok(usual),
-            _ => self.by_group.binary_search_by_key(&group, |(group, _)| *group),
+            Some(slot) if slot.group == group => Ok(usual),
+            _ => self.by_group.binary_search_by_key(&group, |slot| slot.group),
         }
     }
 
@@ -77,11 +91,22 @@ impl Replicas {
     }
 
     pub(super) fn get(&self, group: &u64) -> Option<&Replica> {
-        self.position(*group).ok().map(|at| &*self.by_group[at].1)
+        self.position(*group).ok().map(|at| &*self.by_group[at].replica)
     }
 
     pub(super) fn get_mut(&mut self, group: &u64) -> Option<&mut Replica> {
-        self.position(*group).ok().map(|at| &mut *self.by_group[at].1)
+        let slot = self.position(*group).ok().map(|at| &mut self.by_group[at])?;
+        self.changes += 1;
+        slot.changed = self.changes;
+        Some(&mut slot.replica)
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    pub(super) fn changed_since(&self, changes: u64) -> impl Iterator<Item = u64> {
+        self.by_group.iter().filter(move |slot| slot.changed > changes).map(|slot| slot.group)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -109,12 +134,16 @@ impl Replicas {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut Replica)> {
-        self.by_group.iter_mut().map(|(group, replica)| (&*group, &mut **replica))
+        self.changes += 1;
+        self.by_group.iter_mut().map(|slot| {
+            slot.changed = self.changes;
+            (&slot.group, &mut *slot.replica)
+        })
     }
 
     /// Returns the replicas from a group on.
     pub(super) fn from(&self, group: u64) -> impl Iterator<Item = (&u64, &Replica)> {
         let (Ok(at) | Err(at)) = self.position(group);
-        self.by_group[at..].iter().map(|(group, replica)| (group, &**replica))
+        self.by_group[at..].iter().map(|slot| (&slot.group, &*slot.replica))
     }
 }

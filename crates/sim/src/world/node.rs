@@ -188,10 +188,17 @@ pub trait Node: Sized {
         self.durable_applied()
     }
 
-    /// Returns the keys that each group has, as far as this node knows: the group, its epoch, and
-    /// the keys. Not before the first split.
-    fn keys_here(&self) -> Vec<(usize, u64, KeyRange)> {
-        Vec::new()
+    /// Returns the groups whose replicas may have changed since the last call. Only those are
+    /// judged after a step.
+    fn take_changed(&mut self) -> Vec<usize> {
+        self.groups_here()
+    }
+
+    /// Returns the epoch and the keys of a group, as far as this node knows. Not before the first
+    /// split.
+    fn keys_in(&self, group: usize) -> Option<(u64, &KeyRange)> {
+        let _ = group;
+        None
     }
 
     /// Returns the node of the database, if this is one. Only worlds of those have watchers.

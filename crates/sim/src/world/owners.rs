@@ -27,33 +27,33 @@ impl Owners {
     ///
     /// # Errors
     /// If a key has two groups in an epoch, or a group has two ranges.
-    pub(crate) fn note(
+    pub(crate) fn note<'a>(
         &mut self,
-        groups: &[(usize, u64, KeyRange)],
+        groups: impl Iterator<Item = (usize, (u64, &'a KeyRange))>,
     ) -> Result<Vec<usize>, Violation> {
         let mut absorbed = Vec::new();
-        for (group, epoch, keys) in groups {
-            if let Some(known) = self.known.get(&(*epoch, *group)) {
+        for (group, (epoch, keys)) in groups {
+            if let Some(known) = self.known.get(&(epoch, group)) {
                 if known == keys {
                     continue;
                 }
                 let detail = format!("group {group} has {known} and {keys} in epoch {epoch}");
                 return Err(Violation::new("owner", detail));
             }
-            let same = self.known.range((*epoch, 0)..=(*epoch, usize::MAX));
+            let same = self.known.range((epoch, 0)..=(epoch, usize::MAX));
             if let Some(((_, other), _)) = same.into_iter().find(|(_, its)| its.overlaps(keys)) {
                 let detail = format!("groups {group} and {other} share keys in epoch {epoch}");
                 return Err(Violation::new("owner", detail));
             }
-            self.known.insert((*epoch, *group), keys.clone());
+            self.known.insert((epoch, group), keys.clone());
             for ((of, other), its) in &self.known {
-                if other != group && of < epoch && keys.contains(&its.start) {
+                if *other != group && *of < epoch && keys.contains(&its.start) {
                     absorbed.push(*other);
                 }
             }
-            let later = self.known.range((*epoch + 1, 0)..);
-            if later.into_iter().any(|((_, of), its)| of != group && its.contains(&keys.start)) {
-                absorbed.push(*group);
+            let later = self.known.range((epoch + 1, 0)..);
+            if later.into_iter().any(|((_, of), its)| *of != group && its.contains(&keys.start)) {
+                absorbed.push(group);
             }
         }
         absorbed.retain(|group| self.absorbed.insert(*group));
@@ -74,9 +74,9 @@ mod tests {
     fn a_key_has_one_group_in_an_epoch() {
         let mut owners = Owners::default();
         let mut note = |groups: &[(usize, u64, &'static str, &'static str)]| {
-            let groups =
-                groups.iter().map(|(of, epoch, a, b)| (*of, *epoch, KeyRange::new(*a, *b)));
-            owners.note(&groups.collect::<Vec<_>>()).map_err(|violation| violation.name)
+            let keys: Vec<_> = groups.iter().map(|(.., a, b)| KeyRange::new(*a, *b)).collect();
+            let groups = groups.iter().zip(&keys).map(|(group, keys)| (group.0, (group.1, keys)));
+            owners.note(groups).map_err(|violation| violation.name)
         };
         assert_eq!(note(&[(0, 1, "a", "z")]), Ok(vec![]));
         assert_eq!(note(&[(0, 2, "a", "m"), (7, 2, "m", "z")]), Ok(vec![]));

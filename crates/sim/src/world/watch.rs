@@ -68,13 +68,14 @@ impl<N: Node> World<N> {
 
     pub(super) fn judge_step(&mut self, index: usize) -> Verdict {
         let (nodes, now) = (self.machines.len(), self.now);
-        if let Some(node) = self.machines[index].node.as_ref() {
-            for group in self.owners.note(&node.keys_here())? {
-                self.judges.remove(&group);
-                self.trace.line(now, Who::World, || format!("= group {group} was absorbed"));
-            }
+        let Some(node) = self.machines[index].node.as_mut() else { return Ok(()) };
+        let changed = node.take_changed();
+        let keys = changed.iter().filter_map(|group| Some((*group, node.keys_in(*group)?)));
+        for group in self.owners.note(keys)? {
+            self.judges.remove(&group);
+            self.trace.line(now, Who::World, || format!("= group {group} was absorbed"));
         }
-        for group in self.groups_at(index) {
+        for group in changed {
             if self.owners.has_absorbed(group) {
                 continue;
             }

@@ -45,7 +45,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base::{KeyRange, KeyspaceId, Timestamp};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use cluster::{
     CALLS, ChunkRead, DigestRead, FIRST_GROUP, Flush, Input, NodeOptions, Output, Replica,
     ReplicaOptions, TIME, TableWrite, VERSION, node_of,
@@ -138,6 +138,9 @@ pub struct ClusterNode {
     /// The cluster version that this node's program supports, and the versions of the other nodes.
     version: u64,
     versions: BTreeMap<ReplicaId, u64>,
+    /// [`cluster::Node::changes`] when its replicas were last told those, and last judged.
+    told_versions: u64,
+    judged: u64,
     wall: ManualClock,
     /// The last entry applied, and its timestamp, when the watermark was last raised.
     collected: (LogIndex, Timestamp),
@@ -242,6 +245,8 @@ impl Node for ClusterNode {
             node,
             version,
             versions: BTreeMap::new(),
+            told_versions: 0,
+            judged: 0,
             wall: host.wall.clone(),
             collected: Default::default(),
             hashed: RefCell::default(),
@@ -365,8 +370,7 @@ impl Node for ClusterNode {
         let ticks = Ticks(now.0);
         self.node.set_wall_clock(self.wall.wall_ms());
         let reached = |replica: &Replica| replica.applied().index.0 + replica.raft().last().index.0;
-        let replicas = self.node.groups().filter_map(|group| self.node.replica(group));
-        let reached: u64 = replicas.map(reached).sum();
+        let reached: u64 = self.node.replicas().map(|(_, replica)| reached(replica)).sum();
         let engine = self.node.engine();
         let is_stuck = engine.is_short_of_space() || engine.no_room().is_some();
         if is_stuck && self.looked_at.after(LOOK_MICROS) <= ticks {
@@ -389,11 +393,9 @@ impl Node for ClusterNode {
         let id = group_id(group);
         let input = match input {
             NodeInput::Tick => Some(Input::Timer),
-            NodeInput::Message { from, bytes } => {
+            NodeInput::Message { from, mut bytes } => {
                 // The first byte is the version of the sender's program.
-                self.versions.insert(from, u64::from(bytes.first().copied().unwrap_or(1)));
-                self.tell_versions();
-                let bytes = bytes.slice(1.min(bytes.len())..);
+                self.hear_version(from, u64::from(bytes.try_get_u8().unwrap_or(1)));
                 match self.placing.as_mut().filter(|_| id == ANNOUNCED) {
                     Some(placing) => {
                         placing.hear(from, &bytes, ticks);
@@ -457,11 +459,15 @@ impl Node for ClusterNode {
         self.replica(group).flushed_index()
     }
 
-    fn keys_here(&self) -> Vec<(usize, u64, KeyRange)> {
-        let replicas = self.node.groups().filter_map(|it| Some((it, self.node.replica(it)?)));
+    fn take_changed(&mut self) -> Vec<usize> {
+        let judged = std::mem::replace(&mut self.judged, self.node.changes());
+        self.node.changed_since(judged).map(number_of).collect()
+    }
+
+    fn keys_in(&self, group: usize) -> Option<(u64, &KeyRange)> {
+        let replica = self.node.replica(group_id(group))?;
         // In the first epoch there is one group.
-        let known = replicas.filter(|(_, replica)| replica.epoch() > 1 && !replica.is_blank());
-        known.map(|(of, it)| (number_of(of), it.epoch(), it.keys().clone())).collect()
+        (replica.epoch() > 1 && !replica.is_blank()).then(|| (replica.epoch(), replica.keys()))
     }
 
     fn as_cluster_node(&mut self) -> Option<&mut ClusterNode> {
@@ -541,15 +547,20 @@ impl ClusterNode {
         self.node.replica(group_id(group)).expect("a node is opened with all its replicas")
     }
 
-    /// Passes the lowest program version of all members to the node; 1 for members not heard from.
-    fn tell_versions(&mut self) {
-        for group in self.groups_here() {
-            let members = self.replica(group).raft().current_config().1.members();
-            let others = members.into_iter().map(node_of).filter(|id| *id != self.node.id());
+    /// Learns the version of another node's program. Passes the lowest one of all members of each
+    /// group to the node; 1 for members not heard from.
+    fn hear_version(&mut self, from: ReplicaId, version: u64) {
+        let is_known = self.versions.insert(from, version) == Some(version);
+        let since = if is_known { self.told_versions } else { 0 };
+        for group in self.node.changed_since(since).collect::<Vec<_>>() {
+            let (_, config) = self.replica(number_of(group)).raft().current_config();
+            let members = config.voters.iter().chain(&config.outgoing).chain(&config.learners);
+            let others = members.copied().map(node_of).filter(|id| *id != self.node.id());
             let known = others.map(|id| self.versions.get(&id).copied().unwrap_or(1));
             let version = known.min().unwrap_or(VERSION);
-            self.node.set_members_version(group_id(group), version);
+            self.node.set_members_version(group, version);
         }
+        self.told_versions = self.node.changes();
     }
 
     /// Raises the watermark, if this node leads the first group and enough entries were applied.
@@ -587,13 +598,13 @@ impl ClusterNode {
     /// Learns of the shards that transactions run on as the driver of a real node does, and checks
     /// that this is enough.
     fn hear_news(&mut self) {
-        let shard = |group| Some(Arc::as_ptr(self.node.replica(group)?.shard()?).addr());
-        let led: Vec<usize> = self.node.groups().filter_map(shard).collect();
-        if self.node.take_news() {
-            self.led = led;
+        let has_news = self.node.take_news();
+        let led = self.node.replicas().filter_map(|(_, it)| Some(Arc::as_ptr(it.shard()?).addr()));
+        if has_news {
+            self.led = led.collect();
             self.placing.iter_mut().for_each(|placing| placing.has_news = true);
         } else {
-            assert_eq!(led, self.led, "a node has another shard without telling");
+            assert!(led.eq(self.led.iter().copied()), "a node has another shard without telling");
         }
     }
 
