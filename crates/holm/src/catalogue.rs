@@ -22,6 +22,7 @@ use transaction::Direction;
 use types::{Error, KeyspaceOptions, Result};
 
 use crate::holds::HOLD_PREFIX;
+use crate::lifetimes::parts::row_by_time;
 use crate::{Db, Keyspace};
 
 impl Db {
@@ -64,17 +65,30 @@ impl Db {
         let _creating = self.inner().creating.lock().unwrap_or_else(PoisonError::into_inner);
         let (snapshot, mut left, mut named) = (self.snapshot(), key::all_data(), Vec::new());
         while let Some(row) =
-            snapshot.core.scan(left.clone(), Direction::Forward).expecting(1).next()
-            && let Some((id, _)) = key::decode(row?.key())
+            snapshot.core.scan(left.clone(), Direction::Forward).expecting(1).next().transpose()?
+            && let Some((id, first)) = key::decode(row.key())
         {
             if id != KeyspaceId::CATALOGUE && self.inner().names().name_of(id).is_none() {
                 let mut name = format!("lost-{}", id.number());
+                let lost =
+                    Keyspace { id, name: name.as_str().into(), opening: self.inner().opening };
+                // Each lifetime has two rows, which no other keyspace has by chance.
+                if let ([b'k', key @ ..], Ok(until)) = (first, row.value()[..].try_into())
+                    && self.lifetime_rows().is_none()
+                    && let by_time = row_by_time(u64::from_be_bytes(until), key)
+                    && snapshot.get(&lost, by_time).is_ok_and(|row| row.is_some())
+                {
+                    name = key::LIFETIMES.into();
+                }
                 while self.inner().names().find(&name).is_some() {
                     name.push('-');
                 }
                 self.put(&catalogue(), &name, id.entry())?;
                 self.inner().names_mut().insert(id, name.as_str().into());
-                named.push(Keyspace { id, name: name.into(), opening: self.inner().opening });
+                match name == key::LIFETIMES {
+                    true => self.inner().lifetimes.note(0),
+                    false => named.push(Keyspace { name: name.into(), ..lost }),
+                }
             }
             let Some(end) = prefix_end(&id.prefix()) else { break };
             left.start = end.into();
@@ -143,5 +157,30 @@ mod tests {
             let refused = read_id("events", entry).unwrap_err().to_string();
             assert!(refused.contains("use a newer one"), "{refused}");
         }
+    }
+
+    #[test]
+    #[cfg(not(shuttle))]
+    fn lifetimes_whose_name_was_lost_still_end() {
+        let (disk, clock) =
+            (Arc::new(env::SimDisk::new()), Arc::new(env::ManualClock::new(1_000_000)));
+        let environment =
+            crate::Environment { disk, clock: clock.clone(), seed: 1, has_background: false };
+        let open = || crate::Options::new().open_in(environment.clone(), "db").unwrap();
+        let db = open();
+        let (rows, mut txn) = (db.keyspace("rows").unwrap(), db.begin());
+        txn.put(&rows, "key", "12345678").unwrap();
+        txn.set_lifetime(&rows, "key", std::time::Duration::from_secs(5)).unwrap();
+        txn.commit().unwrap();
+        for name in ["rows", key::LIFETIMES] {
+            db.delete(&catalogue(), name).unwrap();
+        }
+        db.close().unwrap();
+        let db = open();
+        let [rows] = &db.name_lost_keyspaces().unwrap()[..] else { panic!("one is the user's") };
+        assert!(db.get(rows, "key").unwrap().is_some());
+        clock.advance(6000);
+        db.maintain();
+        assert_eq!(db.get(rows, "key").unwrap(), None);
     }
 }

@@ -78,11 +78,16 @@ impl Db {
         Options::new().open(path)
     }
 
-    pub(crate) fn open_with(path: &Path, options: Options, environment: Environment) -> Result<Db> {
+    pub(crate) fn open_with(
+        path: &Path,
+        mut options: Options,
+        environment: Environment,
+    ) -> Result<Db> {
         let engine = options.engine(&environment);
         let open = if options.is_read_only { Engine::open_read_only } else { Engine::open };
         let (mut engine, recovery) = open(environment.disk.clone(), path, engine)?;
         engine.take_up_history(Timestamp::from_parts(environment.clock.wall_ms(), 0))?;
+        options.share_retention(engine.directory())?;
         let shard = Shard::new(Arc::new(engine));
         Db::start(Inner::new(shard, Some(recovery), options, environment))
     }
@@ -101,14 +106,12 @@ impl Db {
     pub(crate) fn start(inner: Inner) -> Result<Db> {
         let background = Background::default();
         let db = Db { inner: Arc::new(Open { inner: Arc::new(inner), background }) };
-        // If the opening fails, its closing must not compact: the holds may be unknown.
-        db.inner.is_stopping.store(true, Ordering::Relaxed);
         db.load_names()?;
         db.inner.holds.load(&db)?;
         db.inner.clock.load(&db.inner.shard, !db.inner.owns_engine)?;
         db.inner.save_clock();
         db.inner.recall_pauses();
-        db.inner.is_stopping.store(false, Ordering::Relaxed);
+        db.inner.compacts_at_close.store(true, Ordering::Relaxed);
         db.inner.keep_from();
         if db.inner.names().find(lifetimes::NAME).is_some() {
             db.inner.lifetimes.note(0);

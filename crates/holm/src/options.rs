@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use env::{Clock, Disk, RealDisk, SystemClock};
 use storage::compaction::CompactionOptions;
+use storage::directory::Directory;
 use storage::table::{Compression, TableOptions};
 use storage::wal::WalOptions;
 use storage::{EngineOptions, MemoryOptions};
@@ -78,6 +79,8 @@ pub struct Options {
     pub(crate) durability: Durability,
     pub(crate) memory: MemoryOptions,
     pub(crate) retention: Duration,
+    /// False if a retention that the directory has stored comes first.
+    is_retention_set: bool,
     pub(crate) buffered_interval: Duration,
     pub(crate) buffered_bytes: u64,
     pub(crate) log_bytes: u64,
@@ -102,6 +105,7 @@ impl Options {
             durability: Durability::Sync,
             memory: MemoryOptions::of_budget(MEMORY_BYTES_DEFAULT),
             retention: RETENTION_DEFAULT,
+            is_retention_set: false,
             buffered_interval: BUFFERED_INTERVAL_DEFAULT,
             buffered_bytes: BUFFERED_BYTES_DEFAULT,
             log_bytes: LOG_BYTES_DEFAULT,
@@ -172,9 +176,25 @@ impl Options {
 
     /// Sets how long the past can be read by timestamp. An open snapshot keeps its versions for
     /// longer.
+    ///
+    /// The directory stores a retention above the default, for openings that set none.
     pub fn retention(mut self, retention: Duration) -> Options {
-        self.retention = retention;
+        (self.retention, self.is_retention_set) = (retention, true);
         self
+    }
+
+    /// Stores the retention in the directory if one was set; otherwise takes the stored one.
+    pub(crate) fn share_retention(&mut self, directory: &Directory) -> Result<()> {
+        if !self.is_retention_set {
+            self.retention = match directory.retention() {
+                // A reader removes nothing.
+                Err(_) if self.is_read_only => RETENTION_DEFAULT,
+                stored => stored?.unwrap_or(RETENTION_DEFAULT),
+            };
+        } else if !self.is_read_only {
+            directory.set_retention(Some(self.retention).filter(|it| *it > RETENTION_DEFAULT))?;
+        }
+        Ok(())
     }
 
     /// Sets how long, and for how many bytes of log, `Buffered` commits may stay off the disk.

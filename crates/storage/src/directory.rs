@@ -10,6 +10,7 @@
 //!    tables/0000000013.values large values that tables refer to: crate::values
 //!    HISTORY                  distinguishes a copy from the original: crate::history
 //!    RESERVE                  space that is released on a full disk: crate::reserve
+//!    RETENTION                how long the past is kept, if that is long: crate::retention
 //!    NODE                     marks the directory of a cluster node; written by crates above
 //!    *.tmp                    an unfinished file; removed at the next open
 //! ```
@@ -61,10 +62,12 @@ pub use self::format::FORMAT_VERSION;
 #[cfg(any(test, fuzzing))]
 pub use self::format::fuzz_format;
 use self::format::{BadFormat, format_text, parse_format};
+pub(crate) use self::format::{with_checksum, without_checksum};
 use self::names::LOCK_NAME;
 pub(crate) use self::names::{FORMAT_NAME, TABLES_FOLDER, WAL_FOLDER};
 pub use self::names::{FileId, FileKind, FileName, NODE_NAME, table_name, values_name};
 use crate::manifest::{Manifest, ManifestState, TableMeta};
+use crate::retention::RETENTION_NAME;
 use crate::table::Table;
 use crate::{Error, Result};
 
@@ -463,6 +466,7 @@ fn check_is_free(disk: &dyn Disk, path: &Path) -> Result<()> {
                 return Err(not_a_database(path, format!("a file {name} is in it")));
             }
             Some(_) => {}
+            None if name == RETENTION_NAME => {}
             // Files that systems create in any directory.
             None if name.starts_with('.') || name == "lost+found" => {}
             None => return Err(not_a_database(path, format!("a file {name} is in it"))),
@@ -508,6 +512,7 @@ pub fn erase_node(disk: &Arc<dyn Disk>, path: &Path) -> Result<()> {
     }
     for name in list(&*disk, path)? {
         match FileName::parse(&name) {
+            None if name == RETENTION_NAME => remove(path.join(name))?,
             None | Some(FileName::Lock | FileName::Node) => {}
             Some(FileName::WalFolder | FileName::TablesFolder) => {
                 let folder = path.join(name);

@@ -27,10 +27,10 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use base::{Gap, Timestamp, checksum};
+use base::{Gap, Timestamp};
 use env::{Disk, FileIdentity, OpenMode};
 
-use crate::directory::{Directory, Replacement};
+use crate::directory::{Directory, Replacement, with_checksum, without_checksum};
 use crate::{Error, Result};
 
 /// Name of the file in the directory of a database.
@@ -121,9 +121,7 @@ impl History {
         for Gap { after, until } in &self.branches {
             let _ = writeln!(text, "branch {} {}", after.raw(), until.raw());
         }
-        let crc = checksum::of(&[text.as_bytes()]);
-        let _ = writeln!(text, "crc32c {crc:08x}");
-        text
+        with_checksum(&text)
     }
 }
 
@@ -146,11 +144,7 @@ pub fn mark_filled(disk: &dyn Disk, folder: &Path, until: Timestamp) -> Result<(
 }
 
 fn decode(bytes: &[u8]) -> Option<(History, FileIdentity)> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    let (head, crc) = text.split_at_checked(text.rfind("crc32c ")?)?;
-    if crc != format!("crc32c {:08x}\n", checksum::of(&[head.as_bytes()])) {
-        return None;
-    }
+    let head = without_checksum(bytes)?;
     let (mut history, mut identity) = (History::default(), None);
     for line in head.strip_prefix(BEGINNING)?.lines() {
         let mut words = line.split(' ');

@@ -7,6 +7,7 @@ mod engine;
 mod history;
 mod open_files;
 mod reserve;
+mod retention;
 mod value;
 
 pub mod batch;

@@ -51,7 +51,7 @@ mod values;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base::Timestamp;
+use base::{Timestamp, text};
 use env::{Disk, LockGuard, Overlay};
 
 use crate::directory::{
@@ -59,7 +59,7 @@ use crate::directory::{
 };
 use crate::manifest::{MANIFEST_NAME, Manifest, ManifestState};
 use crate::wal::{self, Lsn};
-use crate::{Error, Result};
+use crate::{Error, Result, retention};
 
 use log::Log;
 use tables::{NewTables, Tables};
@@ -140,9 +140,10 @@ fn apply_within(
     let (disk, _lock) = hold_and_lock(disk.clone(), path, owner)?;
     let salvage = Salvage::read(&disk, path)?;
     if salvage.plan.is_needed() {
-        // A copy of a database without tables may lack their folder.
-        let tables = path.join(TABLES_FOLDER);
-        disk.create_dir_all(&tables).map_err(Error::io(&tables, "create"))?;
+        // A copy may lack a folder.
+        for folder in [TABLES_FOLDER, WAL_FOLDER].map(|name| path.join(name)) {
+            disk.create_dir_all(&folder).map_err(Error::io(&folder, "create"))?;
+        }
         copies::keep_files(&*disk, path, &salvage.plan.copies)?;
         salvage.write(&disk, path, limits)?;
     }
@@ -172,6 +173,7 @@ struct Salvage {
     plan: RepairPlan,
     id: DatabaseId,
     format_is_damaged: bool,
+    retention_is_damaged: bool,
     loses_past: bool,
     /// The number of versions that the plan keeps of the tables that the manifest names.
     kept_in_tables: u64,
@@ -184,8 +186,25 @@ impl Salvage {
     fn read(disk: &Arc<dyn Disk>, path: &Path) -> Result<Salvage> {
         let copies = copies::free_folder(&**disk, path)?;
         let mut plan = RepairPlan { copies, ..RepairPlan::default() };
-        let manifest = tolerate(&mut plan, Manifest::read(&**disk, path))?;
-        let format = tolerate(&mut plan, Directory::read_id(&**disk, path))?;
+        let (folder, wal_folder) = (path.join(TABLES_FOLDER), path.join(WAL_FOLDER));
+        let mut manifest = tolerate(&mut plan, Manifest::read(&**disk, path))?;
+        let mut format = tolerate(&mut plan, Directory::read_id(&**disk, path))?;
+        if let Some((_, id)) = manifest.as_ref()
+            && let Some(other) = format.filter(|other| other != id)
+        {
+            // The log has the id, too.
+            let start = wal::oldest_position(&**disk, &wal_folder)?;
+            let log = wal::readable_segments(&**disk, &wal_folder, other.0, start)?;
+            let foreign = if !log.is_empty() {
+                manifest = None;
+                MANIFEST_NAME
+            } else {
+                format = None;
+                FORMAT_NAME
+            };
+            let damage = Error::damaged(&path.join(foreign), 0, "it belongs to another database");
+            plan.damages.push(damage.to_string());
+        }
         let format_is_damaged = format.is_none();
         let id = match (format, &manifest) {
             (Some(id), _) => id,
@@ -195,13 +214,12 @@ impl Salvage {
                 return Err(Error::NotADatabase { path: path.to_path_buf(), what });
             }
         };
-        let folder = path.join(TABLES_FOLDER);
-        let wal_folder = path.join(WAL_FOLDER);
         let (mut loses_past, mut kept_in_tables) = (true, 0);
         let (tables, values, log) = match manifest {
             Some((state, _)) => {
                 plan.last_ts = state.last_ts;
                 let (start, index) = (Lsn(state.log_start), state.log_index);
+                doubt_manifest(&**disk, path, &state, &mut plan)?;
                 let named = state.values.iter().map(|(&number, &meta)| (number, Some(meta)));
                 let values = Values::read(disk, &folder, named, &mut plan)?;
                 let tables = Tables::named(&**disk, &folder, state, &values, &mut plan)?;
@@ -230,7 +248,21 @@ impl Salvage {
                 (tables, values, log)
             }
         };
-        Ok(Salvage { plan, id, format_is_damaged, loses_past, kept_in_tables, tables, values, log })
+        let retention_is_damaged = tolerate(&mut plan, retention::read(&**disk, path))?.is_none();
+        if retention_is_damaged {
+            plan.losses.push("the retention, and the past beyond the default one".into());
+        }
+        Ok(Salvage {
+            plan,
+            id,
+            format_is_damaged,
+            retention_is_damaged,
+            loses_past,
+            kept_in_tables,
+            tables,
+            values,
+            log,
+        })
     }
 
     /// Steps 2 to 4 of the module's header.
@@ -284,8 +316,34 @@ impl Salvage {
         if self.format_is_damaged {
             directory::write_format(&**disk, path, self.id)?;
         }
+        if self.retention_is_damaged {
+            retention::write(&**disk, path, None)?;
+        }
         self.log.begin_anew(&**disk)
     }
+}
+
+/// Warns if files that the manifest needs are gone, and there are later ones that it does not know.
+fn doubt_manifest(
+    disk: &dyn Disk,
+    path: &Path,
+    state: &ManifestState,
+    plan: &mut RepairPlan,
+) -> Result<()> {
+    let there = tables::numbers(disk, &path.join(TABLES_FOLDER), FileKind::Table)?;
+    let later = there.iter().filter(|number| **number >= state.next_file_number).count();
+    let log_start = wal::oldest_position(disk, &path.join(WAL_FOLDER))?;
+    let lacks_some = state.tables.keys().any(|number| there.binary_search(number).is_err())
+        || state.log_start < log_start.0;
+    if later > 0 && lacks_some {
+        plan.doubts.push(format!(
+            "whether MANIFEST is the newest one: it leaves out {} of a later time. If it is an \
+             earlier copy, remove it first, or afterwards in {}: a repair there keeps all tables",
+            text::count(later as u64, "table"),
+            plan.copies.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Adds damage and missing files to the plan; returns other errors.

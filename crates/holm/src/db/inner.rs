@@ -75,6 +75,8 @@ pub(crate) struct Inner {
     pub(super) damage: RwLock<Option<String>>,
     /// True once this opening has given up the versions past the retention.
     pub(super) has_collected: AtomicBool,
+    /// False until the opening has read the holds, and once the database is closed.
+    pub(super) compacts_at_close: AtomicBool,
     /// True once compactions must stop.
     pub(crate) is_stopping: AtomicBool,
     /// True for one shard of several. Its server ends the lifetimes of keys.
@@ -128,6 +130,7 @@ impl Inner {
             compaction_error: RwLock::default(),
             damage: RwLock::default(),
             has_collected: AtomicBool::new(false),
+            compacts_at_close: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_part: false,
             takes_time: false,
@@ -183,7 +186,7 @@ impl Inner {
 
 impl Open {
     pub(super) fn end(&self) -> Result<()> {
-        let was_closed = self.inner.is_stopping.swap(true, Ordering::Relaxed);
+        self.inner.is_stopping.store(true, Ordering::Relaxed);
         self.background.stop();
         if !self.inner.owns_engine {
             return Ok(());
@@ -193,7 +196,8 @@ impl Open {
             // If this fails, the log still has all the data.
             let _ = self.inner.shard.flush();
         }
-        if !was_closed && self.inner.shard.log().failure().is_none() {
+        let compacts = self.inner.compacts_at_close.swap(false, Ordering::Relaxed);
+        if compacts && self.inner.shard.log().failure().is_none() {
             self.inner.closing_work();
         }
         let closed = engine.close();

@@ -274,4 +274,28 @@ mod tests {
         assert!(db.stats().engine.oldest_readable > old);
         assert!(matches!(db.at(old), Err(Error::TooOld { .. })));
     }
+
+    #[test]
+    fn an_opening_without_a_retention_keeps_that_of_the_last_one() {
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1_000_000)));
+        let environment =
+            Environment { disk, clock: clock.clone(), seed: 1, has_background: false };
+        let open = |options: Options, path| options.open_in(environment.clone(), path).unwrap();
+        let minutes = |count: u64| std::time::Duration::from_secs(60 * count);
+        let db = open(Options::new().retention(minutes(600)), "db");
+        let rows = db.keyspace("rows").unwrap();
+        let [old, _] = ["1", "2"].map(|value| db.put(&rows, "k", value).unwrap());
+        db.checkpoint("copy").unwrap();
+        db.close().unwrap();
+        clock.advance(3_600_000);
+        open(Options::new().retention(minutes(1)).read_only(), "db").close().unwrap();
+        for path in ["db", "copy"] {
+            let db = open(Options::new(), path);
+            db.compact().unwrap();
+            let rows = db.keyspace("rows").unwrap();
+            assert_eq!(db.at(old).unwrap().get(&rows, "k").unwrap().unwrap(), "1");
+        }
+        open(Options::new().retention(minutes(1)), "db").close().unwrap();
+        assert_eq!(open(Options::new(), "db").retention(), minutes(10));
+    }
 }

@@ -9,8 +9,19 @@ pub const FORMAT_VERSION: u32 = 1;
 
 /// Returns the text of FORMAT.
 pub(super) fn format_text(id: DatabaseId) -> String {
-    let head = head_of(id);
+    with_checksum(&head_of(id))
+}
+
+/// Returns lines of text, and a last one with their checksum.
+pub(crate) fn with_checksum(head: &str) -> String {
     format!("{head}crc32c {:08x}\n", checksum::of(&[head.as_bytes()]))
+}
+
+/// Returns the lines that [`with_checksum`] was given; `None` if they have changed since.
+pub(crate) fn without_checksum(bytes: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    let head = &text[..text.rfind("crc32c ")?];
+    (with_checksum(head) == text).then_some(head)
 }
 
 fn head_of(id: DatabaseId) -> String {

@@ -3,6 +3,7 @@
 use crate::history::HISTORY_NAME;
 use crate::manifest::MANIFEST_NAME;
 use crate::reserve::RESERVE_NAME;
+use crate::retention::RETENTION_NAME;
 
 pub(crate) const FORMAT_NAME: &str = "FORMAT";
 
@@ -44,7 +45,7 @@ pub enum FileName {
 }
 
 impl FileName {
-    /// Parses a file name; `None` if no database file has such a name.
+    /// Parses a file name; `None` for RETENTION, and if no database file has such a name.
     pub fn parse(name: &str) -> Option<FileName> {
         match name {
             FORMAT_NAME => Some(FileName::Format),
@@ -56,6 +57,7 @@ impl FileName {
             RESERVE_NAME => Some(FileName::Reserve),
             NODE_NAME => Some(FileName::Node),
             _ => match name.strip_suffix(TEMPORARY_SUFFIX) {
+                Some(RETENTION_NAME) => Some(FileName::Temporary),
                 Some(target) => FileName::parse(target).map(|_| FileName::Temporary),
                 None => [FileKind::Table, FileKind::Values].into_iter().find_map(|kind| {
                     let number = name.strip_suffix(kind.suffix())?.parse().ok()?;

@@ -253,3 +253,14 @@ fn a_sound_table_that_is_not_the_one_meant_is_damage() {
     assert!(refused.contains("@2") && refused.contains("@1"), "{refused}");
     assert!(matches!(directory.open_table(&second), Err(Error::Io { .. })));
 }
+
+#[test]
+fn a_node_that_has_served_alone_with_a_long_retention_can_begin_anew() {
+    let disk = SimDisk::new();
+    let directory = open_or_create(&disk, CreateMode::MustBeNew, OLD_ID).unwrap();
+    directory.set_retention(Some(std::time::Duration::MAX)).unwrap();
+    drop(directory);
+    erase_node(&(Arc::new(disk.clone()) as Arc<dyn Disk>), root()).unwrap();
+    let directory = open_or_create(&disk, CreateMode::MustBeNew, NEW_ID).unwrap();
+    assert_eq!(directory.retention().unwrap(), None);
+}

@@ -25,6 +25,7 @@ use super::Engine;
 use crate::directory::{self, DatabaseId, TABLES_FOLDER, WAL_FOLDER, link_or_copy};
 use crate::history::{HISTORY_NAME, History};
 use crate::manifest::{Manifest, ManifestState};
+use crate::retention::{self, RETENTION_NAME};
 use crate::sync::lock;
 use crate::wal::{self, Lsn};
 use crate::{Checkpoint, Error, Result};
@@ -52,7 +53,7 @@ impl Engine {
         let mut made = Vec::new();
         let written = write_checkpoint(
             &disk,
-            &self.directory.tables_path(),
+            &self.directory,
             target,
             (&state, &self.history),
             DatabaseId(new_id),
@@ -78,7 +79,7 @@ impl Engine {
 /// Creates the files of a checkpoint, and adds each to `made`.
 fn write_checkpoint(
     disk: &Arc<dyn Disk>,
-    source: &Path,
+    source: &directory::Directory,
     target: &Path,
     (state, history): (&ManifestState, &History),
     id: DatabaseId,
@@ -89,7 +90,7 @@ fn write_checkpoint(
         let to = tables.join(file.name());
         // First, because a copy that fails leaves a part.
         made.push(to.clone());
-        link_or_copy(&**disk, &source.join(file.name()), &to)?;
+        link_or_copy(&**disk, &source.tables_path().join(file.name()), &to)?;
     }
     disk.sync_dir(&tables).map_err(Error::io(&tables, "sync"))?;
     made.push(wal.join(wal::segment_name(1)));
@@ -99,5 +100,9 @@ fn write_checkpoint(
     Manifest::replace(disk.clone(), target, id, state.clone())?;
     made.push(target.join(HISTORY_NAME));
     history.write_copied(&**disk, target)?;
+    if let Some(retention) = source.retention()? {
+        made.push(target.join(RETENTION_NAME));
+        retention::write(&**disk, target, Some(retention))?;
+    }
     directory::write_format(&**disk, target, id)
 }

@@ -218,10 +218,6 @@ pub(super) fn open(
     disk.sync_dir(path).map_err(Error::io(path, "sync"))?;
     let orphans = directory.orphans(&state)?;
     directory.prepare_folders()?;
-    for orphan in &orphans {
-        disk.remove(orphan).map_err(Error::io(orphan, "remove"))?;
-    }
-
     let tables = TableStore::new(&directory, &state, table, memory, compaction.expires_records);
     let version = Version::open(
         &state,
@@ -229,7 +225,14 @@ pub(super) fn open(
         |meta| tables.open(meta),
         |meta| tables.open_values(meta),
     )?;
-    let wal_path = directory.wal_path();
+    let (wal_path, start) = (directory.wal_path(), Lsn(state.log_start));
+    if !orphans.is_empty() {
+        // If an earlier manifest was put back, these files have the newest data.
+        wal::check_headers(&*disk, &wal_path, directory.id().0, start)?;
+    }
+    for orphan in &orphans {
+        disk.remove(orphan).map_err(Error::io(orphan, "remove"))?;
+    }
     let mut replayer = Replayer {
         full,
         sealed: Vec::new(),
@@ -248,7 +251,6 @@ pub(super) fn open(
         previous_ts: state.checkpoint_ts,
         pauses: VecDeque::new(),
     };
-    let start = Lsn(state.log_start);
     let recovered =
         wal::read_log(&*disk, &wal_path, directory.id().0, start, |record| match &mut visitor {
             Some(visit) => visit(&record),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use env::Disk;
 
 use crate::directory::{FileName, TABLES_FOLDER, WAL_FOLDER, copy_file, link_or_copy};
+use crate::retention::RETENTION_NAME;
 use crate::wal;
 use crate::{Error, Result};
 
@@ -42,7 +43,7 @@ pub(super) fn keep_files(disk: &dyn Disk, path: &Path, copies: &Path) -> Result<
                     link_or_copy(disk, &source, &target)?
                 }
                 Some(_) => copy_file(disk, &source, &target)?,
-                None if wal::segment_number(&name).is_some() => {
+                None if name == RETENTION_NAME || wal::segment_number(&name).is_some() => {
                     copy_file(disk, &source, &target)?;
                 }
                 None => {}

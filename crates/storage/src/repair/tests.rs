@@ -163,6 +163,58 @@ fn a_damaged_format_is_written_anew() {
     assert_eq!(keys_in(&disk).len(), 600);
 }
 
+fn replace(disk: &SimDisk, name: &str, bytes: &[u8]) {
+    directory::Replacement::write(disk, &path(), name, bytes).unwrap().switch().unwrap();
+}
+
+fn apply_to(disk: &SimDisk) -> RepairPlan {
+    apply(&(Arc::new(disk.clone()) as Arc<dyn Disk>), &path(), "a test").unwrap()
+}
+
+#[test]
+fn an_earlier_manifest_costs_no_table() {
+    let disk = database();
+    let earlier = disk.read_file(path().join(MANIFEST_NAME)).unwrap();
+    let engine = open(&disk).unwrap();
+    (601..=2000).for_each(|number| commit(&engine, number));
+    engine.seal(Timestamp::from_raw(2000));
+    assert!(engine.flush_next(Timestamp::from_raw(2000)).unwrap());
+    engine.close().unwrap();
+    drop(engine);
+    replace(&disk, MANIFEST_NAME, &earlier);
+    assert!(matches!(open(&disk), Err(Error::Damaged { .. })));
+    let planned = plan(&(Arc::new(disk.clone()) as Arc<dyn Disk>), &path(), "a test").unwrap();
+    assert!(planned.doubts.concat().contains("remove it first"), "{planned:?}");
+    disk.remove(&path().join(MANIFEST_NAME)).unwrap();
+    apply_to(&disk);
+    assert_eq!(keys_in(&disk).len(), 700);
+}
+
+#[test]
+fn the_log_tells_which_file_is_of_another_database() {
+    let other = SimDisk::new();
+    let options = EngineOptions { new_id: [8; 16], ..options() };
+    Engine::open(Arc::new(other.clone()), &path(), options).unwrap();
+    for name in [FORMAT_NAME, MANIFEST_NAME] {
+        let disk = database();
+        replace(&disk, name, &other.read_file(path().join(name)).unwrap());
+        let plan = apply_to(&disk);
+        assert!(matches!(&plan.damages[..], [one] if one.contains(name)), "{plan:?}");
+        assert_eq!(keys_in(&disk).len(), 600);
+    }
+}
+
+#[test]
+fn a_damaged_retention_is_all_that_is_lost() {
+    let disk = database();
+    retention::write(&disk, &path(), Some(std::time::Duration::MAX)).unwrap();
+    assert!(!apply_to(&disk).is_needed());
+    disk.flip_bit(file_of(&disk, "RETENTION"), 35, 0).unwrap();
+    assert_eq!(apply_to(&disk).losses.len(), 1);
+    assert_eq!(retention::read(&disk, &path()).unwrap(), None);
+    assert_eq!(keys_in(&disk).len(), 600);
+}
+
 #[test]
 fn a_damaged_segment_header_loses_the_segment_and_what_follows() {
     let disk = database();

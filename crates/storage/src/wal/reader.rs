@@ -118,6 +118,22 @@ pub fn read_log(
     damage.map_or(Ok(recovered), |damage| Err(damage.into_error()))
 }
 
+/// Checks by the headers of the segments that the log is there from `start` on.
+///
+/// # Errors
+/// `Damaged`; the system's errors.
+pub(crate) fn check_headers(
+    disk: &dyn Disk,
+    folder: &Path,
+    database_id: [u8; 16],
+    start: Lsn,
+) -> Result<()> {
+    let recovered = &mut Recovered::default();
+    let (mut used, damaged) = list_used(disk, folder, database_id, recovered)?;
+    let damage = cut_at_damage(&mut used, damaged, folder, start, recovered);
+    damage.map_or(Ok(()), |damage| Err(damage.into_error()))
+}
+
 /// Returns the segments of the log, up to the first damaged one.
 ///
 /// # Errors
@@ -198,7 +214,7 @@ fn check_next(
                 }
                 return Ok(None);
             };
-            format!("the header is gone, and a record at {voucher} says it was synced")
+            format!("the header is gone, and a record at position {voucher} says it was synced")
         }
         Some((_, bytes)) => {
             format!("the file was cut: {bytes} of {} bytes are left", next.file_bytes)
@@ -357,7 +373,7 @@ fn read_segment(
     if let Some(voucher) = beyond.voucher {
         return Ok(damage(
             lsn,
-            format!("a record is not whole, and one at {voucher} says it was synced"),
+            format!("a record is not whole, and one at position {voucher} says it was synced"),
         ));
     }
     // A crash does not shorten a file. The missing part may have contained records, and nothing
