@@ -17,6 +17,7 @@ use chrono::Utc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use crate::description::{decode, encode};
 use crate::error::{Error, Result, invalid};
 use crate::hex::to_digits;
 use crate::key::Key;
@@ -113,7 +114,7 @@ impl Backups {
         }
         let id = new_id()?;
         let about = About { format: FORMAT, sealed: key.is_some(), id };
-        match place.create(ABOUT, to_json(&about)?).await? {
+        match place.create(ABOUT, encode(&about)?).await? {
             true => Ok(Backups { place, key: key.map(Arc::new), id: about.id }),
             // Another program was faster.
             false => match Backups::find(&place, key).await? {
@@ -129,7 +130,7 @@ impl Backups {
         key: Option<Key>,
     ) -> Result<std::result::Result<Backups, Option<Key>>> {
         let Some(about) = place.get(ABOUT).await? else { return Ok(Err(key)) };
-        let about: About = from_json(&place.full(ABOUT), &about)?;
+        let about: About = decode(&place.full(ABOUT), &about)?;
         check_format(&place.full(ABOUT), about.format)?;
         let name = place.name();
         match (about.sealed, &key) {
@@ -147,7 +148,7 @@ impl Backups {
     /// Fails if the place has been emptied since it was opened.
     pub(crate) async fn check_is_there(&self) -> Result<()> {
         let about = self.place.get(ABOUT).await?;
-        let about = about.map(|text| from_json::<About>(&self.place.full(ABOUT), &text));
+        let about = about.map(|text| decode::<About>(&self.place.full(ABOUT), &text));
         match about.transpose()?.is_some_and(|about| about.id == self.id) {
             true => Ok(()),
             false => invalid(format!(
@@ -160,7 +161,7 @@ impl Backups {
 
     /// Writes a description.
     pub(crate) async fn write<T: Serialize>(&self, name: &str, what: &T) -> Result<()> {
-        let text = to_json(what)?;
+        let text = encode(what)?;
         let contents = match &self.key {
             Some(key) => key.seal(name, text)?,
             None => text,
@@ -182,7 +183,13 @@ impl Backups {
             },
             None => contents,
         };
-        from_json(&place, &contents).map(Some)
+        decode(&place, &contents).map(Some).map_err(|error| match error {
+            Error::Damaged { place, what } => {
+                let advice = "to use the other backups, move it and its files in parts/ elsewhere";
+                Error::Damaged { place, what: format!("{what}: {advice}") }
+            }
+            error => error,
+        })
     }
 
     /// Returns all sets, the oldest first.
@@ -192,7 +199,7 @@ impl Backups {
     pub async fn sets(&self) -> Result<Vec<Set>> {
         let mut attempt = 1;
         let named: Vec<(String, Set)> = loop {
-            let found = self.place.list(SETS).await?;
+            let found = self.place.descriptions(SETS).await?;
             let read = found.into_iter().map(|file| async move {
                 let name = format!("{SETS}/{}", file.name);
                 let set: Option<Set> = self.read(&name).await?;
@@ -224,16 +231,21 @@ impl Backups {
         Ok(sets)
     }
 
-    /// Reads the records of a file, and checks that it is as it was written.
+    /// Reads the records of a file.
     pub(crate) async fn records(&self, part: &Part) -> Result<Records> {
+        let (name, file) = (&*part.name, self.file_of(part).await?);
+        unpack(&self.place.full(name), name, &file, part.unpacked, self.key.as_deref())
+    }
+
+    /// Reads a file, and checks that it is as it was written.
+    async fn file_of(&self, part: &Part) -> Result<Bytes> {
         let place = self.place.full(&part.name);
         let damaged = |what: &str| Error::Damaged { place: place.clone(), what: what.into() };
         let file = self.place.get(&part.name).await?.ok_or_else(|| damaged("it is missing"))?;
         if sha256(&file) != part.sha256 {
             return Err(damaged("its digest is not the one that was noted"));
         }
-        let name = &*part.name;
-        unpack(&place, name, &file, part.unpacked, self.key.as_deref())
+        Ok(file)
     }
 
     /// Fails if the newest set cannot be restored, because an earlier one is missing.
@@ -283,7 +295,8 @@ impl Backups {
     /// restored now. The newest full backup that has all its files stays, with all that follows it.
     ///
     /// # Errors
-    /// Errors of the place. It is safe to repeat.
+    /// `Damaged` if the oldest full backup that would stay is not as it was written: nothing is
+    /// deleted then. Errors of the place. It is safe to repeat.
     pub async fn prune(&self, keep: Duration) -> Result<Pruned> {
         let sets = self.sets().await?;
         let oldest = time::ago(keep);
@@ -295,6 +308,14 @@ impl Backups {
         let Some(base) = base else { return Ok(Pruned::default()) };
         let is_needed =
             |set: &&Set| set.through > base || set.kind == Kind::Full && set.through == base;
+        if sets.iter().any(|set| !is_needed(&set))
+            && let Some(kept) = whole.iter().find(|set| set.through == base)
+        {
+            // Otherwise the last backup that can be restored might go.
+            let parts = stream::iter(kept.parts.clone());
+            let reads = parts.map(|part| async move { self.file_of(&part).await.map(drop) });
+            reads.buffered(AT_ONCE / 2).try_collect::<()>().await?;
+        }
         let mut pruned = Pruned::default();
         for set in sets.iter().filter(|set| !is_needed(set)) {
             self.remove(set).await?;
@@ -337,7 +358,7 @@ impl Backups {
                 what: error.to_string(),
             })?;
         }
-        for file in self.place.list(UNFINISHED).await? {
+        for file in self.place.descriptions(UNFINISHED).await? {
             if file.changed < oldest {
                 self.place.delete(&format!("{UNFINISHED}/{}", file.name)).await?;
             }
@@ -396,15 +417,6 @@ fn check_format(place: &str, format: u32) -> Result<()> {
             "{place}: a newer program has written it, in format {format}: use that one"
         )),
     }
-}
-
-fn to_json<T: Serialize>(what: &T) -> Result<Vec<u8>> {
-    serde_json::to_vec_pretty(what).map_err(|error| Error::Invalid(error.to_string()))
-}
-
-fn from_json<T: DeserializeOwned>(place: &str, text: &[u8]) -> Result<T> {
-    serde_json::from_slice(text)
-        .map_err(|error| Error::Damaged { place: place.to_string(), what: error.to_string() })
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {

@@ -45,6 +45,7 @@
 
 mod backups;
 mod chain;
+mod description;
 mod error;
 mod follow;
 mod hex;

@@ -142,6 +142,13 @@ impl Place {
         found.try_collect().await.map_err(|error| told(&self.full(folder), &error))
     }
 
+    /// As [`Place::list`], without what file managers and editors leave beside descriptions.
+    pub(crate) async fn descriptions(&self, folder: &str) -> Result<Vec<Found>> {
+        let mut found = self.list(folder).await?;
+        found.retain(|file| file.name.ends_with(".json") && !file.name.starts_with('.'));
+        Ok(found)
+    }
+
     /// Writes a file, unless it is there.
     pub(crate) async fn create(&self, file: &str, contents: Vec<u8>) -> Result<bool> {
         let path = self.path(file);

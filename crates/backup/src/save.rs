@@ -189,7 +189,7 @@ impl Backups {
     /// Returns what is there of backups that are not finished.
     pub(crate) async fn unfinished_sets(&self) -> Result<Vec<Set>> {
         let mut found = Vec::new();
-        for file in self.place.list(UNFINISHED).await? {
+        for file in self.place.descriptions(UNFINISHED).await? {
             let read = self.read::<Unfinished>(&format!("{UNFINISHED}/{}", file.name)).await?;
             found.extend(read.map(|unfinished| unfinished.set));
         }
@@ -205,7 +205,7 @@ impl Backups {
         oldest: Timestamp,
     ) -> Result<Option<(String, Unfinished, Snapshot)>> {
         let mut found = Vec::new();
-        for file in self.place.list(UNFINISHED).await? {
+        for file in self.place.descriptions(UNFINISHED).await? {
             let name = format!("{UNFINISHED}/{}", file.name);
             let Ok(Some(unfinished)) = self.read::<Unfinished>(&name).await else { continue };
             let set = &unfinished.set;

@@ -61,7 +61,7 @@ impl Seen {
     }
 
     async fn finds_copy(&mut self, backups: &Backups, db: &Database) -> Result<bool> {
-        let files = backups.place.list(SETS).await?.into_iter();
+        let files = backups.place.descriptions(SETS).await?.into_iter();
         let names: BTreeSet<String> = files.map(|file| file.name).collect();
         if names.iter().eq(self.sets.keys()) {
             return Ok(false);

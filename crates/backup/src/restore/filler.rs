@@ -127,7 +127,7 @@ impl<'r> Filler<'r> {
         targets: &BTreeMap<String, Target>,
         lifetimes: Lifetimes,
     ) -> Result<()> {
-        let now_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
+        let now_ms = || u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
         let all: Vec<_> = lifetimes.into_all().collect();
         let mut left: Vec<&[(String, Bytes, u64)]> = all.chunks(LIFETIMES_AT_ONCE).rev().collect();
         while let Some(some) = left.pop() {
@@ -146,7 +146,7 @@ impl<'r> Filler<'r> {
                     for (name, key, until_ms) in few {
                         let Some(Target { keyspace, .. }) = targets.get(name) else { continue };
                         let Some(value) = values.next().flatten() else { continue };
-                        let left = Duration::from_millis(until_ms.saturating_sub(now_ms));
+                        let left = Duration::from_millis(until_ms.saturating_sub(now_ms()));
                         // Then the lifetime needs no read of its own.
                         txn.put(keyspace, key, value)?;
                         txn.set_lifetime(keyspace, key, left).await?;

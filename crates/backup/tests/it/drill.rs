@@ -301,6 +301,7 @@ async fn a_restore_goes_on_from_its_full_backup_after_a_later_one_has_appeared()
     let text = std::fs::read_to_string(&description).unwrap();
     let moved = text.replace(&through(&sets[2]), &through(&sets[1]));
     assert_ne!(text, moved);
+    let moved = moved.replace("\"digest\"", "\"ignored\"");
     std::fs::remove_file(&description).unwrap();
     let changes = world.target(&format!("b/parts/{}-000000", sets[1].id));
     std::fs::rename(&changes, world.target("aside")).unwrap();

@@ -169,3 +169,37 @@ async fn keyspaces_that_are_restored_in_part_are_named() {
     backups.restore(&db, &RestoreOptions::default()).await.unwrap();
     assert!(holm_backup::half_restored(&db).await.unwrap().is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stray_files_are_no_descriptions() {
+    let (world, backups, _) = saved(8).await;
+    for folder in ["sets", "unfinished"] {
+        std::fs::create_dir_all(world.target(&format!("b/{folder}"))).unwrap();
+        for name in [".DS_Store", "._1.json", "Thumbs.db", "1.json~"] {
+            std::fs::write(world.target(&format!("b/{folder}/{name}")), "x").unwrap();
+        }
+    }
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_backup_does_not_replace_a_good_one() {
+    let (mut world, backups, good) = saved(9).await;
+    world.work(5).await;
+    let full = SaveOptions { is_full: true, ..SaveOptions::default() };
+    let bad = backups.save(&world.db, &full).await.unwrap();
+    for file in std::fs::read_dir(world.target("b/parts")).unwrap() {
+        let path = file.unwrap().path();
+        if path.to_string_lossy().contains(&bad.id) {
+            let flipped: Vec<u8> = std::fs::read(&path).unwrap().iter().map(|it| !it).collect();
+            std::fs::write(path, flipped).unwrap();
+        }
+    }
+    // It has to be of an earlier millisecond.
+    while holm_backup::time::ago(Duration::ZERO) < bad.through {
+        tokio::task::yield_now().await;
+    }
+    assert!(matches!(backups.prune(Duration::ZERO).await, Err(Error::Damaged { .. })));
+    restored(&backups, Some(good.through)).await.unwrap();
+}
