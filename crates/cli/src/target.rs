@@ -15,6 +15,9 @@ use crate::form::shown;
 use crate::login::log_in;
 use crate::store::{self, Keyspace, Store, Waiting};
 
+/// The folder in which a restore into an empty directory works.
+pub(crate) const UNFINISHED: &str = "restore.unfinished";
+
 /// The default keyspace.
 pub(crate) const DEFAULT_KEYSPACE: &str = "default";
 
@@ -198,7 +201,15 @@ impl Target {
                 Failure::new(format!("{}: {what}", self.db))
             }
             Some(storage::Error::NotADatabase { .. }) => {
-                Failure::new(format!("{error}: name another directory with --db"))
+                let has = |name| directory.join(name).exists();
+                let advice = if has(UNFINISHED) {
+                    "unless a restore into it is still running, empty it and restore again"
+                } else if has("MANIFEST") && has("wal") {
+                    "if it was one, see what `holm repair` could save"
+                } else {
+                    "name another directory with --db"
+                };
+                Failure::new(format!("{error}: {advice}"))
             }
             Some(storage::Error::Io { source, .. })
                 if source.kind() == ErrorKind::ReadOnlyFilesystem =>
@@ -264,5 +275,7 @@ fn refuses_writes(error: &holm::Error) -> bool {
 
 /// Returns true if the directory is missing or empty.
 fn is_empty(directory: &Path) -> bool {
-    std::fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none())
+    // A new file system has that folder.
+    let is_usual = |entry: std::fs::DirEntry| entry.file_name() == "lost+found";
+    std::fs::read_dir(directory).map_or(true, |mut all| all.all(|entry| entry.is_ok_and(is_usual)))
 }

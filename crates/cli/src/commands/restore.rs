@@ -13,7 +13,7 @@ use crate::exit::{Failure, Result, say};
 use crate::form::{Text, shown};
 use crate::progress;
 use crate::table::count;
-use crate::target::Name;
+use crate::target::{Name, UNFINISHED};
 use crate::when::{When, is_ahead};
 
 /// Restores a database, or one keyspace, as it was at a moment.
@@ -166,24 +166,42 @@ fn restore_new(
     }
     closed?;
     holm::mark_filled(&unfinished, filled?)?;
-    if directory.exists() {
-        std::fs::remove_dir(&directory).map_err(Failure::io(&directory, "replace it"))?;
-    }
-    std::fs::rename(&unfinished, &directory).map_err(Failure::io(&directory, "create it"))?;
-    let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    let synced = std::fs::File::open(parent).and_then(|parent| parent.sync_all());
-    synced.map_err(Failure::io(parent, "sync it"))?;
+    put_in_place(&unfinished, &directory).map_err(Failure::io(&directory, "fill it"))?;
     Ok(restored?)
 }
 
+fn put_in_place(unfinished: &Path, directory: &Path) -> std::io::Result<()> {
+    let sync = |folder: &Path| std::fs::File::open(folder)?.sync_all();
+    if !unfinished.starts_with(directory) {
+        std::fs::rename(unfinished, directory)?;
+        return sync(&directory.join(".."));
+    }
+    if directory.join("LOCK").exists() {
+        return Err(std::io::Error::other(
+            "another program has created a database there meanwhile",
+        ));
+    }
+    let mut files = std::fs::read_dir(unfinished)?.collect::<std::io::Result<Vec<_>>>()?;
+    // Without FORMAT it is no database yet.
+    files.sort_by_key(|file| file.file_name() == "FORMAT");
+    for file in files {
+        std::fs::rename(file.path(), directory.join(file.file_name()))?;
+        sync(directory)?;
+    }
+    std::fs::remove_dir(unfinished)
+}
+
+/// Returns where the database is until it is whole. A directory that is there may be a link or a
+/// mount point, and has its owner, so it is filled and not replaced.
 fn unfinished(directory: &Path) -> Result<PathBuf> {
-    let Some(name) = directory.file_name() else {
-        return Err(Failure::usage(format!("{}: name a new directory", shown(directory))));
+    let unfinished = match directory.file_name().map(OsString::from) {
+        _ if directory.is_dir() => directory.join(UNFINISHED),
+        Some(mut name) if directory.symlink_metadata().is_err() => {
+            name.push(".unfinished");
+            directory.with_file_name(name)
+        }
+        _ => return Err(Failure::usage(format!("{}: name a new directory", shown(directory)))),
     };
-    let mut name = OsString::from(name);
-    name.push(".unfinished");
-    let unfinished = directory.with_file_name(name);
     match unfinished.exists() {
         false => Ok(unfinished),
         true => Err(Failure::new(format!(

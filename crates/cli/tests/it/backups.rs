@@ -66,6 +66,35 @@ fn a_watch_of_the_original_does_not_go_on_in_a_restored_directory() {
 }
 
 #[test]
+fn a_restore_fills_the_directory_that_is_there() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "db", "put", "a", "1"]);
+    bed.ok(&["--db", "db", "backup", "target"]);
+    for folder in ["linked", "here", "volume/lost+found", "half/restore.unfinished"] {
+        std::fs::create_dir_all(bed.path.join(folder)).unwrap();
+    }
+    std::os::unix::fs::symlink("linked", bed.path.join("link")).unwrap();
+    for (named, folder) in [("link", "linked"), ("here/.", "here"), ("volume", "volume")] {
+        bed.ok(&["--db", named, "restore", "target"]);
+        assert_eq!(bed.ok(&["--db", folder, "get", "a"]).trim(), "1");
+    }
+    let said = bed.holm(&["--db", "half", "put", "a", "2"], b"");
+    assert!(said.code != 0 && said.err.contains("restore again"), "{said:?}");
+}
+
+#[test]
+fn repair_mends_what_a_copy_has_left_out() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "db", "put", "a", "1"]);
+    bed.ok(&["--db", "db", "checkpoint", "copy"]);
+    std::fs::remove_file(bed.path.join("copy/FORMAT")).unwrap();
+    assert!(bed.holm(&["--db", "copy", "get", "a"], b"").err.contains("holm repair"));
+    std::fs::remove_dir_all(bed.path.join("copy/wal")).unwrap();
+    assert_eq!(bed.holm(&["--db", "copy", "repair", "--yes"], b"").code, 0);
+    assert_eq!(bed.ok(&["--db", "copy", "get", "a"]).trim(), "1");
+}
+
+#[test]
 fn what_was_killed_goes_on() {
     let mut bed = Bed::new();
     fill(&bed, "holm-data", 40_000);
