@@ -7,6 +7,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use base::KeyRange;
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,7 @@ pub(crate) struct Permission {
 }
 
 /// What a request does with keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Right {
     Read,
     Write,
@@ -100,11 +101,16 @@ pub(crate) enum Change {
 }
 
 /// All users and roles.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Accounts {
     pub(crate) users: BTreeMap<String, User>,
     pub(crate) roles: BTreeMap<String, Role>,
+    /// Kept until the next change, because one request may need thousands of checks.
+    pub(crate) given: Arc<Mutex<Given>>,
 }
+
+/// What [`Accounts::gather`] has returned.
+type Given = BTreeMap<(String, Right), Vec<KeyRange>>;
 
 impl Accounts {
     /// Returns true if a user may do everything.
@@ -117,29 +123,29 @@ impl Accounts {
         if self.is_root(user) {
             return true;
         }
-        let Some(user) = self.users.get(user) else { return false };
-        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        let permissions = roles.flat_map(|role| &role.permissions);
-        let given = permissions.filter(|permission| permission.gives(right));
-        let mut given: Vec<KeyRange> = given.map(|it| Span::new(&it.key, &it.end).keys()).collect();
+        let keys = if keys.is_empty() { KeyRange::point(&keys.start) } else { keys.keys() };
+        let mut known = self.given.lock().unwrap_or_else(PoisonError::into_inner);
+        let given = known.entry((user.into(), right)).or_insert_with(|| self.gather(user, right));
+        let before = &given[..given.partition_point(|range| range.start <= keys.start)];
+        before.last().is_some_and(|range| range.covers(&keys))
+    }
+
+    /// Returns the keys for which a user has a right: sorted ranges with gaps between them.
+    fn gather(&self, user: &str, right: Right) -> Vec<KeyRange> {
+        let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
+        let roles = roles.filter_map(|role| self.roles.get(role));
+        let given = roles.flat_map(|role| &role.permissions).filter(|it| it.gives(right));
+        let given = given.map(|it| Span::new(&it.key, &it.end).keys());
+        let mut given: Vec<KeyRange> = given.filter(|range| !range.is_empty()).collect();
         given.sort_by(|a, b| a.start.cmp(&b.start));
-        let mut rest = match keys.is_empty() {
-            true => KeyRange::point(&keys.start),
-            false => keys.keys(),
-        };
-        for range in given {
-            if !range.contains(&rest.start) {
-                continue;
+        given.dedup_by(|next, last| {
+            let touches = last.end.as_ref().is_none_or(|end| next.start <= *end);
+            if touches && !last.covers(next) {
+                last.end = next.end.take();
             }
-            match range.end {
-                Some(end) => rest.start = end,
-                None => return true,
-            }
-            if rest.is_empty() {
-                return true;
-            }
-        }
-        false
+            touches
+        });
+        given
     }
 
     /// Applies a change; returns whether users are asked for from now on.
@@ -147,6 +153,7 @@ impl Accounts {
     /// # Errors
     /// The refusal of the protocol; the accounts are as before.
     pub(crate) fn apply(&mut self, change: &Change, is_enabled: bool) -> Result<bool, Refusal> {
+        self.given = Arc::default();
         let is_needed = |name: &str| is_enabled && name == ROOT;
         match change {
             Change::Enable => {
@@ -249,6 +256,7 @@ mod tests {
         let accounts = Accounts {
             users: users.map(|(name, user)| (name.to_string(), user)).into(),
             roles: roles.into(),
+            ..Accounts::default()
         };
         let check = |user: &str, right, key: &str, end: &str, expected| {
             let keys = Span::new(key.as_bytes(), end.as_bytes());
@@ -267,5 +275,32 @@ mod tests {
         check("bob", Right::Read, "a", "", false);
         check("zoe", Right::Read, "a", "", false);
         check("eve", Right::Write, "\0", "\0", true);
+    }
+
+    #[test]
+    fn a_range_is_permitted_if_each_of_its_keys_is() {
+        let mut random = env::SeededRandom::new(1);
+        // An end of zero is open.
+        let mut draw = || (1 + random.below(12) as u8, random.below(14) as u8);
+        let keys = |(start, end): (u8, u8)| start..if end == 0 { 15 } else { end };
+        for _ in 0..200 {
+            let (mut accounts, mut given) = (Accounts::default(), BTreeSet::new());
+            accounts.roles.insert("r".into(), Role::default());
+            accounts
+                .users
+                .insert("ada".into(), User { password: None, roles: ["r".into()].into() });
+            for _ in 0..6 {
+                let (start, end) = draw();
+                given.extend(keys((start, end)));
+                let (kind, key, end) = (Type::Read.into(), vec![start], vec![end]);
+                let permission = Permission { kind, key, end };
+                accounts.apply(&Change::Grant { role: "r".into(), permission }, true).unwrap();
+                for asked in (0..20).map(|_| draw()).filter(|it| !keys(*it).is_empty()) {
+                    let span = Span::new(&[asked.0], &[asked.1]);
+                    let expected = keys(asked).all(|key| given.contains(&key));
+                    assert_eq!(accounts.permits("ada", Right::Read, &span), expected, "{asked:?}");
+                }
+            }
+        }
     }
 }

@@ -94,7 +94,8 @@ impl Api {
         }
         let key = [name, format!("/{lease:x}").as_bytes()].concat();
         let (value, own) = (value.to_vec(), key.clone());
-        let put = PutRequest { key: own, value, lease, ..PutRequest::default() };
+        // With `prev_kv` the caller needs the right to read, too.
+        let put = PutRequest { key: own, value, lease, prev_kv: true, ..PutRequest::default() };
         let (api, name) = (self.clone(), name.to_vec());
         let waits = Arc::new(());
         let client = Some(Arc::downgrade(&waits));

@@ -239,7 +239,10 @@ impl Store {
         let Member { id, name, peer, client } = member.clone();
         let now = self.db.snapshot().await?;
         let nodes = self.nodes(&now).await?.into_iter();
-        let same = nodes.filter(|(other, node)| *other != id && node.client == client);
+        // Each machine of a cluster has such an address.
+        let is_local = id > 0 && (client.contains("//127.") || client.contains("//[::1]"));
+        let is_same = |node: &Node| node.client == client && (!is_local || node.peer == peer);
+        let same = nodes.filter(|(other, node)| *other != id && is_same(node));
         let batch = same.fold(Batch::new(), |batch, (other, _)| {
             batch.delete(&self.members, typed::encode(&other))
         });

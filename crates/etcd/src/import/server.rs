@@ -5,6 +5,8 @@ mod changes;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -39,6 +41,9 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// this much, the smaller window of their stream stops the sender first.
 const WINDOW_BYTES: u32 = 64 << 20;
 
+/// Leases that are asked about at once. Writers wait for that in the last step of a move.
+const LEASES_AT_ONCE: usize = 64;
+
 /// A running etcd, and how to get in.
 #[derive(Debug, Clone, Default)]
 pub struct Remote {
@@ -56,8 +61,10 @@ pub struct Remote {
 struct Etcd<'r> {
     remote: &'r Remote,
     channel: Channel,
-    token: Option<MetadataValue<Ascii>>,
+    token: Mutex<Token>,
 }
+
+type Token = Option<MetadataValue<Ascii>>;
 
 impl Etcd<'_> {
     async fn open(remote: &Remote) -> Result<Etcd<'_>> {
@@ -82,28 +89,47 @@ impl Etcd<'_> {
             let cause = causes.last().unwrap_or(first);
             about(format!("no connection: {cause}; is it running, with this address for clients?"))
         })?;
-        let mut etcd = Etcd { remote, channel, token: None };
-        if let Some((name, password)) = remote.user.clone() {
-            let mut client = AuthClient::new(etcd.channel.clone());
-            let asked = client.authenticate(AuthenticateRequest { name, password });
-            // As etcdctl does, it goes on without a login if there are no users.
-            let no_users = Status::from(refusal::NO_USERS);
-            let login = etcd.wait(unless(asked, |it| it.message() == no_users.message())).await?;
-            etcd.token = login.and_then(|login| login.into_inner().token.try_into().ok());
-        }
+        let etcd = Etcd { remote, channel, token: Mutex::default() };
+        *etcd.token.lock().await = etcd.log_in().await?;
         Ok(etcd)
     }
 
-    fn request<M>(&self, message: M) -> Request<M> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
+    /// Returns a new token, if there is a user.
+    async fn log_in(&self) -> Result<Token> {
+        let Some((name, password)) = self.remote.user.clone() else { return Ok(None) };
+        let mut client = AuthClient::new(self.channel.clone());
+        let asked = client.authenticate(AuthenticateRequest { name, password });
+        // As etcdctl does, it goes on without a login if there are no users.
+        let no_users = Status::from(refusal::NO_USERS);
+        let login = self.wait(unless(asked, |it| it.message() == no_users.message())).await?;
+        Ok(login.and_then(|login| login.into_inner().token.try_into().ok()))
+    }
+
+    /// Makes a call, and once more with a new token if the old one has ended: an import may take
+    /// longer than one lasts.
+    async fn ask<M: Clone, A, F>(&self, message: M, call: impl Fn(Request<M>) -> F) -> Result<A>
+    where
+        F: Future<Output = std::result::Result<A, Status>>,
+    {
+        let used = self.token.lock().await.clone();
+        let asked = call(with_token(message.clone(), used.clone()));
+        if let Some(answer) = self.wait(unless(asked, needs_login)).await? {
+            return Ok(answer);
         }
-        request
+        let mut token = self.token.lock().await;
+        if *token == used {
+            *token = self.log_in().await?;
+        }
+        let request = with_token(message, token.clone());
+        drop(token);
+        self.wait(call(request)).await
     }
 
     fn failed(&self, status: &Status) -> ImportError {
-        ImportError::Source(format!("etcd at {}: {}", self.remote.address, status.message()))
+        let (address, what) = (&self.remote.address, status.message());
+        let lacks_user = what == Status::from(refusal::USER_EMPTY).message();
+        let advice = if lacks_user { ": set ETCDCTL_USER and ETCDCTL_PASSWORD" } else { "" };
+        ImportError::Source(format!("etcd at {address}: {what}{advice}"))
     }
 
     async fn wait<A>(
@@ -120,7 +146,8 @@ impl Etcd<'_> {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
-        Ok(self.wait(self.kv().range(self.request(request))).await?.into_inner())
+        let call = |request| async move { self.kv().range(request).await };
+        Ok(self.ask(request, call).await?.into_inner())
     }
 
     /// Counts the keys at the newest revision.
@@ -159,29 +186,41 @@ impl Etcd<'_> {
 
     /// The same for an earlier revision; `None` if that is compacted.
     async fn range_if_kept(&self, request: RangeRequest) -> Result<Option<RangeResponse>> {
-        let mut client = self.kv();
-        let asked = unless(client.range(self.request(request)), |it| it.code() == Code::OutOfRange);
-        Ok(self.wait(asked).await?.map(tonic::Response::into_inner))
+        self.range_unless(request, usize::MAX, &[Code::OutOfRange]).await
     }
 
     /// The same for several rows; `None` if the answer is too long.
     async fn range_if_short(&self, request: RangeRequest) -> Result<Option<RangeResponse>> {
-        let mut client = self.kv().max_decoding_message_size(ANSWER_BYTES_MAX);
-        let is_long = |it: &Status| matches!(it.code(), Code::OutOfRange | Code::ResourceExhausted);
-        let asked = unless(client.range(self.request(request)), is_long);
-        Ok(self.wait(asked).await?.map(tonic::Response::into_inner))
+        let too_long = &[Code::OutOfRange, Code::ResourceExhausted];
+        self.range_unless(request, ANSWER_BYTES_MAX, too_long).await
+    }
+
+    /// The same with a limit for the answer; `None` if it is refused with one of some codes.
+    async fn range_unless(
+        &self,
+        request: RangeRequest,
+        bytes_max: usize,
+        expected: &[Code],
+    ) -> Result<Option<RangeResponse>> {
+        let call = |request| async move {
+            let mut client = self.kv().max_decoding_message_size(bytes_max);
+            unless(client.range(request), |it| expected.contains(&it.code())).await
+        };
+        Ok(self.ask(request, call).await?.map(tonic::Response::into_inner))
     }
 
     /// Returns the leases with their lengths in seconds.
     async fn leases(&self) -> Result<BTreeMap<i64, i64>> {
-        let mut client = LeaseClient::new(self.channel.clone());
-        let asked = client.lease_leases(self.request(LeaseLeasesRequest {}));
-        let ids = self.wait(asked).await?.into_inner().leases;
+        let client = &LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        let list = |request| async move { client.clone().lease_leases(request).await };
+        let look = |request| async move { client.clone().lease_time_to_live(request).await };
+        let ids = self.ask(LeaseLeasesRequest {}, list).await?.into_inner().leases;
+        let mut answers = stream::iter(ids)
+            .map(|lease| self.ask(LeaseTimeToLiveRequest { id: lease.id, keys: false }, look))
+            .buffer_unordered(LEASES_AT_ONCE);
         let mut leases = BTreeMap::new();
-        for lease in ids {
-            let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
-            let asked = client.lease_time_to_live(self.request(request));
-            let found = self.wait(asked).await?.into_inner();
+        while let Some(answer) = answers.next().await {
+            let found = answer?.into_inner();
             // It may have ended meanwhile.
             if found.ttl >= 0 {
                 leases.insert(found.id, found.granted_ttl);
@@ -189,6 +228,22 @@ impl Etcd<'_> {
         }
         Ok(leases)
     }
+}
+
+fn with_token<M>(message: M, token: Token) -> Request<M> {
+    let mut request = Request::new(message);
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token);
+    }
+    request
+}
+
+/// Returns true if a token has expired, or is from before a change of users or roles. etcd 3.4 and
+/// later versions have different words for that.
+fn needs_login(status: &Status) -> bool {
+    let texts =
+        ["invalid auth token", "revision in header is old", "revision of auth store is old"];
+    texts.iter().any(|text| status.message().ends_with(text))
 }
 
 /// Returns `None` instead of a refusal that is expected.

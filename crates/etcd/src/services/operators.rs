@@ -117,8 +117,9 @@ impl pb::maintenance_server::Maintenance for Api {
     /// There is nothing to do: the database does this by itself.
     async fn defragment(
         &self,
-        _: Request<pb::DefragmentRequest>,
+        request: Request<pb::DefragmentRequest>,
     ) -> Answer<pb::DefragmentResponse> {
+        self.now(&Caller::of(&request), &everything(Right::Write)).await?;
         Ok(Response::new(pb::DefragmentResponse { header: Some(self.header(0)) }))
     }
 

@@ -389,3 +389,25 @@ async fn a_snapshot_has_everything() {
     let refused = Source::File(file.path().to_path_buf()).check().await.unwrap_err().to_string();
     assert!(refused.contains("checksum"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_outlasts_its_token() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    let root = json!({ "name": "root", "password": "p" });
+    server.call("auth/user/add", None, root.clone()).await;
+    server.call("auth/user/grant", None, json!({ "user": "root", "role": "root" })).await;
+    server.call("auth/enable", None, json!({})).await;
+    let refused = target.import(&from(&server)).await.unwrap_err().to_string();
+    assert!(refused.contains("set ETCDCTL_USER"), "{refused}");
+    let end_tokens = async || {
+        let login = server.call("auth/authenticate", None, root.clone()).await;
+        let done = server.call("auth/user/changepw", login["token"].as_str(), root.clone()).await;
+        assert!(done["header"].is_object(), "{done}");
+    };
+    let mut progress = |_| block_in_place(|| Handle::current().block_on(end_tokens()));
+    let (address, user) = (server.address.to_string(), Some(("root".into(), "p".into())));
+    let source = Source::Server(Remote { address, user, ..Remote::default() });
+    let imported = import(&target.db, &source, &mut progress).await.unwrap();
+    assert_eq!((imported.keys, imported.leases), (25, 1));
+}

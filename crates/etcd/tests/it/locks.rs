@@ -128,3 +128,27 @@ async fn an_observer_gets_each_value_of_each_leader_in_order() {
     }
     assert_eq!(seen, expected);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_may_only_write_some_keys_neither_locks_nor_defragments() {
+    let server = Server::start().await;
+    let permission = json!({ "permType": "WRITE", "key": "l", "range_end": "m" });
+    for name in ["root", "ada"] {
+        server.call("auth/user/add", None, json!({ "name": name, "password": "p" })).await;
+        server.call("auth/role/add", None, json!({ "name": name })).await;
+        server.call("auth/user/grant", None, json!({ "user": name, "role": name })).await;
+    }
+    server.call("auth/role/grant", None, json!({ "name": "ada", "perm": permission })).await;
+    server.call("auth/enable", None, json!({})).await;
+    let login = json!({ "name": "ada", "password": "p" });
+    let login = server.call("auth/authenticate", None, login).await;
+    for (path, request, is_denied) in [
+        ("kv/put", json!({ "key": "l" }), false),
+        ("lock/lock", json!({ "name": "lock" }), true),
+        ("election/campaign", json!({ "name": "leader" }), true),
+        ("maintenance/defragment", json!({}), true),
+    ] {
+        let answer = server.call(path, login["token"].as_str(), request).await.to_string();
+        assert_eq!(answer.contains("permission denied"), is_denied, "{path}: {answer}");
+    }
+}

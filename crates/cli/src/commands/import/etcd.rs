@@ -15,6 +15,10 @@ use crate::table::{count, grouped};
 const SCHEME: &str = "etcd://";
 
 pub(super) fn run(context: &mut Context, from: &str) -> Result {
+    if from.contains("://") && from.contains('@') && !from.starts_with("file:") {
+        let what = "--from takes no user and password: set ETCDCTL_USER and ETCDCTL_PASSWORD";
+        return Err(Failure::usage(what));
+    }
     let source = match from.strip_prefix(SCHEME) {
         Some(address) => Source::Server(remote(address.trim_end_matches('/'))?),
         None => Source::File(snapshot(from)?),
@@ -71,10 +75,11 @@ fn remote(address: &str) -> Result<Remote> {
     let authority = authority.transpose().map_err(wrong)?;
     let identity = identity.transpose().map_err(wrong)?;
     let text = |name: &str| variable(name).and_then(|text| text.into_string().ok());
-    let user = text("ETCDCTL_USER").map(|user| match user.split_once(':') {
-        Some((name, password)) => (name.to_string(), password.to_string()),
-        None => (user, text("ETCDCTL_PASSWORD").unwrap_or_default()),
-    });
+    let user =
+        text("ETCDCTL_USER").map(|user| match (user.split_once(':'), text("ETCDCTL_PASSWORD")) {
+            (Some((name, password)), None) => (name.to_string(), password.to_string()),
+            (_, password) => (user, password.unwrap_or_default()),
+        });
     Ok(Remote { address: address.to_string(), authority, identity, user })
 }
 

@@ -117,7 +117,7 @@ async fn attempt(
     let host = config.advertise.as_deref().and_then(|it| it.rsplit_once(':'));
     let client = match host {
         Some((host, _)) => format!("{host}:{}", address.port()),
-        None => SocketAddr::new(own::reachable(address.ip()), address.port()).to_string(),
+        None => own::announced(address, listen).to_string(),
     };
     let id = calls.node();
     let member = Member {

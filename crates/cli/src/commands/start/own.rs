@@ -16,6 +16,12 @@ pub(super) fn url(config: &Config, listen: SocketAddr) -> String {
     format!("holm://{}", config.advertise.as_ref().unwrap_or(&own))
 }
 
+/// Returns the address at which others reach a further port of the server.
+pub(super) fn announced(port: SocketAddr, listen: SocketAddr) -> SocketAddr {
+    let covers_listen = port.ip().is_unspecified() && port.is_ipv4() == listen.is_ipv4();
+    SocketAddr::new(reachable(if covers_listen { listen.ip() } else { port.ip() }), port.port())
+}
+
 /// Returns an address of this machine; that itself, unless it stands for all of them.
 pub(super) fn reachable(ip: IpAddr) -> IpAddr {
     match ip {
@@ -82,5 +88,17 @@ impl Failing {
     pub(super) fn works(&mut self) {
         self.since = None;
         self.calls.set_failure(self.work, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_on_all_addresses_is_announced_at_that_of_the_server() {
+        let of = |port: &str| announced(port.parse().unwrap(), ([192, 0, 2, 7], 1).into());
+        assert_eq!(of("0.0.0.0:2379").to_string(), "192.0.2.7:2379");
+        assert_eq!(of("127.0.0.1:2379").to_string(), "127.0.0.1:2379");
     }
 }

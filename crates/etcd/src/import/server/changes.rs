@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::Etcd;
+use super::{Etcd, with_token};
 use crate::import::{Change, Result};
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request};
@@ -42,7 +42,8 @@ impl<'e> Changes<'e> {
         let _ = requests.send(WatchRequest { request_union: Some(create) }).await;
         let client = WatchClient::new(etcd.channel.clone());
         let mut client = client.max_decoding_message_size(usize::MAX);
-        let asked = client.watch(etcd.request(ReceiverStream::new(stream)));
+        // The token is checked only now, and the refusal of an old one would come as an event.
+        let asked = client.watch(with_token(ReceiverStream::new(stream), etcd.log_in().await?));
         let answers = etcd.wait(asked).await?.into_inner();
         let (returned, arrived, waiting) = (revision, revision, VecDeque::new());
         Ok(Changes { etcd, _requests: requests, answers, returned, arrived, waiting })
