@@ -15,7 +15,7 @@ use crate::bed::Bed;
 use crate::cluster::{PATIENCE, three, wait_for};
 use crate::locks::{holding, until_waiting};
 use crate::served::Served;
-use crate::sharded::leaders;
+use crate::sharded::{leaders, three_with_shards};
 use crate::steady::{again, on_steady_nodes};
 
 /// Repeats a call of the protocol as clients do: the leader of a shard may change at any time.
@@ -248,4 +248,24 @@ async fn lock_and_freeze(nodes: &[Served]) {
         holder.rollback().await;
         _ = waiting.await.unwrap();
     }
+}
+
+#[test]
+fn a_watch_can_be_resumed_if_another_node_dies() {
+    let bed = Bed::new();
+    let nodes = three_with_shards(&bed, &["h", "q"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let address = Endpoint::from_shared(nodes[0].url().replace("holm:", "http:")).unwrap();
+        let mut client = DatabaseClient::new(address.connect().await.unwrap());
+        let all = v1::WatchRequest { keyspace: "default".into(), ..Default::default() };
+        let mut watch = patiently(async || client.watch(all.clone()).await).await.unwrap();
+        nodes[1..].iter().for_each(|node| node.signal("-KILL"));
+        loop {
+            match timeout(PATIENCE, watch.get_mut().message()).await.unwrap() {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(status) => return assert_eq!(status.code(), Code::Unavailable, "{status}"),
+            }
+        }
+    });
 }

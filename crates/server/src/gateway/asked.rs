@@ -2,19 +2,21 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use base::{KeyRange, KeyspaceId, Timestamp};
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, once};
 use protocol::lifetimes::LIFETIMES;
+use protocol::local::until_deposed;
 use protocol::v1::database_server::Database;
 use protocol::v1::*;
 use tonic::{Request, Response};
 
-use super::Head;
 use super::own_copy::Reading;
+use super::{Gateway, Head};
 use crate::route::Leader;
-use crate::service::{Answered, Service, is_blind, key_range};
+use crate::service::{Answered, Place, Service, is_blind, key_range};
 
 /// A scan of so many rows is not worth a question for a copy.
 const FEW_ROWS: u64 = 100;
@@ -23,6 +25,11 @@ pub(super) type Later<'s, T> = Pin<Box<dyn Future<Output = T> + Send + 's>>;
 
 /// An answer of many messages.
 pub(super) type Messages<M> = BoxStream<'static, Answered<M>>;
+
+/// Turns a connection that breaks between two messages into an error of the protocol.
+fn explained<M: 'static>(all: Messages<M>, from: Arc<Leader>, place: Place) -> Messages<M> {
+    all.map(move |next| next.map_err(|status| from.explain_for(place, &status))).boxed()
+}
 
 /// How far a shard has to be before it answers.
 pub(super) enum Moment {
@@ -48,6 +55,11 @@ pub(super) trait Asked: Clone + Send + Sync + 'static {
 
     /// True if no copy may answer it, however old its timestamp is, as when it leaves state behind.
     const NEEDS_LEADER: bool = false;
+
+    /// Prepares the answer of another node for the caller.
+    fn pass_on(answer: Self::Answer, _: &Gateway, _: &Arc<Leader>, _: Place) -> Self::Answer {
+        answer
+    }
 
     /// Returns its field for the shard, if it has one.
     fn route(&mut self) -> Option<&mut Option<Route>>;
@@ -284,6 +296,10 @@ impl Asked for ScanRequest {
     many_answers_there!(scan);
     routed!();
 
+    fn pass_on(rows: Self::Answer, _: &Gateway, from: &Arc<Leader>, place: Place) -> Self::Answer {
+        explained(rows, from.clone(), place)
+    }
+
     fn here(service: &Service, request: Request<Self>) -> Later<'_, Reply<Self>> {
         Box::pin(async move { Ok(service.scan(request).await?.map(StreamExt::boxed)) })
     }
@@ -299,6 +315,18 @@ impl Asked for WatchRequest {
 
     many_answers_there!(watch);
     routed!();
+
+    /// Ends the watch when that node leads no more. A frozen one cannot say so itself.
+    fn pass_on(
+        changes: Self::Answer,
+        gateway: &Gateway,
+        from: &Arc<Leader>,
+        place: Place,
+    ) -> Self::Answer {
+        let (host, address) = (gateway.host.clone(), from.address().to_string());
+        let leads = move || host.gateway().is_none_or(|now| now.leader_at(&address).is_some());
+        explained(changes, from.clone(), place).take_until(until_deposed(leads)).boxed()
+    }
 
     /// Ends the watch when another node leads the shard, so that the client resumes it there.
     fn here(service: &Service, request: Request<Self>) -> Later<'_, Reply<Self>> {

@@ -373,7 +373,7 @@ impl Gateway {
                     if status.source().is_some() { unanswered(said) } else { said }
                 })?;
                 shard.tell_leader(&mut answer);
-                Ok(answer)
+                Ok(answer.map(|answer| M::pass_on(answer, self, leader, shard.place)))
             }
             At::There(_) => {
                 Err(unanswered(no_leader("another node leads the shard now: ask again".into())))

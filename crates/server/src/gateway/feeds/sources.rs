@@ -12,7 +12,7 @@ use protocol::v1;
 use tonic::{Code, Status};
 
 use super::of_node::NUMBER;
-use crate::gateway::asked::Messages;
+use crate::gateway::asked::{Asked, Messages};
 use crate::gateway::{At, Gateway, Head, in_turns};
 use crate::route::Leader;
 use crate::service::{Answered, Place};
@@ -110,7 +110,8 @@ impl Gateway {
         let answer = self.await_feed(leader, place, asked).await?;
         let feed = answer.metadata().get(NUMBER).and_then(|it| it.to_str().ok()?.parse().ok());
         let feed = feed.ok_or_else(|| Status::internal("the feed of a node has no number"))?;
-        Ok((Source::There { leader: leader.clone(), feed, place }, answer.into_inner().boxed()))
+        let changes = v1::WatchRequest::pass_on(answer.into_inner().boxed(), self, leader, place);
+        Ok((Source::There { leader: leader.clone(), feed, place }, changes))
     }
 
     async fn advance_feed(&self, source: &Source, ts: u64) -> Answered<()> {
