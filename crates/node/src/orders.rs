@@ -40,9 +40,8 @@ impl Node {
             return Err(Error::Refused(what));
         }
         let is_no_member = || self.status().members.iter().all(|member| member.node != to);
-        let is_back = || self.shared.placement().is_up(to);
         let done = self.until(at_most, || {
-            self.comes_true(BACK_TIME, || is_back() || is_no_member());
+            self.comes_true(BACK_TIME, || self.is_up(to) || is_no_member());
             let moved = self.shared.placement().move_shard(shard, (from, to), self.shared.now());
             Ok(moved.map_err(Error::Refused)?.then_some(true))
         })?;
@@ -51,6 +50,11 @@ impl Node {
             true => Err(Error::Refused(say_place(shard, &[], None))),
             false => Ok(done.is_some()),
         }
+    }
+
+    /// Returns true if a node was heard of late.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.shared.placement().is_up(node)
     }
 
     /// Says why a shard is where it is, which node leads it, and what keeps it from moving: one

@@ -116,11 +116,14 @@ impl Node {
     ///
     /// # Errors
     /// `Refused` if the shards cannot be merged as they are.
-    pub fn merge(&self, at: &Bytes) -> Result<bool> {
+    pub fn merge(&self, before: u64, at: &Bytes) -> Result<bool> {
         let refused = |what: String| Err(Error::Refused(what));
         match self.ask_group(FIRST_GROUP, Request::Merge { at: at.clone() }, CHANGE_TIME) {
             Some(Response::Done) => Ok(true),
-            Some(Response::Refused(refusal @ Refusal::OtherNodes)) => refused(refusal.to_string()),
+            // Other shards are so only until a move has ended.
+            Some(Response::Refused(refusal @ Refusal::OtherNodes)) if before == FIRST_GROUP => {
+                refused(refusal.to_string())
+            }
             Some(Response::Refused(Refusal::Unsupported)) => refused(
                 "a node of the cluster runs a program that merges no shards: upgrade it first"
                     .into(),

@@ -39,7 +39,9 @@ impl Placement {
         (from, to): (NodeId, NodeId),
         now: Ticks,
     ) -> Result<bool, String> {
-        if self.is_unclear(shard) {
+        // A node that has led it and given its copy away waits for the next leader's word.
+        let is_missed = self.layout().has_gap && shard != FIRST_GROUP && !self.knows(shard);
+        if is_missed || self.is_unclear(shard) {
             return Ok(false);
         }
         let plan = order(self.layout(), shard, from, to, |leader| self.knows_plans(leader))?;

@@ -66,3 +66,20 @@ fn shards_are_merged_while_clients_write() {
     let unknown = bed.holm(&["--db", &urls[0], "cluster", "merge", "99"], b"");
     assert!(unknown.err.contains("there is no shard 99"), "{unknown:?}");
 }
+
+#[test]
+fn the_same_splits_can_be_asked_for_at_once() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    let url = &nodes[0].url();
+    bed.ok(&["--db", url, "put", "a", "1"]);
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| bed.ok(&["--db", url, "cluster", "split", "d", "h", "m", "q"]));
+        }
+    });
+    wait_for(|| match shards(&bed, &nodes[0]) {
+        all if all.len() == 5 => Ok(()),
+        all => Err(all.into()),
+    });
+}

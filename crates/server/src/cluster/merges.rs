@@ -55,16 +55,27 @@ pub(super) async fn merge(
     next: u64,
 ) -> Result<bool, Status> {
     let begin = Instant::now();
-    let (mut was_there, mut has_begun) = (false, false);
+    // The first key of the second shard, once that was seen.
+    let mut border: Option<Bytes> = None;
+    let (mut has_begun, mut silent) = (false, None);
     while begin.elapsed() < MERGE_TIME {
         let (all, members) = (known(route), node.status().members);
         let zone = |node: u64| members.iter().find(|it| it.node.0 == node).map(|it| &*it.zone);
         let found = pair(&all, (shard, next), |one, other| zone(one) == zone(other));
+        let mut takers = all.iter().filter(|(of, ..)| *of == shard).flat_map(|(.., on)| on);
+        silent = takers.find(|it| !node.is_up(NodeId(**it))).copied();
+        let is_gone = match &border {
+            // While it moves, it may be missing for a moment, and no other shard has its keys.
+            Some(at) => all.iter().any(|(_, keys, _)| keys.contains(at)),
+            None => begin.elapsed() > KNOWN_TIME,
+        };
         match found.map_err(|what| to_status(&Error::Invalid(what)))? {
-            Pair::Gone if was_there || begin.elapsed() > KNOWN_TIME => return Ok(true),
+            Pair::Gone if is_gone => return Ok(true),
             Pair::Gone | Pair::Unclear => {}
+            // The data would move for nothing.
+            Pair::Apart { at, needs: Some(_) } if silent.is_some() => border = Some(at),
             Pair::Apart { at, needs } => {
-                was_there = true;
+                border = Some(at.clone());
                 let has_one = |it: u64| {
                     all.iter().any(|(of, _, on)| [shard, next].contains(of) && on.contains(&it))
                 };
@@ -82,7 +93,7 @@ pub(super) async fn merge(
                 has_begun |= needs.is_some();
                 let step = blocking(move || match needs {
                     Some((from, to)) => node.move_shard(next, from, to, left).map(|_| false),
-                    None => node.merge(&at),
+                    None => node.merge(shard, &at),
                 });
                 let invalid = |error: node::Error| to_status(&Error::Invalid(error.to_string()));
                 if step.await?.map_err(invalid)? {
@@ -94,9 +105,10 @@ pub(super) async fn merge(
         sleep(PAUSE).await;
     }
     if !has_begun {
+        let silent = silent.map(|it| format!("; node {it} does not answer")).unwrap_or_default();
         let what = format!(
             "shard {next} cannot be merged now: all nodes that have it or shard {shard} must be \
-             there, and close to their leaders"
+             there, and close to their leaders{silent}"
         );
         return Err(to_status(&Error::Invalid(what)));
     }

@@ -158,18 +158,35 @@ pub(super) async fn split(
     };
     let request = v1::SplitRequest { shard, ..request };
     // Leaders may change meanwhile, and the answer of the last one may be lost.
-    while !has(route, shard) && !split_at(route, node, &request, &at).await? {
+    while !has(route, shard) {
+        match split_at(route, node, &request, &at).await {
+            Ok(true) => break,
+            Ok(false) => {}
+            Err(refusal) if request.may_merge => return Err(refusal),
+            Err(refusal) => {
+                // Another call may just have split there.
+                let shard = await_news(|| beginning_at(route, &at)).await.ok_or(refusal)?;
+                let db = first_shard(route, node, until).await.unwrap_or(db);
+                return blocking(move || keep_apart(&db, shard)).await?.map(|()| shard);
+            }
+        }
         if Instant::now() >= until {
             return Err(no_leader("no node leads the shard: ask again".into()));
         }
         tokio::time::sleep(AGAIN).await;
     }
     // The caller may list the shards next. The new one can also be merged before it is seen.
+    await_news(|| has(route, shard).then_some(())).await;
+    Ok(shard)
+}
+
+/// Looks for something until this node would have heard of it.
+async fn await_news<T>(look: impl Fn() -> Option<T>) -> Option<T> {
     let until = Instant::now() + NEWS_TIME;
-    while !has(route, shard) && Instant::now() < until {
+    while look().is_none() && Instant::now() < until {
         tokio::time::sleep(NEWS_AGAIN).await;
     }
-    Ok(shard)
+    look()
 }
 
 /// Returns the first shard, if this node leads it. Its own split ends its log, and the leader opens
