@@ -212,6 +212,7 @@ impl Node {
         if self.options.has_inline_background && self.failure.is_none() {
             if self.engine.is_short_of_space() {
                 self.engine.look_after_disk(&|| ());
+                self.look_at_log();
             }
             if self.wants_background() && self.rests_until <= now {
                 self.background(now, out);

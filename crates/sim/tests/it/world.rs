@@ -73,7 +73,9 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 11] = [
+const FOUND_AT_REPLICAS: [&str; 12] = [
+    // A log failed while it waited for space. Its node took it for full, and never voted again.
+    "10093406",
     // A snapshot was refused for ever, because one absorbed group waited for the next one.
     "8076565",
     // A bug of the judge: it held a commit against members that were proposed right after it.

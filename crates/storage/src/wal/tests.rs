@@ -838,4 +838,7 @@ fn a_log_that_cannot_be_tidied_up_for_another_reason_has_failed() {
     wal.write_unwritten(&|| ());
     disk.heal();
     assert!(matches!(append(&wal, acked + 1), Err(Error::LogFailed { .. })));
+    assert!(matches!(wal.make_room(1), Err(Error::LogFailed { .. })));
+    assert!(matches!(wal.make_room_behind(1), Err(Error::LogFailed { .. })));
+    assert!(!wal.waits_for_space());
 }

@@ -59,11 +59,13 @@ impl Queue {
         self.unwritten.end.is_none()
     }
 
-    /// Fails if earlier records are still waiting for space on the disk.
+    /// Fails if earlier records are still waiting for space on the disk, or the log has failed
+    /// while they did: space does not help then.
     pub(super) fn check_space(&self) -> Result<()> {
-        match self.unwritten.is_empty() {
-            true => Ok(()),
-            false => Err(Error::DiskFull { path: self.active.path.clone() }),
+        match &self.failed {
+            _ if self.unwritten.is_empty() => Ok(()),
+            Some(cause) => Err(Error::LogFailed { cause: cause.clone() }),
+            None => Err(Error::DiskFull { path: self.active.path.clone() }),
         }
     }
 
@@ -86,7 +88,7 @@ impl Wal {
 
     /// Returns true if records wait for space on the disk.
     pub fn waits_for_space(&self) -> bool {
-        !lock(&self.queue).unwritten.is_empty()
+        lock(&self.queue).check_space().is_err_and(|error| error.is_disk_full())
     }
 
     /// As [`Wal::make_room`], for records of groups that may wait behind others for space.
@@ -109,11 +111,9 @@ impl Wal {
     /// [`Wal::durable`] counts it, though it may only be in the system's cache.
     pub(crate) fn sync_recovered(&self) -> Result<()> {
         let mut queue = lock(&self.queue);
-        self.tidy_up_end(&mut queue);
-        match (&queue.failed, &queue.unwritten.end) {
-            (_, None) => Ok(()),
-            (Some(cause), _) => Err(Error::LogFailed { cause: cause.clone() }),
-            (None, Some(_)) => queue.check_space(),
+        match self.tidy_up_end(&mut queue) {
+            true => Ok(()),
+            false => queue.check_space(),
         }
     }
 
