@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
+use raft::Ticks;
 
 use crate::addresses::{Addresses, NodeId};
 use crate::view::ShardView;
@@ -39,6 +40,8 @@ pub(crate) struct Announced {
     shards: BTreeMap<u64, ShardView>,
     /// The last list of each node, as long as it can tell nothing new: most come again and again.
     lists: BTreeMap<NodeId, Vec<u8>>,
+    /// When the shards without a leader are forgotten.
+    departed_until: Option<Ticks>,
     /// True if something has changed since the last call of [`Announced::merge`].
     pub(crate) is_new: bool,
 }
@@ -115,11 +118,42 @@ impl Announced {
         }
     }
 
+    /// Keeps the keys of the shards whose replicas have left this node, until a leader tells more:
+    /// of a shard that it has led itself, it has heard nothing. Both lists are sorted by group.
+    pub(crate) fn keep_departed(
+        &mut self,
+        before: Vec<ShardView>,
+        own: &[ShardView],
+        until: Ticks,
+    ) {
+        let mut kept = own.iter().filter(|view| !view.keys.is_empty()).peekable();
+        for view in before.into_iter().filter(|view| !view.keys.is_empty()) {
+            while kept.next_if(|kept| kept.group < view.group).is_some() {}
+            if kept.peek().is_none_or(|kept| kept.group != view.group)
+                && self.shards.get(&view.group).is_none_or(|heard| heard.epoch < view.epoch)
+            {
+                // With this term, the word of any leader is newer.
+                let view =
+                    ShardView { term: 0, leader: None, voters: Vec::new(), shard: None, ..view };
+                self.shards.insert(view.group, view);
+                self.departed_until = Some(until);
+            }
+        }
+    }
+
+    /// Forgets these shards once their time is over: they may be lost, and must not keep their
+    /// nodes from being removed.
+    pub(crate) fn forget_departed(&mut self, now: Ticks) {
+        if self.departed_until.take_if(|until| *until <= now).is_some() {
+            self.forget(&[]);
+        }
+    }
+
     /// Forgets what some nodes have told: they may have been ahead of all that are left.
     pub(crate) fn forget(&mut self, nodes: &[NodeId]) {
         self.lists.clear();
         let before = self.shards.len();
-        self.shards.retain(|_, view| view.leader.is_none_or(|leader| !nodes.contains(&leader)));
+        self.shards.retain(|_, view| view.leader.is_some_and(|leader| !nodes.contains(&leader)));
         self.is_new |= self.shards.len() < before;
     }
 
@@ -302,6 +336,35 @@ mod tests {
         announced.forget(&[NodeId(2), NodeId(3)]);
         assert!(announced.is_new);
         assert_eq!(shown(&announced.merge(&own)), "2:a..z@1");
+    }
+
+    #[test]
+    fn a_shard_stays_known_when_its_replica_leaves() {
+        let before = vec![view(2, ("a", "m"), [2, 5], 1), view(4, ("m", "z"), [2, 7], 1)];
+        let own = &before[..1];
+        let departed = || {
+            let mut announced = Announced::default();
+            announced.keep_departed(before.clone(), own, Ticks(9));
+            announced
+        };
+        let mut announced = departed();
+        let all = announced.merge(own);
+        assert_eq!((all.len(), &all[1].keys, all[1].leader), (2, &before[1].keys, None));
+        announced.hear(NodeId(3), &encode([view(4, ("m", "z"), [2, 6], 3)].iter()));
+        announced.keep_departed(before.clone(), own, Ticks(9));
+        assert_eq!(shown(&announced.merge(own)), "2:a..m@1 4:m..z@3");
+
+        let mut announced = departed();
+        for (now, known) in [(8, 2), (9, 1)] {
+            announced.forget_departed(Ticks(now));
+            assert_eq!(announced.merge(own).len(), known);
+        }
+        let merged = [view(2, ("a", "z"), [3, 5], 1)];
+        assert_eq!(shown(&departed().merge(&merged)), "2:a..z@1");
+        // Those that are left after a recovery may never have split.
+        let mut announced = departed();
+        announced.forget(&[NodeId(3)]);
+        assert_eq!(shown(&announced.merge(&[view(2, ("a", "z"), [1, 9], 1)])), "2:a..z@1");
     }
 
     #[test]

@@ -39,7 +39,7 @@ impl Placement {
         (from, to): (NodeId, NodeId),
         now: Ticks,
     ) -> Result<bool, String> {
-        // A node that has led it and given its copy away waits for the next leader's word.
+        // A node that has just started has not heard of all shards.
         let is_missed = self.layout().has_gap && shard != FIRST_GROUP && !self.knows(shard);
         if is_missed || self.is_unclear(shard) {
             return Ok(false);

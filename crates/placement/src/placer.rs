@@ -152,7 +152,9 @@ impl Placer {
         if (is_same || is_whole) && !self.announced.is_new {
             return false;
         }
-        self.own = replicas().map(|(group, replica)| ShardView::of(group, replica)).collect();
+        let own = replicas().map(|(group, replica)| ShardView::of(group, replica)).collect();
+        let before = std::mem::replace(&mut self.own, own);
+        self.announced.keep_departed(before, &self.own, now.after(placement.ticks(UNLED_MS)));
         self.look_at_voters(node, now);
         if !is_same {
             self.announce(node, placement, now, out);
@@ -193,6 +195,7 @@ impl Placer {
             self.asked_removed_at = now;
             self.ask_if_removed(node);
         }
+        self.announced.forget_departed(now);
         let has_changed = self.look_at_voters(node, now);
         self.announced.is_new |= has_changed;
         let requests = placement.next(node, first, &self.all, addresses, now);

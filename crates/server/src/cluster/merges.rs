@@ -65,7 +65,7 @@ pub(super) async fn merge(
         let mut takers = all.iter().filter(|(of, ..)| *of == shard).flat_map(|(.., on)| on);
         silent = takers.find(|it| !node.is_up(NodeId(**it))).copied();
         let is_gone = match &border {
-            // While it moves, it may be missing for a moment, and no other shard has its keys.
+            // It is only merged once another shard has its keys.
             Some(at) => all.iter().any(|(_, keys, _)| keys.contains(at)),
             None => begin.elapsed() > KNOWN_TIME,
         };
