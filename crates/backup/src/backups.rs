@@ -299,7 +299,7 @@ impl Backups {
     /// deleted then. Errors of the place. It is safe to repeat.
     pub async fn prune(&self, keep: Duration) -> Result<Pruned> {
         let sets = self.sets().await?;
-        let oldest = time::ago(keep);
+        let oldest = if keep.is_zero() { Timestamp::MAX } else { time::ago(keep) };
         let mut whole: Vec<_> = sets.iter().filter(|set| set.kind == Kind::Full).collect();
         let first = whole.first().map(|set| set.through);
         let incomplete = self.incomplete(&whole).await?;
@@ -314,7 +314,15 @@ impl Backups {
             // Otherwise the last backup that can be restored might go.
             let parts = stream::iter(kept.parts.clone());
             let reads = parts.map(|part| async move { self.file_of(&part).await.map(drop) });
-            reads.buffered(AT_ONCE / 2).try_collect::<()>().await?;
+            reads.buffered(AT_ONCE / 2).try_collect::<()>().await.map_err(|mut error| {
+                if let Error::Damaged { what, .. } = &mut error {
+                    what.push_str(
+                        "; nothing is pruned until a later full backup is old enough: make one, \
+                         if there is none",
+                    );
+                }
+                error
+            })?;
         }
         let mut pruned = Pruned::default();
         for set in sets.iter().filter(|set| !is_needed(set)) {

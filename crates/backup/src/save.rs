@@ -128,6 +128,26 @@ impl Backups {
         }
     }
 
+    /// Makes a full backup if `found`, an error of [`Backups::prune`] or [`Backups::verify`], is
+    /// damage in the newest one: all later backups would build on that.
+    ///
+    /// # Errors
+    /// As [`Backups::save`].
+    pub async fn replace_damaged(
+        &self,
+        db: &Database,
+        found: &Error,
+        options: &SaveOptions,
+    ) -> Result<Option<Set>> {
+        let Error::Damaged { place, .. } = found else { return Ok(None) };
+        let newest = self.sets().await?.into_iter().rfind(|set| set.kind == Kind::Full);
+        let parts = newest.map(|set| set.parts).unwrap_or_default();
+        if !parts.iter().any(|part| self.place.full(&part.name) == *place) {
+            return Ok(None);
+        }
+        self.save(db, &SaveOptions { is_full: true, ..options.clone() }).await.map(Some)
+    }
+
     /// Makes a backup, or goes on with one that was interrupted: then also returns true.
     pub(crate) async fn save_since(
         &self,

@@ -196,10 +196,13 @@ async fn a_damaged_backup_does_not_replace_a_good_one() {
             std::fs::write(path, flipped).unwrap();
         }
     }
-    // It has to be of an earlier millisecond.
-    while holm_backup::time::ago(Duration::ZERO) < bad.through {
-        tokio::task::yield_now().await;
-    }
-    assert!(matches!(backups.prune(Duration::ZERO).await, Err(Error::Damaged { .. })));
+    let found = backups.prune(Duration::ZERO).await.unwrap_err();
+    assert!(matches!(found, Error::Damaged { .. }), "{found}");
     restored(&backups, Some(good.through)).await.unwrap();
+    for made in [Some(Kind::Full), None] {
+        let set = backups.replace_damaged(&world.db, &found, &SaveOptions::default()).await;
+        assert_eq!(set.unwrap().map(|set| set.kind), made);
+    }
+    assert_eq!(backups.prune(Duration::ZERO).await.unwrap().sets, 2);
+    assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
 }

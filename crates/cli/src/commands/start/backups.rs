@@ -127,7 +127,7 @@ async fn keep_on(
         let followed = backups.follow(db, config.backup_every, &options, no_more, told);
         return tokio::select! {
             followed = followed => followed,
-            never = prune(config, backups) => never,
+            never = prune(config, backups, db, &options) => never,
         };
     }
     let each = async {
@@ -141,7 +141,7 @@ async fn keep_on(
     tokio::select! {
         () = no_more => Ok(()),
         ended = each => ended,
-        never = prune(config, backups) => never,
+        never = prune(config, backups, db, &options) => never,
     }
 }
 
@@ -154,7 +154,7 @@ fn tell(set: &Set) {
 }
 
 /// Deletes old backups now and then, for ever.
-async fn prune<T>(config: &Config, backups: &Backups) -> T {
+async fn prune<T>(config: &Config, backups: &Backups, db: &Database, options: &SaveOptions) -> T {
     loop {
         if config.backup_keep.is_zero() {
             return std::future::pending().await;
@@ -163,9 +163,16 @@ async fn prune<T>(config: &Config, backups: &Backups) -> T {
             Ok(Pruned { sets, bytes }) => {
                 info!(event = "backups_pruned", sets, bytes, "old backups were deleted");
             }
-            Err(error) => {
-                let error = error.to_string();
+            Err(found) => {
+                let error = found.to_string();
                 warn!(event = "backup_waits", error, "old backups are deleted later");
+                match backups.replace_damaged(db, &found, options).await {
+                    Ok(made) => made.iter().for_each(tell),
+                    Err(error) => {
+                        let error = error.to_string();
+                        warn!(event = "backup_waits", error, "a full backup is made later");
+                    }
+                }
             }
         }
         tokio::time::sleep(PRUNE_EVERY).await;
