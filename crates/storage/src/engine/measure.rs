@@ -1,5 +1,6 @@
 //! The size of a range of keys, and the key that halves it, as far as the indexes of tables tell.
-//! A table with several keyspaces and many large values is read once, to see whose those are.
+//! A table with many large values is read once, to see whose those are: one block can refer to
+//! hundreds.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -20,8 +21,10 @@ const PARTITIONS_MIN: usize = 64;
 /// With fewer blocks than this, rows are counted.
 const BLOCKS_MIN: usize = 16;
 
-/// About so many groups of large values are remembered of a table.
+/// About so many groups of large values are remembered of a table, and more if each would be
+/// larger than this: a size can be wrong by one group at each end.
 const GROUPS: u64 = 256;
+const GROUP_BYTES_MAX: u64 = 1 << 20;
 
 /// Bytes that are read at a time of a whole table.
 const READ_BYTES: usize = 256 << 10;
@@ -53,6 +56,10 @@ impl Engine {
         if parts.len() < PARTITIONS_MIN {
             parts = self::parts(&tables, range, Parts::Blocks)?;
         }
+        for (number, table) in tables.iter().enumerate() {
+            let part = |(end, bytes)| Part { end, bytes, table: number };
+            parts.extend(groups_in(table, range).unwrap_or_default().iter().cloned().map(part));
+        }
         if parts.len() >= BLOCKS_MIN
             && let Some(part) = halving(&mut parts)
         {
@@ -78,7 +85,7 @@ impl Engine {
 
 /// A part of a table.
 struct Part {
-    /// At or after its last key, and before the next part.
+    /// At or after its last key, and before the next part. The first key of a group of values.
     end: Bytes,
     bytes: u64,
     /// The number of its table.
@@ -94,22 +101,29 @@ fn overlaps(table: &LiveTable, range: &KeyRange) -> bool {
 
 fn bytes_of(table: &LiveTable, range: &KeyRange) -> Result<u64> {
     let (own, meta) = (own_bytes(table, range)?, &table.meta);
-    let is_mixed = keyspace_of(meta.first_key()) != keyspace_of(meta.last_key());
-    if is_mixed && own < meta.bytes && meta.apart_bytes() > meta.bytes {
-        // If the table cannot be read, the estimate below has to do: for ever, if it is damaged.
-        let read = || match groups_of_values(table) {
-            Ok(all) => Some(table.apart.get_or_init(|| all)),
-            Err(crate::Error::Damaged { .. }) => Some(table.apart.get_or_init(Vec::new)),
-            Err(_) => None,
-        };
-        if let Some(groups) = table.apart.get().or_else(read).filter(|all| !all.is_empty()) {
-            let inside = groups.iter().filter(|(first, _)| range.contains(first));
-            return Ok(own + inside.map(|(_, bytes)| bytes).sum::<u64>());
-        }
+    let is_inside = range.contains(meta.first_key()) && range.contains(meta.last_key());
+    if !is_inside && let Some(groups) = groups_in(table, range) {
+        return Ok(own + groups.iter().map(|(_, bytes)| bytes).sum::<u64>());
     }
-    // Within a keyspace, values are taken to be spread as the rows are.
+    // Otherwise values are taken to be spread as the rows are.
     let values = u128::from(meta.apart_bytes()) * u128::from(own) / u128::from(meta.bytes.max(1));
     Ok(own + values as u64)
+}
+
+/// Returns the groups of large values that begin in a range; `None` if such values are the lesser
+/// part of the table, or it cannot be read: for ever, if it is damaged.
+fn groups_in<'t>(table: &'t LiveTable, range: &KeyRange) -> Option<&'t [(Bytes, u64)]> {
+    if table.meta.apart_bytes() <= table.meta.bytes {
+        return None;
+    }
+    let read = || match groups_of_values(table) {
+        Ok(all) => Some(table.apart.get_or_init(|| all)),
+        Err(crate::Error::Damaged { .. }) => Some(table.apart.get_or_init(Vec::new)),
+        Err(_) => None,
+    };
+    let all = table.apart.get().or_else(read).filter(|all| !all.is_empty())?;
+    let rest = &all[all.partition_point(|(first, _)| *first < range.start)..];
+    Some(&rest[..rest.partition_point(|(first, _)| range.contains(first))])
 }
 
 fn keyspace_of(key: &[u8]) -> Option<KeyspaceId> {
@@ -119,7 +133,7 @@ fn keyspace_of(key: &[u8]) -> Option<KeyspaceId> {
 /// Reads a table for [`LiveTable::apart`].
 fn groups_of_values(table: &LiveTable) -> Result<Vec<(Bytes, u64)>> {
     let (mut cursor, mut all) = (table.sequential_cursor(READ_BYTES), Vec::<(Bytes, u64)>::new());
-    let group_bytes = table.meta.apart_bytes() / GROUPS;
+    let group_bytes = (table.meta.apart_bytes() / GROUPS).min(GROUP_BYTES_MAX);
     cursor.seek(b"", Timestamp::MAX)?;
     while let Some(entry) = cursor.entry() {
         if let Stored::Apart(handle) = entry.value {
@@ -153,6 +167,7 @@ fn parts(tables: &[&Arc<LiveTable>], range: &KeyRange, parts: Parts) -> Result<V
     for (number, table) in tables.iter().enumerate() {
         let with_values = match own_bytes(table, range)? {
             0 => 1.0,
+            _ if groups_in(table, range).is_some() => 1.0,
             own => bytes_of(table, range)? as f64 / own as f64,
         };
         table.table().visit_parts(range, parts, |end, bytes| {
@@ -176,22 +191,31 @@ fn halving(parts: &mut [Part]) -> Option<&Part> {
     (found.end < parts.last()?.end).then_some(found)
 }
 
-/// Returns the middle one of the keys that a table has in a range.
+/// Returns the middle one of the keys that a table has in a range. A large value counts as a row
+/// for each of its bytes.
 fn middle_row(table: &LiveTable, range: &KeyRange) -> Result<Option<Bytes>> {
+    let weigh = |cursor: &LiveCursor| {
+        cursor.entry().filter(|it| range.contains(it.key)).map(|entry| match entry.value {
+            Stored::Apart(handle) => u64::from(handle.record_bytes),
+            _ => 1,
+        })
+    };
     // Twice over its keys, so that only one is kept.
-    let (mut cursor, mut count) = (table.cursor(), 0u64);
-    let mut more = cursor.seek(&range.start, Timestamp::MAX)?;
-    let is_in = |cursor: &LiveCursor| cursor.entry().is_some_and(|it| range.contains(it.key));
-    while more && is_in(&cursor) {
-        count += 1;
-        more = cursor.next()?;
-    }
+    let (mut cursor, mut total, mut before) = (table.cursor(), 0, 0);
     cursor.seek(&range.start, Timestamp::MAX)?;
-    for _ in 0..count / 2 {
+    while let Some(weight) = weigh(&cursor) {
+        total += weight;
         cursor.next()?;
     }
-    let middle = cursor.entry().map(|entry| Bytes::copy_from_slice(entry.key));
-    Ok(middle.filter(|key| count > 1 && *key > range.start))
+    cursor.seek(&range.start, Timestamp::MAX)?;
+    while let Some((weight, entry)) = weigh(&cursor).zip(cursor.entry()) {
+        if before > 0 && 2 * before + weight >= total && entry.key > &range.start[..] {
+            return Ok(Some(Bytes::copy_from_slice(entry.key)));
+        }
+        before += weight;
+        cursor.next()?;
+    }
+    Ok(None)
 }
 
 #[cfg(test)]

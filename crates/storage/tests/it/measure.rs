@@ -61,3 +61,26 @@ fn large_values_count_for_their_own_keyspace() {
     let half = KeyRange::from(KeyspaceId(2).encode(b"3012")..);
     assert!((1_000_000..1_050_000).contains(&engine.bytes_in(&half).unwrap()));
 }
+
+/// All values of a block counted for one side, so shards were split down to one row.
+#[test]
+fn large_values_count_for_their_own_keys() {
+    for (large, small) in [(40, 0), (40, 3000), (6, 100)] {
+        let disk = SimDisk::new();
+        let engine = engine(&disk);
+        let (mut random, mut value) = (SeededRandom::new(7), vec![0; 50_000]);
+        let key = |row: u64| format!("key {row:04}");
+        for row in 0..large + small {
+            let len = if row < large { value.len() } else { 20 };
+            value[..len].fill_with(|| random.next_u64() as u8);
+            write(&engine, row + 2, &key(row), Value::Put(&value[..len]));
+        }
+        flush(&engine, large + small + 1).unwrap();
+        for row in 0..large {
+            let bytes = engine.bytes_in(&KeyRange::from(key(row)..key(row + 1))).unwrap();
+            assert!((50_000..60_000).contains(&bytes), "{bytes} in row {row} of {large}+{small}");
+        }
+        let middle = engine.middle(&KeyRange::from("key"..)).unwrap().unwrap();
+        assert!(middle >= key(large / 2 - 1) && middle <= key(large / 2 + 1), "{middle:?}");
+    }
+}
