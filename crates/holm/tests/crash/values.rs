@@ -296,3 +296,15 @@ fn the_limit_may_change_from_one_opening_to_the_next() {
         db.verify().unwrap();
     }
 }
+
+/// The work in the background divided by it.
+#[test]
+fn blocks_may_have_a_length_of_zero() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(0));
+    let table = holm::TableOptions { block_bytes: 0, ..holm::TableOptions::default() };
+    let db = open(&disk, &clock, &Options::new().table(table)).unwrap();
+    let keyspace = db.keyspace("rows").unwrap();
+    fill(&db, &clock, &keyspace, 0);
+    db.compact().unwrap();
+    assert_eq!(db.get(&keyspace, key(1)).unwrap().unwrap(), value(0, 1));
+}

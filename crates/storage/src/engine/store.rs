@@ -240,7 +240,7 @@ impl TableStore {
 
     /// Returns the target length of a block, in bytes.
     pub(super) fn block_bytes(&self) -> u64 {
-        self.options.block_bytes as u64
+        self.options.block_bytes.max(1) as u64
     }
 
     /// Returns the cache memory that is not taken by pinned filters and indexes.
