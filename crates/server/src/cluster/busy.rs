@@ -5,7 +5,8 @@
 //!                                └─ the new shard, which another node will lead
 //! ```
 //!
-//! The new shard is given to the node that leads the fewest.
+//! The new shard is given to the node that leads the fewest. A shard whose calls move on is not
+//! split: all of them would soon be on one side.
 
 use std::collections::BTreeMap;
 
@@ -29,21 +30,27 @@ pub(super) struct Done {
     pub(super) keys: Vec<Bytes>,
 }
 
-/// For how many looks shards have been too busy.
+/// For how many looks shards have been too busy, and the key that has halved their calls last.
 #[derive(Default)]
-pub(super) struct Busy(BTreeMap<u64, u32>);
+pub(super) struct Busy(BTreeMap<u64, (u32, Option<Bytes>)>);
 
 impl Busy {
     /// Returns a shard that has been too busy for long, and where to split it.
     pub(super) fn look(&mut self, all: Vec<Done>, calls_max: u64) -> Option<(Done, Bytes)> {
+        let mut before = std::mem::take(&mut self.0);
         let busy = all.into_iter().filter(|done| done.calls_per_s > calls_max);
-        let busy: Vec<Done> = busy.collect();
-        let looks = |shard| self.0.get(&shard).copied().unwrap_or_default() + 1;
-        self.0 = busy.iter().map(|done| (done.shard, looks(done.shard))).collect();
-        let long = busy.into_iter().filter(|done| self.0[&done.shard] >= BUSY_LOOKS);
-        let halved = long.filter_map(|mut done| {
-            let at = halving(&mut done.keys)?;
-            Some((done, at))
+        let halved = busy.filter_map(|mut done| {
+            let (looks, earlier) = before.remove(&done.shard).unwrap_or_default();
+            let (shard, looks, at) = (done.shard, looks + 1, halving(&mut done.keys));
+            self.0.insert(shard, (looks, at.clone().or(earlier.clone())));
+            let (at, earlier) = at.zip(earlier).filter(|_| looks >= BUSY_LOOKS)?;
+            let stays = is_half(done.keys.partition_point(|key| *key < earlier), done.keys.len());
+            if !stays && looks == BUSY_LOOKS {
+                let why = "its calls move on, as with keys that rise: a keyspace that is created \
+                           with --hash spreads those";
+                tracing::warn!(event = "not_split", shard, why, "it stays busy");
+            }
+            stays.then_some((done, at))
         });
         let (done, at) = halved.max_by_key(|(done, _)| done.calls_per_s)?;
         self.0.remove(&done.shard);
@@ -60,8 +67,11 @@ fn halving(keys: &mut [Bytes]) -> Option<Bytes> {
         (keys.partition_point(|key| key < middle), keys.partition_point(|key| key <= middle));
     // The calls of one key stay together.
     let at = if half - begin <= end - half { begin } else { end };
-    let is_half = at.min(keys.len() - at) >= keys.len() / LEAST_SHARE;
-    keys.get(at).filter(|_| is_half).cloned()
+    keys.get(at).filter(|_| is_half(at, keys.len())).cloned()
+}
+
+fn is_half(part: usize, all: usize) -> bool {
+    part.min(all - part) >= all / LEAST_SHARE
 }
 
 /// Returns the key that most of these are, if they are enough to tell.
@@ -97,6 +107,16 @@ mod tests {
         assert_eq!(look(100, "abcd", 1), [], "it was quiet in between");
         assert_eq!(look(101, "abcd", BUSY_LOOKS), [(2, Bytes::from("c"))]);
         assert_eq!(look(101, "abcd", BUSY_LOOKS - 1), [], "it has just been split");
+    }
+
+    #[test]
+    fn a_shard_is_not_split_behind_keys_that_rise() {
+        let mut busy = Busy::default();
+        let mut look = |keys| busy.look(vec![done(2, 101, keys)], 100).map(|(_, at)| at);
+        for keys in ["ab", "cd", "ef", "gh", "ij", "kl", "mn", "op"] {
+            assert_eq!(look(keys), None, "{keys}");
+        }
+        assert_eq!(look("op"), Some(Bytes::from("p")));
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub(crate) async fn split_the_large(
         if nodes < 2 {
             continue;
         }
-        let large = largest(&led, &refused).filter(|(_, bytes)| *bytes > limits.bytes(nodes));
+        let large = largest(&led, &refused).filter(|(.., bytes)| *bytes > limits.bytes(nodes));
         let done = led.into_iter().map(|shard| shard.done).collect();
         if let Some((done, at)) = busy.look(done, limits.calls_per_s.unwrap_or(u64::MAX)) {
             let Done { shard, calls_per_s, .. } = done;
@@ -103,13 +103,16 @@ pub(crate) async fn split_the_large(
             }
             continue;
         }
-        let Some((keys, bytes)) = large else { continue };
+        let Some((shard, keys, bytes)) = large else { continue };
         let start = keys.start.clone();
         match split_in_half(&route, &node, keys).await {
-            Ok(()) => tracing::info!(event = "split", bytes, "a shard has grown and was split"),
+            Ok(()) => {
+                tracing::info!(event = "split", shard, bytes, "a shard has grown and was split")
+            }
             Err(status) => {
                 let why = status.message();
-                tracing::warn!(event = "not_split", bytes, why, "a large shard stays as it is");
+                let what = "a large shard stays as it is";
+                tracing::warn!(event = "not_split", shard, bytes, why, "{what}");
                 refused.insert(start, Instant::now());
             }
         }
@@ -131,11 +134,11 @@ async fn give_away(route: &Route, node: &Node, at: &Bytes) {
     }
 }
 
-/// Returns the keys and the size of the largest shard that was not refused a split of late.
-fn largest(led: &[Led], refused: &BTreeMap<Bytes, Instant>) -> Option<(KeyRange, u64)> {
+/// Returns the number, keys and size of the largest shard that was not refused a split of late.
+fn largest(led: &[Led], refused: &BTreeMap<Bytes, Instant>) -> Option<(u64, KeyRange, u64)> {
     let led = led.iter().filter(|shard| !refused.contains_key(&shard.keys.start));
     let largest = led.max_by_key(|shard| shard.bytes)?;
-    Some((largest.keys.clone(), largest.bytes?))
+    Some((largest.done.shard, largest.keys.clone(), largest.bytes?))
 }
 
 async fn split_in_half(route: &Route, node: &Arc<Node>, keys: KeyRange) -> Result<(), Status> {

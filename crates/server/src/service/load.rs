@@ -33,7 +33,9 @@ impl Load {
     /// Counts a call. `key` returns the engine's key that it is about.
     pub(crate) fn note(&self, key: impl FnOnce() -> Option<Bytes>) {
         let before = self.calls.fetch_add(1, Ordering::Relaxed);
-        if !before.is_multiple_of(SAMPLED_EVERY) {
+        // Another place in each round, or a client that goes round a few keys would show only one.
+        let scattered = (before / SAMPLED_EVERY).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        if before % SAMPLED_EVERY != (scattered * SAMPLED_EVERY) >> 32 {
             return;
         }
         let Some(key) = key() else { return };
@@ -59,5 +61,21 @@ impl Load {
     /// Returns the calls a second before the last look.
     pub(crate) fn per_s(&self) -> u64 {
         self.per_s.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_of_a_cycle_gets_its_share_of_the_sample() {
+        for cycle in 2..=8 {
+            let load = Load::default();
+            (0..16_000).for_each(|call| load.note(|| Some(vec![(call % cycle) as u8].into())));
+            let (_, keys) = load.take(1.0, 0);
+            let first = keys.iter().filter(|key| key[0] == 0).count();
+            assert!((350..650).contains(&(first * cycle)), "{first} of 500, with {cycle} keys");
+        }
     }
 }
