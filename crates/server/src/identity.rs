@@ -232,12 +232,15 @@ impl Users {
         audit(caller, operation, access, may)
     }
 
-    /// Returns whether a caller may do something to a whole keyspace.
+    /// Returns whether a caller may create a keyspace that is missing.
     ///
     /// # Errors
     /// `Denied`.
-    pub(crate) fn may(&self, caller: &Caller, right: Right, keyspace: &str) -> holm::Result<()> {
-        self.table.load().may_all(caller, right, keyspace).map_err(Error::Denied)
+    pub(crate) fn may_create(&self, caller: &Caller, keyspace: &str) -> holm::Result<()> {
+        self.table.load().may_all(caller, Right::Write, keyspace).map_err(|what| {
+            let first = "another user has to create it (`holm keyspaces create`), because";
+            Error::Denied(format!("there is no keyspace {keyspace} yet: {first} {what}"))
+        })
     }
 
     /// Returns a token if this is the password of the user. Takes some ten milliseconds; a password
@@ -389,7 +392,11 @@ pub(crate) fn not_local() -> Status {
 
 /// Returns the refusal of a caller that has shown nothing.
 pub(crate) fn unknown() -> Status {
-    denied("the server has users: log in, with a password, a token or a certificate".into())
+    denied(
+        "the server has users: log in, with a password, a token or a certificate that names one \
+         (`holm user add NAME --by-certificate`)"
+            .into(),
+    )
 }
 
 fn denied(what: String) -> Status {

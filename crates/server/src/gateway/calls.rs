@@ -11,7 +11,6 @@ use protocol::error::to_status;
 use protocol::ids;
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1::database_server::Database;
-use protocol::v1::grant::Right;
 use protocol::v1::operation::Action;
 use protocol::v1::*;
 use tokio_stream::Empty;
@@ -159,7 +158,7 @@ impl Database for Gateway {
         let (head, asked) = self.enter(Operation::OpenKeyspace, request)?;
         if asked.create
             && self.host.users.are_there()
-            && let Err(refusal) = self.host.users.may(&head.caller, Right::Write, &asked.name)
+            && let Err(refusal) = self.host.users.may_create(&head.caller, &asked.name)
             && let Err(failure) = self.keyspace(&asked.name).await
         {
             // Without a leader it is not known whether there is one, and the client tries again.

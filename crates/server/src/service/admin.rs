@@ -8,7 +8,6 @@ use holm::{Db, Error, KeyspaceOptions, Result};
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
 use protocol::v1::admin_server::Admin;
-use protocol::v1::grant::Right;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Answered, Call, Needs, Service, find_keyspace, millis};
@@ -160,7 +159,7 @@ impl Service {
         }
         let found = match find_keyspace(&self.db, &request.name) {
             Err(Error::NoSuchKeyspace { .. }) if request.create => {
-                self.host.users.may(&call.caller, Right::Write, &request.name)?;
+                self.host.users.may_create(&call.caller, &request.name)?;
                 let db = self.db.clone();
                 self.run_blocking(call, move || {
                     let options = KeyspaceOptions::new();
@@ -190,7 +189,7 @@ impl Service {
         let id = match self.db.id_of(&name) {
             Some(id) => id,
             None if request.create => {
-                self.host.users.may(&call.caller, Right::Write, &name)?;
+                self.host.users.may_create(&call.caller, &name)?;
                 let db = self.db.clone();
                 self.run_blocking(call, move || db.lifetimes_id()).await?
             }
