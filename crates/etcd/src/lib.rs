@@ -60,6 +60,7 @@ mod metrics;
 mod pages;
 mod past;
 mod read;
+mod reattach;
 mod recovery;
 mod refusal;
 mod relay;

@@ -10,7 +10,7 @@
 //! revision jumps, watches end as compacted, and their clients read everything anew.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holm_client::{Batch, Result};
 use tracing::warn;
@@ -30,11 +30,13 @@ pub(crate) struct Recoveries {
     last: LastRecovery,
     /// The last one of which the head is known to tell.
     seen: AtomicU64,
+    /// True if the last head that was read had [`Head::unmatched`] set.
+    is_unmatched: AtomicBool,
 }
 
 impl Recoveries {
     pub(crate) fn new(last: LastRecovery) -> Arc<Recoveries> {
-        Arc::new(Recoveries { last, seen: AtomicU64::new(0) })
+        Arc::new(Recoveries { last, seen: AtomicU64::new(0), is_unmatched: AtomicBool::new(false) })
     }
 }
 
@@ -48,7 +50,7 @@ impl Store {
     /// The same, but only records the recovery unless the keyspaces `are_older`. Their rows do not
     /// tell: an empty shard may have replaced them.
     pub(crate) async fn note_recovery(&self, are_older: bool) -> Result<()> {
-        let Some(Recoveries { last, seen }) = self.recoveries.as_deref() else { return Ok(()) };
+        let Some(Recoveries { last, seen, .. }) = self.recoveries.as_deref() else { return Ok(()) };
         let plan = last();
         if plan != 0 && plan != seen.load(Ordering::Relaxed) {
             while !Box::pin(self.write_recovery(plan as i64, are_older)).await? {}
@@ -73,10 +75,18 @@ impl Store {
 
     /// Takes a head that was just read. An operator may have put an old one back.
     pub(crate) fn doubt_recovery(&self, head: Head) {
-        let Some(Recoveries { seen, .. }) = self.recoveries.as_deref() else { return };
+        let Some(Recoveries { seen, is_unmatched, .. }) = self.recoveries.as_deref() else {
+            return;
+        };
+        is_unmatched.store(head.unmatched != 0, Ordering::Relaxed);
         if !head.follows(seen.load(Ordering::Relaxed) as i64) {
             seen.store(0, Ordering::Relaxed);
         }
+    }
+
+    /// Returns true if keys and leases seem to need [matching](crate::reattach). Reads nothing.
+    pub(crate) fn is_unmatched(&self) -> bool {
+        self.recoveries.as_ref().is_some_and(|it| it.is_unmatched.load(Ordering::Relaxed))
     }
 
     /// Returns false if the head has changed meanwhile.
@@ -99,6 +109,7 @@ impl Store {
             }
             // Nor is the count of histories known, if the head was lost.
             head = Head { revision: last, compacted: last, restored: last, replaced: last, ..head };
+            head.unmatched += 1;
             let row = write(&Revisions { last, deleted: Vec::new() })?;
             batch = batch.put(&self.revisions, typed::encode(&(last as u64)), row);
         }

@@ -65,6 +65,10 @@ pub(crate) struct Head {
     pub(crate) recovery: i64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) recovery_before: i64,
+    /// Above zero from a recovery until keys and leases [match](crate::reattach) again. It rises
+    /// with each mend, because ranges count as unchanged as long as this row is.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) unmatched: i64,
 }
 
 impl Head {
@@ -101,6 +105,7 @@ impl Default for Head {
             replaced: 0,
             recovery: 0,
             recovery_before: 0,
+            unmatched: 0,
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::feed::Feed;
 use crate::leases::Leases;
 use crate::login::Caller;
 use crate::proto::etcdserverpb::{self as pb, ResponseHeader};
+use crate::reattach::finish_recovery;
 use crate::recovery::Recoveries;
 use crate::refusal::{self, failed};
 use crate::relay;
@@ -41,8 +42,11 @@ const STREAM_BUFFER: usize = 64;
 /// Kilobytes of large requests that are carried out at once.
 const REQUEST_KB_MAX: usize = 256 << 10;
 
-/// How often a single server looks whether it is one of a cluster by now.
+/// How often a server looks whether it is one of a cluster by now, or that was recovered.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// The longest pause between attempts to finish a recovery, each of which may read all rows.
+const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 type Answer<T> = std::result::Result<Response<T>, Status>;
 type Stream<T> = ReceiverStream<std::result::Result<T, Status>>;
@@ -117,24 +121,38 @@ impl Api {
             cluster_id,
             server,
         }));
-        if member.id == 0 && api.server.is_some() {
-            tokio::spawn(api.clone().join_later(member));
+        if api.server.is_some() {
+            tokio::spawn(api.clone().follow_cluster(member));
         }
         Ok(api)
     }
 
-    /// Lists this node anew once it is one of a cluster, which gives it an id.
-    async fn join_later(self, member: Member) {
+    /// Lists this node anew once it is one of a cluster, which gives it an id, and after each
+    /// recovery, which may have lost the list, and leaves more to mend.
+    async fn follow_cluster(self, mut member: Member) {
+        let (mut listed, mut pause) = ((member.id, 0), LOOK_EVERY);
         while let Some(server) = &self.server {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let id = (server.node)();
-            if id == 0 {
+            tokio::time::sleep(pause).await;
+            let now @ (id, _) = ((server.node)(), (server.recovery)());
+            if id != 0 && now != listed {
+                if id != member.id {
+                    member = Member { id, name: format!("holm-{id}"), ..member };
+                }
+                if self.store.join(&member).await.is_ok() {
+                    self.node.store(id, Ordering::Relaxed);
+                    listed = now;
+                }
+            }
+            if !self.store.is_unmatched() {
                 continue;
             }
-            let member = Member { id, name: format!("holm-{id}"), ..member.clone() };
-            if self.store.join(&member).await.is_ok() {
-                self.node.store(id, Ordering::Relaxed);
-                return;
+            match finish_recovery(&self.store, &self.writer).await {
+                Ok(()) => pause = LOOK_EVERY,
+                Err(status) => {
+                    let what = "keys and leases are compared later";
+                    tracing::warn!(event = "etcd_leases_wait", error = status.message(), "{what}");
+                    pause = (2 * pause).min(PAUSE_MAX);
+                }
             }
         }
     }

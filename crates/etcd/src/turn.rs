@@ -40,6 +40,10 @@ use crate::store::{HEAD, Store, read, write};
 pub(crate) const LEASE_MIN: i64 = 2;
 const LEASE_MAX: i64 = 9_000_000_000;
 
+/// Seconds of a lease that a recovery has lost, but not its keys. Its own time is not known, and
+/// ending too late is the lesser harm.
+const LOST_LEASE: i64 = 3600;
+
 /// Deletions of one transaction that are listed, in one row: so many fit, however long their keys
 /// are. A request with more is alone in its transaction, whose deletions then all have its one
 /// revision.
@@ -79,6 +83,13 @@ pub(crate) enum Ask {
     },
     /// Changes users and roles.
     Change(Change),
+    /// Has a lease list a key if the key has that lease, and only then.
+    Reattach {
+        lease: i64,
+        key: Vec<u8>,
+    },
+    /// Says that this was done for all keys, in the history with this [`Head::replaced`].
+    Reattached(i64),
 }
 
 impl Ask {
@@ -93,7 +104,11 @@ impl Ask {
             Ask::Grant { id, .. } | Ask::Revoke(id) | Ask::Renew(id) | Ask::Expire { id, .. } => {
                 each(Place::Leases, typed::encode(id));
             }
-            Ask::Delete(_) | Ask::Compact(_) | Ask::Change(_) => {}
+            Ask::Reattach { lease, key } => {
+                each(Place::Rows, row_key(key));
+                each(Place::Leases, typed::encode(lease));
+            }
+            Ask::Delete(_) | Ask::Compact(_) | Ask::Change(_) | Ask::Reattached(_) => {}
         }
     }
 }
@@ -335,6 +350,16 @@ impl<'t, A: Access> Turn<'t, A> {
                 self.change_accounts(change).await?;
                 Ok(Reply::Done(self.head.revision))
             }
+            Ask::Reattach { lease, key } => {
+                self.reattach(*lease, key).await?;
+                Ok(Reply::Done(self.head.revision))
+            }
+            Ask::Reattached(history) => {
+                if self.head.replaced == *history {
+                    self.head.unmatched = 0;
+                }
+                Ok(Reply::Done(self.head.revision))
+            }
             Ask::Expire { id, renewals } => {
                 let lease = self.lease(*id).await?;
                 let is_due = !self.head.is_as_imported()
@@ -385,9 +410,34 @@ impl<'t, A: Access> Turn<'t, A> {
                 let ending = ending.as_ref().map(write).transpose()?;
                 return Ok(self.rows.set(Place::Leases, typed::encode(&id), ending)?);
             }
-            self.remove(key, id)?;
+            match self.head.unmatched == 0 || self.has_lease(&key, id).await? {
+                true => self.remove(key, id)?,
+                false => self.detach(id, &key)?,
+            }
         }
         self.rows.set(Place::Leases, typed::encode(&id), None)?;
+        Ok(())
+    }
+
+    async fn has_lease(&mut self, key: &[u8], lease: i64) -> Done<bool> {
+        Ok(self.record(key).await?.is_some_and(|record| record.lease == lease))
+    }
+
+    async fn reattach(&mut self, lease: i64, key: &[u8]) -> Done<()> {
+        // Another server has done all of it.
+        if self.head.unmatched == 0 {
+            return Ok(());
+        }
+        if self.has_lease(key, lease).await? {
+            if self.lease(lease).await?.is_none() {
+                let row = write(&Lease::new(LOST_LEASE))?;
+                self.rows.set(Place::Leases, typed::encode(&lease), Some(row))?;
+            }
+            self.attach(lease, key)?;
+        } else {
+            self.detach(lease, key)?;
+        }
+        self.head.unmatched += 1;
         Ok(())
     }
 
@@ -451,16 +501,21 @@ impl<'t, A: Access> Turn<'t, A> {
         };
         if lease != old_lease {
             self.detach(old_lease, &request.key)?;
-            if lease != 0 {
-                let key = typed::encode(&(lease, request.key.clone()));
-                self.rows.set(Place::Attached, key, Some(Vec::new()))?;
-            }
+            self.attach(lease, &request.key)?;
         }
         self.rows.set(Place::Rows, row_key(&request.key), Some(write(&record)?))?;
         self.changing.push(request.key.clone());
         let previous = old.filter(|_| request.prev_kv);
         let prev_kv = previous.map(|old| old.into_key_value(request.key.clone()));
         Ok(PutResponse { header: Some(header(revision)), prev_kv })
+    }
+
+    fn attach(&mut self, lease: i64, key: &[u8]) -> Done<()> {
+        if lease != 0 {
+            let key = typed::encode(&(lease, key.to_vec()));
+            self.rows.set(Place::Attached, key, Some(Vec::new()))?;
+        }
+        Ok(())
     }
 
     fn detach(&mut self, lease: i64, key: &[u8]) -> Done<()> {

@@ -146,6 +146,13 @@ fn after_a_recovery_no_revision_is_given_again() {
         })
     };
     let before = put();
+    // As if the recovery lost the list of members.
+    let members = ["--db", &third.url(), "--keyspace", "etcd-members"];
+    let listed = || bed.ok(&[&members[..], &["scan"]].concat());
+    for key in listed().lines().filter_map(|row| row.split('\t').next()) {
+        bed.ok(&[&members[..], &["delete", key]].concat());
+    }
+    assert!(!listed().contains(address));
     drop((first, second));
     bed.ok(&["--db", &third.url(), "cluster", "recover", "plan"]);
     bed.ok(&["--db", &third.url(), "cluster", "recover", "apply"]);
@@ -153,6 +160,8 @@ fn after_a_recovery_no_revision_is_given_again() {
     assert!(after > before + 1_000_000_000 && put() > after, "{before}, then {after}");
     let old = post(address, "kv/range", &json!({"key": "YQ==", "revision": before}));
     assert!(old["message"].as_str().unwrap().contains("compacted"), "{old}");
+    wait_for(|| if listed().contains(address) { Ok(()) } else { Err(listed().into()) });
+    assert_eq!(third.log_to("etcd_leases_matched")["mended"], 0);
 }
 
 /// Patroni leaves a node whose term is lower than one that it has seen.

@@ -90,7 +90,14 @@ struct LeaseAt {
 /// Returns false for what is rare, or asked by the server itself.
 pub(super) fn has_form_for(Asked { caller, ask }: &Asked) -> bool {
     matches!(caller, Caller::Client(_))
-        && !matches!(ask, Ask::Compact(_) | Ask::Expire { .. } | Ask::Change(_))
+        && !matches!(
+            ask,
+            Ask::Compact(_)
+                | Ask::Expire { .. }
+                | Ask::Change(_)
+                | Ask::Reattach { .. }
+                | Ask::Reattached(_)
+        )
 }
 
 /// Returns `None` unless there is a [form](has_form_for) for it.
@@ -103,7 +110,11 @@ pub(super) fn encode_request(Asked { caller, ask }: &Asked) -> Option<Bytes> {
         &Ask::Grant { id, ttl } => Wanted::Grant(LeaseGrantRequest { id, ttl }),
         &Ask::Revoke(id) => Wanted::Revoke(id),
         &Ask::Renew(id) => Wanted::Renew(id),
-        Ask::Compact(_) | Ask::Expire { .. } | Ask::Change(_) => return None,
+        Ask::Compact(_)
+        | Ask::Expire { .. }
+        | Ask::Change(_)
+        | Ask::Reattach { .. }
+        | Ask::Reattached(_) => return None,
     });
     let [token, name] = [token, name].map(|text| text.as_deref().map(String::from));
     Some(Request { token, name, wanted }.encode_to_vec().into())

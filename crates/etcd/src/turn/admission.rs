@@ -104,6 +104,8 @@ fn each_need(ask: &Ask, each: &mut dyn FnMut(Right, Span)) {
         | Ask::Revoke(_)
         | Ask::Renew(_)
         | Ask::Expire { .. }
+        | Ask::Reattach { .. }
+        | Ask::Reattached(_)
         | Ask::Change(_) => {}
     }
 }
