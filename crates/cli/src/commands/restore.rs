@@ -178,7 +178,7 @@ fn put_in_place(unfinished: &Path, directory: &Path) -> std::io::Result<()> {
     }
     if directory.join("LOCK").exists() {
         return Err(std::io::Error::other(
-            "another program has created a database there meanwhile",
+            "another program has created a database there meanwhile: name another directory",
         ));
     }
     let mut files = std::fs::read_dir(unfinished)?.collect::<std::io::Result<Vec<_>>>()?;
