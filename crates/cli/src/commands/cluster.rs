@@ -1,7 +1,7 @@
 //! `holm cluster`: the nodes of a cluster, its leader, and its shards.
 
 mod recover;
-mod shards;
+pub(super) mod shards;
 pub(crate) mod split;
 mod transactions;
 

@@ -7,6 +7,7 @@ use holm::Timestamp;
 use serde_json::json;
 
 use super::Context;
+use super::cluster::shards::gaps;
 use super::keyspaces::explain_empty;
 use super::scan::range_of;
 use crate::exit::{Failure, Result, say};
@@ -69,6 +70,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let span = Span { skips_lost: args.skip_lost, ..Span::of_range(range) };
     let keyspace = context.target.keyspace_to_read(&db)?;
     let rows = keyspace.iter().flat_map(|keyspace| snapshot.rows(keyspace, &span));
+    if args.skip_lost {
+        gaps(&db.shards().unwrap_or_default())
+            .for_each(|gap| say(&format!("lost, and in no export: the keys {gap}")));
+    }
     let rows = write_file(&args.file, format, rows)?;
     tell(context, rows, snapshot.timestamp());
     // The reason would be looked for in the lost shards.

@@ -53,6 +53,17 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
         assert!(planned.contains(part), "{planned}");
     }
     assert!(planned.contains("changes of users, their rights and holds may be lost"), "{planned}");
+    // As if one node had missed the split, and no other had what was split off.
+    let text = std::fs::read_to_string(bed.path.join("early")).unwrap();
+    let mut plan = RecoveryPlan::parse(&text).unwrap();
+    plan.survivors[0].copies.retain(|shard, _| *shard == 2);
+    let mut behind = plan.survivors[0].clone();
+    behind.node = plan.lost.pop_last().unwrap().0;
+    behind.copies.values_mut().for_each(|copy| copy.keys = base::key::all_data());
+    plan.survivors.push(behind);
+    std::fs::write(bed.path.join("older"), plan.to_text()).unwrap();
+    let refused = ask(&["cluster", "recover", "apply", "older"]);
+    assert!(refused.err.contains("node 3 has an older copy"), "{refused:?}");
     // As an editor may leave it.
     let saved = std::fs::read_to_string(bed.path.join("early")).unwrap().replace('\n', "\r\n");
     std::fs::write(bed.path.join("early"), format!("\u{feff}{saved}\r\n")).unwrap();
@@ -270,6 +281,8 @@ fn lose_all_copies(needs_plan: bool) {
         let is_right = gaps.len() == 2 && is_there("ordered/g") && is_there("in bucket 1");
         if is_right { Ok(()) } else { Err(listed.clone().into()) }
     });
+    let said = bed.holm(&["--db", &url, "--keyspace", "ordered", "export", "--skip-lost"], b"");
+    assert!(said.err.contains("the keys from ordered/g to ordered/p"), "{said:?}");
     if needs_plan {
         replace_lost(&bed, &nodes[0]);
     }

@@ -124,6 +124,34 @@ impl Plan {
         gaps(keys.filter(|keys| !keys.is_empty())).into_iter().map(|gap| gap.keys).collect()
     }
 
+    /// Returns the nodes whose copies from before a split still have keys that count as lost. No
+    /// group can go on with those, and the plan may erase them.
+    pub fn with_older_copies(&self) -> Vec<ReplicaId> {
+        let erased = self.replacement().map(|it| it.outdated).unwrap_or_default();
+        let (mut groups, lost) = (self.decide(), self.keys_without_group());
+        // A node takes a group for absorbed once another one has its first key.
+        let is_covered = |Group { keys, .. }: &Group| {
+            lost.iter().any(|it| it.overlaps(keys))
+                && !lost.iter().any(|it| it.contains(&keys.start))
+        };
+        groups.retain(|it| it.fate == Fate::Lost || erased.contains(&it.number) || is_covered(it));
+        let nodes = groups.iter().flat_map(|group| self.older_copies(group)).map(|(node, _)| node);
+        nodes.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Returns the replicas that have keys of a lost or outdated group, and their nodes.
+    pub(super) fn older_copies(&self, group: &Group) -> Vec<(ReplicaId, &Copy)> {
+        let mut found: Vec<_> = match group.fate {
+            Fate::Lost => {
+                let all = self.survivors.iter();
+                all.flat_map(|it| it.copies.values().map(|copy| (it.node, copy))).collect()
+            }
+            _ => self.copies(group.number).collect(),
+        };
+        found.retain(|(_, copy)| copy.has_data && copy.keys.overlaps(&group.keys));
+        found
+    }
+
     /// Returns true if another group absorbs this one by an entry that it has not applied. A later
     /// entry may split some of the keys off again.
     pub(super) fn is_absorbed_later(&self, group: &Group) -> bool {

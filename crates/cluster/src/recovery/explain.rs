@@ -8,7 +8,7 @@ use base::{KeyRange, KeyspaceId, Timestamp, key, text};
 use bytes::Bytes;
 use raft::ReplicaId;
 
-use super::{Fate, Group, Plan, Replacement};
+use super::{Copy, Fate, Group, Plan, Replacement};
 use crate::options::FIRST_GROUP;
 
 /// Maximum number of characters of a key that are shown.
@@ -92,6 +92,11 @@ impl Plan {
                 if copy.is_some_and(|copy| !copy.keys_left.covers(&copy.keys)) {
                     said.push("  it was being split: the new shard may need a second plan".into());
                 }
+                if self.has_lifetimes(&group.keys) && group.keys != key::all_data() {
+                    said.push(
+                        "  keys of other shards that got a lifetime later may never end".into(),
+                    );
+                }
                 if *number == FIRST_GROUP {
                     said.push(
                         "  keyspaces that were created later are lost, or get names such as lost-7"
@@ -103,8 +108,9 @@ impl Plan {
                 }
             }
             Fate::Lost => {
-                said.push("  no node that answers has them: they are LOST".into());
+                said.push("  no node that answers has their shard: they are LOST".into());
                 said.extend(self.show_lost(&group.keys));
+                said.extend(self.show_older_copies(group));
             }
             Fate::Outdated { by } if !self.is_dead_end(group) => {
                 said.push(format!("  it is merged into shard {by}, which has its keys"));
@@ -116,9 +122,25 @@ impl Plan {
                 ));
                 let lost = self.keys_without_group().into_iter().map(|it| it.common(&group.keys));
                 said.extend(lost.filter(|it| !it.is_empty()).flat_map(|it| self.show_lost(&it)));
+                said.extend(self.show_older_copies(group));
             }
         }
         said
+    }
+
+    fn show_older_copies(&self, group: &Group) -> Vec<String> {
+        let show = |(node, copy): (ReplicaId, &Copy)| {
+            let keys = self.show_keys(&copy.keys.common(&group.keys));
+            let moment = utc(copy.complete_until.wall_ms());
+            format!("  node {node} has an OLDER copy, as of {moment}: {keys}")
+        };
+        self.older_copies(group).into_iter().map(show).collect()
+    }
+
+    fn has_lifetimes(&self, keys: &KeyRange) -> bool {
+        let mut names = self.survivors.iter().flat_map(|it| &it.names);
+        let found = names.find(|(_, name)| *name == key::LIFETIMES);
+        found.is_some_and(|(id, _)| KeyspaceId(*id).range(&KeyRange::all()).overlaps(keys))
     }
 
     fn explain_replacement(&self, replacement: &Replacement) -> Vec<String> {
@@ -140,7 +162,7 @@ impl Plan {
         } else if self.possible_replacement().is_some() {
             add("Lost keys are only in a backup, and calls for them wait. To go on with empty\n\
                  shards in their place, make a plan with --replace-lost. Without that, the rest\n\
-                 can be read with `holm export --skip-lost`.");
+                 can be read with `holm export --skip-lost`, once the lost nodes are out.");
         } else if self.leaves_outdated() || groups.iter().any(|it| matches!(it.fate, Fate::Lost)) {
             add(
                 "Lost keys are only in a backup. This plan cannot replace them: make another one\n\
@@ -155,6 +177,16 @@ impl Plan {
                 add(&format!("`holm cluster remove NODE{flag}` takes a lost node out."));
             }
             return said;
+        }
+        let older = self.with_older_copies();
+        if !older.is_empty() {
+            add(&format!(
+                "Applying this plan may ERASE the older copies on {},\n\
+                 and needs --erase-older-copies. To save them first, stop such a node, copy its\n\
+                 directory, start it again, and make a new plan. On a machine that reaches no\n\
+                 other node, the copy can be started, recovered alone, and exported.",
+                names(&older)
+            ));
         }
         if self.ends_another() {
             add("Nodes refuse others since an earlier plan that was not carried out. Applying\n\

@@ -319,3 +319,26 @@ fn a_plan_survives_the_round_trip_and_no_change_does() {
     assert_eq!(Survey::decode(&bytes), Ok(plan.survivors[0].clone()));
     assert!((0..bytes.len()).all(|len| Survey::decode(&bytes[..len]).is_err()));
 }
+
+#[test]
+fn a_plan_names_older_copies_of_lost_keys() {
+    let newer = "4: 2 = 1/2/3 at 3.28 keys=..m epoch=2";
+    let mut with_older = plan(&[1, 2], &["3: 2 = 1/2/3 at 3.9", newer]);
+    assert_eq!(with_older.with_older_copies(), [ReplicaId(3)]);
+    let said = with_older.explain();
+    assert!(said.contains("node 3 has an OLDER copy") && said.contains("--erase-older"), "{said}");
+    assert_eq!(plan(&[1, 2], &["3: 2 = 1/2/3 at 0.0 blank", newer]).with_older_copies(), []);
+
+    assert!(!said.contains("got a lifetime later"), "{said}");
+    with_older.survivors[1].names.insert(1, base::key::LIFETIMES.into());
+    assert!(with_older.explain().contains("got a lifetime later"));
+
+    let outdated = "3: 5 = 1/2/3 at 3.9 keys=m.. epoch=2";
+    let covered = plan(&[1, 2], &[outdated, "4: 2 = 1/2/3 at 3.28 keys=..t epoch=4"]);
+    assert_eq!(covered.with_older_copies(), [ReplicaId(3)]);
+    let mut outdated =
+        plan(&[1, 2], &[outdated, &format!("{newer}, 6 = 1/2/4 at 3.1 keys=t.. epoch=3")]);
+    assert_eq!(outdated.with_older_copies(), [], "it stays");
+    outdated.replaces_lost = true;
+    assert_eq!(outdated.with_older_copies(), [ReplicaId(3)]);
+}

@@ -39,6 +39,9 @@ pub(super) enum Step {
         /// The file with the plan.
         #[arg(default_value = "recovery.plan")]
         file: PathBuf,
+        /// Also if a node still has lost keys from before a split. The plan says how to save them.
+        #[arg(long)]
+        erase_older_copies: bool,
     },
 }
 
@@ -59,8 +62,15 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
             explain(context, &plan, plan.has_work().then_some(&file))
         }
         Step::Show { file } => show(context, &file),
-        Step::Apply { file } => {
+        Step::Apply { file, erase_older_copies } => {
             let (text, plan) = read(&file)?;
+            if let Some(node) = plan.with_older_copies().first().filter(|_| !erase_older_copies) {
+                return Err(Failure::new(format!(
+                    "node {node} has an older copy of lost keys, which this plan may erase: save \
+                     it as `holm cluster recover show {}` says, then add --erase-older-copies",
+                    argument(&file)
+                )));
+            }
             admin.recover(&text).await?;
             if let Err(failure) = tell_backups(context).await {
                 say(&format!(

@@ -53,6 +53,16 @@ fn gap_row(shard: &Shard) -> Option<Vec<String>> {
     Some(["?", &start, "?", "?", "none", ""].map(str::to_string).to_vec())
 }
 
+/// Returns the ranges of keys that no shard has, in words.
+pub(crate) fn gaps(shards: &[Shard]) -> impl Iterator<Item = String> {
+    shards.iter().enumerate().filter_map(|(at, shard)| {
+        let start = place(shard.gap.as_ref()?, shard.gap_bucket);
+        let end =
+            shards.get(at + 1).and_then(|next| Some(place(next.start.as_ref()?, next.bucket)));
+        Some(format!("from {start} to {}", end.as_deref().unwrap_or("the end")))
+    })
+}
+
 fn place(Anchor { keyspace, key }: &Anchor, bucket: Option<u32>) -> String {
     let bucket = bucket.map(|bucket| format!(" in bucket {bucket}"));
     format!("{keyspace}/{}{}", text::escape(key), bucket.unwrap_or_default())
