@@ -149,7 +149,8 @@ impl Api {
             match finish_recovery(&self.store, &self.writer).await {
                 Ok(()) => pause = LOOK_EVERY,
                 Err(status) => {
-                    let what = "keys and leases are compared later";
+                    let what = "keys and leases cannot be matched yet, so some keys may outlive \
+                                their leases: if this goes on, look at `holm cluster shards`";
                     tracing::warn!(event = "etcd_leases_wait", error = status.message(), "{what}");
                     pause = (2 * pause).min(PAUSE_MAX);
                 }

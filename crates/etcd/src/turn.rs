@@ -13,6 +13,7 @@
 
 pub(crate) mod admission;
 mod compare;
+mod leases;
 
 use std::collections::HashSet;
 use std::pin::Pin;
@@ -40,21 +41,10 @@ use crate::store::{HEAD, Store, read, write};
 pub(crate) const LEASE_MIN: i64 = 2;
 const LEASE_MAX: i64 = 9_000_000_000;
 
-/// Seconds of a lease that a recovery has lost, but not its keys. Its own time is not known, and
-/// ending too late is the lesser harm.
-const LOST_LEASE: i64 = 3600;
-
 /// Deletions of one transaction that are listed, in one row: so many fit, however long their keys
 /// are. A request with more is alone in its transaction, whose deletions then all have its one
 /// revision.
 pub(crate) const DELETED_MAX: usize = 500;
-
-/// Bytes of keys that are deleted in one transaction when their lease ends. It may write 64 MB, and
-/// each key is written twice, up to twice as long.
-const ENDED_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 12 << 20 };
-
-/// What each key counts more, for the keyspaces and the lease in front of it.
-const ENDED_KEY_BYTES: usize = 8;
 
 /// A request, and its source.
 #[derive(Debug, Clone)]
@@ -382,65 +372,6 @@ impl<'t, A: Access> Turn<'t, A> {
         self.head.revision + i64::from(!self.changing.is_empty())
     }
 
-    async fn lease(&mut self, id: i64) -> Done<Option<Lease>> {
-        let row = self.rows.get(Place::Leases, &typed::encode(&id)).await?;
-        Ok(row.map(|bytes| read(&bytes)).transpose()?)
-    }
-
-    /// Returns a lease that can be renewed, and get keys.
-    async fn live_lease(&mut self, id: i64) -> Done<Option<Lease>> {
-        Ok(self.lease(id).await?.filter(|lease| !lease.is_ending))
-    }
-
-    /// Returns the keys that end with a lease.
-    async fn attached(&mut self, lease: i64) -> Done<Vec<Vec<u8>>> {
-        let rows = self.rows.scan((Place::Attached, typed::prefix(&lease), Values::Needed)).await?;
-        let keys = rows.into_iter().map(|(key, _)| typed::decode::<(i64, Vec<u8>)>(&key));
-        Ok(keys.flatten().map(|(_, key)| key).collect())
-    }
-
-    /// Ends a lease, and deletes its keys before, in several transactions if they are too many.
-    async fn end_lease(&mut self, id: i64) -> Done<()> {
-        let mut bytes = 0;
-        for (count, key) in self.attached(id).await?.into_iter().enumerate() {
-            bytes += key.len() + ENDED_KEY_BYTES;
-            if bytes > ENDED_BYTES_MAX || count == self.ended_max {
-                self.is_partial = true;
-                let ending = self.lease(id).await?.map(|lease| Lease { is_ending: true, ..lease });
-                let ending = ending.as_ref().map(write).transpose()?;
-                return Ok(self.rows.set(Place::Leases, typed::encode(&id), ending)?);
-            }
-            match self.head.unmatched == 0 || self.has_lease(&key, id).await? {
-                true => self.remove(key, id)?,
-                false => self.detach(id, &key)?,
-            }
-        }
-        self.rows.set(Place::Leases, typed::encode(&id), None)?;
-        Ok(())
-    }
-
-    async fn has_lease(&mut self, key: &[u8], lease: i64) -> Done<bool> {
-        Ok(self.record(key).await?.is_some_and(|record| record.lease == lease))
-    }
-
-    async fn reattach(&mut self, lease: i64, key: &[u8]) -> Done<()> {
-        // Another server has done all of it.
-        if self.head.unmatched == 0 {
-            return Ok(());
-        }
-        if self.has_lease(key, lease).await? {
-            if self.lease(lease).await?.is_none() {
-                let row = write(&Lease::new(LOST_LEASE))?;
-                self.rows.set(Place::Leases, typed::encode(&lease), Some(row))?;
-            }
-            self.attach(lease, key)?;
-        } else {
-            self.detach(lease, key)?;
-        }
-        self.head.unmatched += 1;
-        Ok(())
-    }
-
     async fn record(&mut self, key: &[u8]) -> Done<Option<Record>> {
         if is_too_long(key) {
             return Ok(None);
@@ -508,22 +439,6 @@ impl<'t, A: Access> Turn<'t, A> {
         let previous = old.filter(|_| request.prev_kv);
         let prev_kv = previous.map(|old| old.into_key_value(request.key.clone()));
         Ok(PutResponse { header: Some(header(revision)), prev_kv })
-    }
-
-    fn attach(&mut self, lease: i64, key: &[u8]) -> Done<()> {
-        if lease != 0 {
-            let key = typed::encode(&(lease, key.to_vec()));
-            self.rows.set(Place::Attached, key, Some(Vec::new()))?;
-        }
-        Ok(())
-    }
-
-    fn detach(&mut self, lease: i64, key: &[u8]) -> Done<()> {
-        if lease != 0 {
-            let key = typed::encode(&(lease, key.to_vec()));
-            self.rows.set(Place::Attached, key, None)?;
-        }
-        Ok(())
     }
 
     /// Deletes a key, which has this lease, or none.
