@@ -145,15 +145,19 @@ impl Announced {
     /// nodes from being removed.
     pub(crate) fn forget_departed(&mut self, now: Ticks) {
         if self.departed_until.take_if(|until| *until <= now).is_some() {
-            self.forget(&[]);
+            self.keep_only(|view| view.leader.is_some());
         }
     }
 
     /// Forgets what some nodes have told: they may have been ahead of all that are left.
     pub(crate) fn forget(&mut self, nodes: &[NodeId]) {
+        self.keep_only(|view| view.leader.is_some_and(|leader| !nodes.contains(&leader)));
+    }
+
+    fn keep_only(&mut self, keeps: impl Fn(&ShardView) -> bool) {
         self.lists.clear();
         let before = self.shards.len();
-        self.shards.retain(|_, view| view.leader.is_some_and(|leader| !nodes.contains(&leader)));
+        self.shards.retain(|_, view| keeps(view));
         self.is_new |= self.shards.len() < before;
     }
 
