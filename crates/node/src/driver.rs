@@ -209,8 +209,6 @@ impl Driver {
                 shared.questions.give_up_lost(now);
                 shared.look_at_locks(&self.node, now);
                 self.report_damage(now);
-                // Any thread may have been the one to break it.
-                self.node.look_at_log();
                 self.look(now);
             }
             if shared.mailbox.is_over() {

@@ -176,8 +176,13 @@ impl Node {
         self.look_for_damage(error);
     }
 
-    /// Stops the node if its log has failed.
-    pub fn look_at_log(&mut self) {
+    /// Stops the node if its log has failed, on whichever thread. Not at each step: it takes a lock
+    /// of the log.
+    pub(super) fn look_at_log(&mut self) {
+        if self.failure.is_some() || self.now < self.looks_at_log {
+            return;
+        }
+        self.looks_at_log = self.now.after(self.options.raft.heartbeat_ticks);
         if let Some(cause) = self.engine.log_failure() {
             self.fail(format!("the log has failed: {cause}"));
         }

@@ -165,6 +165,8 @@ pub struct Node {
     reshapes: u64,
     /// After a failure in the background, steps do no background work until then.
     rests_until: Ticks,
+    /// When a step next looks whether the log has failed.
+    looks_at_log: Ticks,
     /// Erasing pauses until then, after it met a damaged table.
     erases_at: Ticks,
     /// The watermark that the engine has.
@@ -212,12 +214,12 @@ impl Node {
         if self.options.has_inline_background && self.failure.is_none() {
             if self.engine.is_short_of_space() {
                 self.engine.look_after_disk(&|| ());
-                self.look_at_log();
             }
             if self.wants_background() && self.rests_until <= now {
                 self.background(now, out);
             }
         }
+        self.look_at_log();
     }
 
     fn take(&mut self, input: Input, out: &mut Vec<Output>) {

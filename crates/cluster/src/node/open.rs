@@ -110,6 +110,7 @@ impl Node {
             flushes: 0,
             reshapes: 0,
             rests_until: Ticks(0),
+            looks_at_log: Ticks(0),
             erases_at: Ticks(0),
             collected: Timestamp::ZERO,
             newest: engine.recovered_timestamp(),

@@ -376,7 +376,6 @@ impl Node for ClusterNode {
         if is_stuck && self.looked_at.after(LOOK_MICROS) <= ticks {
             self.looked_at = ticks;
             engine.look_after_disk(&|| ());
-            self.node.look_at_log();
             self.work_in_background(ticks, out);
         } else if reached.abs_diff(self.rested) >= RESTED_ENTRIES {
             if self.flush_micros > 0 && self.node.wants_flush() {
