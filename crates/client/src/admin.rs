@@ -535,9 +535,23 @@ impl Admin {
     /// given up for good. Returns once each shard has a leader. It is safe to repeat.
     ///
     /// # Errors
-    /// `Invalid` if something has changed since the plan was made; network errors.
+    /// `Invalid` if something has changed since the plan was made, or if it may erase an older copy
+    /// of lost keys; network errors.
     pub async fn recover(&self, plan: &str) -> Result<()> {
-        let request = v1::RecoverRequest { plan: plan.to_string() };
+        self.apply_plan(plan, false).await
+    }
+
+    /// As [`Admin::recover`], also if a node still has lost keys from before a split. The plan says
+    /// how to save them first.
+    ///
+    /// # Errors
+    /// `Invalid` if something has changed since the plan was made; network errors.
+    pub async fn recover_erasing_older_copies(&self, plan: &str) -> Result<()> {
+        self.apply_plan(plan, true).await
+    }
+
+    async fn apply_plan(&self, plan: &str, erase_older_copies: bool) -> Result<()> {
+        let request = v1::RecoverRequest { plan: plan.to_string(), erase_older_copies };
         self.answer(|| async { self.any_node().await.recover(request.clone()).await })
             .await
             .map(drop)

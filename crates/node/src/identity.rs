@@ -6,7 +6,7 @@
 //!  database 00112233445566778899aabbccddeeff
 //!  node 3
 //!  replica made                               or "missing", until its directory is whole
-//!  recovery 5f3a0011aabbccdd 2 3              only after one: the plan, and the nodes given up
+//!  recovery 5f3a0011aabbccdd 2 3 for-good 2   only after one: the plan, and the nodes given up
 //!  at 1 1766300000000 db1.example:4656        node, since when, where
 //!  at 3 1766300000123 db3.example:4656
 //!  crc32c 1a2b3c4d
@@ -50,12 +50,14 @@ pub struct Identity {
 }
 
 /// A recovery of shards that had lost most of their nodes, as a node remembers it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// The plan.
     pub plan: u64,
     /// The nodes that were given up. What they have must never be used again.
     pub lost: Vec<NodeId>,
+    /// Those of them without which this node has begun to carry out a plan.
+    pub for_good: Vec<NodeId>,
 }
 
 impl Identity {
@@ -83,9 +85,13 @@ impl Identity {
         let mut text =
             format!("{FIRST_LINE}\ndatabase {database:032x}\nnode {}\nreplica {made}\n", self.node);
         // Writing to a string cannot fail.
-        if let Some(Recovery { plan, lost }) = &self.recovery {
+        if let Some(Recovery { plan, lost, for_good }) = &self.recovery {
             let _ = write!(text, "recovery {plan:016x}");
             lost.iter().for_each(|node| _ = write!(text, " {node}"));
+            if !for_good.is_empty() {
+                text.push_str(" for-good");
+                for_good.iter().for_each(|node| _ = write!(text, " {node}"));
+            }
             text.push('\n');
         }
         for (node, Place { address, since_ms }) in self.addresses.with_empty() {
@@ -135,10 +141,13 @@ fn parse(bytes: &[u8]) -> std::result::Result<Identity, &'static str> {
 }
 
 fn parse_recovery(line: &str) -> Option<Recovery> {
+    let (line, for_good) = line.split_once(" for-good ").unwrap_or((line, ""));
     let (plan, lost) = line.split_once(' ').unwrap_or((line, ""));
     let plan = u64::from_str_radix(plan, 16).ok()?;
-    let lost = lost.split_terminator(' ').map(|node| node.parse().map(NodeId).ok());
-    Some(Recovery { plan, lost: lost.collect::<Option<_>>()? })
+    let [lost, for_good]: [Option<_>; 2] = [lost, for_good].map(|nodes| {
+        nodes.split_terminator(' ').map(|node| node.parse().map(NodeId).ok()).collect()
+    });
+    Some(Recovery { plan, lost: lost?, for_good: for_good? })
 }
 
 #[cfg(test)]
@@ -156,10 +165,11 @@ mod tests {
         addresses.learn(NodeId(1), Place { address: "[::1]:4656".into(), since_ms: 7 });
         let (database, node) = ([9; 16], NodeId(3));
         let mut identity = Identity { database, node, is_made: true, addresses, recovery: None };
-        for lost in [vec![], vec![NodeId(1), NodeId(20)]] {
+        for lost in [vec![], vec![NodeId(1)], vec![NodeId(1), NodeId(20)], vec![]] {
             identity.write(&disk, directory).unwrap();
             assert_eq!(Identity::read(&disk, directory).unwrap(), Some(identity.clone()));
-            identity.recovery = Some(Recovery { plan: 77, lost });
+            let for_good = lost.iter().skip(1).copied().collect();
+            identity.recovery = Some(Recovery { plan: 77, lost, for_good });
         }
         let text = identity.to_text();
         for at in 0..text.len() {

@@ -227,9 +227,13 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
     if let Some(from) = hello.from
         && is_given_up(from)
     {
+        let advice = match recovery.as_ref().is_some_and(|it| it.for_good.contains(&from)) {
+            true => "it was carried out, so move the node's directory away",
+            false => "to keep it, make a new plan and apply that",
+        };
         return Some(Frame::Refused(format!(
             "node {from} is given up by a plan that node {node} has accepted (`holm cluster \
-             recover`): to keep it, make a new plan and apply that"
+             recover`): {advice}"
         )));
     }
     None

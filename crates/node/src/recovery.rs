@@ -4,7 +4,8 @@
 //!   the node that is asked        each surviving node
 //!     │ Look ─────────────────────► what its replicas have                      nothing changes
 //!     │ Accept {plan} ────────────► still the same? ─► the file NODE            durable
-//!     │ CarryOut {plan} ──────────► accepted? ─► forces the shards that it is to lead,
+//!     │ CarryOut {plan} ──────────► accepted? ─► the file NODE: for good         durable
+//!                                                forces the shards that it is to lead,
 //!                                                begins empty ones in place of lost keys
 //! ```
 //!
@@ -95,11 +96,12 @@ pub(crate) fn take(
     now: Ticks,
     out: &mut Vec<Output>,
 ) -> std::result::Result<Survey, String> {
-    let accepted = || shared.recovery().map_or(0, |recovery| recovery.plan);
+    let known = shared.recovery().unwrap_or_default();
     let look = |node: &mut cluster::Node| {
-        let refuses = shared.recovery().map(|recovery| recovery.lost).unwrap_or_default();
-        let refuses = refuses.iter().map(|node| ReplicaId(node.0)).collect();
-        node.survey(now, accepted(), refuses).map_err(|error| error.to_string())
+        let Recovery { plan, lost, for_good } = shared.recovery().unwrap_or_default();
+        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| ReplicaId(node.0)).collect();
+        let survey = node.survey(now, plan, ids(&lost)).map_err(|error| error.to_string());
+        survey.map(|survey| Survey { for_good: ids(&for_good), ..survey })
     };
     match step {
         Step::Look => {}
@@ -110,7 +112,7 @@ pub(crate) fn take(
             let now = look(node)?;
             if plan.accept(&now)? == Acceptance::New {
                 let lost = plan.refused_after(&now).iter().map(|node| NodeId(node.0)).collect();
-                let recovery = Recovery { plan: plan.id(), lost };
+                let recovery = Recovery { plan: plan.id(), lost, ..known };
                 shared.set_recovery(recovery).map_err(|error| error.to_string())?;
                 // Before any node begins an empty shard: this one would go on answering for it.
                 if plan.replaces_lost {
@@ -120,8 +122,12 @@ pub(crate) fn take(
             }
         }
         Step::CarryOut(plan) => {
-            if accepted() != plan.id() {
+            if known.plan != plan.id() {
                 return Err(format!("node {} has not accepted this plan", shared.node));
+            }
+            if known.for_good != known.lost {
+                let recovery = Recovery { for_good: known.lost.clone(), ..known };
+                shared.set_recovery(recovery).map_err(|error| error.to_string())?;
             }
             node.give_keys_up(plan.lost_keys());
             for group in plan.decide() {

@@ -353,7 +353,7 @@ fn a_node_that_was_given_up_learns_that_from_a_seed() {
     let number = lost.join(&old).node;
     until(&first, |status| status.members.len() == 2);
     first.remove(number, false, PATIENCE).unwrap();
-    first.shared.set_recovery(Recovery { plan: 1, lost: vec![number] }).unwrap();
+    first.shared.set_recovery(Recovery { plan: 1, lost: vec![number], for_good: vec![] }).unwrap();
     drop(first);
     let moved = Bed { disk: old.disk, ..Bed::new() };
     let first = moved.start();

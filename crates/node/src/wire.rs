@@ -151,7 +151,7 @@ impl Frame {
                 put_varint(out, voters.len() as u64);
                 voters.iter().for_each(|voter| put_varint(out, *voter));
                 addresses.encode(out);
-                if let Some(Recovery { plan, lost }) = recovery {
+                if let Some(Recovery { plan, lost, .. }) = recovery {
                     put_varint(out, *plan);
                     put_varint(out, lost.len() as u64);
                     lost.iter().for_each(|node| put_varint(out, node.0));
@@ -222,7 +222,11 @@ impl Frame {
                 if !reader.is_empty() {
                     let (plan, count) = (reader.varint()?, reader.varint()?);
                     let lost = (0..count).map(|_| reader.varint().map(NodeId));
-                    recovery = Some(Recovery { plan, lost: lost.collect::<Result<_, _>>()? });
+                    recovery = Some(Recovery {
+                        plan,
+                        lost: lost.collect::<Result<_, _>>()?,
+                        for_good: Vec::new(),
+                    });
                 }
                 Frame::Joined { node, database, voters, addresses, recovery }
             }
@@ -323,7 +327,8 @@ mod tests {
         let (from, to) = (Some(NodeId(3)), None);
         let hello = Hello { version: 1, database: Some([7; 16]), from, to, place, program };
         let (node, database) = (NodeId(4), [1; 16]);
-        let recovery = Some(Recovery { plan: 1 << 60, lost: vec![NodeId(2), NodeId(3)] });
+        let recovery =
+            Some(Recovery { plan: 1 << 60, lost: vec![NodeId(2), NodeId(3)], for_good: vec![] });
         vec![
             Frame::Hello(hello.clone()),
             Frame::Hello(Hello { database: None, from: None, to: Some(node), ..hello }),

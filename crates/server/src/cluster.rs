@@ -307,8 +307,8 @@ impl Cluster for ClusterCalls {
     }
 
     async fn recover(&self, request: Request<v1::RecoverRequest>) -> Answered<v1::RecoverResponse> {
-        let v1::RecoverRequest { plan } = self.host.admit(Operation::Recover, request)?;
-        self.recovery()?.apply(&plan).await?;
+        let request = self.host.admit(Operation::Recover, request)?;
+        self.recovery()?.apply(&request.plan, request.erase_older_copies).await?;
         Ok(Response::new(v1::RecoverResponse {}))
     }
 

@@ -91,6 +91,8 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
 
     ok(&["cluster", "recover", "plan"]);
     ok(&["cluster", "recover", "apply"]);
+    let identity = String::from_utf8(bed.read("n1/NODE")).unwrap();
+    assert!(identity.contains(" for-good 2 3\n"), "{identity}");
     // They may have seen commits that only the lost nodes had.
     let committed = runtime.block_on(txn.commit());
     match committed {

@@ -17,7 +17,7 @@ use crate::state::{Outcome, parts_of, state_key};
 
 impl Node {
     /// Describes the node for a plan. `accepted` is the plan that it has accepted last, or 0, and
-    /// `refuses` the nodes that it has given up with it.
+    /// `refuses` the nodes that it has given up with it. The caller adds [`Survey::for_good`].
     ///
     /// # Errors
     /// Those of the disk.
@@ -38,7 +38,17 @@ impl Node {
         let (node, gone, names) = (self.options.id, self.gone.clone(), self.names());
         let keyspaces = self.keyspaces()?;
         self.touched.clear();
-        Ok(Survey { node, accepted, refuses, time, copies, gone, names, keyspaces })
+        Ok(Survey {
+            node,
+            accepted,
+            refuses,
+            for_good: Vec::new(),
+            time,
+            copies,
+            gone,
+            names,
+            keyspaces,
+        })
     }
 
     /// Makes this node's replica of a group the only voter, because most of the others are lost for

@@ -16,7 +16,7 @@
 //!   keys     | start | 0, or 1 and the end |          numbers: varints; texts: length, bytes
 //! ```
 //!
-//! Decoding any bytes gives a value or an error.
+//! Refused nodes behind a node 0 are given up for good. Any bytes decode to a value or an error.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -30,6 +30,8 @@ use super::{Copy, Plan, Survey};
 
 /// The first line of a plan, and of one that replaces lost keys.
 const FIRST_LINES: [&str; 2] = ["holm recovery plan 1", "holm recovery plan 2"];
+
+const NO_NODE: ReplicaId = ReplicaId(0);
 
 const REPLACES_LOST: u8 = 1;
 
@@ -61,10 +63,12 @@ impl Survey {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        for number in [self.node.0, self.accepted, self.refuses.len() as u64] {
+        let between = &[NO_NODE][..usize::from(!self.for_good.is_empty())];
+        let refuses = [&self.refuses, between, &self.for_good].concat();
+        for number in [self.node.0, self.accepted, refuses.len() as u64] {
             put_varint(out, number);
         }
-        self.refuses.iter().for_each(|node| put_varint(out, node.0));
+        refuses.iter().for_each(|node| put_varint(out, node.0));
         put_varint(out, self.time.raw());
         put_varint(out, self.copies.len() as u64);
         for (group, copy) in &self.copies {
@@ -89,7 +93,9 @@ impl Survey {
         let node = ReplicaId(number(reader)?);
         let (accepted, count) = (number(reader)?, number(reader)?);
         let refuses = (0..count).map(|_| number(reader).map(ReplicaId));
-        let refuses = refuses.collect::<Result<_, _>>()?;
+        let listed = refuses.collect::<Result<Vec<_>, _>>()?;
+        let mut lists = listed.splitn(2, |node| *node == NO_NODE).map(<[_]>::to_vec);
+        let [refuses, for_good] = [lists.next(), lists.next()].map(Option::unwrap_or_default);
         let time = Timestamp::from_raw(number(reader)?);
         let (mut copies, mut gone, mut names) = <(BTreeMap<_, _>, BTreeMap<_, _>, _)>::default();
         for _ in 0..number(reader)? {
@@ -103,7 +109,7 @@ impl Survey {
         }
         let count = number(reader)?;
         let keyspaces = (0..count).map(|_| keyspace(reader)).collect::<Result<_, _>>()?;
-        Ok(Survey { node, accepted, refuses, time, copies, gone, names, keyspaces })
+        Ok(Survey { node, accepted, refuses, for_good, time, copies, gone, names, keyspaces })
     }
 }
 

@@ -107,7 +107,7 @@ impl Plan {
     /// Returns the keys that no group will ever have again, in order: none unless the plan gives
     /// their nodes up, and none if it replaces them.
     pub fn lost_keys(&self) -> Vec<KeyRange> {
-        match self.given_up().is_empty() || self.replacement().is_some() {
+        match !self.goes_on_without_lost() || self.replacement().is_some() {
             true => Vec::new(),
             false => self.keys_without_group(),
         }

@@ -31,7 +31,10 @@ impl Plan {
         if !self.lost.is_empty() {
             line("\nThese nodes do not answer:");
             for (node, address) in &self.lost {
-                line(&format!("  node {node} at {address}"));
+                line(&match self.was_given_up(*node) {
+                    true => format!("  node {node} is not asked: an earlier plan has given it up"),
+                    false => format!("  node {node} at {address}"),
+                });
             }
         }
         for group in &groups {
@@ -156,18 +159,25 @@ impl Plan {
     fn advise(&self, groups: &[Group]) -> Vec<String> {
         let mut said = Vec::new();
         let mut add = |text: &str| said.extend(text.lines().map(str::to_string));
+        let is_lost = |group: &Group| group.fate == Fate::Lost || self.is_dead_end(group);
+        let found = match groups.iter().any(|it| is_lost(it) && !self.older_copies(it).is_empty()) {
+            true => "Lost keys are only in the older copies above, and in a backup.",
+            false => "Lost keys are only in a backup.",
+        };
         if self.replacement().is_some() {
             add("Programs then find no value for a lost key, and no error. Stop those that must\n\
                  not, until you have imported these keys from a backup.");
         } else if self.possible_replacement().is_some() {
-            add("Lost keys are only in a backup, and calls for them wait. To go on with empty\n\
-                 shards in their place, make a plan with --replace-lost. Without that, the rest\n\
-                 can be read with `holm export --skip-lost`, once the lost nodes are out.");
-        } else if self.leaves_outdated() || groups.iter().any(|it| matches!(it.fate, Fate::Lost)) {
+            add(found);
             add(
-                "Lost keys are only in a backup. This plan cannot replace them: make another one\n\
-                 after it, or export the shards that are left with `holm export --skip-lost`.",
+                "Calls for them wait. To go on with empty shards in their place, make a plan with\n\
+                 --replace-lost. Without that, the rest can be read with\n\
+                 `holm export --skip-lost`, once the lost nodes are out.",
             );
+        } else if self.leaves_outdated() || groups.iter().any(|it| matches!(it.fate, Fate::Lost)) {
+            add(found);
+            add("This plan cannot replace them: make another one after it, or export the shards\n\
+                 that are left with `holm export --skip-lost`.");
         }
         if !self.has_work() {
             add("Nothing is to be recovered.");
@@ -198,6 +208,13 @@ impl Plan {
         }
         let given_up = self.given_up();
         if given_up.is_empty() {
+            return said;
+        }
+        if !self.goes_on_without_lost() {
+            add(&format!(
+                "Applying this plan finishes an earlier one: it removes {}.",
+                names(&given_up)
+            ));
             return said;
         }
         if groups.len() > 1 {

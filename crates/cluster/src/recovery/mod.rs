@@ -19,6 +19,8 @@
 //!   the votes that it would get. The lost nodes cannot add any after step 1.
 //! * A survivor is in one plan at a time, and step 2 needs all of them. Two plans that share a
 //!   survivor are never both carried out, unless the second one has seen what the first one did.
+//! * A node notes durably that it begins step 2. The lost nodes are then lost in each later plan,
+//!   even if they answer: they may have groups whose keys a forced one has, too.
 //! * The new leader has every entry that a survivor knows to be committed, because it has the
 //!   newest log of them (Raft §5.4.3).
 //!
@@ -40,6 +42,7 @@ use raft::{Config, Position, ReplicaId, Term};
 pub use self::decide::{Fate, Forced, Group};
 pub use self::replace::{FIRST_REPLACEMENT, Replacement};
 use crate::ids::node_of;
+use crate::options::FIRST_GROUP;
 
 /// What a surviving node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +53,8 @@ pub struct Survey {
     pub accepted: u64,
     /// The nodes that it has given up with that plan.
     pub refuses: Vec<ReplicaId>,
+    /// Those of them without which it has begun to carry out a plan. No later plan takes them back.
+    pub for_good: Vec<ReplicaId>,
     /// No timestamp that it has seen is later, nor is its clock.
     pub time: Timestamp,
     /// Its replicas, by group.
@@ -137,8 +142,10 @@ impl Plan {
         database: [u8; 16],
         made_ms: u64,
         known: &BTreeMap<u64, String>,
-        survivors: Vec<Survey>,
+        mut survivors: Vec<Survey>,
     ) -> Plan {
+        let for_good: BTreeSet<_> = survivors.iter().flat_map(|it| it.for_good.clone()).collect();
+        survivors.retain(|survey| !for_good.contains(&survey.node));
         let lost = BTreeMap::new();
         let mut plan = Plan { database, made_ms, lost, survivors, replaces_lost: false };
         let newest = plan.newest();
@@ -156,22 +163,40 @@ impl Plan {
     /// Returns the nodes that never come back with their data once the plan is accepted: none if it
     /// only ends an earlier one that was not carried out.
     pub fn given_up(&self) -> Vec<ReplicaId> {
-        let is_forced = self.decide().iter().any(|group| group.forced().is_some());
-        if is_forced || self.has_stranded() || self.replacement().is_some() {
-            self.lost.keys().copied().collect()
-        } else {
-            Vec::new()
+        let mut lost: Vec<_> = self.lost.keys().copied().collect();
+        if !self.goes_on_without_lost() {
+            // Those that an earlier plan has not come to remove.
+            let first = self.newest().remove(&FIRST_GROUP).filter(|_| !self.leaves_outdated());
+            let members = first.map(|(_, copy)| copy.members()).unwrap_or_default();
+            lost.retain(|node| self.was_given_up(*node) && members.contains(node));
         }
+        lost
+    }
+
+    /// Returns true if an earlier plan has given a node up, and was carried out at least in part.
+    pub fn was_given_up(&self, node: ReplicaId) -> bool {
+        self.survivors.iter().any(|survey| survey.for_good.contains(&node))
+    }
+
+    /// Returns true if the plan does something that the lost nodes could contradict.
+    fn goes_on_without_lost(&self) -> bool {
+        let is_forced = self.decide().iter().any(|group| group.forced().is_some());
+        is_forced || self.has_stranded() || self.replacement().is_some()
+    }
+
+    fn names(&self, node: ReplicaId) -> bool {
+        self.lost.contains_key(&node) || self.survivors.iter().any(|survey| survey.node == node)
     }
 
     /// Returns the nodes that a survivor refuses once it has accepted the plan. Those of earlier
-    /// plans stay among them, unless they are still members.
+    /// plans stay among them, unless they are still members and nothing was carried out.
     pub fn refused_after(&self, survey: &Survey) -> Vec<ReplicaId> {
-        let is_member = |node: &ReplicaId| {
-            self.lost.contains_key(node) || self.survivors.iter().any(|it| it.node == *node)
-        };
-        let earlier = survey.refuses.iter().copied().filter(|node| !is_member(node));
-        earlier.chain(self.given_up()).collect()
+        let earlier = survey
+            .refuses
+            .iter()
+            .copied()
+            .filter(|node| !self.names(*node) || self.was_given_up(*node));
+        Vec::from_iter(earlier.chain(self.given_up()).collect::<BTreeSet<_>>())
     }
 
     /// Returns true if survivors are left with a group that still needs the lost nodes, and cannot
@@ -191,9 +216,7 @@ impl Plan {
     /// Returns true if transactions may wait for keys that no group has any more.
     fn has_stranded(&self) -> bool {
         let mut copies = self.newest().into_values();
-        !self.lost.is_empty()
-            && copies.any(|(_, copy)| copy.unfinished > 0)
-            && !self.keys_without_group().is_empty()
+        copies.any(|(_, copy)| copy.unfinished > 0) && !self.keys_without_group().is_empty()
     }
 
     /// Returns true if some survivors refuse others, because of a plan that not all have accepted.
@@ -214,8 +237,15 @@ impl Plan {
         if now.accepted == self.id() {
             return Ok(Acceptance::Known);
         }
-        if now.accepted != then.accepted {
+        if now.accepted != then.accepted || now.for_good != then.for_good {
             return Err(format!("node {node} has accepted another plan since this one was made"));
+        }
+        // It was not asked, and may have keys that seem lost.
+        let nodes =
+            |it: &Survey| it.copies.get(&FIRST_GROUP).map(Copy::members).unwrap_or_default();
+        let before = nodes(then);
+        if let Some(new) = nodes(now).iter().find(|it| !before.contains(it) && !self.names(**it)) {
+            return Err(format!("node {new} has joined the cluster since the plan was made"));
         }
         for group in self.decide().iter().filter(|group| group.forced().is_some()) {
             let number = group.number;
@@ -238,6 +268,13 @@ impl Plan {
             }
         }
         Ok(Acceptance::New)
+    }
+
+    /// Returns true if more keys are lost by now than the plan says, given what the survivors have.
+    pub fn loses_more(&self, now: Vec<Survey>) -> bool {
+        let said = self.keys_without_group();
+        let lost = Plan { lost: self.lost.clone(), survivors: now, ..*self }.keys_without_group();
+        lost.iter().any(|keys| !said.iter().any(|said| said.covers(keys)))
     }
 
     /// Returns what is still to come, given what the survivors have after the plan was carried out.

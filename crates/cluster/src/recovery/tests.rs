@@ -60,7 +60,7 @@ fn survey(line: &str) -> Survey {
     let time = Timestamp::from_parts(node.0, 0);
     let (accepted, refuses, gone) = (0, Vec::new(), BTreeMap::new());
     let (copies, keyspaces) = (copies.collect(), vec![1, 700]);
-    Survey { node, accepted, refuses, time, copies, gone, names, keyspaces }
+    Survey { node, accepted, refuses, for_good: Vec::new(), time, copies, gone, names, keyspaces }
 }
 
 fn fates(plan: &Plan) -> String {
@@ -327,6 +327,7 @@ fn a_plan_names_older_copies_of_lost_keys() {
     assert_eq!(with_older.with_older_copies(), [ReplicaId(3)]);
     let said = with_older.explain();
     assert!(said.contains("node 3 has an OLDER copy") && said.contains("--erase-older"), "{said}");
+    assert!(said.contains("only in the older copies above"), "{said}");
     assert_eq!(plan(&[1, 2], &["3: 2 = 1/2/3 at 0.0 blank", newer]).with_older_copies(), []);
 
     assert!(!said.contains("got a lifetime later"), "{said}");
@@ -341,4 +342,42 @@ fn a_plan_names_older_copies_of_lost_keys() {
     assert_eq!(outdated.with_older_copies(), [], "it stays");
     outdated.replaces_lost = true;
     assert_eq!(outdated.with_older_copies(), [ReplicaId(3)]);
+}
+
+/// They came back with a shard that was split off the forced one, and hid later commits.
+#[test]
+fn nodes_stay_given_up_once_a_plan_was_carried_out_in_part() {
+    let first = "2 = 1/2/3/4/5 at 7.41 keys=..m";
+    let others = ["", "", ", 3 = 3 at 1000004.9 keys=m..", ", 4 = 3/4/5 at 2.3 keys=t.. epoch=2"];
+    let line = |(node, others)| survey(&format!("{node}: {first}{others}"));
+    let mut surveys: Vec<_> = (1..).zip(others).map(line).collect();
+    surveys[..3].iter_mut().for_each(|it| (it.accepted, it.refuses) = (9, vec![ReplicaId(4)]));
+    let early = Plan::new([7; 16], 1, &BTreeMap::new(), surveys.clone());
+    surveys[2].for_good = vec![ReplicaId(4)];
+    assert!(early.accept(&surveys[2]).unwrap_err().contains("another plan"));
+
+    let plan = Plan::new([7; 16], 1, &BTreeMap::new(), surveys);
+    assert_eq!(fates(&plan), "2: whole; 3: whole");
+    assert_eq!(plan.given_up(), [ReplicaId(4)], "node 5 is only away");
+    assert_eq!(plan.refused_after(&plan.survivors[0]), [ReplicaId(4)]);
+    assert!(plan.explain().contains("it removes node 4"), "{}", plan.explain());
+    assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
+}
+
+#[test]
+fn an_old_plan_is_refused_if_shards_may_have_moved_out_of_its_sight() {
+    let then = "1: 2 = 1 at 7.41 keys=..d, 3 = 1 at 2.2 keys=d..m";
+    let (plan, _) = replacing(plan(&[4], &[then]));
+    let grown = survey(&then.replace("2 = 1", "2 = 1/4/7"));
+    assert!(plan.accept(&grown).unwrap_err().contains("node 7 has joined"));
+    assert!(!plan.loses_more(vec![grown]));
+    assert!(plan.loses_more(vec![survey("1: 2 = 1 at 7.41 keys=..d")]));
+}
+
+#[test]
+fn transactions_that_wait_for_lost_keys_are_aborted_also_if_the_lost_nodes_are_out() {
+    let mut plan = plan(&[], &["1: 2 = 1 at 7.41 keys=..m"]);
+    assert!(!plan.has_work() && plan.lost_keys().is_empty());
+    plan.survivors[0].copies.get_mut(&2).unwrap().unfinished = 1;
+    assert!(plan.has_work() && plan.lost_keys().len() == 1);
 }

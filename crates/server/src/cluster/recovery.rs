@@ -82,11 +82,19 @@ impl Recovery {
                 Err(Absence::Away(_)) => {}
             }
         }
+        // Those may have been recovered by themselves, and have given this one up in turn.
+        let own = self.node.id();
+        let survey = survivors.iter().find(|survey| survey.node.0 == own.0);
+        let given_up = survey.map(|survey| survey.for_good.clone()).unwrap_or_default();
+        survivors.retain(|survey| !given_up.contains(&survey.node));
+        if let Some(by) = survivors.iter().find(|it| it.for_good.iter().any(|it| it.0 == own.0)) {
+            return Err(refused(format!("node {own} was given up: ask node {}", by.node)));
+        }
         Ok(Plan::new(self.node.database(), self.node.wall_ms(), &known, survivors))
     }
 
     /// Applies a plan; returns once each of its shards has a leader.
-    pub(super) async fn apply(&self, text: &str) -> Result<(), Status> {
+    pub(super) async fn apply(&self, text: &str, may_erase: bool) -> Result<(), Status> {
         let plan = Plan::parse(text).map_err(refused)?;
         if plan.database != self.node.database() {
             return Err(refused("this plan is for another cluster".into()));
@@ -94,20 +102,30 @@ impl Recovery {
         if !plan.has_work() {
             return Err(refused("this plan has nothing to recover".into()));
         }
+        if let Some(node) = plan.with_older_copies().first().filter(|_| !may_erase) {
+            return Err(refused(format!(
+                "node {node} has an older copy of lost keys, which this plan may erase: save it as \
+                 the plan says, then apply that with --erase-older-copies"
+            )));
+        }
         let again = |what: String| refused(format!("{what}: make a new plan"));
         let survivors: Vec<_> = plan.survivors.iter().map(|it| NodeId(it.node.0)).collect();
-        let mut is_accepted = true;
+        let mut surveys = Vec::new();
         for (node, survey) in self.ask_all(&survivors, &self.request()).await {
             let survey = survey.map_err(|what| again(format!("node {node}: {what}")))?;
             plan.accept(&survey).map_err(again)?;
-            is_accepted &= survey.accepted == plan.id();
+            surveys.push(survey);
         }
-        let lost: Vec<_> = plan.lost.keys().map(|node| NodeId(node.0)).collect();
-        if !is_accepted {
+        if surveys.iter().any(|survey| survey.accepted != plan.id()) {
+            let lost = plan.lost.keys().filter(|node| !plan.was_given_up(**node));
+            let lost: Vec<_> = lost.map(|node| NodeId(node.0)).collect();
             let is_there = |survey: &Result<_, _>| !matches!(survey, Err(Absence::Away(_)));
             let back = self.ask_all(&lost, &self.request()).await;
             if let Some((node, _)) = back.iter().find(|(_, survey)| is_there(survey)) {
                 return Err(again(format!("node {node} is back, and may have more")));
+            }
+            if plan.loses_more(surveys) {
+                return Err(again("more keys seem lost than the plan says".into()));
             }
         }
         // One after the other, so that of two plans at once the first node lets one pass.

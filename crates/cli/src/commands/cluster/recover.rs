@@ -64,14 +64,10 @@ pub(super) async fn run(context: &mut Context, admin: &Admin, step: Step) -> Res
         Step::Show { file } => show(context, &file),
         Step::Apply { file, erase_older_copies } => {
             let (text, plan) = read(&file)?;
-            if let Some(node) = plan.with_older_copies().first().filter(|_| !erase_older_copies) {
-                return Err(Failure::new(format!(
-                    "node {node} has an older copy of lost keys, which this plan may erase: save \
-                     it as `holm cluster recover show {}` says, then add --erase-older-copies",
-                    argument(&file)
-                )));
+            match erase_older_copies {
+                true => admin.recover_erasing_older_copies(&text).await?,
+                false => admin.recover(&text).await?,
             }
-            admin.recover(&text).await?;
             if let Err(failure) = tell_backups(context).await {
                 say(&format!(
                     "backups do not know of the recovery, and may have commits that are lost: \
