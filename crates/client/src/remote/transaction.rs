@@ -48,8 +48,7 @@ pub(crate) struct Transaction {
     settings: Settings,
     moment: Moment,
     gathered: Mutex<Gathered>,
-    /// The locked keys as engine keys, in the order of locking.
-    locked: Vec<Bytes>,
+    locked: locks::Locked,
     /// Number of lock calls sent.
     lock_calls: u32,
     /// True if the last one has failed or was given up, so that it is unknown what is locked.
@@ -68,7 +67,7 @@ impl Transaction {
             settings,
             moment: Moment::unchosen(remote),
             gathered: Mutex::default(),
-            locked: Vec::new(),
+            locked: locks::Locked::default(),
             lock_calls: 0,
             is_lock_unanswered: false,
             is_finished: false,
@@ -228,7 +227,7 @@ impl Transaction {
     }
 
     fn may_have_locks(&self) -> bool {
-        !self.locked.is_empty() || self.is_lock_unanswered
+        !self.locked.keys().is_empty() || self.is_lock_unanswered
     }
 
     /// Returns all locked, read and written keys, and the bounds of the scanned ranges.
@@ -239,7 +238,8 @@ impl Transaction {
             gathered.reads.ranges().iter().flat_map(|KeyRange { start, end }| {
                 [Some(start), end.as_ref()].into_iter().flatten()
             });
-        let all = self.locked.iter().chain(gathered.reads.points()).chain(written).chain(ends);
+        let all =
+            self.locked.keys().iter().chain(gathered.reads.points()).chain(written).chain(ends);
         all.map(|key| key.slice(PREFIX_BYTES.min(key.len())..)).collect()
     }
 
@@ -264,7 +264,7 @@ impl Transaction {
             check_label(self.settings.label.as_deref())?;
             // A server releases the locks in the shards that a commit touches. The write of a
             // locked key may have been taken back.
-            for key in &self.locked {
+            for key in self.locked.keys() {
                 let mut gathered = self.gathered();
                 if !gathered.writes.contains(key) {
                     gathered.reads.add_point(key.clone());

@@ -14,6 +14,7 @@ mod group;
 mod histories;
 mod lifetimes;
 mod limits;
+mod many_locks;
 mod proxy;
 mod queue;
 mod runner;

@@ -48,10 +48,12 @@ impl Faults {
     }
 }
 
-/// The faults so far.
+/// The traffic and the faults so far.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) connections: AtomicU64,
+    /// Bytes in both directions.
+    pub(crate) bytes: AtomicU64,
     pub(crate) cut: AtomicU64,
     pub(crate) doubled: AtomicU64,
 }
@@ -124,8 +126,8 @@ async fn carry(
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     let seeds = (random.next_u64(), random.next_u64());
-    let upward = pass(from_client, to_server, up, faults, seeds.0, Some(sent.clone()));
-    let downward = pass(from_server, to_client, down, faults, seeds.1, None);
+    let upward = pass(from_client, to_server, up, faults, seeds.0, Some(sent.clone()), &counts);
+    let downward = pass(from_server, to_client, down, faults, seeds.1, None, &counts);
     let was_cut = tokio::select! {
         cut = upward => cut,
         cut = downward => cut,
@@ -150,6 +152,7 @@ async fn pass(
     faults: Faults,
     seed: u64,
     record: Option<Arc<Mutex<Vec<u8>>>>,
+    counts: &Counts,
 ) -> bool {
     let mut random = SeededRandom::new(seed);
     let mut buffer = vec![0; 16 << 10];
@@ -158,6 +161,7 @@ async fn pass(
         if count == 0 {
             return false;
         }
+        counts.bytes.fetch_add(count as u64, Ordering::Relaxed);
         if let Some(record) = &record {
             // Bytes that are cut off are recorded as well, since they might have arrived.
             let mut record = record.lock().unwrap();

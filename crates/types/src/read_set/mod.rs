@@ -97,8 +97,8 @@ impl ReadSet {
 
     /// Returns the approximate memory it takes, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        let points = self.points.iter().map(|key| key.len() + ENTRY_BYTES);
-        points.sum::<usize>() + self.ranges.memory_bytes() + self.hashed.memory_bytes()
+        let points = self.points_bytes + self.points.len() * ENTRY_BYTES;
+        points + self.ranges.memory_bytes() + self.hashed.memory_bytes()
     }
 
     /// Returns true if the key was read as a point.

@@ -32,17 +32,30 @@ impl Transaction {
                 return Ok(());
             }
             for request in self.checks(read_ts)? {
-                let checked = self.moment.remote().call("check", |node| {
-                    let (mut client, request) = (node.client(), request.clone());
-                    async move {
-                        let checked = client.check(request).await;
-                        checked.map_err(|status| complete(status, || self.own_keys()))
-                    }
-                });
-                checked.await?;
+                self.ask_check(request).await?;
             }
             Ok(())
         })
+    }
+
+    /// Returns true if what was read is the same at a later timestamp, and false if the server
+    /// cannot tell. A change is a `Conflict`.
+    pub(super) async fn confirm_reads(&self, from: Timestamp, to: Timestamp) -> Result<bool> {
+        let reads = self.reads_to_wire(&self.gathered().reads);
+        let (read_ts, through_ts) = (from.raw(), to.raw());
+        let request = v1::CheckRequest { read_ts, reads, through_ts, ..Default::default() };
+        Ok(self.ask_check(request).await?.through_ts == through_ts)
+    }
+
+    async fn ask_check(&self, request: v1::CheckRequest) -> Result<v1::CheckResponse> {
+        let checked = self.moment.remote().call("check", |node| {
+            let (mut client, request) = (node.client(), request.clone());
+            async move {
+                let checked = client.check(request).await;
+                checked.map_err(|status| complete(status, || self.own_keys()))
+            }
+        });
+        checked.await
     }
 
     /// Returns the requests of a check: the first has the reads, and each as many written keys as

@@ -1,4 +1,16 @@
 //! The locks that a transaction takes on a server.
+//!
+//! If a locked key has changed, the read timestamp moves forward, which is right only if all that
+//! was read is the same there. A few reads go with each lock call. Many are sent only after a move:
+//!
+//! ```text
+//!   LockKeys without reads ─► not moved ─► done
+//!                          └► moved ─► Check ─► the same ─► done
+//!                                            ├► changed  ─► Conflict
+//!                                            └► unknown  ─► LockKeys with the reads, anew
+//! ```
+
+use std::collections::BTreeSet;
 
 use base::Timestamp;
 use base::key::{self, PREFIX_BYTES};
@@ -17,6 +29,34 @@ const OVERTAKEN_MAX: usize = 5;
 
 /// More than how often one lock call is sent.
 const SENT_MAX: u32 = 1 << 12;
+
+/// Memory of the reads that go with a lock call. Some fifty keys cost less than a second call.
+const SENT_READS_BYTES_MAX: usize = 4 << 10;
+
+/// The locked keys of a transaction, as engine keys.
+#[derive(Default)]
+pub(super) struct Locked {
+    in_order: Vec<Bytes>,
+    sorted: BTreeSet<Bytes>,
+}
+
+impl Locked {
+    /// Returns the keys in the order of locking.
+    pub(super) fn keys(&self) -> &[Bytes] {
+        &self.in_order
+    }
+
+    fn add(&mut self, key: &Bytes) {
+        if self.sorted.insert(key.clone()) {
+            self.in_order.push(key.clone());
+        }
+    }
+
+    /// Returns them with one more key, unless it is among them.
+    fn and<'k>(&'k self, key: &'k Bytes) -> impl Iterator<Item = &'k Bytes> {
+        self.in_order.iter().chain((!self.sorted.contains(key)).then_some(key))
+    }
+}
 
 impl Transaction {
     /// Locks a key and returns its newest value. If the key has changed since the read timestamp,
@@ -37,9 +77,7 @@ impl Transaction {
                 *self.gathered() = Gathered::default();
             });
             let value = locked?;
-            if !self.locked.contains(&key) {
-                self.locked.push(key.clone());
-            }
+            self.locked.add(&key);
             let gathered = self.gathered_mut();
             if let Some(own) = gathered.writes.get(&key) {
                 return Ok(own.clone());
@@ -62,20 +100,53 @@ impl Transaction {
         }
         // From here on, the transaction must be reported to the server.
         self.moment.keep_as(id, read_ts.unwrap_or(id.start));
-        let mut request = self.lock_request(id, read_ts, key)?;
-        let all = self.locked.iter().chain((!self.locked.contains(key)).then_some(key));
-        let all = all.map(|key| self.keys_to_wire(key)).collect::<Result<Vec<v1::Keys>>>()?;
-        // If this call is given up, the server ends the locks, and remembers its numbers.
-        if std::mem::replace(&mut self.is_lock_unanswered, true) {
-            (request.keys, request.anew) = (all.clone(), true);
+        let has_many = self.gathered().reads.memory_bytes() > SENT_READS_BYTES_MAX;
+        let (mut locked_at, mut value) = self.ask_for_lock(id, key, !has_many).await?;
+        if let Some(read_ts) = read_ts.filter(|read_ts| has_many && *read_ts < locked_at) {
+            match self.confirm_reads(read_ts, locked_at).await {
+                Ok(true) => {}
+                Err(conflict @ Error::Conflict(_)) => {
+                    if let Some(kept) = self.moment.kept.take() {
+                        kept.end_by(remote.roll_back(id)).await;
+                    }
+                    return Err(conflict);
+                }
+                // An older server, or one that cannot tell now.
+                _ => (locked_at, value) = self.ask_for_lock(id, key, true).await?,
+            }
         }
+        self.is_lock_unanswered = false;
+        self.moment.move_to(id, locked_at);
+        Ok(value)
+    }
+
+    /// Returns a timestamp at which the key has its newest value, and that value. The call counts
+    /// as unanswered until the transaction has moved there.
+    async fn ask_for_lock(
+        &mut self,
+        id: TxnId,
+        key: &Bytes,
+        sends_reads: bool,
+    ) -> Result<(Timestamp, Option<Bytes>)> {
+        let (remote, read_ts) = (self.moment.remote().clone(), self.moment.get());
+        let mut request = self.lock_request(id, read_ts, key)?;
+        if sends_reads {
+            request.reads = self.reads_to_wire(&self.gathered().reads);
+        }
+        // If this call is given up, the server ends the locks, and remembers its numbers.
+        let was_unanswered = std::mem::replace(&mut self.is_lock_unanswered, true);
         self.lock_calls = self.lock_calls.saturating_add(SENT_MAX);
+        // Each of them was in a request before.
+        let all = || self.locked.and(key).filter_map(|key| self.keys_to_wire(key).ok()).collect();
+        if was_unanswered {
+            (request.keys, request.anew) = (all(), true);
+        }
         let own = || [self.own_keys(), vec![key.slice(PREFIX_BYTES..)]].concat();
         let mut repeats = 0..if request.may_reuse_id { OVERTAKEN_MAX } else { 0 };
         let answer = loop {
-            match remote.lock_keys(&mut request, all.clone(), &own).await {
+            match remote.lock_keys(&mut request, &all, &own).await {
                 Err(Error::Finished) if repeats.next().is_some() => {
-                    (request.keys, request.anew) = (all.clone(), true);
+                    (request.keys, request.anew) = (all(), true);
                 }
                 // Its lease has ended, or the answer with its conflict was lost.
                 Err(Error::Finished) if !request.may_reuse_id => {
@@ -88,10 +159,7 @@ impl Transaction {
         };
         self.lock_calls = request.number;
         let v1::LockKeysResponse { read_ts, values } = answer?;
-        self.is_lock_unanswered = false;
-        let read_ts = remote.heard(read_ts);
-        self.moment.move_to(id, read_ts);
-        Ok(value_of(&self.keys_to_wire(key)?, &request.keys, values))
+        Ok((remote.heard(read_ts), value_of(&self.keys_to_wire(key)?, &request.keys, values)))
     }
 
     fn lock_request(
@@ -106,7 +174,7 @@ impl Transaction {
             id: Some(to_wire(id)),
             read_ts: read_ts.unwrap_or_default().raw(),
             keys: vec![self.keys_to_wire(key)?],
-            reads: self.reads_to_wire(&gathered.reads),
+            reads: Vec::new(),
             has_read: gathered.has_unlisted,
             age: self.settings.age.unwrap_or_default().raw(),
             label: self.settings.label.as_deref().unwrap_or_default().to_string(),
