@@ -96,6 +96,14 @@ impl Backups {
         }
     }
 
+    /// Checks the name of a place, without looking at the place.
+    ///
+    /// # Errors
+    /// `Invalid` if it names neither a directory nor an object store.
+    pub fn check_target(target: &str) -> Result<()> {
+        Place::check(target)
+    }
+
     /// As [`Backups::open`], for a place that may be new.
     ///
     /// # Errors

@@ -69,7 +69,15 @@ impl Place {
         Ok(Place { store: Arc::new(store), within: Path::default(), name, directory: Some(path) })
     }
 
-    fn remote(target: &str) -> Result<Place> {
+    /// Fails if no place can have this name.
+    pub(crate) fn check(target: &str) -> Result<()> {
+        match types::file_url::path_of(target).map_err(Error::Invalid)? {
+            None if target.contains("://") => Place::address(target).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    fn address(target: &str) -> Result<Url> {
         let url = Url::parse(target)
             .map_err(|error| Error::Invalid(format!("{target:?} is no address: {error}")))?;
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
@@ -85,6 +93,11 @@ impl Place {
                  gs://BUCKET/FOLDER or az://CONTAINER/FOLDER"
             ));
         }
+        Ok(url)
+    }
+
+    fn remote(target: &str) -> Result<Place> {
+        let url = Place::address(target)?;
         // The program has one library for TLS, and has to choose its cryptography.
         static CHOSEN: Once = Once::new();
         #[expect(deprecated, reason = "the others need more than a C compiler")]

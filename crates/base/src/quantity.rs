@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct Size(pub usize);
 
 /// The units accepted, in lower case, with their number of bytes.
-const UNITS: [(&str, u64); 11] = [
+const UNITS: [(&str, u64); 13] = [
     ("b", 1),
     ("kib", 1 << 10),
     ("k", 1 << 10),
@@ -18,9 +18,11 @@ const UNITS: [(&str, u64); 11] = [
     ("gib", 1 << 30),
     ("g", 1 << 30),
     ("tib", 1 << 40),
+    ("t", 1 << 40),
     ("kb", 1_000),
     ("mb", 1_000_000),
     ("gb", 1_000_000_000),
+    ("tb", 1_000_000_000_000),
 ];
 
 impl FromStr for Size {

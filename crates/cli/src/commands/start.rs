@@ -189,6 +189,7 @@ impl From<ProcessError> for Failure {
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     server::take_stderr();
     let config = Config::read(&args.settings.collect()?)?;
+    backups::check_target(&config.backup)?;
     if !args.insecure {
         config.refuse_strangers()?;
     }
@@ -253,6 +254,9 @@ pub(crate) fn run_config(context: &mut Context, args: ConfigArgs) -> Result {
     let values = settings.collect()?;
     // Hosts are not resolved, since the configuration may be for another machine.
     Config::check(&values)?;
+    for backup in values.iter().filter(|value| value.setting.name == "backup") {
+        backups::check_target(&backup.value().to_string_lossy())?;
+    }
     if output.is_json() {
         let shown = values.iter().map(|value| {
             let mut shown = Map::new();

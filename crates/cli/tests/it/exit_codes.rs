@@ -82,3 +82,11 @@ fn help_completions_and_manuals_are_there() {
         assert!(bed.ok(&arguments).starts_with("{\"stores\": {\"holm\": "), "{arguments:?}");
     }
 }
+
+#[test]
+fn a_target_for_backups_that_can_never_work_is_an_invalid_setting() {
+    for command in [&["config", "print", "--effective"][..], &["start"]] {
+        let said = Bed::new().holm(&[command, &["--backup", "s4://bucket"]].concat(), b"");
+        assert!(said.code == 2 && said.err.contains("s3://BUCKET"), "{said:?}");
+    }
+}

@@ -14,6 +14,7 @@ use server::config::Config;
 use tracing::{info, warn};
 
 use super::own::{self, Failing};
+use crate::exit::Failure;
 use crate::secret_file::SecretFile;
 
 /// The longest interval at which every change is kept, and not only what has changed altogether.
@@ -52,6 +53,11 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
             }
         });
     });
+}
+
+/// Refuses a target that can never work, so that it is not found out when a backup is needed.
+pub(super) fn check_target(target: &str) -> Result<(), Failure> {
+    Backups::check_target(target).map_err(|error| Failure::usage(format!("backup: {error}")))
 }
 
 /// Makes backups as long as this node leads.
