@@ -1,7 +1,7 @@
 //! Typed keys and values as JSON, without knowing their types.
 
 use std::convert::identity;
-use std::fmt::Write;
+use std::fmt::{Debug, Write};
 
 use base::text;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -9,7 +9,12 @@ use typed::{Element, Reader, value};
 
 /// Returns a key as JSON: `[7,"tea"]`; `None` if it is not an encoded key. Bytes are text in
 /// hexadecimal digits.
-pub(crate) fn key_json(key: &[u8]) -> Option<String> {
+pub(crate) fn key_json(key: &[u8], is_typed_row: bool) -> Option<String> {
+    // Text of the right length also reads as a UUID or a float: the row's value tells which it is.
+    let is_text = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
+    if is_text && !is_typed_row {
+        return None;
+    }
     let mut reader = Reader::new(key);
     let mut elements = Vec::new();
     while !reader.is_empty() {
@@ -25,7 +30,7 @@ fn element(reader: &mut Reader<'_>) -> Option<String> {
         0x02 => quoted(&str::read(reader).ok()?),
         0x0c..=0x13 => i64::read(reader).ok()?.to_string(),
         0x14..=0x1c => u64::read(reader).ok()?.to_string(),
-        0x20 => number(f32::read(reader).ok()?.into()),
+        0x20 => number(f32::read(reader).ok()?),
         0x21 => number(f64::read(reader).ok()?),
         0x26 | 0x27 => bool::read(reader).ok()?.to_string(),
         0x30 => hex(&<[u8; 16]>::read(reader).ok()?),
@@ -42,9 +47,9 @@ fn hex(bytes: &[u8]) -> String {
     text + "\""
 }
 
-/// Returns a number, or null for infinity and NaN, which JSON does not have.
-fn number(number: f64) -> String {
-    if number.is_finite() { number.to_string() } else { "null".into() }
+/// Returns the shortest digits of a float. Infinity and NaN are text: JSON does not have them.
+fn number(number: impl Into<f64> + Debug + Copy) -> String {
+    if number.into().is_finite() { format!("{number:?}") } else { format!("\"{number:?}\"") }
 }
 
 fn quoted(words: &str) -> String {
@@ -99,7 +104,7 @@ impl<'de> Visitor<'de> for Json {
         f.write_str("any value")
     }
 
-    plain!(visit_bool bool => identity, visit_f64 f64 => number);
+    plain!(visit_bool bool => identity, visit_f32 f32 => number, visit_f64 f64 => number);
     plain!(visit_u64 u64 => identity, visit_u128 u128 => identity);
     plain!(visit_i64 i64 => identity, visit_i128 i128 => identity);
     plain!(visit_str &str => quoted, visit_bytes &[u8] => hex);
@@ -147,12 +152,18 @@ mod tests {
     #[test]
     fn rows_are_readable_without_their_types() {
         let key = typed::encode(&(7u8, "a \"b\"\n", -1i32, None::<u8>, &b"\x01\xff"[..], true));
-        assert_eq!(key_json(&key).unwrap(), r#"[7,"a \"b\"\u000a",-1,null,"0x01ff",true]"#);
+        assert_eq!(key_json(&key, false).unwrap(), r#"[7,"a \"b\"\u000a",-1,null,"0x01ff",true]"#);
         let value = value::encode(&(1u8, BTreeMap::from([(2, 2.5), (3, f64::NAN)]))).unwrap();
-        assert_eq!(value_json(&value).unwrap(), r#"[1,{"2":2.5,"3":null}]"#);
+        assert_eq!(value_json(&value).unwrap(), r#"[1,{"2":2.5,"3":"NaN"}]"#);
         let value = value::encode(&BTreeMap::from([((1, "a"), Some(()))])).unwrap();
         assert_eq!(value_json(&value).unwrap(), r#"{"[1,\"a\"]":null}"#);
-        assert_eq!((key_json(b"plain"), value_json(b"plain")), (None, None));
+        let floats = typed::encode(&(0.1f32, 1.0f64, 1e300, f64::NEG_INFINITY));
+        assert_eq!(key_json(&floats, false).unwrap(), r#"[0.1,1.0,1e300,"-inf"]"#);
+        assert_eq!(
+            (key_json(b"00:1a:2b:3c:4d:5e", false), key_json(b"!urgently", false)),
+            (None, None)
+        );
+        assert_eq!((key_json(b"plain", false), value_json(b"plain")), (None, None));
     }
 
     #[test]
@@ -170,7 +181,7 @@ mod tests {
 
         #[test]
         fn no_bytes_make_reading_panic(bytes: Vec<u8>) {
-            let _ = (key_json(&bytes), value_json(&[&value::TAG[..], &bytes].concat()));
+            let _ = (key_json(&bytes, false), value_json(&[&value::TAG[..], &bytes].concat()));
         }
     }
 }

@@ -7,7 +7,7 @@ use super::Context;
 use super::keyspaces::explain_empty;
 use crate::exit::Result;
 use crate::form::{self, Text};
-use crate::store::Span;
+use crate::store::{Row, Span};
 use crate::typed_json::{key_json, value_json};
 use crate::when::{self, When};
 
@@ -80,11 +80,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let mut is_empty = true;
     for row in keyspace.iter().flat_map(|keyspace| snapshot.rows(keyspace, &span)) {
         let row = row?;
-        let value = (!args.what.keys_only).then_some(row.value());
         if args.typed {
-            context.output.line(&typed_row(row.key(), value, context.output.is_json()))?;
+            context.output.line(&typed_row(&row, args.what.keys_only, context.output.is_json()))?;
         } else {
-            context.output.row(row.key(), value)?;
+            context.output.row(row.key(), (!args.what.keys_only).then_some(row.value()))?;
         }
         is_empty = false;
     }
@@ -96,7 +95,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 
 /// Returns a row as a line of text or as a JSON object. Bytes without a type are a JSON string in
 /// the object, and in text form outside of it.
-fn typed_row(key: &[u8], value: Option<&[u8]>, is_json: bool) -> String {
+fn typed_row(row: &Row, keys_only: bool, is_json: bool) -> String {
+    let (key, value) = (row.key(), (!keys_only).then_some(row.value()));
+    let is_typed = row.value().starts_with(&typed::value::TAG);
     let shown = |json: Option<String>, name: &str, bytes: &[u8]| {
         if !is_json {
             return json.unwrap_or_else(|| text::escape(bytes));
@@ -108,7 +109,7 @@ fn typed_row(key: &[u8], value: Option<&[u8]>, is_json: bool) -> String {
         }
         field
     };
-    let mut fields = vec![shown(key_json(key), "key", key)];
+    let mut fields = vec![shown(key_json(key, is_typed), "key", key)];
     fields.extend(value.map(|value| shown(value_json(value), "value", value)));
     if is_json { format!("{{{}}}", fields.join(",")) } else { fields.join("\t") }
 }
