@@ -21,11 +21,16 @@ pub(crate) enum Format {
 pub(crate) struct Output {
     pub(crate) format: Format,
     out: BufWriter<Stdout>,
+    is_within_line: bool,
 }
 
 impl Output {
     pub(crate) fn new(format: Format) -> Output {
-        Output { format, out: BufWriter::with_capacity(64 << 10, io::stdout()) }
+        Output {
+            format,
+            out: BufWriter::with_capacity(64 << 10, io::stdout()),
+            is_within_line: false,
+        }
     }
 
     pub(crate) fn is_json(&self) -> bool {
@@ -34,7 +39,13 @@ impl Output {
 
     /// Writes bytes unchanged.
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result {
+        self.is_within_line = bytes.last().map_or(self.is_within_line, |last| *last != b'\n');
         self.out.write_all(bytes).map_err(failure)
+    }
+
+    /// Returns true if a line was begun and not ended.
+    pub(crate) fn is_within_line(&self) -> bool {
+        self.is_within_line
     }
 
     /// Writes a line.

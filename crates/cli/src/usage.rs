@@ -77,7 +77,7 @@ pub(crate) fn usage_line(error: &clap::Error) -> String {
             }
             _ => String::new(),
         };
-        return format!("unrecognized subcommand '{word}'{tip}");
+        return format!("unrecognized subcommand '{}'{tip}", crate::form::shown(word));
     }
     let text = error.to_string();
     let mut said = String::new();

@@ -4,6 +4,7 @@
 //! double quotes; quoted or not, arguments are in text form. Both kinds of input share one grammar
 //! and one [`session`], and only differ in the format of answers.
 
+mod control_c;
 mod grammar;
 mod piped;
 mod screen;
@@ -24,11 +25,15 @@ use session::Session;
 /// A scan answers with `key=value` pairs separated by spaces; a space in them stands as `\x20`, and
 /// an equals sign in a key as `\x3d`. A value that would read `(none)` or `error: …` has its first
 /// character as `\xNN`. With `-o json` each answer is a JSON object instead. Empty lines and lines
-/// that begin with `#` are passed over.
+/// that begin with `#` are passed over. A scan that fails midway ends its line with ` error: …`, or
+/// has the field "error".
 ///
 /// Once a command fails inside a transaction, `commit` refuses and rolls back, so that no half of a
 /// script is committed; `rollback to SAVEPOINT` goes on from there. The exit code is 1 if any line
-/// failed, or if the input ends inside a transaction.
+/// failed, or if the input ends inside a transaction. After a `use` or `at` that has failed, no key
+/// is read or written until one succeeds.
+///
+/// At a terminal, pasted lines are run up to the first error, and control-C stops a scan.
 ///
 /// Arguments with spaces stand in double quotes, and what is quoted is never an option; a quote
 /// inside is written `\"`.
@@ -50,7 +55,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         say(&format!("{}: there was no database here, this is a new one", context.target.db));
     }
     let is_terminal = io::stdin().is_terminal();
-    let mut session = Session::new(db, !is_terminal);
+    let mut session = Session::new(db);
     session.enter(context.target.keyspace.clone())?;
     if is_terminal { terminal::run(context, session) } else { piped::run(context, session) }
 }

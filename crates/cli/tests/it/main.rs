@@ -37,6 +37,7 @@ mod runner;
 mod served;
 mod sharded;
 mod shards;
+mod shell;
 mod sim;
 mod sim_disk;
 mod steady;

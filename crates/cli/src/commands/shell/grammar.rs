@@ -43,7 +43,7 @@ pub(super) enum Command {
         at: Option<When>,
     },
     Begin {
-        #[arg(value_enum)]
+        #[arg(value_enum, ignore_case = true)]
         modes: Vec<Mode>,
     },
     Commit,
@@ -129,6 +129,11 @@ impl Grammar {
         if words.is_empty() {
             return Ok(None);
         }
+        // The parser takes only some negative numbers for values: not -.5 or -1e-5.
+        if matches!(&words[..], [put, key, value] if put == "put" && key != "--" && value.parse::<f64>().is_ok())
+        {
+            words.insert(2, "--".into());
+        }
         let matches = self.line.try_get_matches_from_mut(&words);
         let line = matches.and_then(|matches| Line::from_arg_matches(&matches));
         line.map(|line| Some(line.command)).map_err(|error| {
@@ -162,14 +167,26 @@ impl Grammar {
     }
 }
 
-/// Returns true if a rejected line was probably meant to begin a transaction: `begin` itself, a
-/// misspelling, or the name of that command in other programs.
-pub(super) fn means_begin(line: &str) -> bool {
+/// A command that the lines after it rely on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Premise {
+    Begin,
+    Use,
+    At,
+}
+
+/// Returns what a failed line was probably meant to be: by the command itself, a misspelling, or
+/// its name in other programs.
+pub(super) fn premise_of(line: &str) -> Option<Premise> {
     let is_letter = |c: char| c.is_alphabetic();
     let word = line.trim_start_matches(|c| !is_letter(c));
     let word = word[..word.find(|c| !is_letter(c)).unwrap_or(word.len())].to_lowercase();
-    matches!(&*word, "start" | "transaction" | "multi")
-        || strsim::jaro_winkler("begin", &word) >= LIKENESS_MIN
+    match &*word {
+        "start" | "transaction" | "multi" => Some(Premise::Begin),
+        "at" | "ta" => Some(Premise::At),
+        word if strsim::osa_distance("use", word) <= 1 => Some(Premise::Use),
+        word => (strsim::jaro_winkler("begin", word) >= LIKENESS_MIN).then_some(Premise::Begin),
+    }
 }
 
 #[cfg(test)]
@@ -192,6 +209,9 @@ mod tests {
             shown(r#"put k "--at""#),
             "Put { key: Text([107]), value: Text([45, 45, 97, 116]) }"
         );
+        assert_eq!(shown("put k -.5"), shown(r#"put k "-.5""#));
+        assert_eq!(shown("BEGIN READONLY"), "Begin { modes: [Readonly] }");
+        assert!(shown("fo\x1b[31mo").contains(r"fo\x1b[31mo"));
         assert!(shown("rollback to here").starts_with("Rollback"));
         assert!(shown("ptu a b").contains("`help` lists them"), "{}", shown("ptu a b"));
         assert!(shown(r"get a\q").contains("column 2"), "{}", shown(r"get a\q"));
@@ -223,10 +243,10 @@ mod tests {
         for line in
             ["begin now", "\u{feff}BEGIN x", "begn", "beginn", "START TRANSACTION;", "MULTI"]
         {
-            assert!(means_begin(line), "{line}");
+            assert_eq!(premise_of(line), Some(Premise::Begin), "{line}");
         }
         for line in ["", "put begin x y", "got a", "bye", "commit x", "help me", "rollback a b"] {
-            assert!(!means_begin(line), "{line}");
+            assert_eq!(premise_of(line), None, "{line}");
         }
     }
 }

@@ -8,7 +8,7 @@ use base::text;
 use holm::Timestamp;
 use serde_json::{Value, json};
 
-use super::grammar::{Command, Grammar, HELP, means_begin};
+use super::grammar::{Command, Grammar, HELP, premise_of};
 use super::screen::Screen;
 use super::session::Session;
 use crate::commands::{Context, stats};
@@ -40,10 +40,6 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
             )),
             Ok(line) => grammar.parse(line),
         };
-        let was_begin = match &command {
-            Ok(command) => matches!(command, Some(Command::Begin { .. })),
-            Err(_) => means_begin(&String::from_utf8_lossy(&line)),
-        };
         let result = match command {
             Ok(None) => continue,
             Ok(Some(Command::Exit)) => {
@@ -73,10 +69,7 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
             }
             Err(failure) => {
                 failed += 1;
-                session.failed(was_begin);
-                let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-                session.is_astray |=
-                    words.next().is_some_and(|word| word.eq_ignore_ascii_case(b"use"));
+                session.failed(premise_of(&String::from_utf8_lossy(&line)));
                 match error(&mut context.output, &failure).and_then(|()| context.output.flush()) {
                     Err(Failure::OutputClosed) => {
                         return Err(failure.at(format!("stopped at line {number}")));
@@ -100,10 +93,13 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
 
 fn error(output: &mut Output, failure: &Failure) -> Result {
     let message = failure.message().replace('\n', " ");
-    if output.is_json() {
-        return output.json(&json!({ "error": message }));
+    // Only a scan fails with a part of its answer written.
+    match (output.is_json(), output.is_within_line()) {
+        (true, false) => output.json(&json!({ "error": message })),
+        (true, true) => output.line(&format!(r#"],"error":{}}}"#, json!(message))),
+        (false, false) => output.line(&format!("error: {message}")),
+        (false, true) => output.line(&format!(" error: {message}")),
     }
-    output.line(&format!("error: {message}"))
 }
 
 impl Screen for Output {

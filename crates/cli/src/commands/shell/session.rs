@@ -6,7 +6,7 @@ use base::Timestamp;
 use holm::Savepoint;
 use transaction::check::{check_key_bytes, check_value};
 
-use super::grammar::{Command, Mode};
+use super::grammar::{Command, Mode, Premise};
 use super::screen::Screen;
 use crate::commands::scan::What;
 use crate::exit::{Failure, Result, say};
@@ -22,12 +22,10 @@ pub(super) struct Session {
     /// True if a `begin` failed, until the end of its transaction. Writes are rejected meanwhile,
     /// because without the transaction, only some of them might be committed.
     is_missing: bool,
-    /// True if a `use` of a script failed, until the next one. Writes are rejected meanwhile.
-    pub(super) is_astray: bool,
+    /// True if a `use` or an `at` failed, until the next one: it is not known which rows are meant.
+    has_no_keyspace: bool,
+    has_no_moment: bool,
     at: Option<When>,
-    /// Whether a failed command prevents the commit of its transaction. That is right for a script,
-    /// which does not check the answers, but a nuisance for a person.
-    is_strict: bool,
 }
 
 /// The open transaction.
@@ -69,16 +67,16 @@ impl Open {
 }
 
 impl Session {
-    pub(super) fn new(db: Store, is_strict: bool) -> Session {
+    pub(super) fn new(db: Store) -> Session {
         let keyspace = DEFAULT_KEYSPACE.to_string();
         Session {
             db,
             keyspace,
             open: None,
             is_missing: false,
-            is_astray: false,
+            has_no_keyspace: false,
+            has_no_moment: false,
             at: None,
-            is_strict,
         }
     }
 
@@ -89,7 +87,7 @@ impl Session {
         if keyspace != DEFAULT_KEYSPACE && self.db.find_keyspace(&keyspace)?.is_none() {
             say(&format!("there is no keyspace {keyspace:?} yet: the first put creates it"));
         }
-        (self.keyspace, self.is_astray) = (keyspace, false);
+        (self.keyspace, self.has_no_keyspace) = (keyspace, false);
         Ok(())
     }
 
@@ -114,17 +112,36 @@ impl Session {
         }
     }
 
-    /// Marks the transaction as failed because one of its commands failed. If that was `begin`,
-    /// there is no transaction, and writes fail until its end.
-    pub(super) fn failed(&mut self, was_begin: bool) {
+    /// Notes that a line of a script has failed, so that what relies on it fails, too: a script
+    /// does not look at the answers. For a person that would be a nuisance.
+    pub(super) fn failed(&mut self, premise: Option<Premise>) {
+        self.has_no_keyspace |= premise == Some(Premise::Use);
         match &mut self.open {
-            Some(open) => open.has_failed |= self.is_strict,
-            None => self.is_missing |= was_begin && self.is_strict,
+            Some(open) => open.has_failed = true,
+            None => {
+                self.is_missing |= premise == Some(Premise::Begin);
+                self.has_no_moment |= premise == Some(Premise::At);
+            }
         }
+    }
+
+    fn check_premises(&self, command: &Command) -> Result {
+        let (done, has_own_moment) = match command {
+            Command::Get { at, .. } | Command::Scan { at, .. } => ("read", at.is_some()),
+            Command::Put { .. } | Command::Delete { .. } => ("written", false),
+            _ => return Ok(()),
+        };
+        let failed = match () {
+            () if self.has_no_keyspace => "use",
+            () if self.has_no_moment && !has_own_moment => "at",
+            () => return Ok(()),
+        };
+        Err(Failure::new(format!("`{failed}` has failed, so nothing is {done} until one succeeds")))
     }
 
     /// Runs a command and shows its answer. The caller handles `Exit`.
     pub(super) fn run(&mut self, command: Command, screen: &mut dyn Screen) -> Result {
+        self.check_premises(&command)?;
         match command {
             Command::Get { key, at } => {
                 let value = self.get(&key.0, at)?;
@@ -233,7 +250,6 @@ impl Session {
 
     fn check_can_write(&self) -> Result {
         let what = match &self.open {
-            _ if self.is_astray => "`use` has failed, so nothing is written until one succeeds",
             Some(open) if open.modes.contains(&Mode::Readonly) => {
                 return Err(holm::Error::ReadOnly.into());
             }
@@ -294,7 +310,7 @@ impl Session {
                 self.open.take().ok_or_else(no_transaction)?.txn.rollback();
                 Ok(())
             }
-            [word, name] if word == "to" => {
+            [word, name] if word.eq_ignore_ascii_case("to") => {
                 let open = self.open.as_mut().ok_or_else(no_transaction)?;
                 let found = open.savepoints.iter().rposition(|(known, ..)| known == name);
                 let position = found.ok_or_else(|| {
@@ -314,14 +330,14 @@ impl Session {
         if self.open.is_some() {
             return Err(Failure::new("a transaction is open: commit it or roll it back first"));
         }
-        if when == "now" {
-            self.at = None;
-            return Ok(());
-        }
-        let when: When = when.parse().map_err(Failure::new)?;
-        // An age is converted to a timestamp now, so that it does not move along with time.
-        let moment = when.snapshot(&self.db)?.timestamp();
-        self.at = Some(When::Exactly(moment));
+        self.at = if when.eq_ignore_ascii_case("now") {
+            None
+        } else {
+            let when: When = when.parse().map_err(Failure::new)?;
+            // An age is converted to a timestamp now, so that it does not move along with time.
+            Some(When::Exactly(when.snapshot(&self.db)?.timestamp()))
+        };
+        self.has_no_moment = false;
         Ok(())
     }
 }

@@ -1,16 +1,21 @@
 //! The shell at a terminal: a prompt, history, completion.
 
+use std::io::ErrorKind;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use base::text;
 use holm::Timestamp;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{Config, Editor, Helper, Highlighter, Hinter, Validator};
 
+use super::control_c::ControlC;
 use super::grammar::{Command, Grammar, HELP};
 use super::screen::Screen;
 use super::session::Session;
+use super::words;
 use crate::commands::{Context, stats};
 use crate::exit::{Failure, Result};
 use crate::output::Output;
@@ -25,56 +30,34 @@ pub(super) fn run(context: &mut Context, mut session: Session) -> Result {
     let mut editor = editor(&session.db).map_err(no_terminal)?;
     let history = history_path();
     if let Some(path) = &history {
+        let _ = path.parent().map(std::fs::create_dir_all);
         // There is no history file the first time.
         let _ = editor.load_history(path);
     }
     context.output.line(&format!("{}: `help` lists the commands", context.target.db))?;
-    let ended = converse(context, &mut session, &mut editor);
-    if let Some(path) = &history {
-        let folder = path.parent().map(std::fs::create_dir_all);
-        // A history that cannot be saved is no reason to fail.
-        let _ = folder.map(|_| editor.save_history(path));
-    }
-    ended
-}
-
-fn converse(context: &mut Context, session: &mut Session, editor: &mut LineEditor) -> Result {
+    let mut terminal = Terminal { output: &mut context.output, control_c: ControlC::watch() };
     let mut grammar = Grammar::new();
-    loop {
-        context.output.flush()?;
-        let line = match editor.readline(&prompt(session)) {
-            Ok(line) => line,
+    let ended = loop {
+        terminal.output.flush()?;
+        let entered = match editor.readline(&prompt(&session)) {
+            Ok(entered) => entered,
             // Control-C discards the line, control-D ends the shell.
             Err(ReadlineError::Interrupted) => continue,
-            Err(ReadlineError::Eof) => break,
-            Err(error) => return Err(no_terminal(error)),
+            Err(ReadlineError::Eof) => break Ok(()),
+            // Going on could take the rest of that line for a command.
+            Err(error) => break Err(no_terminal(error)),
         };
-        let command = match grammar.parse(&line) {
-            Ok(Some(command)) => command,
-            Ok(None) => continue,
-            Err(what) => {
-                let _ = editor.add_history_entry(line);
-                context.output.line(&format!("error: {what}"))?;
-                continue;
-            }
-        };
-        let _ = editor.add_history_entry(line);
-        if matches!(command, Command::Exit) {
-            break;
+        let _ = editor.add_history_entry(entered.trim_end_matches(['\r', '\n']));
+        // At once, since the shell may be killed. Failing to save it is no reason to fail.
+        let _ = history.as_ref().map(|path| editor.append_history(path));
+        if terminal.run_lines(&entered, &mut grammar, &mut session)?.is_break() {
+            break Ok(());
         }
-        match session.run(command, &mut Terminal(&mut context.output)) {
-            Ok(()) => {}
-            Err(Failure::OutputClosed) => return Err(Failure::OutputClosed),
-            Err(failure) => {
-                session.failed(false);
-                context.output.line(&format!("error: {}", failure.message()))?;
-            }
-        }
-    }
+    };
     if session.is_in_transaction() {
-        context.output.line("the open transaction was rolled back")?;
+        terminal.output.line("the open transaction was rolled back")?;
     }
-    Ok(())
+    ended
 }
 
 fn prompt(session: &Session) -> String {
@@ -94,6 +77,9 @@ fn editor(db: &Store) -> rustyline::Result<LineEditor> {
 }
 
 fn no_terminal(error: ReadlineError) -> Failure {
+    if matches!(&error, ReadlineError::Io(error) if error.kind() == ErrorKind::InvalidData) {
+        return Failure::new(r"the input is not UTF-8: set the terminal to that, or write \xNN");
+    }
     Failure::new(format!("the terminal: {error}: pipe the commands into `holm shell` instead"))
 }
 
@@ -145,19 +131,55 @@ impl Completer for Completion {
 }
 
 /// Answers for people; as JSON they are the same as those to piped input.
-struct Terminal<'a>(&'a mut Output);
+struct Terminal<'a> {
+    output: &'a mut Output,
+    control_c: ControlC,
+}
+
+impl Terminal<'_> {
+    /// Runs what was entered at once, which is several lines if it was pasted. Those behind an
+    /// error are not run: one of them may be a `commit`. Breaks at `exit`.
+    fn run_lines(
+        &mut self,
+        entered: &str,
+        grammar: &mut Grammar,
+        session: &mut Session,
+    ) -> Result<ControlFlow<()>> {
+        for (number, line) in (1..).zip(entered.lines()) {
+            let ran = match grammar.parse(line) {
+                Ok(None) => continue,
+                Ok(Some(Command::Exit)) => return Ok(ControlFlow::Break(())),
+                Ok(Some(command)) => session.run(command, self),
+                Err(what) => Err(Failure::new(what)),
+            };
+            match ran {
+                Ok(()) => self.output.flush()?,
+                Err(Failure::OutputClosed) => return Err(Failure::OutputClosed),
+                Err(failure) => {
+                    let gap = if self.output.is_within_line() { "\n" } else { "" };
+                    self.output.line(&format!("{gap}error: {}", failure.message()))?;
+                    if entered.trim_end().lines().count() > number {
+                        self.output.line(&format!("the lines after line {number} were not run"))?;
+                    }
+                    break;
+                }
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
 
 impl Screen for Terminal<'_> {
     fn value(&mut self, value: Option<&[u8]>) -> Result {
-        self.0.value(value)
+        self.output.value(value)
     }
 
     fn committed(&mut self, timestamp: Timestamp) -> Result {
-        self.0.committed(timestamp)
+        self.output.committed(timestamp)
     }
 
     fn done(&mut self) -> Result {
-        self.0.done()
+        self.output.done()
     }
 
     fn rows(
@@ -165,33 +187,40 @@ impl Screen for Terminal<'_> {
         rows: &mut dyn Iterator<Item = holm::Result<Row>>,
         keys_only: bool,
     ) -> Result {
-        if self.0.is_json() {
-            return self.0.rows(rows, keys_only);
+        if self.output.is_json() {
+            return self.output.rows(rows, keys_only);
         }
-        let mut shown = 0;
+        let (mut shown, caught) = (0, self.control_c.catch());
         for row in rows {
+            if caught.was_pressed() {
+                return Err(Failure::new(format!("stopped after {}", count(shown, "row"))));
+            }
             let row = row?;
-            self.0.row(row.key(), (!keys_only).then_some(row.value()))?;
+            let key = words::keep_quotes(text::escape(row.key()));
+            match keys_only {
+                true => self.output.line(&key)?,
+                false => self.output.line(&format!("{key}\t{}", text::escape(row.value())))?,
+            }
             shown += 1;
         }
-        self.0.line(&format!("({})", count(shown, "row")))
+        self.output.line(&format!("({})", count(shown, "row")))
     }
 
     fn names(&mut self, names: &[&str]) -> Result {
-        if self.0.is_json() {
-            return self.0.names(names);
+        if self.output.is_json() {
+            return self.output.names(names);
         }
-        names.iter().try_for_each(|name| self.0.line(name))
+        names.iter().try_for_each(|name| self.output.line(name))
     }
 
     fn stats(&mut self, figures: &Figures) -> Result {
-        if self.0.is_json() {
-            return self.0.stats(figures);
+        if self.output.is_json() {
+            return self.output.stats(figures);
         }
-        self.0.line(&pairs(stats::lines(figures)))
+        self.output.line(&pairs(stats::lines(figures)))
     }
 
     fn help(&mut self) -> Result {
-        self.0.line(&pairs(HELP.map(|(command, what)| (command, what.to_string()))))
+        self.output.line(&pairs(HELP.map(|(command, what)| (command, what.to_string()))))
     }
 }

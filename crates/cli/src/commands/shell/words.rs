@@ -48,6 +48,16 @@ pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
+/// Escapes the first character of a key in text form if it would count as a quote: typed again,
+/// the key would be another one.
+pub(super) fn keep_quotes(key: String) -> String {
+    let is_quoted =
+        key.starts_with('"') || other_quoted(&mut key.char_indices().peekable()).is_some();
+    let Some(quote) = key.chars().next().filter(|_| is_quoted) else { return key };
+    let (quote, rest) = key.split_at(quote.len_utf8());
+    quote.bytes().map(|byte| format!(r"\x{byte:02x}")).chain([rest.to_string()]).collect()
+}
+
 /// Returns the column of a byte offset, in characters from 1.
 fn column(line: &str, index: usize) -> usize {
     line[..index].chars().count() + 1
@@ -195,6 +205,15 @@ mod tests {
             assert!(said.starts_with(&format!("column {column}: a value with spaces")), "{said}");
             assert!(said.ends_with(&format!(": \"{example}\"")), "{said}");
         }
+    }
+
+    #[test]
+    fn a_key_with_quotes_is_shown_as_it_can_be_typed() {
+        for key in ["'a'", "\"a\"", "\"a", "«a»", "'tis", "a'"] {
+            let typed = split(&keep_quotes(key.into())).unwrap();
+            assert_eq!(text::unescape(&typed[0]).unwrap(), key.as_bytes());
+        }
+        assert_eq!(keep_quotes("'tis".into()), "'tis");
     }
 
     #[test]
