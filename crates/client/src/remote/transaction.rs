@@ -53,6 +53,8 @@ pub(crate) struct Transaction {
     lock_calls: u32,
     /// True if the last one has failed or was given up, so that it is unknown what is locked.
     is_lock_unanswered: bool,
+    /// Whether the server can confirm reads apart from a lock call, once that was asked.
+    server_confirms: Option<bool>,
     is_finished: bool,
     /// True if keys were given lifetimes.
     has_lifetimes: bool,
@@ -70,6 +72,7 @@ impl Transaction {
             locked: locks::Locked::default(),
             lock_calls: 0,
             is_lock_unanswered: false,
+            server_confirms: None,
             is_finished: false,
             has_lifetimes: false,
             check_at: Mutex::default(),

@@ -33,20 +33,22 @@ async fn a_changed_key_moves_the_snapshot_only_if_none_of_many_reads_has_changed
                 txn.get(&rows, format!("read/{key}")).await.unwrap();
             }
             assert!(txn.scan(&rows, "scanned/".."scanned0").try_next().await.unwrap().is_none());
-            txn.get_for_update(&rows, "first").await.unwrap();
+            for key in 0..10 {
+                txn.get_for_update(&rows, [key]).await.unwrap();
+            }
             db.put(&rows, changed, "new").await.unwrap();
-            db.put(&rows, "second", changed).await.unwrap();
-            match txn.get_for_update(&rows, "second").await {
+            db.put(&rows, "last", changed).await.unwrap();
+            match txn.get_for_update(&rows, "last").await {
                 Ok(value) if !is_read => {
                     assert_eq!(value.unwrap(), changed);
                     assert_eq!(txn.get(&rows, changed).await.unwrap().unwrap(), "new");
-                    txn.put(&rows, "second", "").unwrap();
+                    txn.put(&rows, "last", "").unwrap();
                     txn.commit().await.unwrap();
                 }
                 Err(Error::Conflict(conflict)) if is_read => {
                     assert_eq!(conflict.key, changed);
                     // The transaction is still there, and its locks are not.
-                    db.put(&rows, "first", "").await.unwrap();
+                    db.put(&rows, [0], "").await.unwrap();
                 }
                 other => panic!("{changed}: {other:?}"),
             }

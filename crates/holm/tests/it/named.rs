@@ -221,6 +221,7 @@ fn nobody_goes_on_from_what_a_crash_took_back() {
     // A lock on a newer key, which moves a transaction forward, does not hide the conflict.
     let mut txn = db.transaction().begin_at(read_ts).unwrap();
     txn.note_read(&keys, "a");
+    assert!(matches!(txn.check_reads(), Err(Error::Conflict(_))));
     assert!(matches!(txn.get_for_update(&keys, "b"), Err(Error::Conflict(_))));
     drop(txn);
     // A transaction that has read nothing can commit.

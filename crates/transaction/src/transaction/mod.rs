@@ -476,8 +476,7 @@ impl Transaction {
             let ts = self.pin.newest_after(key, self.read_ts())?.unwrap_or(self.read_ts());
             Some(Newer { key: key.clone(), touched: Touched::Read, ts })
         } else {
-            let taken_back = self.shard.sequencer().taken_back(self.read_ts(), footprint);
-            taken_back.map_or_else(|| self.look(footprint), |newer| Ok(Some(newer)))?
+            self.look_at_reads(footprint)?
         };
         if let Some(Newer { key, touched, ts }) = newer {
             self.shard.conflicts.fetch_add(1, Ordering::Relaxed);
@@ -486,6 +485,12 @@ impl Transaction {
         drop(reads);
         self.pin = newest;
         Ok(())
+    }
+
+    /// Returns a read that does not hold at a later timestamp.
+    fn look_at_reads(&self, footprint: Footprint<'_>) -> Result<Option<Newer>> {
+        let taken_back = self.shard.sequencer().taken_back(self.read_ts(), footprint);
+        taken_back.map_or_else(|| self.look(footprint), |newer| Ok(Some(newer)))
     }
 
     /// Searches the stored versions for a part of the footprint that is newer than the snapshot.

@@ -37,14 +37,15 @@ impl Transaction {
         self.shard.poll_settled(ranges, self.read_ts(), cx)
     }
 
-    /// Checks that nothing that it has read here has a newer version, visible or not.
+    /// Checks that nothing that it has read here has a newer version, visible or not, or was taken
+    /// back by a crash.
     ///
     /// # Errors
     /// `Conflict`; disk errors.
     pub fn check_reads(&self) -> Result<()> {
         let (reads, none) = (self.reads.borrow(), crate::WriteSet::default());
         let footprint = Footprint { reads: &reads, writes: &none, blind: false, record: None };
-        self.look(footprint)?.map_or(Ok(()), |newer| {
+        self.look_at_reads(footprint)?.map_or(Ok(()), |newer| {
             let sequencer = self.shard.sequencer();
             Err(sequencer.conflict(self.read_ts(), &newer.key, newer.touched, newer.ts))
         })

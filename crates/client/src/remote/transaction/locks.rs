@@ -1,7 +1,8 @@
 //! The locks that a transaction takes on a server.
 //!
 //! If a locked key has changed, the read timestamp moves forward, which is right only if all that
-//! was read is the same there. A few reads go with each lock call. Many are sent only after a move:
+//! was read is the same there. So the reads go with each lock call. With many reads and many locks
+//! that would take quadratic time, and they are sent only after a move:
 //!
 //! ```text
 //!   LockKeys without reads ─► not moved ─► done
@@ -32,6 +33,9 @@ const SENT_MAX: u32 = 1 << 12;
 
 /// Memory of the reads that go with a lock call. Some fifty keys cost less than a second call.
 const SENT_READS_BYTES_MAX: usize = 4 << 10;
+
+/// Locks for which all reads are sent anyway: asking whether they may be left out takes a call.
+const FEW_LOCKS: usize = 8;
 
 /// The locked keys of a transaction, as engine keys.
 #[derive(Default)]
@@ -100,7 +104,7 @@ impl Transaction {
         }
         // From here on, the transaction must be reported to the server.
         self.moment.keep_as(id, read_ts.unwrap_or(id.start));
-        let has_many = self.gathered().reads.memory_bytes() > SENT_READS_BYTES_MAX;
+        let has_many = self.leaves_reads_out().await;
         let (mut locked_at, mut value) = self.ask_for_lock(id, key, !has_many).await?;
         if let Some(read_ts) = read_ts.filter(|read_ts| has_many && *read_ts < locked_at) {
             match self.confirm_reads(read_ts, locked_at).await {
@@ -111,13 +115,24 @@ impl Transaction {
                     }
                     return Err(conflict);
                 }
-                // An older server, or one that cannot tell now.
+                // Another server, or one that cannot tell now.
                 _ => (locked_at, value) = self.ask_for_lock(id, key, true).await?,
             }
         }
         self.is_lock_unanswered = false;
         self.moment.move_to(id, locked_at);
         Ok(value)
+    }
+
+    /// Returns true if there are many reads and locks, and the server can confirm reads later.
+    async fn leaves_reads_out(&mut self) -> bool {
+        let has_many = self.locked.keys().len() >= FEW_LOCKS
+            && self.gathered().reads.memory_bytes() > SENT_READS_BYTES_MAX;
+        if let (true, None, Some(ts)) = (has_many, self.server_confirms, self.moment.get()) {
+            let answer = self.confirm_reads(ts, ts).await;
+            self.server_confirms = Some(matches!(answer, Ok(true) | Err(Error::Conflict(_))));
+        }
+        self.server_confirms == Some(true)
     }
 
     /// Returns a timestamp at which the key has its newest value, and that value. The call counts
