@@ -65,6 +65,11 @@ impl Node {
         self.shared.recovery().map_or(0, |recovery| recovery.plan)
     }
 
+    /// Returns the nodes without which it has begun to carry out a plan.
+    pub fn given_up_for_good(&self) -> Vec<NodeId> {
+        self.shared.recovery().unwrap_or_default().for_good
+    }
+
     /// Returns the address of a node and why there is no connection to it, if a program is there:
     /// one with other certificates, one that hangs, or one that waits to join, as after damage.
     pub fn sign_of_life(&self, node: NodeId) -> Option<String> {

@@ -169,11 +169,9 @@ impl Plan {
                  not, until you have imported these keys from a backup.");
         } else if self.possible_replacement().is_some() {
             add(found);
-            add(
-                "Calls for them wait. To go on with empty shards in their place, make a plan with\n\
-                 --replace-lost. Without that, the rest can be read with\n\
-                 `holm export --skip-lost`, once the lost nodes are out.",
-            );
+            add("Calls for them wait. To go on with empty shards in their place,\n\
+                 make a plan with --replace-lost. Without that, the rest can be read with\n\
+                 `holm export --skip-lost`, once the lost nodes are out.");
         } else if self.leaves_outdated() || groups.iter().any(|it| matches!(it.fate, Fate::Lost)) {
             add(found);
             add("This plan cannot replace them: make another one after it, or export the shards\n\
@@ -225,7 +223,7 @@ impl Plan {
         }
         add(
             "If a lost machine can start again with its data, start it, and make a new plan: then\n\
-             less is lost, or nothing.",
+             less is lost, or nothing. That does not work for a node that was removed.",
         );
         add(&format!(
             "Applying this plan gives up for good: {}. What they have is never used again. Start\n\

@@ -144,7 +144,10 @@ impl Plan {
         known: &BTreeMap<u64, String>,
         mut survivors: Vec<Survey>,
     ) -> Plan {
-        let for_good: BTreeSet<_> = survivors.iter().flat_map(|it| it.for_good.clone()).collect();
+        // The word of a node that was given up itself does not count.
+        let named: BTreeSet<_> = survivors.iter().flat_map(|it| &it.for_good).collect();
+        let trusted = survivors.iter().filter(|survey| !named.contains(&survey.node));
+        let for_good: BTreeSet<_> = trusted.flat_map(|it| it.for_good.clone()).collect();
         survivors.retain(|survey| !for_good.contains(&survey.node));
         let lost = BTreeMap::new();
         let mut plan = Plan { database, made_ms, lost, survivors, replaces_lost: false };
@@ -181,7 +184,10 @@ impl Plan {
     /// Returns true if the plan does something that the lost nodes could contradict.
     fn goes_on_without_lost(&self) -> bool {
         let is_forced = self.decide().iter().any(|group| group.forced().is_some());
-        is_forced || self.has_stranded() || self.replacement().is_some()
+        // A survivor of the other plan that does not answer now may have acted on it.
+        let is_refused = |node| self.survivors.iter().any(|survey| survey.refuses.contains(node));
+        let is_unsure = self.ends_another() && !self.lost.keys().all(is_refused);
+        is_forced || is_unsure || self.has_stranded() || self.replacement().is_some()
     }
 
     fn names(&self, node: ReplicaId) -> bool {

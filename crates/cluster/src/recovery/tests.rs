@@ -296,6 +296,8 @@ fn a_plan_that_was_not_carried_out_can_be_ended() {
     let mut plan = plan(&[2], &nodes);
     assert!(!plan.has_work(), "2 and 3 are there");
     (plan.survivors[0].accepted, plan.survivors[0].refuses) = (9, vec![ReplicaId(3)]);
+    assert_eq!(plan.given_up(), [ReplicaId(2)], "it may have carried the other plan out");
+    plan.survivors[0].refuses.push(ReplicaId(2));
     assert!(plan.has_work() && plan.given_up().is_empty());
     assert!(plan.explain().contains("this one ends that."), "{}", plan.explain());
     assert_eq!(plan.accept(&plan.survivors[0]), Ok(Acceptance::New));
@@ -356,6 +358,7 @@ fn nodes_stay_given_up_once_a_plan_was_carried_out_in_part() {
     surveys[2].for_good = vec![ReplicaId(4)];
     assert!(early.accept(&surveys[2]).unwrap_err().contains("another plan"));
 
+    surveys[3].for_good = vec![ReplicaId(1)];
     let plan = Plan::new([7; 16], 1, &BTreeMap::new(), surveys);
     assert_eq!(fates(&plan), "2: whole; 3: whole");
     assert_eq!(plan.given_up(), [ReplicaId(4)], "node 5 is only away");

@@ -68,7 +68,9 @@ impl Recovery {
             None => (node.0, address),
         };
         let known: BTreeMap<_, _> = self.node.addresses().into_iter().map(describe).collect();
-        let nodes: Vec<_> = known.keys().copied().map(NodeId).collect();
+        let given_up = self.node.given_up_for_good();
+        let nodes: Vec<_> =
+            known.keys().copied().map(NodeId).filter(|it| !given_up.contains(it)).collect();
         let mut survivors = Vec::new();
         for (node, survey) in self.ask_all(&nodes, &self.request()).await {
             match survey {
@@ -82,15 +84,16 @@ impl Recovery {
                 Err(Absence::Away(_)) => {}
             }
         }
-        // Those may have been recovered by themselves, and have given this one up in turn.
-        let own = self.node.id();
-        let survey = survivors.iter().find(|survey| survey.node.0 == own.0);
-        let given_up = survey.map(|survey| survey.for_good.clone()).unwrap_or_default();
-        survivors.retain(|survey| !given_up.contains(&survey.node));
-        if let Some(by) = survivors.iter().find(|it| it.for_good.iter().any(|it| it.0 == own.0)) {
-            return Err(refused(format!("node {own} was given up: ask node {}", by.node)));
+        let plan = Plan::new(self.node.database(), self.node.wall_ms(), &known, survivors);
+        // Among the survivors, if two parts of the cluster have given each other up.
+        let own = plan.lost.keys().copied().filter(|it| it.0 == self.node.id().0);
+        match own.chain(plan.survivors.iter().map(|it| it.node)).find(|it| plan.was_given_up(*it)) {
+            Some(node) => Err(refused(format!(
+                "an earlier plan has given node {node} up: stop the nodes that are not to go on, \
+                 and ask one of the others"
+            ))),
+            None => Ok(plan),
         }
-        Ok(Plan::new(self.node.database(), self.node.wall_ms(), &known, survivors))
     }
 
     /// Applies a plan; returns once each of its shards has a leader.
