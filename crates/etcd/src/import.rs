@@ -9,6 +9,9 @@
 //! written last, and each import leaves what the source has, whatever an interrupted one has left.
 //! From its first row until then, clients cannot change keys.
 //!
+//! Each import takes the next number, and each of its writes checks that this is the last one. So
+//! one that was paused cannot write over a later one, nor over what clients have written since.
+//!
 //! # Not here
 //! Earlier revisions, as if etcd had been compacted; users and roles, whose passwords it hashes in
 //! its own way.
@@ -30,7 +33,7 @@ use crate::proto::mvccpb::KeyValue;
 use crate::read::user_key;
 use crate::row::{Head, Lease, Record, Revisions};
 use crate::span::{Span, row_key};
-use crate::store::{HEAD, ORIGIN, Store, read, revisions_between, write, wrong};
+use crate::store::{HEAD, IMPORTS, ORIGIN, Store, read, revisions_between, write, wrong};
 use crate::turn::LEASE_MIN;
 
 /// Rows that are written in one call, and their bytes, at most.
@@ -84,6 +87,12 @@ pub enum ImportError {
         /// Its newest revision.
         revision: i64,
     },
+    /// A later import has taken over.
+    #[error(
+        "another import into this database has begun, so this one has stopped: see that \
+         the other one ends"
+    )]
+    Overtaken,
     /// The source has gone back, and lost most keys of the last import.
     #[error(
         "this etcd has {keys} keys at revision {revision}, and had {keys_before} at revision \
@@ -146,8 +155,8 @@ type Newest = BTreeSet<(i64, Vec<u8>)>;
 /// Imports data. The database may be served meanwhile, but nothing may write through this API.
 ///
 /// # Errors
-/// `HasData`, `SourceLost`, and those of the source and the database. After the last two, what an
-/// earlier import has left may be of several revisions, until the next one has succeeded.
+/// `HasData`, `SourceLost`, `Overtaken`, and those of the source and the database. After the last
+/// three, the rows may be of several revisions, until another import has succeeded.
 pub async fn import(
     db: &Database,
     source: &Source,
@@ -157,9 +166,11 @@ pub async fn import(
     let now = store.db.snapshot().await?;
     let head = store.head(&now).await?;
     let origin = origin(&store, &now).await?;
+    let number = now.get(&store.revisions, typed::encode(&IMPORTS)).await?;
     let mut target = Target {
         store,
         head,
+        number,
         keys: 0,
         deleted: 0,
         progress,
@@ -186,6 +197,8 @@ async fn origin(store: &Store, now: &Snapshot) -> Result<Option<Origin>> {
 struct Target<'p> {
     store: Store,
     head: Head,
+    /// The row with the number of this import; that of the last one until it has its own.
+    number: Option<Bytes>,
     keys: u64,
     deleted: u64,
     progress: &'p mut (dyn FnMut(u64) + Send),
@@ -206,6 +219,7 @@ impl Target<'_> {
         if self.head.revision > Head::default().revision && !is_from_source {
             return Err(ImportError::HasData { revision: self.head.revision });
         }
+        self.take_number().await?;
         let now = self.store.db.snapshot().await?;
         self.is_empty = now.scan(&self.store.rows, ..).limit(1).try_next().await?.is_none();
         let mut rows = now.scan(&self.store.attached, ..);
@@ -216,15 +230,36 @@ impl Target<'_> {
         Ok(())
     }
 
+    /// Stops all earlier imports.
+    async fn take_number(&mut self) -> Result<()> {
+        let last: u64 = self.number.as_deref().map_or(Ok(0), read)?;
+        let own = Bytes::from(write(&last.wrapping_add(1))?);
+        loop {
+            let (head, batch) = self.unchanged().await?;
+            let batch = batch.put(&self.store.revisions, typed::encode(&IMPORTS), own.clone());
+            if self.store.db.execute(batch).await?.is_committed() {
+                (self.head, self.number) = (head, Some(own));
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns a batch that commits only if no later import has begun.
+    fn batch(&self) -> Batch {
+        // Durably: a server could lose it in a crash, and take the next ones afterwards.
+        let batch = Batch::new().label("import").durability(Durability::Sync);
+        batch.check(&self.store.revisions, typed::encode(&IMPORTS), self.number.as_deref())
+    }
+
+    async fn commit(&self, batch: Batch) -> Result<()> {
+        let done = self.store.db.execute(batch).await?;
+        if done.is_committed() { Ok(()) } else { Err(ImportError::Overtaken) }
+    }
+
     /// Makes sure that the next import reads everything, if this one does not come to its end.
     async fn break_with(&self, origin: Origin) -> Result<()> {
         let broken = write(&Origin { keys: -1 - origin.last_keys(), ..origin })?;
-        let batch = Batch::new().label("import").durability(Durability::Sync);
-        self.store
-            .db
-            .execute(batch.put(&self.store.revisions, typed::encode(&ORIGIN), broken))
-            .await?;
-        Ok(())
+        self.commit(self.batch().put(&self.store.revisions, typed::encode(&ORIGIN), broken)).await
     }
 
     /// Deletes the keys of a range that the source does not have.
@@ -258,13 +293,15 @@ impl Target<'_> {
     /// changed since the import began, but no keys.
     async fn unchanged(&self) -> Result<(Head, Batch)> {
         let (revisions, key) = (&self.store.revisions, typed::encode(&HEAD));
+        if self.store.db.get(revisions, typed::encode(&IMPORTS)).await? != self.number {
+            return Err(ImportError::Overtaken);
+        }
         let bytes = self.store.db.get(revisions, &key).await?;
         let head: Head = bytes.as_deref().map_or(Ok(Head::default()), read)?;
         if head.revision != self.head.revision {
             return Err(ImportError::HasData { revision: head.revision });
         }
-        let batch = Batch::new().label("import").durability(Durability::Sync);
-        Ok((head, batch.check(revisions, key, bytes.as_deref())))
+        Ok((head, self.batch().check(revisions, key, bytes.as_deref())))
     }
 
     /// Keeps clients from changing keys until an import has ended.
@@ -305,7 +342,7 @@ impl Target<'_> {
             }
             let batches = some.into_iter().map(|part| self.batch_of(part));
             let batches: Vec<Batch> = batches.collect::<Result<_>>()?;
-            for written in join_all(batches.into_iter().map(|it| self.store.db.execute(it))).await {
+            for written in join_all(batches.into_iter().map(|it| self.commit(it))).await {
                 written?;
             }
             (self.progress)(self.keys + self.deleted);
@@ -323,8 +360,7 @@ impl Target<'_> {
 
     fn batch_of(&mut self, changes: Vec<Change>) -> Result<Batch> {
         let store = &self.store;
-        // Durably: a server could lose it in a crash, and take the next ones afterwards.
-        let mut batch = Batch::new().label("import").durability(Durability::Sync);
+        let mut batch = self.batch();
         for (key, row) in changes {
             match check_key(&key, row.as_ref().map_or(0, |row| row.lease)) {
                 // It was never imported.
@@ -376,14 +412,14 @@ impl Target<'_> {
         let new = new.map(|(id, ttl)| (*id, Some(Lease::new(*ttl))));
         let changes: Vec<(i64, Option<Lease>)> = gone.chain(new).collect();
         for part in changes.chunks(ROWS_TOGETHER) {
-            let mut batch = Batch::new().label("import").durability(Durability::Sync);
+            let mut batch = self.batch();
             for (id, lease) in part {
                 batch = match lease {
                     Some(lease) => batch.put(&store.leases, typed::encode(id), write(lease)?),
                     None => batch.delete(&store.leases, typed::encode(id)),
                 };
             }
-            store.db.execute(batch).await?;
+            self.commit(batch).await?;
         }
         Ok(())
     }

@@ -25,6 +25,7 @@
 //! | `etcd` | the key | value, revisions, version, lease |
 //! | `etcd-revisions` | 0 | the newest revision, and the oldest that is kept |
 //! | | the first revision of a transaction | its last one, and what it has deleted |
+//! | | the highest numbers | how many imports have begun, and the source of the last |
 //! | `etcd-leases` | the lease | its time |
 //! | `etcd-attached` | lease and key | nothing |
 //! | `etcd-members` | the node | its name and addresses |

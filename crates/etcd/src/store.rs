@@ -28,6 +28,9 @@ pub(crate) const HEAD: u64 = 0;
 pub(crate) const ORIGIN: u64 = u64::MAX;
 pub(crate) const LINE: u64 = u64::MAX - 1;
 
+/// The key of the number of imports that have begun.
+pub(crate) const IMPORTS: u64 = u64::MAX - 2;
+
 /// Accounts, with the history and the number of changes that have led to them. A recovery may have
 /// lost some, whose numbers are then given again.
 type KnownAccounts = Option<((i64, i64), Arc<Accounts>)>;
@@ -214,7 +217,8 @@ impl Store {
         let Some((first, _, ts)) = self.transaction_of(&now, revision).await? else {
             return Ok(());
         };
-        self.keep_from(before(ts)).await?;
+        // Another server may have compacted further.
+        self.db.hold_forward(HOLD, before(ts), None).await?;
         self.forget_rows_before(first, FORGOTTEN_AT_ONCE).await
     }
 

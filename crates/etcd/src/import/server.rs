@@ -280,7 +280,6 @@ pub(super) async fn import(
     let (cluster, mut revision, mut keys) = (header.cluster_id, header.revision, first.count);
     let known = origin
         .filter(|origin| origin.cluster == cluster && origin.revision == target.head.revision);
-    target.look(known.is_some()).await?;
     // An etcd that starts on an empty directory has the same id.
     if let Some(origin) = &known
         && keys * 2 < origin.last_keys()
@@ -290,6 +289,7 @@ pub(super) async fn import(
         let (keys_before, revision_before) = (origin.last_keys(), origin.revision);
         return Err(ImportError::SourceLost { keys, revision, keys_before, revision_before });
     }
+    target.look(known.is_some()).await?;
     if let Some(origin) = known.as_ref().filter(|origin| origin.revision <= revision)
         && is_same_history(&etcd, target, origin).await?
     {

@@ -411,3 +411,23 @@ async fn an_import_outlasts_its_token() {
     let imported = import(&target.db, &source, &mut progress).await.unwrap();
     assert_eq!((imported.keys, imported.leases), (25, 1));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_that_was_paused_writes_nothing_after_a_later_one() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    let (source, db) = (from(&server), target.db.clone());
+    let imported = target.serve().await;
+    let mut meanwhile = Some(async || {
+        import(&db, &source, &mut |_| {}).await.unwrap();
+        imported.call("lease/grant", None, json!({ "ID": "8", "TTL": "1000" })).await;
+        put(&imported, "k9", "mine", 0).await;
+    });
+    let mut pause =
+        |_| _ = meanwhile.take().map(|it| block_in_place(|| Handle::current().block_on(it())));
+    let ended = import(&db, &source, &mut pause).await;
+    let leases = imported.call("lease/leases", None, json!({})).await;
+    assert_eq!(leases["leases"].as_array().unwrap().len(), 2, "{leases}");
+    assert!(all(&imported).await.to_string().contains("mine"));
+    assert!(matches!(ended, Err(ImportError::Overtaken)), "{ended:?}");
+}
