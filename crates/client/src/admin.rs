@@ -483,6 +483,11 @@ impl Admin {
     pub async fn merge_shard(&self, shard: u64) -> Result<u64> {
         let shards = self.shards().await?;
         let at = shards.iter().position(|known| known.shard == shard);
+        if at.is_some_and(|at| shards[at].gap.is_some()) {
+            let what =
+                format!("no shard is known for the keys behind shard {shard}: see `holm cluster`");
+            return Err(Error::Invalid(what));
+        }
         let next = at.and_then(|at| shards.get(at + 1)).map(|next| next.shard);
         let next = next.ok_or_else(|| {
             Error::Invalid(match at {

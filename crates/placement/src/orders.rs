@@ -8,6 +8,7 @@ use raft::Ticks;
 
 use crate::addresses::NodeId;
 use crate::explain::{explain, names, say_place, say_stopped};
+use crate::losses::UNKNOWN_SHARD;
 use crate::losses::needs;
 use crate::moves::Placement;
 use crate::plan::{Layout, Next, Placed, Plan, Reason, replaced};
@@ -54,6 +55,7 @@ impl Placement {
     }
 
     /// Returns the shards of which a node has a vote, or the leadership, or may have.
+    /// [`UNKNOWN_SHARD`] stands for keys of no known shard.
     pub fn left_on(&self, node: NodeId) -> Vec<u64> {
         left_on(self.layout(), node)
     }
@@ -100,7 +102,7 @@ impl Placement {
         let drained = layout.nodes.iter().filter(|(_, node)| node.is_drained);
         let said = drained.filter_map(|(node, _)| {
             let mut left = left_on(layout, *node);
-            left.retain(|shard| !is_unclear(layout, *shard));
+            left.retain(|shard| *shard != UNKNOWN_SHARD && !is_unclear(layout, *shard));
             let first = left.first()?;
             let count = left.len();
             Some(left.iter().find_map(|shard| blocker(layout, *shard)).unwrap_or_else(|| {
@@ -183,10 +185,15 @@ fn left_on(layout: &Layout, node: NodeId) -> Vec<u64> {
     let has = layout.shards.iter().filter(|(group, shard)| {
         shard.voters.contains(&node) || shard.leader == Some(node) || is_unclear(layout, **group)
     });
-    has.map(|(group, _)| *group).collect()
+    has.map(|(group, _)| *group).chain(layout.has_gap.then_some(UNKNOWN_SHARD)).collect()
 }
 
 fn blocker(layout: &Layout, shard: u64) -> Option<String> {
+    if shard == UNKNOWN_SHARD {
+        let what = "no node says that it leads some of the keys, so any node may have them: start \
+                    the nodes that are away, or see `holm cluster recover plan`";
+        return layout.has_gap.then(|| what.into());
+    }
     let placed = layout.shards.get(&shard)?;
     if placed.voters.is_empty() {
         return Some(say_place(shard, &[], None));
@@ -263,6 +270,9 @@ mod tests {
         let mut layout = layout(None);
         assert_eq!(left_on(&layout, NodeId(2)), [7]);
         assert_eq!(left_on(&layout, NodeId(6)), []);
+        let with_gap = Layout { has_gap: true, ..Layout::default() };
+        assert_eq!(left_on(&with_gap, NodeId(6)), [UNKNOWN_SHARD]);
+        assert!(blocker(&with_gap, UNKNOWN_SHARD).is_some());
         layout.shards.get_mut(&7).unwrap().voters.clear();
         assert_eq!(left_on(&layout, NodeId(2)), [7]);
         let why = blocker(&layout, 7).unwrap();
