@@ -106,16 +106,21 @@ impl Backups {
         Ok(!is_recovered_since(db, full).await? && self.incomplete(&way).await?.is_empty())
     }
 
-    /// Returns those of some sets that lack a file, or have one of another length.
-    pub(crate) async fn incomplete<'s>(&self, sets: &[&'s Set]) -> Result<Vec<&'s Set>> {
+    /// Returns a test whether all files of a set are there now, with their lengths.
+    pub(crate) async fn look_at_parts(&self) -> Result<impl Fn(&Set) -> bool + use<>> {
         let files = self.place.list(PARTS).await?.into_iter();
         let files: HashMap<_, _> =
             files.map(|it| (format!("{PARTS}/{}", it.name), it.bytes)).collect();
+        Ok(move |set: &Set| set.parts.iter().all(|part| files.get(&part.name) == Some(&part.bytes)))
+    }
+
+    /// Returns those of some sets that lack a file, or have one of another length.
+    pub(crate) async fn incomplete<'s>(&self, sets: &[&'s Set]) -> Result<Vec<&'s Set>> {
+        let is_whole = self.look_at_parts().await?;
         let mut incomplete = Vec::new();
         for set in sets {
-            let is_whole = set.parts.iter().all(|part| files.get(&part.name) == Some(&part.bytes));
             // The newest log may just have been replaced.
-            if !is_whole && !self.is_gone(&set.id).await? {
+            if !is_whole(set) && !self.is_gone(&set.id).await? {
                 incomplete.push(*set);
             }
         }

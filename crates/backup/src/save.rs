@@ -241,6 +241,7 @@ impl Backups {
             if let Ok(now) = db.at(through).await
                 && !is_watch_too_old(db, through).await?
                 && !is_recovered_since(db, through).await?
+                && self.look_at_parts().await?(&unfinished.set)
             {
                 return Ok(Some((name, unfinished, now)));
             }
@@ -508,6 +509,12 @@ impl<'s> Writer<'s> {
         while let Some(written) = self.writing.next().await {
             let (part, _) = written.map_err(|error| Error::Invalid(error.to_string()))?;
             self.set.parts.push(part?);
+        }
+        // Another program may have gone on with this backup, and that one may have been pruned.
+        if !self.backups.look_at_parts().await?(&self.set) {
+            let place = self.backups.place.name().to_string();
+            let what = "files of this backup were removed while it was made: run it again".into();
+            return Err(Error::Place { place, what });
         }
         let held = self.backups.held(self.keep.db).await?;
         self.set.held = held.map_or(Timestamp::ZERO, |hold| hold.from);

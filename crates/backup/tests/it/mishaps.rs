@@ -206,3 +206,17 @@ async fn a_damaged_backup_does_not_replace_a_good_one() {
     assert_eq!(backups.prune(Duration::ZERO).await.unwrap().sets, 2);
     assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_backup_that_has_lost_a_file_begins_anew() {
+    let (world, backups, set) = saved(11).await;
+    let described = world.target(&format!("b/sets/{}.json", set.id));
+    let text = std::fs::read_to_string(&described).unwrap();
+    let note = format!(r#"{{"set": {text}, "keyspace": "ordered", "behind": "ff"}}"#);
+    std::fs::create_dir_all(world.target("b/unfinished")).unwrap();
+    std::fs::write(world.target(&format!("b/unfinished/{}.json", set.id)), note).unwrap();
+    std::fs::remove_file(described).unwrap();
+    std::fs::remove_file(world.target(&format!("b/parts/{}-000000", set.id))).unwrap();
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
+}

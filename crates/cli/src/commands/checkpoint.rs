@@ -41,6 +41,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         )));
     }
     let checkpoint = db.checkpoint(&directory)?;
+    let db = db.asynchronous()?;
+    db.wait(super::restore::warn_if_half_restored(&db));
     if context.output.is_json() {
         let rest = json!({
             "timestamp": checkpoint.timestamp.raw(),

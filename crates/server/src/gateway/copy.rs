@@ -368,7 +368,8 @@ fn copy(
     ts: Timestamp,
     mut parts: mpsc::Receiver<Part>,
 ) -> Result<Checkpoint> {
-    let db = Db::open(unfinished)?;
+    // Below, so that what a killed server leaves does not open as a database.
+    let db = Db::open(unfinished.join("part"))?;
     let mut target: Option<Target> = None;
     let end = |target: Option<Target>| target.map_or(Ok(()), Target::end);
     loop {

@@ -26,6 +26,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// How often old backups are deleted.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
+/// Interval of the warnings that a restore has not ended.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
 /// What the status says. The reason may have the address of the place, with a password.
 const NOT_MADE: &str = "no backups are made: the log says why (`backup_failed`, `backup_waits`)";
 
@@ -78,8 +81,24 @@ async fn make(
     let key = key.map_err(|error| error.to_string())?;
     let backups = Backups::open_or_create(&config.backup, key).await;
     let backups = backups.map_err(|error| error.to_string())?;
-    let made = keep_on(config, listen, &admin, &db, &backups, failing).await;
-    made.map_err(|error| error.to_string())
+    tokio::select! {
+        made = keep_on(config, listen, &admin, &db, &backups, failing) => {
+            made.map_err(|error| error.to_string())
+        }
+        never = warn_of_restores(&db) => never,
+    }
+}
+
+/// Says now and then which keyspaces are only restored in part: a backup does not record that.
+async fn warn_of_restores<T>(db: &Database) -> T {
+    loop {
+        for keyspace in holm_backup::half_restored(db).await.unwrap_or_default() {
+            let what = "a restore has not ended, so backups have only a part of this keyspace: \
+                        wait for it, or run it again";
+            warn!(event = "backup_of_part", keyspace, "{what}");
+        }
+        tokio::time::sleep(WARN_EVERY).await;
+    }
 }
 
 /// Returns true for the leader of a cluster, and for a server by itself. Any node passes the
