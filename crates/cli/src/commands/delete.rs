@@ -13,7 +13,8 @@ use crate::table::count;
 /// Deletes a key, whether or not it is there; prints the commit timestamp once that is durable.
 ///
 /// With --prefix or --all it deletes any number of keys, in many transactions: if it is
-/// interrupted, some are left, and keys that are written meanwhile may stay.
+/// interrupted, some are left, and keys that are written meanwhile may stay. Those that were there
+/// at its start are deleted even if they have got a new value since.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The key, in text form.

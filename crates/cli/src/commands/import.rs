@@ -74,7 +74,8 @@ use crate::table::{count, grouped};
 /// server, with --batches, and into a keyspace that has rows, they come bit by bit, and an import
 /// that was interrupted goes on where it was with --continue, once the part of the input before
 /// that place was found to be the same. Of records with equal keys the last one stays, and the
-/// closing line counts the others.
+/// closing line counts the others. Imports can run beside each other, and the later write of a key
+/// stays: end one that hangs before you continue it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The file; `-` is standard input.

@@ -33,7 +33,7 @@ use session::Session;
 /// failed, or if the input ends inside a transaction. After a `use` or `at` that has failed, no key
 /// is read or written until one succeeds.
 ///
-/// At a terminal, pasted lines are run up to the first error, and control-C stops a scan.
+/// At a terminal, pasted lines are run up to the first error, and control-C stops a scan in text.
 ///
 /// Arguments with spaces stand in double quotes, and what is quoted is never an option; a quote
 /// inside is written `\"`.

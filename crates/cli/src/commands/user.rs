@@ -135,22 +135,15 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let (name, change, done) = match args.change.unwrap_or(UserChange::List) {
         UserChange::List => return list(context, &db),
         UserChange::Add { name, by_certificate } => {
-            if db.users()?.iter().any(|user| user.name == name) {
-                return Err(Failure::new(format!(
-                    "there is a user {name:?} already: `holm user password {name}` gives it \
-                     another password"
-                )));
-            }
+            check_user(&db, &name, false)?;
             let password = if by_certificate { String::new() } else { login::new_password(&name)? };
+            check_user(&db, &name, false)?;
             (name, Change::Password(password), "is a user now")
         }
         UserChange::Password { name } => {
-            if !db.users()?.iter().any(|user| user.name == name) {
-                return Err(Failure::new(format!(
-                    "there is no user {name:?}: `holm user` lists them"
-                )));
-            }
+            check_user(&db, &name, true)?;
             let password = login::new_password(&name)?;
+            check_user(&db, &name, true)?;
             (name, Change::Password(password), "has another password now")
         }
         UserChange::Remove { name } if db.users()?.len() == 1 => {
@@ -168,6 +161,20 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     };
     db.change_user(&name, change)?;
     acknowledge(context, &name, done)
+}
+
+/// Checks whether there is a user: before a password is asked for, and after, which can be long.
+fn check_user(db: &Store, name: &str, must_exist: bool) -> Result {
+    match (db.users()?.iter().any(|user| user.name == name), must_exist) {
+        (true, false) => Err(Failure::new(format!(
+            "there is a user {name:?} already: `holm user password {name}` gives it another \
+             password"
+        ))),
+        (false, true) => {
+            Err(Failure::new(format!("there is no user {name:?}: `holm user` lists them")))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn run_grant(context: &mut Context, args: GrantArgs) -> Result {

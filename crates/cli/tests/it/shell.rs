@@ -62,7 +62,7 @@ fn a_script_touches_no_other_keyspace_or_moment_than_it_means() {
     let bed = Bed::new();
     bed.ok(&["put", "a", "1"]);
     for (wrong, right) in
-        [("ues x", "use default"), ("use\u{a0}x y", "use default"), ("at x", "AT NOW")]
+        [("ues x", "use default"), ("use\u{a0}x y", "use default"), ("at@1", "AT NOW")]
     {
         let script = format!("{wrong}\nget a\nscan\ndelete a\n{right}\nget a\n");
         let out = text(bed.holm(&["shell"], script.as_bytes()).out);

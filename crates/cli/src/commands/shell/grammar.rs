@@ -130,7 +130,10 @@ impl Grammar {
             return Ok(None);
         }
         // The parser takes only some negative numbers for values: not -.5 or -1e-5.
-        if matches!(&words[..], [put, key, value] if put == "put" && key != "--" && value.parse::<f64>().is_ok())
+        if let [put, key, value] = &words[..]
+            && put == "put"
+            && key != "--"
+            && value.parse::<f64>().is_ok()
         {
             words.insert(2, "--".into());
         }
@@ -178,13 +181,22 @@ pub(super) enum Premise {
 /// Returns what a failed line was probably meant to be: by the command itself, a misspelling, or
 /// its name in other programs.
 pub(super) fn premise_of(line: &str) -> Option<Premise> {
+    let mut words = line.trim_start_matches(BYTE_ORDER_MARK).split_whitespace();
+    let (first, has_one_more) = (words.next()?.to_lowercase(), words.count() == 1);
     let is_letter = |c: char| c.is_alphabetic();
+    match first.split(|c| !is_letter(c)).find(|letters| !letters.is_empty()).unwrap_or_default() {
+        "use" => return Some(Premise::Use),
+        "at" => return Some(Premise::At),
+        "ta" if has_one_more => return Some(Premise::At),
+        _ if has_one_more && strsim::osa_distance("use", &first) == 1 => {
+            return Some(Premise::Use);
+        }
+        _ => {}
+    }
     let word = line.trim_start_matches(|c| !is_letter(c));
     let word = word[..word.find(|c| !is_letter(c)).unwrap_or(word.len())].to_lowercase();
     match &*word {
         "start" | "transaction" | "multi" => Some(Premise::Begin),
-        "at" | "ta" => Some(Premise::At),
-        word if strsim::osa_distance("use", word) <= 1 => Some(Premise::Use),
         word => (strsim::jaro_winkler("begin", word) >= LIKENESS_MIN).then_some(Premise::Begin),
     }
 }
@@ -245,7 +257,17 @@ mod tests {
         {
             assert_eq!(premise_of(line), Some(Premise::Begin), "{line}");
         }
-        for line in ["", "put begin x y", "got a", "bye", "commit x", "help me", "rollback a b"] {
+        for line in [
+            "",
+            "put begin x y",
+            "got a",
+            "-- use it",
+            "user:1 x",
+            "bye",
+            "commit x",
+            "help me",
+            "rollback a b",
+        ] {
             assert_eq!(premise_of(line), None, "{line}");
         }
     }
