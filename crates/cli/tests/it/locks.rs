@@ -394,3 +394,22 @@ fn a_conflict_names_its_shard() {
         }
     });
 }
+
+#[test]
+fn a_conflict_of_a_lock_ends_the_locks_in_all_shards() {
+    in_steady_shards(&["h", "q"], async |db, keys, _| {
+        for (locks, changed) in [(1, "z"), (80, "z"), (80, "j")] {
+            let mut txn = db.begin();
+            txn.get(&keys, changed).await.unwrap();
+            for number in 0..locks {
+                txn.get_for_update(&keys, format!("a{number}")).await.unwrap();
+            }
+            db.put(&keys, changed, "1").await.unwrap();
+            db.put(&keys, "x", "1").await.unwrap();
+            let lost = txn.get_for_update(&keys, "x").await.unwrap_err();
+            assert_eq!(lost.as_conflict().unwrap().key, changed);
+            // The transaction is still there.
+            db.put(&keys, "a0", "1").await.unwrap();
+        }
+    });
+}

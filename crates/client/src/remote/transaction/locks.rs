@@ -80,6 +80,14 @@ impl Transaction {
                 self.is_finished = true;
                 *self.gathered() = Gathered::default();
             });
+            // Other shards still have its locks, and the program may keep the transaction around.
+            if matches!(locked, Err(Error::Conflict(_) | Error::TooOld { .. }))
+                && !self.locked.keys().is_empty()
+                && let Some(kept) = self.moment.kept.take()
+            {
+                let id = kept.id;
+                kept.end_by(self.moment.remote().roll_back(id)).await;
+            }
             let value = locked?;
             self.locked.add(&key);
             let gathered = self.gathered_mut();
@@ -109,12 +117,7 @@ impl Transaction {
         if let Some(read_ts) = read_ts.filter(|read_ts| has_many && *read_ts < locked_at) {
             match self.confirm_reads(read_ts, locked_at).await {
                 Ok(true) => {}
-                Err(conflict @ Error::Conflict(_)) => {
-                    if let Some(kept) = self.moment.kept.take() {
-                        kept.end_by(remote.roll_back(id)).await;
-                    }
-                    return Err(conflict);
-                }
+                Err(conflict @ Error::Conflict(_)) => return Err(conflict),
                 // Another server, or one that cannot tell now.
                 _ => (locked_at, value) = self.ask_for_lock(id, key, true).await?,
             }
