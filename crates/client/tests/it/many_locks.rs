@@ -29,13 +29,14 @@ async fn a_changed_key_moves_the_snapshot_only_if_none_of_many_reads_has_changed
         let rows = db.keyspace("rows").await.unwrap();
         for (changed, is_read) in [("other", false), ("read/7", true), ("scanned/new", true)] {
             let mut txn = db.begin();
+            // Before the reads, or these calls would tell the server of them.
+            for key in 0..10 {
+                txn.get_for_update(&rows, [key]).await.unwrap();
+            }
             for key in 0..70 {
                 txn.get(&rows, format!("read/{key}")).await.unwrap();
             }
             assert!(txn.scan(&rows, "scanned/".."scanned0").try_next().await.unwrap().is_none());
-            for key in 0..10 {
-                txn.get_for_update(&rows, [key]).await.unwrap();
-            }
             db.put(&rows, changed, "new").await.unwrap();
             db.put(&rows, "last", changed).await.unwrap();
             match txn.get_for_update(&rows, "last").await {
