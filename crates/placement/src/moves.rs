@@ -59,6 +59,9 @@ pub struct Placement {
     facts: Facts,
     /// When the node stops to announce a plan, unless it leads the shard.
     held_until: BTreeMap<u64, Ticks>,
+    /// The orders that were carried out for shards that this node leads. They count again if a
+    /// later plan fails.
+    placed: BTreeMap<u64, Plan>,
     heard: BTreeMap<NodeId, Heard>,
     layout: Layout,
     /// The moves that even out the load, as they were a moment ago. One is begun only if it still
@@ -86,6 +89,7 @@ impl Placement {
             ticks_per_ms,
             facts: Facts { zone: zone.to_string(), copies: copies as u8, ..Facts::default() },
             held_until: BTreeMap::new(),
+            placed: BTreeMap::new(),
             heard: BTreeMap::new(),
             layout: Layout { copies, ..Layout::default() },
             proposed: Vec::new(),
@@ -232,6 +236,7 @@ impl Placement {
         // A tree that is made at once has full nodes. One by one, a third would stay empty.
         self.layout.shards = shards.collect();
         self.facts.plans.retain(|group, _| self.layout.shards.contains_key(group));
+        self.placed.retain(|group, _| self.layout.shards.contains_key(group));
         self.held_until.retain(|group, _| self.facts.plans.contains_key(group));
     }
 
@@ -247,7 +252,10 @@ impl Placement {
     ) -> Option<Plan> {
         let held = self.held_until.get(&group).is_some_and(|until| leads || *until > now);
         let own = self.facts.plans.remove(&group).filter(|_| held);
-        let own = own.and_then(|plan| self.still(plan, voters));
+        let placed = self.placed.remove(&group).filter(|plan| leads && plan.nodes == voters);
+        let own = own.and_then(|plan| self.still(plan, voters)).or_else(|| placed.clone());
+        let done = own.as_ref().filter(|plan| plan.why == Reason::Order && plan.is_done());
+        self.placed.extend(done.cloned().or(placed).map(|plan| (group, plan)));
         let mut heard = heard.into_iter().filter_map(|plan| self.still(plan, voters));
         let is_order = |plan: &Plan| plan.why == Reason::Order && !plan.is_done();
         let other = match &own {
@@ -460,6 +468,26 @@ mod tests {
         assert!(is_move_kept(Reason::Load, |it| node(it, 2).is_up = false));
         let two_are_silent = |it: &mut Layout| (1..=2).for_each(|id| node(it, id).is_up = false);
         assert!(!is_move_kept(Reason::Load, two_are_silent));
+    }
+
+    #[test]
+    fn a_shard_stays_where_an_operator_has_put_it_if_the_next_order_fails() {
+        let [first, here, next] =
+            [[1, 2, 5], [1, 2, 3], [1, 2, 4]].map(|it| it.map(NodeId).to_vec());
+        let order = |was: &[NodeId], nodes: &[NodeId]| Plan {
+            was: was.to_vec(),
+            nodes: nodes.to_vec(),
+            why: Reason::Order,
+        };
+        let plan = |it: &mut Placement, voters| it.plan_of(7, voters, Vec::new(), true, Ticks(0));
+        let mut placement = five_nodes(|_| {});
+        placement.order(7, order(&first, &here), Ticks(0));
+        assert_eq!(plan(&mut placement, &here), Some(order(&here, &here)));
+        placement.order(7, order(&here, &next), Ticks(0));
+        assert_eq!(plan(&mut placement, &here), Some(order(&here, &next)));
+        node(&mut placement.layout, 4).is_up = false;
+        assert_eq!(plan(&mut placement, &here), Some(order(&here, &here)));
+        assert_eq!(plan(&mut placement, &first), None, "it had to leave");
     }
 
     /// A damaged node erases its files only if this holds without it.
