@@ -79,12 +79,13 @@ impl Node {
     /// Waits until a shard is known that may have been split off a moment ago.
     fn wait_for_shard(&self, shard: u64) -> Result<()> {
         let is_known = || shard == FIRST_GROUP || self.shared.placement().knows(shard);
-        match self.comes_true(KNOWN_TIME, is_known) {
-            true => Ok(()),
-            false => Err(Error::Refused(format!(
-                "there is no shard {shard}: `holm cluster shards` lists them"
-            ))),
+        if self.comes_true(KNOWN_TIME, is_known) {
+            return Ok(());
         }
+        Err(Error::Refused(match self.shared.placement().blocker(placement::UNKNOWN_SHARD) {
+            Some(gap) => format!("this node knows no shard {shard}, and {gap}"),
+            None => format!("there is no shard {shard}: `holm cluster shards` lists them"),
+        }))
     }
 
     /// Empties a node of the votes and leaderships of all shards but the first, until it starts

@@ -193,7 +193,7 @@ impl Leader {
     pub(crate) fn refusal(&self, other: Option<&Leader>) -> String {
         let through = other.map(|other| format!("{}{}", protocol::THROUGH, other.address));
         let (address, through) = (&self.address, through.unwrap_or_default());
-        format!("the leader at {address} does not answer this node{through}")
+        format!("the leader at {address} does not answer this node (see `holm cluster`){through}")
     }
 
     /// Returns the connections, new ones if the certificates have been renewed.
@@ -474,7 +474,7 @@ mod tests {
         leader.while_leading(|_| true, sleep(Duration::from_secs(3))).await.unwrap();
         let (start, asked) = (Instant::now(), http::Request::new(Body::empty()));
         let refused = leader.answer(asked).await.unwrap_err();
-        assert!(refused.message().ends_with("does not answer this node"), "{refused:?}");
+        assert!(refused.message().ends_with("this node (see `holm cluster`)"), "{refused:?}");
         assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
