@@ -210,6 +210,10 @@ impl Sessions {
         };
         let mut given_up = None;
         let mut by_id = self.lock();
+        // No commit, rollback or lease would end its locks any more.
+        if self.are_closed() {
+            return Err(Error::Finished);
+        }
         let locked = match by_id.entry(id) {
             Entry::Vacant(vacant) => {
                 if self.ended().calls.get(&id).is_some_and(|by| is_overtaken(*by)) {
@@ -377,6 +381,17 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A call that came just after a split took a lock, and others waited for it for ever.
+    #[tokio::test]
+    async fn no_session_begins_after_all_were_ended() {
+        let sessions = Arc::new(Sessions::new(Duration::from_secs(10), 10));
+        let call = LockCall { number: 1, anew: false, may_reuse_id: false, lease: None };
+        let take = |nonce| sessions.take(TxnId { start: Timestamp::ZERO, home: 1, nonce }, 1, call);
+        assert!(take(1).is_ok());
+        sessions.close();
+        assert!(matches!(take(2), Err(Error::Finished)));
+    }
 
     /// Each shard kept up to two megabytes for as long as its node led it.
     #[tokio::test(start_paused = true)]
