@@ -85,7 +85,10 @@ impl<'s> ChangedRows<'s> {
     }
 
     fn begin(&self) -> Result<Feed<'s>> {
+        types::check::check_range(&self.range)?;
         let since = self.since.map_or(Timestamp::ZERO, Snapshot::timestamp);
+        // A shard may not have heard of a later timestamp yet.
+        let since = since.min(self.now.timestamp());
         Ok(match &self.now.core {
             #[cfg(feature = "embedded")]
             Core::Embedded(now) => {

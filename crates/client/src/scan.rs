@@ -90,6 +90,8 @@ pub struct Scan<'t> {
     feed: Feed<'t>,
     /// The last returned key.
     returned: Option<Bytes>,
+    /// True once the program has learnt that the range has no more rows.
+    has_ended: bool,
     has_failed: bool,
 }
 
@@ -149,7 +151,13 @@ impl<'t> Scan<'t> {
             #[cfg(feature = "remote")]
             is_keys_only: false,
         };
-        Scan { asked, feed: Feed::Unasked(source), returned: None, has_failed: false }
+        Scan {
+            asked,
+            feed: Feed::Unasked(source),
+            returned: None,
+            has_ended: false,
+            has_failed: false,
+        }
     }
 
     /// Reverses the order, from the last key to the first. Call this before taking the first row.
@@ -214,7 +222,7 @@ impl<'t> Scan<'t> {
                 self.asked.left -= 1;
                 self.returned = Some(row.key.clone());
             }
-            Ok(None) => {}
+            Ok(None) => self.has_ended = true,
             // After an error, the range must not count as completely read.
             Err(_) => self.has_failed = true,
         }
@@ -251,18 +259,9 @@ impl<'t> Scan<'t> {
 
     /// Returns the range that was read: the returned rows and the gaps between them.
     fn read(&self) -> Option<KeyRange> {
-        let has_ended = match &self.feed {
-            Feed::Unasked(_) => return None,
-            #[cfg(feature = "embedded")]
-            Feed::Embedded(rows) => rows.has_ended(),
-            #[cfg(feature = "remote")]
-            Feed::Remote(rows) => rows.has_ended(),
-        };
-        let is_whole = has_ended && !self.has_failed;
         let KeyRange { start, end } = self.asked.range.clone();
         match (&self.returned, self.asked.is_reverse) {
-            // If rows are left to return, the scan has not reached the end, whatever their source.
-            _ if is_whole && self.asked.left > 0 => Some(KeyRange { start, end }),
+            _ if self.has_ended => Some(KeyRange { start, end }),
             (None, _) => None,
             (Some(last), false) => Some(KeyRange { start, end: Some(successor(last)) }),
             (Some(last), true) => Some(KeyRange { start: last.clone(), end }),

@@ -120,7 +120,11 @@ impl Watch {
                 #[cfg(feature = "remote")]
                 Core::Remote(watch) => {
                     watch.set_progress(PROGRESS_EVERY);
-                    watch.step().await?
+                    tokio::select! {
+                        biased;
+                        _ = self.stopped.wait_for(|is_stopped| *is_stopped) => None,
+                        next = watch.step() => next?,
+                    }
                 }
             };
             self.check_running()?;

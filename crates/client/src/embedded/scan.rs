@@ -61,11 +61,6 @@ impl<'t> Rows<'t> {
         Poll::Ready(Ok(self.rows.pop_front()))
     }
 
-    /// Returns true if the whole range was read and returned.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.is_last && self.rows.is_empty()
-    }
-
     pub(crate) fn note_scanned(&self, asked: &Asked, range: KeyRange) {
         if let Source::Transaction(txn) = self.source {
             txn.note_scanned(&asked.keyspace, range);

@@ -115,11 +115,6 @@ impl<'t> Rows<'t> {
         }
     }
 
-    /// Returns true if the whole range was read and returned.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.page.is_last && self.page.rows.is_empty()
-    }
-
     pub(crate) fn note_scanned(&self, asked: &Asked, range: KeyRange) {
         if let Source::Transaction(txn) = self.source
             && let Ok(id) = asked.keyspace.id_in(txn.moment().remote())

@@ -85,12 +85,18 @@ async fn a_position_is_told_only_by_a_leader_that_is_confirmed() {
     let mut watch = db.watch(&rows, "a".."b", WatchFrom::Now).await.unwrap();
     let before = db.put(&rows, "z", "1").await.unwrap();
     assert_eq!(watch.next_change_until(before).await.unwrap(), None);
+    let mut other = db.watch(&rows, "a".."b", WatchFrom::Now).await.unwrap();
     group.pause(true);
     let passed = group.shard.last_issued().next();
     group.shard.pass(passed);
     // However long this takes, the position stays.
     assert_eq!(watch.next_change_within(Duration::from_millis(200)).await.unwrap(), None);
     assert!(watch.position() < passed);
+    // The server is silent, and a stop ends the wait all the same.
+    let stopper = other.stopper();
+    let (next, ()) = tokio::join!(other.next_change_until(passed), async { stopper.stop() });
+    assert!(matches!(next, Err(Error::Stopped)));
+    drop(other);
     group.pause(false);
     assert_eq!(watch.next_change_until(passed).await.unwrap(), None);
     drop(watch);
