@@ -4,9 +4,10 @@
 use std::hash::{BuildHasher, RandomState};
 
 use base::Timestamp;
+use bytes::Bytes;
 use env::SeededRandom;
 use tokio::time::sleep;
-use types::{Error, Result};
+use types::{Error, KeyspaceName, Result};
 
 use crate::database::Database;
 use crate::transaction::{Transaction, TransactionBuilder};
@@ -20,6 +21,11 @@ pub(crate) async fn transact<R>(
         let mut txn = retry.begin(&builder);
         let done = match retry.lock_lost(&mut txn).await {
             Ok(()) => f(&mut txn).await,
+            // The closure may do without that right. The key is left out from now on.
+            Err(Error::Denied(_)) => {
+                txn.rollback().await;
+                continue;
+            }
             Err(error) => Err(error),
         };
         // The closure may have converted the conflict to another error, or ignored it.
@@ -46,11 +52,13 @@ pub(crate) async fn transact<R>(
 pub(crate) struct Retry {
     db: Database,
     so_far: types::Retry,
+    /// Keys that the user may not lock: that takes the rights to read and to write.
+    denied: Vec<(KeyspaceName, Bytes)>,
 }
 
 impl Retry {
     pub(crate) fn new(db: Database) -> Retry {
-        Retry { db, so_far: types::Retry::default() }
+        Retry { db, so_far: types::Retry::default(), denied: Vec::new() }
     }
 
     /// Begins the next attempt.
@@ -61,10 +69,14 @@ impl Retry {
     }
 
     /// Locks the keys that earlier attempts conflicted on, if that happened often.
-    pub(crate) async fn lock_lost(&self, txn: &mut Transaction) -> Result<()> {
-        for (keyspace, key) in self.so_far.keys_to_lock() {
-            if let Some(keyspace) = self.db.known_keyspace(keyspace) {
-                txn.get_for_update(&keyspace, key).await?;
+    pub(crate) async fn lock_lost(&mut self, txn: &mut Transaction) -> Result<()> {
+        for lost @ (keyspace, key) in self.so_far.keys_to_lock() {
+            if !self.denied.contains(lost)
+                && let Some(keyspace) = self.db.known_keyspace(keyspace)
+                && let Err(error) = txn.get_for_update(&keyspace, key).await
+            {
+                self.denied.extend(matches!(error, Error::Denied(_)).then(|| lost.clone()));
+                return Err(error);
             }
         }
         Ok(())

@@ -193,6 +193,32 @@ fn who_may_write_a_keyspace_may_import_into_it() {
     assert!(text(&said).contains("1 of them before"), "{said:?}");
 }
 
+/// It locked the key that it had lost over, which takes the right to write, and was refused.
+#[test]
+fn a_transaction_that_is_run_again_needs_no_more_rights() {
+    let bed = Bed::new();
+    let served = Served::start(&bed, &[]);
+    let added = bed.holm(&["--db", &served.url(), "user", "add", "root"], PASSWORD.as_bytes());
+    assert_eq!(added.code, 0, "{added:?}");
+    bed.write("password", PASSWORD);
+    for command in ["user add ada < password", "grant ada read k", "grant ada write k/own"] {
+        assert_eq!(by(&bed, "root", &served, command).code, 0, "{command}");
+    }
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let open = async |user| Options::new().user(user, PASSWORD).open(&served.url()).await;
+        let (root, ada) = (open("root").await.unwrap(), open("ada").await.unwrap());
+        let (keys, mut losses) = (root.keyspace("k").await.unwrap(), 0..3);
+        let done = ada.transact(async |txn| {
+            txn.get(&keys, "other").await?;
+            if losses.next().is_some() {
+                root.put(&keys, "other", "").await?;
+            }
+            txn.put(&keys, "own", "")
+        });
+        done.await.unwrap();
+    });
+}
+
 /// Makes a folder with the certificate of a client that has ended.
 fn old_certificate(bed: &Bed) {
     let read = |name: &str| String::from_utf8(bed.read(&format!("holm-certs/{name}"))).unwrap();
