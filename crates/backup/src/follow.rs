@@ -28,6 +28,7 @@ use crate::chain::is_recovered_since;
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes;
 use crate::part::Contents;
+use crate::restore::in_part_at;
 use crate::save::{SaveOptions, changed_bytes, is_worth_full, new_set, spaces};
 use crate::seen::Seen;
 use crate::set::{Kind, Set};
@@ -380,6 +381,7 @@ impl Follower<'_> {
         let Follower { backups, db, log, at, .. } = self;
         let mut set = new_set(db, Kind::Log, log.from, keyspaces)?;
         set.end(*at);
+        set.in_part = in_part_at(db, *at).await?;
         set.held = backups.held(db).await?.map_or(Timestamp::ZERO, |hold| hold.from);
         for contents in [&log.lifetimes, &log.rows] {
             if !contents.bytes.is_empty() {

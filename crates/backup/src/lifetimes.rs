@@ -12,7 +12,7 @@ use holm_client::{Bytes, ChangedRow, Database, Keyspace};
 use crate::part::Contents;
 
 /// The first byte of the rows by key.
-const BY_KEY: u8 = b'k';
+const BY_KEY: u8 = base::key::LIFETIME_BY_KEY;
 
 /// The keyspace with the rows.
 pub(crate) struct Rows(pub(crate) Keyspace);

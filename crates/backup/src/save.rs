@@ -26,6 +26,7 @@ use crate::error::{Error, Result, invalid};
 use crate::hex::{from_digits, to_digits};
 use crate::lifetimes;
 use crate::part::{CONTENTS_BYTES_MAX, Contents};
+use crate::restore::in_part_at;
 use crate::set::{FORMAT, Kind, Part, Set, Space};
 use crate::time;
 
@@ -51,6 +52,9 @@ const CHAIN_MAX: usize = 1000;
 
 /// For how long an interrupted backup can go on.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(86_400);
+
+/// For how long the hold of a backup lasts that has written nothing to go on with.
+const UNNOTED_FOR: Duration = Duration::from_secs(600);
 
 /// For how long a database keeps what a next backup needs, if none comes.
 pub const KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
@@ -171,7 +175,7 @@ impl Backups {
             (None, None) => db.now().await?,
         };
         let keep = Keep { db, name: format!("backing-up.{}.{what}", self.id), from };
-        keep.renew().await?;
+        keep.renew(has_gone_on).await?;
         let (begun, now) = match begun {
             Some((name, unfinished, now)) => (Some((name, unfinished)), now),
             None => (None, db.snapshot().await?),
@@ -194,6 +198,7 @@ impl Backups {
                 let kind = if since.is_some() { Kind::Changes } else { Kind::Full };
                 let mut set = new_set(db, kind, since.unwrap_or_default(), &keyspaces)?;
                 set.end(now.timestamp());
+                set.in_part = in_part_at(db, set.through).await?;
                 set
             }
         };
@@ -308,6 +313,7 @@ pub(crate) fn new_set(
         time: String::new(),
         held: Timestamp::ZERO,
         keyspaces: keyspaces.iter().map(space).collect(),
+        in_part: Vec::new(),
         parts: Vec::new(),
     })
 }
@@ -324,8 +330,9 @@ struct Keep<'s> {
 }
 
 impl Keep<'_> {
-    async fn renew(&self) -> Result<()> {
-        Ok(self.db.hold(&self.name, self.from, Some(GOES_ON_WITHIN)).await?)
+    async fn renew(&self, can_go_on: bool) -> Result<()> {
+        let lasting = if can_go_on { GOES_ON_WITHIN } else { UNNOTED_FOR };
+        Ok(self.db.hold(&self.name, self.from, Some(lasting)).await?)
     }
 }
 
@@ -437,7 +444,12 @@ impl<'s> Writer<'s> {
             Error::Database(holm_client::Error::TooOld { .. }) => {
                 self.backups.place.delete(&note_of(&self.set)).await
             }
-            _ => self.note().await,
+            // Asking a database that has failed would take as long again.
+            Error::Database(_) => self.note().await,
+            _ => {
+                self.note().await?;
+                self.keep.renew(self.is_noted).await
+            }
         }
     }
 
@@ -465,7 +477,7 @@ impl<'s> Writer<'s> {
         }
         let is_first = !self.is_noted && self.reached.is_some();
         if is_first || self.noted.elapsed() >= NOTE_EVERY {
-            self.keep.renew().await?;
+            self.keep.renew(self.is_noted || is_first).await?;
             self.note().await?;
             self.noted = Instant::now();
         }

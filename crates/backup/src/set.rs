@@ -58,6 +58,9 @@ pub struct Set {
     pub(crate) held: Timestamp,
     /// The keyspaces that there were.
     pub(crate) keyspaces: Vec<Space>,
+    /// Those into which a restore was still writing at its end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) in_part: Vec<String>,
     /// The files with the rows, in order.
     pub(crate) parts: Vec<Part>,
 }
@@ -199,6 +202,7 @@ mod tests {
             time: String::new(),
             held: Timestamp::ZERO,
             keyspaces: Vec::new(),
+            in_part: Vec::new(),
             parts: Vec::new(),
         };
         set.end(Timestamp::from_raw(through));

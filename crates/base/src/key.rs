@@ -32,6 +32,12 @@ const DATA: u8 = 3;
 /// The name of the keyspace with the lifetimes of keys. No user's keyspace has a slash in its name.
 pub const LIFETIMES: &str = "/lifetimes";
 
+/// The first byte of its rows that are in order of keys. An engine key follows.
+pub const LIFETIME_BY_KEY: u8 = b'k';
+
+/// The first byte of its rows that are in order of time. A `u64` and an engine key follow.
+pub const LIFETIME_BY_TIME: u8 = b't';
+
 /// The beginning of the rows of the catalogue that are accounts of users.
 pub const ACCOUNTS: &[u8] = b"/hold//user/";
 
@@ -87,6 +93,15 @@ pub fn decode(key: &[u8]) -> Option<(KeyspaceId, &[u8])> {
     let &[kind, a, b, c, d] = key.first_chunk::<PREFIX_BYTES>()?;
     let id = KeyspaceId(u32::from_be_bytes([a, b, c, d]));
     (kind == DATA).then(|| (id, &key[prefix_len(key)..]))
+}
+
+/// Returns the keyspace and the user key that a row of [`LIFETIMES`] is about.
+pub fn of_lifetime_row(row: &[u8]) -> Option<(KeyspaceId, &[u8])> {
+    match row.split_first()? {
+        (&LIFETIME_BY_KEY, key) => decode(key),
+        (&LIFETIME_BY_TIME, rest) => decode(rest.get(size_of::<u64>()..)?),
+        _ => None,
+    }
 }
 
 /// Returns the user key of an engine key of data.

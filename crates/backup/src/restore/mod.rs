@@ -20,9 +20,9 @@ use futures_util::{StreamExt, stream};
 use holm_client::{Database, Durability, Keyspace, KeyspaceOptions};
 
 use self::filler::{Batch, Filler};
-pub(crate) use self::notes::NOTES;
 pub use self::notes::half_restored;
 use self::notes::{Claim, Note, has_rows, noted};
+pub(crate) use self::notes::{NOTES, in_part_at};
 use crate::backups::Backups;
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes::Lifetimes;
@@ -66,7 +66,7 @@ pub struct Selection {
 }
 
 /// What was restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The moment.
     pub timestamp: Timestamp,
@@ -74,6 +74,8 @@ pub struct Restored {
     pub rows: u64,
     /// Number of keyspaces.
     pub keyspaces: u64,
+    /// Those that may lack rows, because an earlier restore was writing into them at that moment.
+    pub in_part: Vec<String>,
 }
 
 /// Where the rows of a keyspace go.
@@ -124,7 +126,12 @@ impl Backups {
         db.sync().await?;
         let claims: Vec<_> = targets.values().filter_map(|it| it.claim.as_deref()).collect();
         notes::release(db, &claims).await?;
-        Ok(Restored { timestamp, rows: filler.rows(), keyspaces: targets.len() as u64 })
+        // Within a log, only its beginning and its end are known.
+        let nearest = &way[way.len().saturating_sub(if timestamp < end { 2 } else { 1 })..];
+        let in_part =
+            targets.iter().filter(|it| nearest.iter().any(|set| set.in_part.contains(it.0)));
+        let in_part = in_part.map(|(_, target)| target.name.clone()).collect();
+        Ok(Restored { timestamp, rows: filler.rows(), keyspaces: targets.len() as u64, in_part })
     }
 
     /// Applies the sets that lead to a moment. Returns false if one was replaced meanwhile, as the

@@ -4,6 +4,7 @@
 //! restores apart: each transaction of a restore reads its note, so none commits once another
 //! restore has written its own. Only the one that came last can go on, and it writes all rows.
 
+use base::Timestamp;
 use futures_util::future::try_join_all;
 use holm_client::{Bytes, Database, Keyspace, Transaction};
 use serde::{Deserialize, Serialize};
@@ -128,8 +129,19 @@ pub(super) async fn release(db: &Database, claims: &[&Claim]) -> Result<()> {
 /// # Errors
 /// Those of the database.
 pub async fn half_restored(db: &Database) -> Result<Vec<String>> {
-    let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(Vec::new()) };
-    let rows = db.snapshot().await?.scan(&notes, ..).collect().await?;
+    in_part_at(db, db.now().await?).await
+}
+
+/// The same at a moment; none if the user may not know, or the notes of that moment are lost.
+pub(crate) async fn in_part_at(db: &Database, moment: Timestamp) -> Result<Vec<String>> {
+    let rows = async {
+        let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(Vec::new()) };
+        db.at(moment).await?.scan(&notes, ..).collect().await
+    };
+    let rows = match rows.await {
+        Err(holm_client::Error::Denied(_) | holm_client::Error::TooOld { .. }) => Vec::new(),
+        rows => rows?,
+    };
     Ok(rows.iter().map(|row| String::from_utf8_lossy(row.key()).into_owned()).collect())
 }
 

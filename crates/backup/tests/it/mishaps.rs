@@ -165,8 +165,16 @@ async fn keyspaces_that_are_restored_in_part_are_named() {
     let db = Database::open(&world.target("restored")).await.unwrap();
     backups.restore(&db, &RestoreOptions::default()).await.unwrap_err();
     assert_eq!(holm_backup::half_restored(&db).await.unwrap(), ["hashed", "ordered"]);
+    let later = Backups::open_or_create(&world.target("later"), None).await.unwrap();
+    let named_by_its_backup = async |folder| {
+        later.save(&db, &SaveOptions::default()).await.unwrap();
+        let new = Database::open(&world.target(folder)).await.unwrap();
+        later.restore(&new, &RestoreOptions::default()).await.unwrap().in_part
+    };
+    assert_eq!(named_by_its_backup("half").await, ["hashed", "ordered"]);
     std::fs::rename(world.target("aside"), &part).unwrap();
     backups.restore(&db, &RestoreOptions::default()).await.unwrap();
+    assert!(named_by_its_backup("whole").await.is_empty());
     assert!(holm_backup::half_restored(&db).await.unwrap().is_empty());
 }
 
@@ -219,4 +227,17 @@ async fn an_interrupted_backup_that_has_lost_a_file_begins_anew() {
     std::fs::remove_file(world.target(&format!("b/parts/{}-000000", set.id))).unwrap();
     backups.save(&world.db, &SaveOptions::default()).await.unwrap();
     assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
+}
+
+/// The database kept a day of old versions for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_fails_before_its_first_file_holds_the_past_only_briefly() {
+    let mut world = World::new(12).await;
+    world.work(5).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    std::fs::write(world.target("b/parts"), "no folder").unwrap();
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap_err();
+    let holds = world.db.holds().await.unwrap();
+    let [hold] = &holds[..] else { panic!("{holds:?}") };
+    assert!(hold.until_ms.unwrap() - hold.from.wall_ms() < 3_600_000, "{hold:?}");
 }

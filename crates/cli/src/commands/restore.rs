@@ -114,7 +114,13 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         }
     };
     bar.finish_and_clear();
-    let Restored { timestamp, rows, keyspaces } = restored;
+    let Restored { timestamp, rows, keyspaces, in_part } = restored;
+    for name in in_part {
+        say(&format!(
+            "the keyspace {name:?} may lack rows: at that moment, an earlier restore into it had \
+             not ended. Restore a later moment, or the backup which that one came from"
+        ));
+    }
     if context.output.is_json() {
         return context.output.json(&json!({
             "timestamp_text": timestamp.to_string(),

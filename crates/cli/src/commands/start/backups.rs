@@ -4,6 +4,7 @@
 //! same folder, and with users the one that the environment names (`login`), who has to administer.
 //! In a cluster every node may have the same settings: the leader makes the backups.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -89,7 +90,7 @@ async fn make(
     }
 }
 
-/// Says now and then which keyspaces are only restored in part: a backup does not record that.
+/// Says now and then which keyspaces are only restored in part.
 async fn warn_of_restores<T>(db: &Database) -> T {
     loop {
         for keyspace in holm_backup::half_restored(db).await.unwrap_or_default() {
@@ -128,11 +129,13 @@ async fn keep_on(
     // Before anything is pruned.
     backups.check_is_for(db).await?;
     let options = SaveOptions { rate: config.backup_rate, ..SaveOptions::default() };
+    let is_deposed = Cell::new(false);
     let no_more = async {
         // A cluster without a leader may get this one again.
         while leads(config, listen, admin).await.unwrap_or(true) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
+        is_deposed.set(true);
     };
     if config.backup_every <= FOLLOWED_MAX {
         let told = |set: Result<&Set, &holm_backup::Error>| match set {
@@ -151,7 +154,8 @@ async fn keep_on(
         };
         let followed = backups.follow(db, config.backup_every, &options, no_more, told);
         return tokio::select! {
-            followed = followed => followed,
+            // The next leader makes the backup that this one could not finish.
+            followed = followed => if is_deposed.get() { Ok(()) } else { followed },
             never = prune(config, backups, db, &options) => never,
         };
     }
@@ -185,6 +189,7 @@ async fn prune<T>(config: &Config, backups: &Backups, db: &Database, options: &S
             return std::future::pending().await;
         }
         match backups.prune(config.backup_keep).await {
+            Ok(Pruned { sets: 0, bytes: 0 }) => {}
             Ok(Pruned { sets, bytes }) => {
                 info!(event = "backups_pruned", sets, bytes, "old backups were deleted");
             }
