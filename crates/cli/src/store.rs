@@ -360,6 +360,17 @@ impl Manner {
 }
 
 impl Snapshot {
+    /// Returns true if a keyspace has any row. A server is waited for no longer than `patience`.
+    pub(crate) fn has_rows(&self, keyspace: &Keyspace, patience: Duration) -> Result<bool> {
+        let (Snapshot::Server(snapshot), Keyspace::Server(keyspace)) = (self, keyspace) else {
+            let first = Span { limit: Some(1), ..Span::all() };
+            return Ok(self.rows(keyspace, &first).next().transpose()?.is_some());
+        };
+        let mut scan = snapshot.scan(keyspace, ..).keys_only().limit(1);
+        let first = snapshot.wait(async { tokio::time::timeout(patience, scan.try_next()).await });
+        Ok(first.map_err(|late| Error::Server { what: late.to_string() })??.is_some())
+    }
+
     pub(crate) fn timestamp(&self) -> Timestamp {
         match self {
             Snapshot::Directory(snapshot) => snapshot.timestamp(),

@@ -79,7 +79,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     // The reason would be looked for in the lost shards.
     let needs_reason = rows == 0 && !args.skip_lost;
     if needs_reason && !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), None)? {
-        explain_empty(context, &db, &snapshot)?;
+        explain_empty(context, &db, &snapshot);
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     };
     let Some((timestamp, value)) = found else {
         if !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), Some(key))? {
-            explain_empty(context, &db, &snapshot)?;
+            explain_empty(context, &db, &snapshot);
         }
         return Err(Failure::Silent);
     };

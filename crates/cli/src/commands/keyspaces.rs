@@ -2,11 +2,13 @@
 
 mod create;
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::Context;
 use crate::exit::{Failure, Result, say};
-use crate::store::{Snapshot, Span, Store};
+use crate::store::{Snapshot, Store};
 use crate::target::DEFAULT_KEYSPACE;
 use crate::when::{self, When};
 
@@ -47,7 +49,8 @@ fn list(context: &mut Context, at: Option<When>) -> Result {
     for name in db.keyspaces()? {
         let is_json = context.output.is_json();
         let is_asked = is_json || at.is_some();
-        let has_rows = if is_asked { has_rows(&db, &snapshot, &name)? } else { None };
+        let has_rows =
+            if is_asked { has_rows(&db, &snapshot, &name, Duration::MAX)? } else { None };
         if at.is_some() && has_rows == Some(false) {
             continue;
         }
@@ -60,12 +63,16 @@ fn list(context: &mut Context, at: Option<When>) -> Result {
 }
 
 /// Returns whether a keyspace has rows; `None` if the user may not read all of it.
-fn has_rows(db: &Store, snapshot: &Snapshot, keyspace: &str) -> Result<Option<bool>> {
-    let first = Span { limit: Some(1), ..Span::all() };
+fn has_rows(
+    db: &Store,
+    snapshot: &Snapshot,
+    keyspace: &str,
+    patience: Duration,
+) -> Result<Option<bool>> {
     let Some(keyspace) = db.find_keyspace(keyspace)? else { return Ok(Some(false)) };
-    match snapshot.rows(&keyspace, &first).next().transpose() {
+    match snapshot.has_rows(&keyspace, patience) {
         Err(holm::Error::Denied(_)) => Ok(None),
-        row => Ok(Some(row?.is_some())),
+        found => Ok(Some(found?)),
     }
 }
 
@@ -75,26 +82,28 @@ const NAMED_MAX: usize = 5;
 /// Maximum number of keyspaces that are checked for the notice. Each takes a request to a server.
 const PROBED_MAX: usize = 100;
 
+/// Time after which the notice is left out: it may need a shard that does not answer.
+const PROBE_TIME: Duration = Duration::from_secs(2);
+
 /// The prefix of keyspaces that belong to the program itself.
 const OWN_PREFIX: &str = "holm.";
 
 /// Prints a notice with the keyspaces that have rows, if a command found nothing because the
 /// default keyspace is empty.
-pub(crate) fn explain_empty(context: &Context, db: &Store, snapshot: &Snapshot) -> Result {
+pub(crate) fn explain_empty(context: &Context, db: &Store, snapshot: &Snapshot) {
+    // The command has its answer, whatever becomes of this.
+    let has_rows = |name: &str| has_rows(db, snapshot, name, PROBE_TIME).ok();
     if context.target.keyspace != DEFAULT_KEYSPACE
-        || has_rows(db, snapshot, DEFAULT_KEYSPACE)? != Some(false)
+        || has_rows(DEFAULT_KEYSPACE) != Some(Some(false))
     {
-        return Ok(());
+        return;
     }
-    let mut others = Vec::new();
-    let names = db.keyspaces()?.into_iter().filter(|name| !name.starts_with(OWN_PREFIX));
-    for name in names.take(PROBED_MAX) {
-        if others.len() <= NAMED_MAX && has_rows(db, snapshot, &name)? == Some(true) {
-            others.push(name);
-        }
-    }
+    let names = db.keyspaces().into_iter().flatten().filter(|name| !name.starts_with(OWN_PREFIX));
+    let probed = names.take(PROBED_MAX).map_while(|name| Some((has_rows(&name)?, name)));
+    let others = probed.filter_map(|(has_rows, name)| has_rows?.then_some(name));
+    let mut others: Vec<_> = others.take(NAMED_MAX + 1).collect();
     if others.is_empty() {
-        return Ok(());
+        return;
     }
     let more = if others.len() > NAMED_MAX { " and more" } else { "" };
     others.truncate(NAMED_MAX);
@@ -103,5 +112,4 @@ pub(crate) fn explain_empty(context: &Context, db: &Store, snapshot: &Snapshot) 
          --keyspace",
         others.join(", ")
     ));
-    Ok(())
 }

@@ -88,7 +88,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         is_empty = false;
     }
     if is_empty && !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), None)? {
-        explain_empty(context, &db, &snapshot)?;
+        explain_empty(context, &db, &snapshot);
     }
     Ok(())
 }

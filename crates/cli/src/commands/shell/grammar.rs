@@ -183,19 +183,14 @@ pub(super) enum Premise {
 pub(super) fn premise_of(line: &str) -> Option<Premise> {
     let mut words = line.trim_start_matches(BYTE_ORDER_MARK).split_whitespace();
     let (first, has_one_more) = (words.next()?.to_lowercase(), words.count() == 1);
-    let is_letter = |c: char| c.is_alphabetic();
-    match first.split(|c| !is_letter(c)).find(|letters| !letters.is_empty()).unwrap_or_default() {
-        "use" => return Some(Premise::Use),
-        "at" => return Some(Premise::At),
-        "ta" if has_one_more => return Some(Premise::At),
-        _ if has_one_more && strsim::osa_distance("use", &first) == 1 => {
-            return Some(Premise::Use);
-        }
-        _ => {}
-    }
-    let word = line.trim_start_matches(|c| !is_letter(c));
-    let word = word[..word.find(|c| !is_letter(c)).unwrap_or(word.len())].to_lowercase();
-    match &*word {
+    let letters = line.split(|c: char| !c.is_alphabetic()).find(|it| !it.is_empty())?;
+    // After `--` or `//` they are a comment, in which short words are common.
+    let is_first = first.contains(char::is_alphabetic);
+    match &*letters.to_lowercase() {
+        "use" if is_first => Some(Premise::Use),
+        "at" if is_first => Some(Premise::At),
+        "ta" if is_first && has_one_more => Some(Premise::At),
+        _ if has_one_more && strsim::osa_distance("use", &first) == 1 => Some(Premise::Use),
         "start" | "transaction" | "multi" => Some(Premise::Begin),
         word => (strsim::jaro_winkler("begin", word) >= LIKENESS_MIN).then_some(Premise::Begin),
     }
