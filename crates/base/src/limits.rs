@@ -29,3 +29,6 @@ pub const BUCKETS_MAX: u32 = 1024;
 /// one has answered, and ask one shard for the outcome if that takes long. With several thousand
 /// those questions delay heartbeats, and shards lose their leaders.
 pub const TRANSACTION_SHARDS_MAX: usize = 1500;
+
+/// Most ranges that a transaction may lock. Each key that another one writes is compared with all.
+pub const LOCKED_RANGES_MAX: usize = 256;

@@ -222,6 +222,9 @@ impl Transaction {
     /// value. The lock is held until the transaction ends. Use it for contended keys that will be
     /// written.
     ///
+    /// On a server, the transaction may lose its other locks if this call is dropped while it
+    /// waits, or if a leader changes. Its commit then conflicts if others have written those keys.
+    ///
     /// # Errors
     /// `Deadlock` and `Conflict`, after which the transaction can only be rolled back; `ReadOnly`,
     /// `TooLarge`, `Finished`.
@@ -235,6 +238,28 @@ impl Transaction {
             Core::Embedded(txn) => txn.get_for_update(keyspace, key.as_ref()).await,
             #[cfg(feature = "remote")]
             Core::Remote(txn) => txn.get_for_update(keyspace, key.as_ref()).await,
+        };
+        self.note_lost(locked)
+    }
+
+    /// Locks all keys of a range until the transaction ends, also those that do not exist yet.
+    /// Others wait with their writes there, and can still read. Use it for a scan that would
+    /// conflict again and again, and before all reads: if the range has changed, the snapshot moves
+    /// forward, unless something that was read has changed, too. The whole range counts as read.
+    ///
+    /// # Errors
+    /// As [`Transaction::get_for_update`]; `Invalid` for more than 256 ranges.
+    pub async fn lock_range(
+        &mut self,
+        keyspace: &Keyspace,
+        range: impl Into<KeyRange>,
+    ) -> Result<()> {
+        let range = range.into();
+        let locked = match &mut self.core {
+            #[cfg(feature = "embedded")]
+            Core::Embedded(txn) => txn.lock_range(keyspace, range).await,
+            #[cfg(feature = "remote")]
+            Core::Remote(txn) => txn.lock_range(keyspace, range).await,
         };
         self.note_lost(locked)
     }

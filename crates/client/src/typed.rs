@@ -119,6 +119,26 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
         found.map(|bytes| row::decode_value(self.keyspace.name(), &bytes)).transpose()
     }
 
+    /// Locks the rows between two keys, also those that do not exist yet.
+    ///
+    /// # Errors
+    /// As [`Transaction::lock_range`].
+    pub async fn lock_range(
+        &self,
+        txn: &mut Transaction,
+        keys: impl std::ops::RangeBounds<K>,
+    ) -> Result<()> {
+        txn.lock_range(&self.keyspace, ::typed::range(&keys)).await
+    }
+
+    /// The same for the rows whose keys begin with some elements.
+    ///
+    /// # Errors
+    /// As [`Transaction::lock_range`].
+    pub async fn lock_prefix(&self, txn: &mut Transaction, first: &impl Key) -> Result<()> {
+        txn.lock_range(&self.keyspace, ::typed::prefix(first)).await
+    }
+
     /// Writes a row.
     ///
     /// # Errors

@@ -14,7 +14,6 @@
 
 use std::sync::{Arc, PoisonError};
 
-use base::limits::BUCKETS_MAX;
 use base::range::prefix_end;
 use base::{KeyspaceId, key};
 use storage::version::Style;
@@ -101,10 +100,7 @@ impl Db {
         let none_left = || Error::Invalid("there is no number left for a keyspace".into());
         let number = self.inner().names().next_number().ok_or_else(none_left)?;
         let Some(buckets) = buckets else { return Ok(KeyspaceId(number)) };
-        if !(2..=BUCKETS_MAX).contains(&buckets) {
-            let what = format!("{buckets} buckets: a hashed keyspace has 2 to {BUCKETS_MAX}");
-            return Err(Error::Invalid(what));
-        }
+        types::check::check_buckets(buckets)?;
         if !self.inner().shard.log().has_buckets() {
             let what = "some nodes of the cluster run a program without hashed keyspaces: upgrade \
                         them";

@@ -52,8 +52,8 @@ use crate::{Db, Keyspace, KeyspaceOptions, Transaction};
 /// The keyspace of the rows.
 pub(crate) const NAME: &str = base::key::LIFETIMES;
 
-const BY_KEY: u8 = b'k';
-const BY_TIME: u8 = b't';
+const BY_KEY: u8 = base::key::LIFETIME_BY_KEY;
+const BY_TIME: u8 = base::key::LIFETIME_BY_TIME;
 
 /// Bytes by which the longest row key exceeds the user's key.
 const OVERHEAD_BYTES: usize = 32;
@@ -307,18 +307,21 @@ impl Inner {
     }
 
     /// Returns keys whose time is over, and when the key after them is due. `by_time` are rows in
-    /// order of time.
+    /// order of time. Locked keys are left for later: those of a range would hold up all others.
     fn find_due(&self, rows: &Keyspace, by_time: KeyRange, now_ms: u64) -> Result<(Vec<Due>, u64)> {
         let snapshot = self.shard.snapshot();
-        let mut due = Vec::new();
+        let (mut due, mut next_ms) = (Vec::new(), u64::MAX);
         for row in snapshot.scan(by_time, Direction::Forward) {
             let (until, key) = read_by_time(row?.key(), rows)?;
             if until > now_ms || due.len() == KEYS_AT_ONCE {
-                return Ok((due, until));
+                return Ok((due, until.min(next_ms)));
             }
-            due.push(Due { until_ms: until, key });
+            match self.shard.is_locked(&key) {
+                true => next_ms = now_ms + AGAIN.as_millis() as u64,
+                false => due.push(Due { until_ms: until, key }),
+            }
         }
-        Ok((due, u64::MAX))
+        Ok((due, next_ms))
     }
 
     /// Deletes keys in one commit, or in several if that conflicts with a transaction. Returns

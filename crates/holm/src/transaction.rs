@@ -295,6 +295,43 @@ impl Transaction {
         self.lock_engine_key(keyspace.key(key.as_ref()))
     }
 
+    /// Locks all keys of a range until the transaction ends, also those that do not exist yet.
+    /// Others wait with their writes there, and can still read. Use it for a scan that would
+    /// conflict again and again, and before all reads: if the range has changed, the snapshot moves
+    /// forward, unless something that was read has changed, too. The whole range counts as read.
+    ///
+    /// # Errors
+    /// As [`Transaction::get_for_update`]; `Invalid` for more than 256 ranges.
+    pub fn lock_range(&mut self, keyspace: &Keyspace, range: impl Into<KeyRange>) -> Result<()> {
+        let range = range.into();
+        self.lock_unread(keyspace, &range)?;
+        self.core.note_in(keyspace.id, &range);
+        Ok(())
+    }
+
+    /// As [`Transaction::lock_range`], but the range does not count as read.
+    ///
+    /// # Errors
+    /// As there.
+    #[doc(hidden)]
+    pub fn lock_unread(&mut self, keyspace: &Keyspace, range: &KeyRange) -> Result<()> {
+        self.core.lock_range(keyspace.id, range).map_err(|error| self.note_lost(error))
+    }
+
+    /// As [`Transaction::poll_lock`], for [`Transaction::lock_range`].
+    ///
+    /// # Errors
+    /// As there.
+    #[doc(hidden)]
+    pub fn poll_lock_range(
+        &mut self,
+        keyspace: &Keyspace,
+        range: &KeyRange,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<()>> {
+        self.core.poll_lock_range(keyspace.id, range, cx).map_err(|error| self.note_lost(error))
+    }
+
     pub(crate) fn lock_engine_key(&mut self, key: Bytes) -> Result<Option<Bytes>> {
         self.core.get_for_update(key).map_err(|error| self.note_lost(error))
     }

@@ -27,6 +27,7 @@ use crate::identity::{Asks, Users};
 use crate::idle::IdleTimeouts;
 use crate::observe::{Observe, Operation};
 use crate::options::{Holding, Limits, ServerOptions};
+use crate::precedence::Precedences;
 use crate::relay::Relayed;
 use crate::service::Service;
 
@@ -65,6 +66,7 @@ pub(crate) struct Host {
     pub(crate) deadlocks: Deadlocks,
     pub(crate) feeds: NodeFeeds,
     pub(crate) gaps: Gaps,
+    pub(crate) precedences: Precedences,
     /// The node, if the server is one of a cluster.
     pub(crate) node: OnceLock<Weak<node::Node>>,
     /// What takes the requests that other nodes relay, if the process has other APIs.
@@ -202,6 +204,7 @@ impl Host {
             deadlocks: Deadlocks::default(),
             feeds: NodeFeeds::default(),
             gaps: Gaps::default(),
+            precedences: Precedences::default(),
             node: OnceLock::new(),
             relayed: OnceLock::new(),
             gateway: Mutex::default(),

@@ -53,6 +53,7 @@ mod admission;
 mod identity;
 mod idle;
 mod observe;
+mod precedence;
 mod throttle;
 
 mod service;

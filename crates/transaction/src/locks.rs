@@ -1,4 +1,4 @@
-//! Exclusive locks for `get_for_update`, and deadlock detection.
+//! Exclusive locks for `get_for_update` and `lock_range`, and deadlock detection.
 //!
 //! Locks keep transactions that will write a hot key from wasting work on it. Correctness does not
 //! depend on them: every commit is validated, whatever was locked.
@@ -17,6 +17,8 @@
 //! * A key has one holder, and waiters only while it has one.
 //! * A transaction that waits holds its other locks and waits for nothing else.
 
+mod ranges;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +28,8 @@ use base::Timestamp;
 use bytes::Bytes;
 use storage::sync::{Condvar, Mutex, lock, wait};
 
+pub(crate) use self::ranges::Claim;
+use self::ranges::Stage;
 use crate::record::TxnId;
 
 /// Number of deadlocks that are remembered.
@@ -54,6 +58,8 @@ pub enum Acquired {
 pub struct LockTable {
     locks: HashMap<Bytes, Lock>,
     parties: HashMap<TransactionId, Party>,
+    /// The locked ranges, the oldest first.
+    claims: Vec<(Claim, Stage)>,
     /// The cycle that the last request has closed, from the victim on, and the keys that these
     /// transactions wait for. Each has the key of the one before it.
     closed: Option<Vec<(TransactionId, Bytes)>>,
@@ -63,6 +69,8 @@ pub struct LockTable {
 struct Lock {
     holder: TransactionId,
     waiters: VecDeque<TransactionId>,
+    /// True if the holder has not asked for it, but has claimed its range.
+    is_lent: bool,
 }
 
 #[derive(Debug)]
@@ -83,18 +91,19 @@ impl LockTable {
         age: Timestamp,
         key: &Bytes,
     ) -> (Acquired, Option<TransactionId>) {
-        let fresh = || Party { age, held: Vec::new(), waits_for: None, victim_of: None };
-        let party = self.parties.entry(id).or_insert_with(fresh);
+        self.party(id, age);
+        self.apply_claims(id, key);
         let Some(lock) = self.locks.get_mut(key) else {
-            party.held.push(key.clone());
-            self.locks.insert(key.clone(), Lock { holder: id, waiters: VecDeque::new() });
+            self.party(id, age).held.push(key.clone());
+            self.locks
+                .insert(key.clone(), Lock { holder: id, waiters: VecDeque::new(), is_lent: false });
             return (Acquired::Granted, None);
         };
         if lock.holder == id {
             return (Acquired::Granted, None);
         }
         lock.waiters.push_back(id);
-        party.waits_for = Some(key.clone());
+        self.party(id, age).waits_for = Some(key.clone());
         let mut circle = self.circle_through(id);
         let age = |at: &usize| (self.age_of(circle[*at]), circle[*at]);
         let Some(youngest) = (0..circle.len()).max_by_key(age) else {
@@ -112,6 +121,12 @@ impl LockTable {
             party.victim_of = Some(circle.len());
         }
         (Acquired::Waiting, Some(victim))
+    }
+
+    /// Returns what is kept of a transaction, which may be new.
+    fn party(&mut self, id: TransactionId, age: Timestamp) -> &mut Party {
+        let fresh = || Party { age, held: Vec::new(), waits_for: None, victim_of: None };
+        self.parties.entry(id).or_insert_with(fresh)
     }
 
     /// Returns the state of a waiting transaction's request.
@@ -135,14 +150,20 @@ impl LockTable {
     pub fn release(&mut self, id: TransactionId) -> Vec<TransactionId> {
         self.cancel(id);
         let Some(party) = self.parties.remove(&id) else { return Vec::new() };
+        self.claims.retain(|(claim, _)| claim.holder != id);
+        self.pass_on(party.held)
+    }
+
+    /// Gives locks to the first in their lines, and returns those.
+    fn pass_on(&mut self, keys: Vec<Bytes>) -> Vec<TransactionId> {
         let mut granted = Vec::new();
-        for key in party.held {
+        for key in keys {
             let Some(lock) = self.locks.get_mut(&key) else { continue };
             let Some(next) = lock.waiters.pop_front() else {
                 self.locks.remove(&key);
                 continue;
             };
-            lock.holder = next;
+            (lock.holder, lock.is_lent) = (next, false);
             if let Some(party) = self.parties.get_mut(&next) {
                 party.waits_for = None;
                 party.held.push(key);
@@ -207,6 +228,8 @@ impl LockTable {
             let holds =
                 self.parties.get(&lock.holder).is_some_and(|party| party.held.contains(key));
             assert!(holds, "the holder of {key:?} does not know it");
+            let has_claim = self.claims.iter().any(|(claim, _)| claim.holder == lock.holder);
+            assert!(!lock.is_lent || has_claim, "{key:?} is lent without a claim");
             for waiter in &lock.waiters {
                 let party = self.parties.get(waiter);
                 let waits = party.is_some_and(|party| party.waits_for.as_ref() == Some(key));
@@ -389,7 +412,9 @@ impl Locks {
 
     /// Takes a transaction out of the line. Locks that it holds stay held.
     pub fn leave_line(&self, id: TransactionId) {
-        lock(&self.table).cancel(id);
+        let mut table = lock(&self.table);
+        table.cancel(id);
+        self.wake(&table.give_claim_up(id));
         lock(&self.wakers).remove(&id);
     }
 
@@ -418,9 +443,13 @@ impl Locks {
         lock(&self.lockers).remove(&id);
     }
 
+    pub(crate) fn is_held(&self, key: &[u8]) -> bool {
+        lock(&self.table).owner(None, key).is_some()
+    }
+
     /// Returns true if another transaction holds the key's lock.
     pub fn held_by_other(&self, id: TransactionId, key: &[u8]) -> bool {
-        lock(&self.table).holder(key).is_some_and(|holder| holder != id)
+        lock(&self.table).owner(Some(id), key).is_some_and(|holder| holder != id)
     }
 
     /// The same for a transaction that is known by its name only.
@@ -428,7 +457,7 @@ impl Locks {
         let table = lock(&self.table);
         let is_it =
             |holder| lock(&self.lockers).get(&holder).is_some_and(|it| it.id == Some(*name));
-        table.holder(key).is_some_and(|holder| !is_it(holder))
+        table.owner(None, key).is_some_and(|holder| !is_it(holder))
     }
 
     /// Returns true if no lock is held.
@@ -441,6 +470,7 @@ impl Locks {
         let mut table = lock(&self.table);
         table.locks.shrink_to_fit();
         table.parties.shrink_to_fit();
+        table.claims.shrink_to_fit();
         lock(&self.wakers).shrink_to_fit();
         lock(&self.lockers).shrink_to_fit();
     }

@@ -445,6 +445,11 @@ impl Shard {
         !self.locks.is_empty()
     }
 
+    /// Returns true if a key is locked, by itself or in a range.
+    pub fn is_locked(&self, key: &[u8]) -> bool {
+        self.locks.is_held(key)
+    }
+
     /// Returns true if another transaction than the one with this name holds a key's lock.
     pub fn is_locked_against(&self, name: &crate::TxnId, key: &[u8]) -> bool {
         self.locks.held_by_other_than(name, key)

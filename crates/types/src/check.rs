@@ -5,7 +5,9 @@
 
 use base::KeyRange;
 use base::buckets::prefix_len;
-use base::limits::{KEY_BYTES_MAX, LABEL_BYTES_MAX, VALUE_BYTES_MAX};
+use base::limits::{
+    BUCKETS_MAX, KEY_BYTES_MAX, LABEL_BYTES_MAX, LOCKED_RANGES_MAX, VALUE_BYTES_MAX,
+};
 use base::text;
 use bytes::Bytes;
 
@@ -37,6 +39,30 @@ pub fn check_scan_limit(limit: u32) -> Result<()> {
         return Err(Error::Invalid(what.into()));
     }
     check_items("rows", limit as usize)
+}
+
+/// Checks the number of ranges that a transaction locks.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check_locked_ranges(count: usize) -> Result<()> {
+    if count <= LOCKED_RANGES_MAX {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "a transaction can lock {LOCKED_RANGES_MAX} ranges: lock one that covers several"
+    )))
+}
+
+/// Checks the number of buckets of a hashed keyspace.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check_buckets(buckets: u32) -> Result<()> {
+    if (2..=BUCKETS_MAX).contains(&buckets) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!("{buckets} buckets: a hashed keyspace has 2 to {BUCKETS_MAX}")))
 }
 
 /// Longest value shown in a message, in characters: enough for a number and what is wrong with it.

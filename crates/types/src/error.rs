@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{KeyRange, KeyspaceId, Timestamp, quantity, text};
+use base::{KeyRange, KeyspaceId, Timestamp, key, quantity, text};
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -139,7 +139,11 @@ pub enum Error {
     #[error("this savepoint is gone: it was rolled back over, or belongs to another transaction")]
     NoSuchSavepoint,
     /// `transact` gave up after too many attempts.
-    #[error("gave up after {}; the last one: {last}", text::count((*attempts).into(), "attempt"))]
+    #[error(
+        "gave up after {}; the last one: {last}{}",
+        text::count((*attempts).into(), "attempt"),
+        advice_after(last)
+    )]
     AttemptsExhausted {
         /// How often the closure ran.
         attempts: u32,
@@ -228,6 +232,14 @@ pub enum Error {
     },
 }
 
+/// Returns what helps a transaction that has failed like this again and again.
+fn advice_after(last: &Error) -> &'static str {
+    match last.as_conflict().map(|conflict| &conflict.touched) {
+        Some(Touched::Scanned(_)) => ", in a transaction that begins with `lock_range`",
+        _ => "",
+    }
+}
+
 impl Error {
     /// Wraps the program's own reason to roll back a transaction.
     pub fn abort(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
@@ -240,8 +252,17 @@ impl Error {
         matches!(self, Error::Conflict(_) | Error::Deadlock { .. })
     }
 
-    /// Adds the names of keyspaces.
+    /// Adds the names of keyspaces. A conflict over the lifetime of a key becomes one over that
+    /// key, which the program knows and can lock.
     pub fn with_names(mut self, name_of: impl Fn(KeyspaceId) -> Option<Arc<str>>) -> Error {
+        if let Error::Conflict(conflict) = &mut self
+            && !matches!(conflict.touched, Touched::Scanned(_))
+            && let Some((id, own)) = key::of_lifetime_row(&conflict.key)
+            && name_of(conflict.keyspace.id).as_deref() == Some(key::LIFETIMES)
+        {
+            conflict.key = conflict.key.slice_ref(own);
+            conflict.keyspace = KeyspaceName { id, name: None };
+        }
         let keyspace = match &mut self {
             Error::Conflict(conflict) => &mut conflict.keyspace,
             Error::Deadlock { keyspace, .. }

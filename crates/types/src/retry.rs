@@ -3,11 +3,13 @@
 //! Writes are never replayed blindly: the transaction runs from its start, on a new snapshot. It
 //! keeps the age of its first attempt, so it is not chosen to break deadlocks for ever. From the
 //! third attempt on, it first locks the keys that it conflicted over, so that it waits in line
-//! instead of losing again.
+//! instead of losing again. What it has only scanned is not locked for it: writers would wait for
+//! as long as the program takes.
 //!
 //! This module only decides. The caller locks and pauses: a thread of the library, a task of a
 //! client, or a server.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use base::Timestamp;
@@ -21,6 +23,10 @@ const ATTEMPTS_MAX: u32 = 100;
 
 /// The attempt from which on keys of earlier conflicts are locked first.
 const LOCKING_FROM: u32 = 3;
+
+/// Numbers of failed attempts after which a batch gets precedence at a server. If that has not
+/// helped by the last of them, it would only delay others.
+const PRECEDENCE_AFTER: Range<u32> = 6..16;
 
 /// Longest pause between attempts, in microseconds.
 const PAUSE_US_MAX: u64 = 64_000;
@@ -43,6 +49,11 @@ impl Retry {
     /// Returns the keys to lock before the next attempt, in this order.
     pub fn keys_to_lock(&self) -> &[(KeyspaceName, Bytes)] {
         if self.attempts + 1 >= LOCKING_FROM { &self.lost } else { &[] }
+    }
+
+    /// Returns true if a server should hold other writers back for the next attempt of a batch.
+    pub fn needs_precedence(&self) -> bool {
+        PRECEDENCE_AFTER.contains(&self.attempts)
     }
 
     /// Records when an attempt began to read.

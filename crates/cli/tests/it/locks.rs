@@ -413,3 +413,44 @@ fn a_conflict_of_a_lock_ends_the_locks_in_all_shards() {
         }
     });
 }
+
+#[test]
+fn a_range_is_locked_in_all_its_shards() {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
+        let mut txn = db.begin();
+        txn.get(&keys, "a").await.unwrap();
+        let before = db.put(&keys, "r", "1").await.unwrap();
+        txn.lock_range(&keys, "b".."s").await.unwrap();
+        assert!(txn.read_timestamp().await.unwrap() >= before);
+        tokio::time::sleep(HEARD).await;
+        let mut writers = Vec::new();
+        for written in [&["c"][..], &["i", "z"], &["r2"]] {
+            let batch = written.iter().fold(Batch::new(), |batch, key| batch.put(&keys, *key, ""));
+            let db = db.clone();
+            let writer = tokio::spawn(async move { db.execute(batch).await.unwrap().timestamp });
+            until_waiting(&admin, writers.len() + 1, &writer).await;
+            writers.push(writer);
+        }
+        txn.put(&keys, "sum", "1").unwrap();
+        let committed = commit(txn).await.unwrap();
+        for writer in writers {
+            assert!(writer.await.unwrap() > committed);
+        }
+
+        // Such batches gave up after a hundred attempts: within a shard, and over two.
+        let mut writers = JoinSet::new();
+        for writer in 0..3 {
+            let (db, keys) = (db.clone(), keys.clone());
+            writers.spawn(async move {
+                for n in 0..u64::MAX {
+                    db.put(&keys, format!("k{writer}/{n}"), "").await.unwrap();
+                }
+            });
+        }
+        for counter in ["m", "y"].repeat(3) {
+            let batch = Batch::new().delete_range(&keys, "k".."l").add(&keys, counter, 1);
+            db.execute(batch).await.unwrap();
+        }
+        writers.shutdown().await;
+    });
+}

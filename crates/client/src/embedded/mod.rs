@@ -12,7 +12,7 @@ pub(crate) mod scan;
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
@@ -101,14 +101,27 @@ impl Transaction {
         key: &[u8],
     ) -> Result<Option<Bytes>> {
         let (keyspace, key) = (keyspace.embedded()?.clone(), Bytes::copy_from_slice(key));
-        let in_line = InLine(self);
+        self.in_line(|txn, cx| txn.poll_lock(&keyspace, &key, cx)).await?;
+        self.with_blocking(move |txn| txn.get_for_update(&keyspace, &key)).await
+    }
+
+    pub(crate) async fn lock_range(&mut self, keyspace: &Keyspace, range: KeyRange) -> Result<()> {
+        let keyspace = keyspace.embedded()?.clone();
+        self.in_line(|txn, cx| txn.poll_lock_range(&keyspace, &range, cx)).await?;
+        self.with_blocking(move |txn| txn.lock_range(&keyspace, range)).await
+    }
+
+    /// Waits for a lock, and leaves the line if that is given up.
+    async fn in_line(
+        &self,
+        poll: impl Fn(&mut holm::Transaction, &mut Context<'_>) -> Poll<Result<()>>,
+    ) -> Result<()> {
+        let _in_line = InLine(self);
         poll_fn(|cx| match lock(&self.txn).as_mut() {
-            Some(txn) => txn.poll_lock(&keyspace, &key, cx),
+            Some(txn) => poll(txn, cx),
             None => Poll::Ready(Err(Error::Finished)),
         })
-        .await?;
-        drop(in_line);
-        self.with_blocking(move |txn| txn.get_for_update(&keyspace, &key)).await
+        .await
     }
 
     /// Runs a call that may wait for the disk. If it is given up, it is made before the next one or

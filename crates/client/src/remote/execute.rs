@@ -25,6 +25,7 @@ impl Remote {
         durability: i32,
     ) -> Result<v1::ExecuteResponse> {
         let mut id = if writes { Some(self.new_name().await?) } else { None };
+        let first_id = id.map(to_wire);
         let anchor = anchor::of_operations(&operations).map(anchor::to_wire);
         // The client can make the answer of these operations itself once they have committed.
         let is_quiet = operations.iter().all(|step| {
@@ -37,7 +38,7 @@ impl Remote {
         let may_be_idle = operations.iter().all(|step| {
             !matches!(step.action, Some(Action::Put(_) | Action::Delete(_) | Action::Add(_)))
         });
-        let send = |node: &Node, id: Option<TxnId>, is_first| {
+        let send = |node: &Node, id: Option<TxnId>, is_first, precedence| {
             let request = v1::ExecuteRequest {
                 route: None,
                 id: id.map(to_wire),
@@ -46,6 +47,7 @@ impl Remote {
                 label: label.to_string(),
                 anchored: true,
                 is_first,
+                precedence,
             };
             let (asked, operations) = (node.ask(request), &operations);
             async move { asked.await.map_err(|status| complete(status, || keys_of(operations))) }
@@ -67,7 +69,7 @@ impl Remote {
         };
         let executed = loop {
             let Some(name) = id else {
-                let send = |node: &Node| send(node, None, false);
+                let send = |node: &Node| send(node, None, false, None);
                 break self.call_near(near(), "execute", send).await?;
             };
             let mut pending = self.begin_call("execute");
@@ -76,7 +78,8 @@ impl Remote {
             let named = (name, anchor.clone());
             // After a conflict it takes two rounds, as a commit that was given up does.
             let mut is_first = !has_lost;
-            let send = |node: &Node| send(node, id, std::mem::take(&mut is_first));
+            let precedence = first_id.filter(|_| retry.needs_precedence());
+            let send = |node: &Node| send(node, id, std::mem::take(&mut is_first), precedence);
             let answer = self.commit_once(&mut pending, named, send, unsure, answer_at).await;
             let answer = pending.end(answer);
             match self.renamed(name, &answer) {

@@ -35,7 +35,12 @@ impl Remote {
                 let (mut client, request) = (node.client(), request.clone());
                 async move { client.open_keyspace(request).await }
             });
-            self.learn(answer.await?)
+            let answer = answer.await;
+            if let (Err(Error::Invalid(_)), Some(buckets)) = (&answer, buckets) {
+                // With the number that the program has given.
+                types::check::check_buckets(buckets)?;
+            }
+            self.learn(answer?)
         })
     }
 

@@ -173,7 +173,7 @@ impl Remote {
     pub(crate) async fn lock_keys(
         &self,
         request: &mut v1::LockKeysRequest,
-        all: &(dyn Fn() -> Vec<v1::Keys> + Sync),
+        all: &(dyn Fn() -> (Vec<v1::LockedRange>, Vec<v1::Keys>) + Sync),
         own: &(dyn Fn() -> Vec<Bytes> + Sync),
     ) -> Result<v1::LockKeysResponse> {
         let mut pending = self.begin_call("lock_keys");
@@ -188,7 +188,7 @@ impl Remote {
             if std::mem::replace(&mut is_repeated, true)
                 && let Some(all) = all.take()
             {
-                request.keys = all();
+                (request.ranges, request.keys) = all();
             }
             let (mut client, request) = (node.client(), request.clone());
             async move {

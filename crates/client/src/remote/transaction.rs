@@ -230,7 +230,7 @@ impl Transaction {
     }
 
     fn may_have_locks(&self) -> bool {
-        !self.locked.keys().is_empty() || self.is_lock_unanswered
+        !self.locked.is_empty() || self.is_lock_unanswered
     }
 
     /// Returns all locked, read and written keys, and the bounds of the scanned ranges.
@@ -332,7 +332,8 @@ impl Transaction {
                 kept.end_by(remote.roll_back(id)).await;
             }
             let v1::CommitResponse { commit_ts, pause_ms } = answer.map_err(lifetimes::explain)?;
-            if let Some(kept) = kept.filter(|kept| kept.id == id && !self.is_lock_unanswered) {
+            let has_ended_locks = !self.is_lock_unanswered && self.locked.unfinished == 0;
+            if let Some(kept) = kept.filter(|kept| kept.id == id && has_ended_locks) {
                 kept.end_with_commit();
             }
             let commit_ts = remote.heard(commit_ts);

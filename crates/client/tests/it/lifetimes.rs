@@ -100,3 +100,24 @@ async fn the_lifetimes_of_the_longest_keys_can_be_asked_for() {
     })
     .await;
 }
+
+/// It named a row of the lifetimes, which `transact` cannot lock, so that lost again and again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conflict_over_a_lifetime_names_its_key() {
+    for target in [Target::Embedded, Target::Server] {
+        let world = World::new(target).await;
+        // The rows of lifetimes are between these two.
+        for name in ["first", "later"] {
+            let keys = world.client.keyspace(name).await.unwrap();
+            let mut both = [world.client.begin(), world.client.begin()];
+            for txn in &mut both {
+                txn.add(&keys, "n", 1).await.unwrap();
+                txn.set_lifetime(&keys, "n", HOUR).await.unwrap();
+            }
+            let [winner, loser] = both;
+            winner.commit().await.unwrap();
+            let said = loser.commit().await.unwrap_err().to_string();
+            assert!(said.starts_with(&format!("conflict on {name}/n:")), "{said}");
+        }
+    }
+}

@@ -17,6 +17,7 @@ mod limits;
 mod many_locks;
 mod proxy;
 mod queue;
+mod ranges;
 mod runner;
 mod scenarios;
 mod scripts;

@@ -293,3 +293,20 @@ fn no_key_that_has_ended_meanwhile_is_there_after_opening() {
     let (db, keys) = world.open();
     assert_eq!(db.snapshot().scan(&keys, ..).count(), 0);
 }
+
+#[test]
+fn a_locked_range_delays_only_the_ends_of_its_own_keys() {
+    let world = World::new();
+    let (db, keys) = world.open();
+    // More than are deleted at once.
+    (0..1100).for_each(|n| put(&db, &keys, &format!("a{n}"), SECOND));
+    put(&db, &keys, "z", 2 * SECOND);
+    let mut txn = db.begin();
+    txn.lock_range(&keys, "a".."b").unwrap();
+    world.clock.advance(2000);
+    assert_eq!(db.get(&keys, "z").unwrap(), None);
+    assert!(db.get(&keys, "a0").unwrap().is_some());
+    drop(txn);
+    world.clock.advance(1000);
+    assert_eq!(db.get(&keys, "a0").unwrap(), None);
+}

@@ -394,7 +394,8 @@ impl Asked for LockKeysRequest {
 
     fn keyspaces(&self) -> Vec<&str> {
         let read = self.reads.iter().map(|set| &*set.keyspace);
-        read.chain(self.keys.iter().map(|keys| &*keys.keyspace)).collect()
+        let ranged = self.ranges.iter().map(|range| &*range.keyspace);
+        read.chain(ranged).chain(self.keys.iter().map(|keys| &*keys.keyspace)).collect()
     }
 
     fn moment(&self) -> Moment {

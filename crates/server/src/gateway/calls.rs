@@ -337,6 +337,14 @@ impl Database for Gateway {
     ) -> Result<Response<LockKeysResponse>, Status> {
         let (head, asked) = self.enter(Operation::LockKeys, request)?;
         asked.keys.iter().try_for_each(|set| not_reserved(&set.keyspace))?;
+        if asked.is_precedence {
+            let heard = self.host.precedences.hear(&asked);
+            return heard.map(Response::new).map_err(|error| to_status(&error));
+        }
+        if !asked.ranges.is_empty() {
+            asked.ranges.iter().try_for_each(|it| not_reserved(&it.keyspace))?;
+            return self.lock_ranges(&head, asked).await;
+        }
         let locked = asked
             .keys
             .iter()

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A conflict ends the transaction: its client tries again under another name. Then the keys are
-//! locked first, or one that others write all the time would make it lose for ever.
+//! locked first, or one that others write all the time would make it lose for ever. For its
+//! ranges it gets [`Precedence`].
 //!
 //! # Invariants
 //! * The memory for the answer is reserved before the commit. What fails afterwards is no refusal:
@@ -26,7 +27,7 @@ use protocol::error::{from_status, to_status};
 use protocol::v1::database_server::Database;
 use protocol::v1::operation::Action;
 use protocol::{check_items, check_scan_limit, v1};
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 use transaction::check::{add_to_counter, check_label};
 use transaction::{Direction, ReadSet, WriteSet};
 
@@ -37,6 +38,7 @@ use super::several::{engine_key, keys_of, label, too_wide};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
 use crate::observe::Operation;
+use crate::precedence::Precedence;
 use crate::service::{
     ANSWER_BYTES_MAX, Answer, Answered, Call, Needs, answer_lost, is_blind, txn_id as named,
 };
@@ -128,6 +130,11 @@ impl Gateway {
         if let Some(refusal) = too_wide(shards.len()).filter(|_| touches_all) {
             return self.refuse(head, &asked, refusal, call).await;
         }
+        let mut precedence = Precedence::new(&self.host, asked.precedence);
+        match asked.precedence.is_some() && writes_any {
+            true => Box::pin(precedence.take(&asked.operations)).await,
+            false => call.give_way(&self.host, &asked).await.map_err(|error| to_status(&error))?,
+        }
         // Before the reads, which would be outdated by the holders. After a deadlock it goes on
         // without locks: operations do not end with one.
         let mut held = Held::new(self, asked.id, &asked.label);
@@ -176,9 +183,15 @@ impl Gateway {
         let pause_ms = self.pause_ms(&commit.writes);
         let ts = match self.drive(commit, shards).await? {
             Ok(ts) => ts,
-            Err(failed) => return Err(failed.status()),
+            Err(failed) => {
+                let status = failed.status();
+                if status.code() == Code::Aborted {
+                    precedence.keep();
+                }
+                return Err(status);
+            }
         };
-        drop(held);
+        drop((held, precedence));
         // An earlier attempt may be the one that has committed, even later, and have read more.
         let has_result = |it: &v1::Operation| {
             !matches!(it.action, Some(Action::Put(_) | Action::Delete(_) | Action::Check(_)))

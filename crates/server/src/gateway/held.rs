@@ -31,6 +31,7 @@ use protocol::{NODE_LEASE_MS, ids};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::{Response, Status};
+use transaction::check::ITEMS_MAX;
 
 use super::several::txn_id;
 use super::{At, Gateway, Head, Shard};
@@ -107,7 +108,9 @@ impl<'g> Held<'g> {
             }
             let (id, label) = (self.id, self.label.clone());
             let may_reuse_id = !ids::is_of_client(txn_id(id).home);
-            let short = LockKeysRequest { lease_ms: NODE_LEASE_MS, ..Default::default() };
+            // Its call has given way already, or has precedence.
+            let short =
+                LockKeysRequest { lease_ms: NODE_LEASE_MS, has_locks: true, ..Default::default() };
             let asked = LockKeysRequest { id, label, keys, only_held, may_reuse_id, ..short };
             self.shards.push(shard.place.shard);
             match gateway.lock_held(shard, head, asked).await {
@@ -178,10 +181,13 @@ impl Gateway {
         if let At::Here(led) = &shard.at
             && asked.only_held
         {
-            let name = txn_id(asked.id);
+            let (name, mut left) = (txn_id(asked.id), ITEMS_MAX);
             for Keys { keyspace, keys } in &mut asked.keys {
                 let id = self.keyspace(keyspace).await?;
                 keys.retain(|key| led.shard.is_locked_against(&name, &id.encode(key)));
+                // More may be in a locked range, and would be refused.
+                keys.truncate(left);
+                left -= keys.len();
             }
             if asked.keys.iter().all(|set| set.keys.is_empty()) {
                 return Ok(Response::new(LockKeysResponse::default()));

@@ -6,7 +6,8 @@
 //! If a locked key has changed, its shard moves the read timestamp forward. The shards with the
 //! other reads then confirm that those are the same at the new timestamp, or it is a conflict.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,15 +20,17 @@ use protocol::error::{to_status, with_cycle};
 use protocol::ids;
 use protocol::v1::database_server::Database;
 use protocol::v1::{
-    Anchor, CheckRequest, Keys, LockKeysRequest, LockKeysResponse, MaybeValue, ReadSet,
-    RollbackRequest, RunningTransaction, Waiter,
+    Anchor, CheckRequest, Keys, LockKeysRequest, LockKeysResponse, LockedRange, MaybeValue,
+    ReadSet, RollbackRequest, RunningTransaction, Waiter,
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
+use transaction::check::check_locked_ranges;
 
+use super::calls::range_of;
 use super::several::txn_id;
 use super::waits::Circle;
-use super::{At, Gateway, Head, Shard, waits};
+use super::{At, Gateway, Head, Shard, unless_silent, waits};
 use crate::service::{Answered, moved};
 use crate::sessions::Ended;
 
@@ -83,14 +86,50 @@ impl Gateway {
         self.lockers.note(txn_id(id), LEASES * self.host.limits.lease);
     }
 
+    /// Tells the other nodes that lead shards of a precedence. One that misses it costs time.
+    pub(crate) async fn tell_leaders(&self, told: LockKeysRequest) {
+        let others = self.other_leaders().into_iter();
+        join_all(others.map(|it| unless_silent(it, Head::default(), told.clone()))).await;
+    }
+
+    /// Answers a call that locks ranges. A node that forwards it names the shard.
+    pub(super) async fn lock_ranges(
+        &self,
+        head: &Head,
+        asked: LockKeysRequest,
+    ) -> Answered<Response<LockKeysResponse>> {
+        check_locked_ranges(asked.ranges.len()).map_err(|error| to_status(&error))?;
+        self.note_locks(asked.id);
+        match asked.route.filter(|route| route.shard != 0 && head.was_forwarded()) {
+            Some(route) => {
+                self.lock_in(self.numbered(route.shard).ok_or_else(moved)?, head, asked).await
+            }
+            None => self.lock_in_several(head, asked).await,
+        }
+    }
+
+    /// Returns the positions of the shards in which a range is locked.
+    async fn shards_to_lock(&self, locked: &LockedRange) -> Answered<Range<usize>> {
+        let id = self.keyspace(&locked.keyspace).await?;
+        let keys = range_of(locked.range.as_ref())?;
+        // Any shard can give the timestamp.
+        if keys.is_empty() { Ok(0..1) } else { self.map.within(&id.range(&keys)) }
+    }
+
     /// Locks keys for a transaction that has read or locked something in another shard.
     pub(super) async fn lock_in_several(
         &self,
         head: &Head,
         asked: LockKeysRequest,
     ) -> Answered<Response<LockKeysResponse>> {
+        let mut ranges = Vec::new();
+        for locked in &asked.ranges {
+            ranges.push((self.shards_to_lock(locked).await?, locked));
+        }
+        let ranged: BTreeSet<_> = ranges.iter().flat_map(|(shards, _)| shards.clone()).collect();
         // One call for each shard: a second one with the same number would count as late.
-        let mut parts: Vec<(usize, Vec<Wanted<'_>>)> = Vec::new();
+        let mut parts: Vec<(usize, Vec<Wanted<'_>>)> =
+            ranged.into_iter().map(|at| (at, Vec::new())).collect();
         let mut count = 0;
         for Keys { keyspace, keys } in &asked.keys {
             let keyspace_id = self.keyspace(keyspace).await?;
@@ -107,19 +146,30 @@ impl Gateway {
         }
         let mut answer = LockKeysResponse { read_ts: asked.read_ts, values: Vec::new() };
         answer.values.resize(count, MaybeValue::default());
-        let (is_one, mut has_locked) = (parts.len() == 1, false);
+        // The values from one shard would be outdated if the next one moved the timestamp.
+        let (may_move, mut has_locked) = (parts.len() == 1 || count == 0, false);
+        let common = LockKeysRequest {
+            keys: Vec::new(),
+            ranges: Vec::new(),
+            reads: Vec::new(),
+            label: asked.label.clone(),
+            ..asked
+        };
         for (at, keys) in parts {
             let reads = self.reads_in(at, &asked.reads).await?;
             let key = |(_, keyspace, key): &Wanted<'_>| Keys {
                 keyspace: keyspace.to_string(),
                 keys: vec![Bytes::clone(key)],
             };
+            let here = ranges.iter().filter(|(shards, _)| shards.contains(&at));
             let part = LockKeysRequest {
+                ranges: here.map(|(_, locked)| LockedRange::clone(locked)).collect(),
                 keys: keys.iter().map(key).collect(),
                 reads,
-                has_read: asked.has_read || !is_one,
+                has_read: asked.has_read || !may_move,
+                has_locks: asked.has_locks || has_locked,
                 read_ts: answer.read_ts,
-                ..asked.clone()
+                ..common.clone()
             };
             let locked = self.lock_in(&self.shards()[at], head, part).await;
             let locked = locked.map_err(|status| match status.code() {
@@ -230,7 +280,7 @@ impl Gateway {
             let here: Vec<_> = keys.iter().filter(has).cloned().collect();
             // A range counts as elsewhere, unless all of it is here.
             let covered = ranges.iter().filter(|range| {
-                super::calls::range_of(Some(range)).is_ok_and(|range| own.covers(&id.range(&range)))
+                range_of(Some(range)).is_ok_and(|range| own.covers(&id.range(&range)))
             });
             let covered: Vec<_> = covered.cloned().collect();
             parts.push(ReadSet { keyspace: keyspace.clone(), keys: here, ranges: covered });

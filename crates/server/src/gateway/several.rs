@@ -131,6 +131,8 @@ impl Gateway {
         if asked.has_locks {
             // Other nodes may have taken them.
             self.note_locks(asked.id);
+        } else {
+            call.give_way(&self.host, &asked).await.map_err(|error| to_status(&error))?;
         }
         let (id, named_anchor) = (asked.id, anchor_of(&asked));
         if let Some(refusal) = too_wide(shards.len()) {

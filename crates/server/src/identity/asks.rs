@@ -145,8 +145,16 @@ impl Asks for CheckRequest {
 }
 
 impl Asks for LockKeysRequest {
+    fn access(&self) -> Access {
+        if self.is_precedence { Access::Administer } else { Access::Users }
+    }
+
     fn touches(&self, touch: Each<'_>) {
         read_set(&self.reads, touch);
+        for it in &self.ranges {
+            range(Right::Read, &it.keyspace, it.range.as_ref(), touch);
+            range(Right::Write, &it.keyspace, it.range.as_ref(), touch);
+        }
         for set in &self.keys {
             for it in &set.keys {
                 key(Right::Read, &set.keyspace, it, touch);

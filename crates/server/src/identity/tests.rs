@@ -111,6 +111,8 @@ fn each_request_needs_the_right_for_each_key_that_it_touches() {
     check(of!(it => CheckRequest { reads: vec![set(it)], ..Default::default() }), reads);
     check(of!(it => CheckRequest { written: keys(it), ..Default::default() }), writes);
     check(of!(it => LockKeysRequest { keys: keys(it), ..Default::default() }), both);
+    let ranges = |range| vec![LockedRange { keyspace: k(), range }];
+    check(of!(it => LockKeysRequest { ranges: ranges(within(it)), ..Default::default() }), both);
     check(of!(it => steps(Action::Get(bytes(it)))), reads);
     check(of!(it => steps(Action::Check(Check { key: bytes(it), expected: None }))), reads);
     check(of!(it => steps(Action::Put(put(it).remove(0).writes.remove(0)))), writes);

@@ -110,7 +110,7 @@ impl Database for Service {
         let (request, mut call) = self.enter(Operation::Commit, Needs::Old, request)?;
         call.check_route(request.route.as_ref())?;
         let (id, client) = (request.id, request.id.map_or(0, |id| id.home));
-        let begun = match Box::pin(self.prepare(&request.writes, &mut call)).await {
+        let begun = match Box::pin(self.prepare(&request, &mut call)).await {
             Ok(()) => self.begin_commit(request, &mut call),
             Err(error) => Err(error),
         };

@@ -38,6 +38,7 @@ use super::writing::durability;
 use super::{Call, ITEMS_AT_ONCE, ITEMS_ON_THREAD, Service, anchor, find_keyspace, millis, txn_id};
 use crate::admission::Semaphore;
 use crate::observe::{Clock, Stage};
+use crate::precedence::Precedence;
 
 /// The result of the steps.
 struct Executed {
@@ -88,6 +89,10 @@ impl Service {
         call: &mut Call,
     ) -> Result<v1::ExecuteResponse> {
         check_items("operations", request.operations.len())?;
+        // It may have been in several shards until a moment ago, and would wait for itself.
+        if request.precedence.is_none() {
+            call.give_way(&self.host, &request).await?;
+        }
         let items = request.operations.iter().map(items_of).fold(0, usize::saturating_add);
         // The writer of the API of etcd is a task of its own already. Its next batch would wait
         // until the answers to the last one are sent.
@@ -128,7 +133,8 @@ impl Service {
         if is_named {
             self.rest(client, call).await?;
         }
-        let (attempt, trial) = self.try_until_ordered(trial, items, call).await?;
+        let precedence = Precedence::new(&self.host, request.id);
+        let (attempt, trial) = self.try_until_ordered(trial, precedence, items, call).await?;
         let (outcome, commit_ts, pause) = match attempt {
             Attempt::Ordered(outcome, commit, pause) => {
                 let is_repetition = commit.is_repetition();
@@ -159,6 +165,7 @@ impl Service {
     async fn try_until_ordered(
         &self,
         mut trial: Trial,
+        mut precedence: Precedence<'_>,
         items: usize,
         call: &mut Call,
     ) -> Result<(Attempt, Trial)> {
@@ -169,6 +176,9 @@ impl Service {
                 Ok(attempt) => return Ok((attempt, trial)),
                 Err(error) => {
                     let pause = trial.retry.failed(error, below)?;
+                    if trial.retry.needs_precedence() {
+                        Box::pin(precedence.take(&trial.operations)).await;
+                    }
                     if !pause.is_zero() {
                         call.clock.turn(Stage::Queue);
                         tokio::time::sleep(pause).await;

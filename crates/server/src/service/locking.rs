@@ -8,18 +8,25 @@ use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::Duration;
 
-use base::Timestamp;
+use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use holm::{Error, Keyspace, Result, Transaction, TxnId};
+use prost::Message;
 use protocol::{check_items, v1};
+use transaction::check::check_locked_ranges;
 
-use super::reading::{Answer, check_key};
+use super::reading::{Answer, check_key, key_range};
 use super::{Call, Service, txn_id};
-use crate::admission::Permit;
 use crate::sessions::LockCall;
 
 /// Memory for a key or range in the read set, besides its bytes.
 const READ_BYTES: usize = 72;
+
+/// What a call locks, in this order.
+struct Wanted {
+    ranges: Vec<(Keyspace, KeyRange)>,
+    keys: Vec<(Keyspace, Bytes)>,
+}
 
 impl Service {
     pub(super) async fn lock(
@@ -27,7 +34,13 @@ impl Service {
         request: v1::LockKeysRequest,
         call: &mut Call,
     ) -> Result<v1::LockKeysResponse> {
+        if request.is_precedence {
+            return self.host.precedences.hear(&request);
+        }
         let id = txn_id(request.id)?;
+        if !request.has_locks {
+            call.give_way(&self.host, &request).await?;
+        }
         let count = request.keys.iter().map(|keys| keys.keys.len()).sum();
         check_items("keys", count)?;
         call.items = count as u64;
@@ -41,6 +54,12 @@ impl Service {
                 keys.push((keyspace.clone(), key.clone()));
             }
         }
+        check_locked_ranges(request.ranges.len())?;
+        let ranges = request.ranges.iter().map(|v1::LockedRange { keyspace, range }| {
+            Ok((self.keyspace(keyspace)?, key_range(range.as_ref())?))
+        });
+        let wanted = Wanted { ranges: ranges.collect::<Result<_>>()?, keys };
+        call.bytes_in += request.ranges.iter().map(Message::encoded_len).sum::<usize>() as u64;
         // Reserved first, so that a transaction keeps its locks if there is no memory.
         let room = self.hold(call.bytes_in as usize)?;
         let remembered = bytes_read(&request.reads) + call.bytes_in as usize + count * READ_BYTES;
@@ -56,7 +75,8 @@ impl Service {
         let mut taken = self.sessions.take(id, number, call_of_it)?;
         let locked = taken.locked.take();
         let mut txn = self.to_lock(id, &request, locked)?;
-        let pass = match self.take_locks(call, &mut txn, &keys).await {
+        let waited = self.take_locks(call, &mut txn, &wanted).await;
+        let pass = match waited.and_then(|()| self.host.semaphores.waiting_threads.enter(1)) {
             Ok(pass) => pass,
             Err(error) => {
                 if matches!(error, Error::Busy { .. }) {
@@ -68,7 +88,7 @@ impl Service {
         let locking = self.for_client(pass, call, move |interrupt| {
             let _room = room;
             txn.set_interrupt(interrupt.clone());
-            let locked = lock_all(&mut txn, &keys, answer);
+            let locked = lock_all(&mut txn, &wanted, answer);
             if interrupt.is_set() {
                 return Err(Error::Finished);
             }
@@ -82,20 +102,25 @@ impl Service {
         Ok(response)
     }
 
-    /// Waits for the locks of keys, and returns a permit for a thread to read them, because reading
-    /// may have to wait for a commit that is being written.
+    /// Waits for locks, without a thread.
     async fn take_locks(
         &self,
         call: &mut Call,
         txn: &mut Transaction,
-        keys: &[(Keyspace, Bytes)],
-    ) -> Result<Permit> {
-        for (keyspace, key) in keys {
+        wanted: &Wanted,
+    ) -> Result<()> {
+        for (keyspace, range) in &wanted.ranges {
+            let lock = |txn: &mut Transaction, cx: &mut Context<'_>| {
+                txn.poll_lock_range(keyspace, range, cx)
+            };
+            self.wait_for_locks(call, txn, lock).await?;
+        }
+        for (keyspace, key) in &wanted.keys {
             let lock =
                 |txn: &mut Transaction, cx: &mut Context<'_>| txn.poll_lock(keyspace, key, cx);
             self.wait_for_locks(call, txn, lock).await?;
         }
-        self.host.semaphores.waiting_threads.enter(1)
+        Ok(())
     }
 
     /// Returns the transaction that is to lock more keys, with its complete read set.
@@ -164,15 +189,18 @@ fn bytes_read(reads: &[v1::ReadSet]) -> usize {
 /// Reads keys whose locks are held.
 fn lock_all(
     txn: &mut Transaction,
-    keys: &[(Keyspace, Bytes)],
+    wanted: &Wanted,
     mut answer: Answer,
 ) -> Result<(v1::LockKeysResponse, Answer)> {
-    for (keyspace, key) in keys {
+    for (keyspace, range) in &wanted.ranges {
+        txn.lock_unread(keyspace, range)?;
+    }
+    for (keyspace, key) in &wanted.keys {
         txn.get_for_update(keyspace, key)?;
     }
     // Read after all are locked, since each lock may have moved the read timestamp.
-    let mut values = Vec::with_capacity(keys.len());
-    for (keyspace, key) in keys {
+    let mut values = Vec::with_capacity(wanted.keys.len());
+    for (keyspace, key) in &wanted.keys {
         let value = txn.get(keyspace, key)?;
         answer.add(value.as_ref().map_or(0, Bytes::len))?;
         values.push(v1::MaybeValue { value });

@@ -30,6 +30,7 @@ use std::time::Duration;
 use base::Timestamp;
 use bytes::Bytes;
 use holm::{Anchor, Db, Error, Interrupt, Keyspace, Result, Snapshot, Transaction, TxnId};
+use prost::Message;
 use protocol::error::{status, to_status};
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
@@ -446,6 +447,24 @@ impl Call {
         self.clock.turn(Stage::Queue);
         leave().await;
         self.clock.turn(Stage::Work);
+    }
+
+    /// Waits for the batches that have precedence where a request writes.
+    ///
+    /// # Errors
+    /// `Busy` if too many calls wait already, for these or for locks.
+    pub(crate) async fn give_way(
+        &mut self,
+        host: &Host,
+        request: &(impl Asks + Message),
+    ) -> Result<()> {
+        let Some(wait) = host.precedences.wait_of(request) else { return Ok(()) };
+        let _place = host.semaphores.lock_waits.enter(1)?;
+        let _room = host.semaphores.enter_transaction(request.encoded_len())?;
+        self.clock.turn(Stage::Queue);
+        wait.await;
+        self.clock.turn(Stage::Work);
+        Ok(())
     }
 
     /// Gives up the place among the calls at once, for a part of a call that has one.

@@ -58,10 +58,13 @@ pub(crate) fn has_read(request: &v1::CommitRequest) -> Result<bool> {
 }
 
 impl Service {
-    /// Creates the keyspace with the lifetimes of keys if a transaction sets the first one. That
-    /// waits for the log.
-    pub(super) async fn prepare(&self, writes: &[v1::WriteSet], call: &mut Call) -> Result<()> {
-        let sets_lifetimes = writes.iter().any(|set| set.keyspace == LIFETIMES);
+    /// Gives way to batches with precedence, and creates the keyspace with the lifetimes of keys if
+    /// a transaction sets the first one. That waits for the log.
+    pub(super) async fn prepare(&self, request: &v1::CommitRequest, call: &mut Call) -> Result<()> {
+        if !request.has_locks {
+            call.give_way(&self.host, request).await?;
+        }
+        let sets_lifetimes = request.writes.iter().any(|set| set.keyspace == LIFETIMES);
         if sets_lifetimes && self.db.lifetime_rows().is_none() {
             let db = self.db.clone();
             self.run_blocking(call, move || db.lifetimes_id()).await?;

@@ -4,7 +4,8 @@
 //! ```text
 //! t1: begin [readonly] [snapshot] [label=x] [older_than=t2]
 //! t1: get a b · put a=1 b=2 · delete a · scan a..z [reverse] [limit=2] · delete_range a..z
-//! t1: get_for_update a · savepoint s · rollback_to s · commit [unsynced] [pending] · rollback
+//! t1: get_for_update a · lock_range a..z · savepoint s · rollback_to s
+//! t1: commit [unsynced] [pending] · rollback
 //! s1: view [at=3] · get a · scan a..z · drop            a snapshot
 //! w1: watch a..z [after=3] · next [count=5] · drop      a feed
 //! set a=1 b=2                                           a transaction of its own, committed
@@ -314,6 +315,13 @@ impl Runner {
             "get_for_update" => {
                 return self.call(name, txn, move |mut txn| {
                     let answer = read_all(&args, |name| txn.get_for_update(key(name)));
+                    (Some(txn), answer)
+                });
+            }
+            "lock_range" => {
+                return self.call(name, txn, move |mut txn| {
+                    let locked = txn.lock_range(SPACE, &range_of(&args[0]));
+                    let answer = show(locked.map(|()| format!("reads @{}", txn.read_ts())));
                     (Some(txn), answer)
                 });
             }

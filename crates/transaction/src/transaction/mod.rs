@@ -3,6 +3,7 @@
 mod commit;
 mod early;
 mod pending;
+mod ranges;
 mod wide;
 
 use std::cell::{Cell, RefCell};
@@ -257,6 +258,10 @@ impl Transaction {
     pub fn poll_lock(&mut self, key: &Bytes, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.check_writable()?;
         check_key(key)?;
+        self.poll_acquire(key, cx)
+    }
+
+    fn poll_acquire(&mut self, key: &Bytes, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.introduce();
         let locked = self.shard.locks().poll_acquire(self.id, self.age, key, cx);
         locked.map_err(|refused| self.end_without_lock(key, refused))

@@ -13,11 +13,11 @@
 
 use std::collections::BTreeSet;
 
-use base::Timestamp;
 use base::key::{self, PREFIX_BYTES};
+use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use protocol::{NODE_LEASE_MS, v1};
-use types::check::check_key;
+use types::check::{check_key, check_locked_ranges, check_range};
 use types::{Error, Result, Touched, TxnId};
 
 use super::{Gathered, Transaction};
@@ -37,28 +37,60 @@ const SENT_READS_BYTES_MAX: usize = 4 << 10;
 /// Locks for which all reads are sent anyway: asking whether they may be left out takes a call.
 const FEW_LOCKS: usize = 8;
 
-/// The locked keys of a transaction, as engine keys.
+/// What one call locks.
+enum Wanted {
+    /// An engine key.
+    Key(Bytes),
+    /// A range, and its first engine key.
+    Range(v1::LockedRange, Bytes),
+}
+
+impl Wanted {
+    fn key(&self) -> Option<&Bytes> {
+        if let Wanted::Key(key) = self { Some(key) } else { None }
+    }
+
+    fn range(&self) -> Option<&v1::LockedRange> {
+        if let Wanted::Range(range, _) = self { Some(range) } else { None }
+    }
+}
+
+/// The locked keys of a transaction, as engine keys, and its locked ranges.
 #[derive(Default)]
 pub(super) struct Locked {
     in_order: Vec<Bytes>,
     sorted: BTreeSet<Bytes>,
+    ranges: Vec<v1::LockedRange>,
+    /// Number of ranges that may be locked in some of their shards, because the call has not ended.
+    pub(super) unfinished: usize,
 }
 
 impl Locked {
+    pub(super) fn is_empty(&self) -> bool {
+        self.in_order.is_empty() && self.ranges.is_empty() && self.unfinished == 0
+    }
+
     /// Returns the keys in the order of locking.
     pub(super) fn keys(&self) -> &[Bytes] {
         &self.in_order
     }
 
-    fn add(&mut self, key: &Bytes) {
-        if self.sorted.insert(key.clone()) {
-            self.in_order.push(key.clone());
+    fn add(&mut self, wanted: Wanted) {
+        match wanted {
+            Wanted::Key(key) if self.sorted.insert(key.clone()) => self.in_order.push(key),
+            Wanted::Range(range, _) if !self.ranges.contains(&range) => self.ranges.push(range),
+            _ => {}
         }
     }
 
-    /// Returns them with one more key, unless it is among them.
-    fn and<'k>(&'k self, key: &'k Bytes) -> impl Iterator<Item = &'k Bytes> {
-        self.in_order.iter().chain((!self.sorted.contains(key)).then_some(key))
+    /// Returns the keys with the wanted one, unless it is among them.
+    fn keys_and<'k>(&'k self, wanted: &'k Wanted) -> impl Iterator<Item = &'k Bytes> {
+        self.in_order.iter().chain(wanted.key().filter(|key| !self.sorted.contains(*key)))
+    }
+
+    /// The same for ranges.
+    fn ranges_and<'r>(&'r self, wanted: &'r Wanted) -> impl Iterator<Item = &'r v1::LockedRange> {
+        self.ranges.iter().chain(wanted.range().filter(|range| !self.ranges.contains(range)))
     }
 }
 
@@ -74,22 +106,7 @@ impl Transaction {
             self.check_writable()?;
             let key = Bytes::from(keyspace.id_in(self.moment.remote())?.encode(key));
             check_key(&key)?;
-            let locked = self.lock(&key).await.inspect_err(|_| {
-                // The server has rolled the transaction back, or it is unknown which keys are
-                // locked.
-                self.is_finished = true;
-                *self.gathered() = Gathered::default();
-            });
-            // Other shards still have its locks, and the program may keep the transaction around.
-            if matches!(locked, Err(Error::Conflict(_) | Error::TooOld { .. }))
-                && !self.locked.keys().is_empty()
-                && let Some(kept) = self.moment.kept.take()
-            {
-                let id = kept.id;
-                kept.end_by(self.moment.remote().roll_back(id)).await;
-            }
-            let value = locked?;
-            self.locked.add(&key);
+            let value = self.lock_or_end(Wanted::Key(key.clone())).await?;
             let gathered = self.gathered_mut();
             if let Some(own) = gathered.writes.get(&key) {
                 return Ok(own.clone());
@@ -99,7 +116,53 @@ impl Transaction {
         })
     }
 
-    async fn lock(&mut self, key: &Bytes) -> Result<Option<Bytes>> {
+    /// Locks a range, and moves the read timestamp forward in the same way.
+    pub(crate) fn lock_range<'a>(
+        &'a mut self,
+        keyspace: &'a Keyspace,
+        range: KeyRange,
+    ) -> Boxed<'a, Result<()>> {
+        Box::pin(async move {
+            self.check_writable()?;
+            let keys = keyspace.id_in(self.moment.remote())?.range(&range);
+            check_range(&range)?;
+            if range.is_empty() {
+                return Ok(());
+            }
+            let range = Some(v1::KeyRange { start: range.start, end: range.end });
+            let locked = v1::LockedRange { keyspace: keyspace.name().into(), range };
+            let wanted = Wanted::Range(locked, keys.start.clone());
+            check_locked_ranges(self.locked.ranges_and(&wanted).count())?;
+            self.locked.unfinished += 1;
+            self.lock_or_end(wanted).await?;
+            self.locked.unfinished -= 1;
+            self.gathered_mut().reads.add_range(keys);
+            Ok(())
+        })
+    }
+
+    /// Takes a lock; returns the value of a key. An error ends the transaction.
+    async fn lock_or_end(&mut self, wanted: Wanted) -> Result<Option<Bytes>> {
+        let locked = self.lock(&wanted).await.inspect_err(|_| {
+            // The server has rolled the transaction back, or it is unknown which keys are
+            // locked.
+            self.is_finished = true;
+            *self.gathered() = Gathered::default();
+        });
+        // Other shards still have its locks, and the program may keep the transaction around.
+        if matches!(locked, Err(Error::Conflict(_) | Error::Deadlock { .. } | Error::TooOld { .. }))
+            && !self.locked.is_empty()
+            && let Some(kept) = self.moment.kept.take()
+        {
+            let id = kept.id;
+            kept.end_by(self.moment.remote().roll_back(id)).await;
+        }
+        let value = locked?;
+        self.locked.add(wanted);
+        Ok(value)
+    }
+
+    async fn lock(&mut self, wanted: &Wanted) -> Result<Option<Bytes>> {
         let remote = self.moment.remote().clone();
         let read_ts = self.moment.get();
         let id = match (self.settings.id, self.moment.kept.get()) {
@@ -113,13 +176,13 @@ impl Transaction {
         // From here on, the transaction must be reported to the server.
         self.moment.keep_as(id, read_ts.unwrap_or(id.start));
         let has_many = self.leaves_reads_out().await;
-        let (mut locked_at, mut value) = self.ask_for_lock(id, key, !has_many).await?;
+        let (mut locked_at, mut value) = self.ask_for_lock(id, wanted, !has_many).await?;
         if let Some(read_ts) = read_ts.filter(|read_ts| has_many && *read_ts < locked_at) {
             match self.confirm_reads(read_ts, locked_at).await {
                 Ok(true) => {}
                 Err(conflict @ Error::Conflict(_)) => return Err(conflict),
                 // Another server, or one that cannot tell now.
-                _ => (locked_at, value) = self.ask_for_lock(id, key, true).await?,
+                _ => (locked_at, value) = self.ask_for_lock(id, wanted, true).await?,
             }
         }
         self.is_lock_unanswered = false;
@@ -143,11 +206,11 @@ impl Transaction {
     async fn ask_for_lock(
         &mut self,
         id: TxnId,
-        key: &Bytes,
+        wanted: &Wanted,
         sends_reads: bool,
     ) -> Result<(Timestamp, Option<Bytes>)> {
         let (remote, read_ts) = (self.moment.remote().clone(), self.moment.get());
-        let mut request = self.lock_request(id, read_ts, key)?;
+        let mut request = self.lock_request(id, read_ts, wanted)?;
         if sends_reads {
             request.reads = self.reads_to_wire(&self.gathered().reads);
         }
@@ -155,16 +218,20 @@ impl Transaction {
         let was_unanswered = std::mem::replace(&mut self.is_lock_unanswered, true);
         self.lock_calls = self.lock_calls.saturating_add(SENT_MAX);
         // Each of them was in a request before.
-        let all = || self.locked.and(key).filter_map(|key| self.keys_to_wire(key).ok()).collect();
+        let all = || {
+            let keys = self.locked.keys_and(wanted).filter_map(|key| self.keys_to_wire(key).ok());
+            (self.locked.ranges_and(wanted).cloned().collect(), keys.collect())
+        };
         if was_unanswered {
-            (request.keys, request.anew) = (all(), true);
+            ((request.ranges, request.keys), request.anew) = (all(), true);
         }
+        let (Wanted::Key(key) | Wanted::Range(_, key)) = wanted;
         let own = || [self.own_keys(), vec![key.slice(PREFIX_BYTES..)]].concat();
         let mut repeats = 0..if request.may_reuse_id { OVERTAKEN_MAX } else { 0 };
         let answer = loop {
             match remote.lock_keys(&mut request, &all, &own).await {
                 Err(Error::Finished) if repeats.next().is_some() => {
-                    (request.keys, request.anew) = (all(), true);
+                    ((request.ranges, request.keys), request.anew) = (all(), true);
                 }
                 // Its lease has ended, or the answer with its conflict was lost.
                 Err(Error::Finished) if !request.may_reuse_id => {
@@ -184,14 +251,19 @@ impl Transaction {
         &self,
         id: TxnId,
         read_ts: Option<Timestamp>,
-        key: &Bytes,
+        wanted: &Wanted,
     ) -> Result<v1::LockKeysRequest> {
         let (gathered, may_reuse_id) = (self.gathered(), self.settings.id.is_some());
         Ok(v1::LockKeysRequest {
             route: None,
             id: Some(to_wire(id)),
             read_ts: read_ts.unwrap_or_default().raw(),
-            keys: vec![self.keys_to_wire(key)?],
+            keys: wanted
+                .key()
+                .map(|key| self.keys_to_wire(key))
+                .into_iter()
+                .collect::<Result<_>>()?,
+            ranges: wanted.range().into_iter().cloned().collect(),
             reads: Vec::new(),
             has_read: gathered.has_unlisted,
             age: self.settings.age.unwrap_or_default().raw(),
@@ -200,6 +272,8 @@ impl Transaction {
             // The rollback of an earlier attempt may not have arrived.
             anew: may_reuse_id && self.lock_calls == 0,
             only_held: false,
+            is_precedence: false,
+            has_locks: self.lock_calls > 0,
             lease_ms: if self.moment.remote().options.local.is_some() { NODE_LEASE_MS } else { 0 },
             may_reuse_id,
         })

@@ -1,0 +1,162 @@
+//! Locks of ranges, for transactions that scan what others keep writing.
+//!
+//! A claim stands for the locks of all free keys in a range. When another transaction asks for one
+//! of them, that lock is lent to the claimant first. So every wait is for a key, and deadlocks are
+//! found as ever. A transaction that has a lock inside the range is not held up by the claim.
+//!
+//! ```text
+//!   lock the first key ──► claim the range ──► lock each key that others hold there, in order
+//! ```
+//!
+//! Of two ranges that overlap, one has the first key of the other, so they take turns.
+
+use std::collections::VecDeque;
+
+use base::{KeyRange, KeyspaceId, key};
+use bytes::Bytes;
+use storage::sync::lock;
+
+use super::{Lock, LockTable, Locks, TransactionId};
+
+/// A range that a transaction locks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) holder: TransactionId,
+    pub(crate) keyspace: KeyspaceId,
+    /// The user's keys, whatever their bucket.
+    pub(crate) keys: KeyRange,
+}
+
+/// Whether the holder of a claim still waits for keys in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Waiting,
+    Granted,
+}
+
+impl Claim {
+    /// Returns the engine's key that `lock_range` locks first.
+    pub(crate) fn first_key(&self) -> Bytes {
+        self.keyspace.encode(&self.keys.start).into()
+    }
+
+    fn covers(&self, key: &[u8]) -> bool {
+        key::decode(key).is_some_and(|(id, key)| id == self.keyspace && self.keys.contains(key))
+    }
+}
+
+impl LockTable {
+    /// Returns the holder of a key, or else the claimant that a transaction would wait for. `asker`
+    /// is `None` if it is not known here.
+    pub(super) fn owner(&self, asker: Option<TransactionId>, key: &[u8]) -> Option<TransactionId> {
+        self.holder(key).or_else(|| self.claimant(asker, key))
+    }
+
+    fn claimant(&self, asker: Option<TransactionId>, key: &[u8]) -> Option<TransactionId> {
+        let is_inside = |claim: &Claim| {
+            let held = asker.and_then(|id| self.parties.get(&id)).map_or(&[][..], |it| &it.held);
+            held.iter().rev().any(|key| claim.covers(key) && !self.is_lent(key))
+        };
+        let mut claims = self.claims.iter().map(|(claim, _)| claim);
+        Some(claims.find(|it| Some(it.holder) != asker && it.covers(key) && !is_inside(it))?.holder)
+    }
+
+    fn is_lent(&self, key: &[u8]) -> bool {
+        self.locks.get(key).is_some_and(|lock| lock.is_lent)
+    }
+
+    /// Lends a free key to the claimant of its range, before another transaction asks for it. A
+    /// lent one goes to a transaction that no claim holds up.
+    pub(super) fn apply_claims(&mut self, asker: TransactionId, key: &Bytes) {
+        if self.claims.is_empty() {
+            return;
+        }
+        let holder = match (self.claimant(Some(asker), key), self.locks.get_mut(key)) {
+            (Some(holder), None) => {
+                let lent = Lock { holder, waiters: VecDeque::new(), is_lent: true };
+                self.locks.insert(key.clone(), lent);
+                holder
+            }
+            (claimant, Some(lock))
+                if lock.is_lent && (claimant.is_none() || lock.holder == asker) =>
+            {
+                lock.is_lent = false;
+                let before = std::mem::replace(&mut lock.holder, asker);
+                self.parties.entry(before).and_modify(|it| it.held.retain(|held| held != key));
+                asker
+            }
+            _ => return,
+        };
+        self.parties.entry(holder).and_modify(|party| party.held.push(key.clone()));
+    }
+
+    /// Ends the claim that a transaction waits with; returns those that get a key lent for it.
+    pub(super) fn give_claim_up(&mut self, id: TransactionId) -> Vec<TransactionId> {
+        let ended = self
+            .claims
+            .extract_if(.., |(claim, stage)| claim.holder == id && *stage == Stage::Waiting);
+        let has_ended = ended.count() > 0;
+        let Some(party) = self.parties.get_mut(&id).filter(|_| has_ended) else {
+            return Vec::new();
+        };
+        let is_over = |key: &mut Bytes| {
+            self.locks.get(key).is_some_and(|lock| lock.is_lent)
+                && !self.claims.iter().any(|(claim, _)| claim.holder == id && claim.covers(key))
+        };
+        let keys = party.held.extract_if(.., is_over).collect();
+        self.pass_on(keys)
+    }
+}
+
+impl Locks {
+    /// Returns how many claims a transaction has with this one.
+    pub(crate) fn claims_with(&self, claim: &Claim) -> usize {
+        let is_other = |it: &&(Claim, Stage)| it.0.holder == claim.holder && it.0 != *claim;
+        1 + lock(&self.table).claims.iter().filter(is_other).count()
+    }
+
+    /// Makes a claim whose holder has the first key, unless it is there. Returns the next key that
+    /// the holder has to wait for.
+    pub(crate) fn claim(&self, claim: &Claim) -> Option<Bytes> {
+        let mut table = lock(&self.table);
+        let of_others = table.locks.iter().filter(|(_, lock)| lock.holder != claim.holder);
+        let inside = of_others.map(|(key, _)| key).filter(|key| claim.covers(key));
+        // The order in which programs lock that avoid deadlocks.
+        let next = inside.min_by_key(|key| key::decode(key)).cloned();
+        let stage = if next.is_some() { Stage::Waiting } else { Stage::Granted };
+        match table.claims.iter_mut().find(|(known, _)| known == claim) {
+            Some((_, Stage::Granted)) => return None,
+            Some(known) => known.1 = stage,
+            None => table.claims.push((claim.clone(), stage)),
+        }
+        next
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use base::Timestamp;
+
+    use super::*;
+    use crate::locks::Acquired;
+
+    /// The claimant waits for that transaction, so it would be a deadlock otherwise.
+    #[test]
+    fn a_transaction_with_a_lock_inside_gets_a_key_that_was_only_lent() {
+        let (locks, keyspace) = (Locks::default(), KeyspaceId(1));
+        let [inside, holder, outside] = [1, 2, 3].map(TransactionId);
+        let key = |name: &str| Bytes::from(keyspace.encode(name.as_bytes()));
+        let ask = |id, name| lock(&locks.table).acquire(id, Timestamp::ZERO, &key(name)).0;
+        ask(inside, "e");
+        ask(holder, "b");
+        assert_eq!(locks.claim(&Claim { holder, keyspace, keys: ("b"..).into() }), Some(key("e")));
+        assert_eq!((ask(holder, "e"), ask(outside, "f")), (Acquired::Waiting, Acquired::Waiting));
+        assert_eq!(ask(inside, "f"), Acquired::Granted);
+        assert_eq!(locks.waits_for(outside), Some(inside));
+        for id in [holder, inside, outside] {
+            locks.check_invariants();
+            locks.release(id);
+        }
+        assert!(locks.is_empty());
+    }
+}
