@@ -30,6 +30,8 @@ use crate::watch::{self, Watch};
 #[derive(Clone)]
 pub struct Database {
     pub(crate) target: Target,
+    #[cfg(feature = "embedded")]
+    pub(crate) precedence: crate::embedded::Precedence,
 }
 
 #[derive(Clone)]
@@ -45,7 +47,7 @@ impl From<Db> for Database {
     /// Wraps a database that is open in this process. It needs background threads: see
     /// [`holm::Environment::has_background`], which is true by default.
     fn from(db: Db) -> Database {
-        Database { target: Target::Embedded(db) }
+        Database::of(Target::Embedded(db))
     }
 }
 
@@ -78,7 +80,15 @@ impl Database {
                 return Err(other.needs_feature(url));
             }
         };
-        Ok(Database { target })
+        Ok(Database::of(target))
+    }
+
+    pub(crate) fn of(target: Target) -> Database {
+        Database {
+            target,
+            #[cfg(feature = "embedded")]
+            precedence: Default::default(),
+        }
     }
 
     /// Returns the keyspace with a name, and creates it if it does not exist.

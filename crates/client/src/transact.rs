@@ -51,7 +51,7 @@ pub(crate) async fn transact<R>(
 /// State carried from one attempt to the next.
 pub(crate) struct Retry {
     db: Database,
-    so_far: types::Retry,
+    pub(crate) so_far: types::Retry,
     /// Keys that the user may not lock: that takes the rights to read and to write.
     denied: Vec<(KeyspaceName, Bytes)>,
 }

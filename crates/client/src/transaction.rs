@@ -111,7 +111,9 @@ impl TransactionBuilder {
     pub fn begin(self) -> Transaction {
         let core = match &self.db.target {
             #[cfg(feature = "embedded")]
-            Target::Embedded(db) => Core::Embedded(embedded::Transaction::begin(db, self.settings)),
+            Target::Embedded(db) => {
+                Core::Embedded(embedded::Transaction::begin(db, self.settings, self.db.precedence))
+            }
             #[cfg(feature = "remote")]
             Target::Remote(remote) => Core::Remote(Box::new(
                 remote::transaction::Transaction::new(remote.clone(), self.settings),

@@ -262,6 +262,12 @@ impl Transaction {
         self.core.memory_bytes()
     }
 
+    /// Returns true if it has written anything.
+    #[doc(hidden)]
+    pub fn has_writes(&self) -> bool {
+        self.core.writes_len() > 0
+    }
+
     /// Changes the durability of the commit.
     #[doc(hidden)]
     pub fn set_durability(&mut self, durability: Durability) {

@@ -10,7 +10,6 @@
 //! because the batch may be waiting for it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use base::KeyRange;
 use base::limits::LOCKED_RANGES_MAX;
@@ -20,14 +19,12 @@ use protocol::v1::operation::Action;
 use protocol::v1::{self, LockKeysRequest, LockKeysResponse, LockedRange};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use transaction::Retry;
 use transaction::check::check_locked_ranges;
 
 use crate::host::Host;
 use crate::identity::Asks;
 use crate::service::{key_range, txn_id};
-
-/// For how long a precedence lasts after it was last taken, and a writer waits at most.
-const LASTS_FOR: Duration = Duration::from_secs(1);
 
 /// Batches that have precedence at once. Others get it with a later attempt.
 const AT_ONCE: usize = 16;
@@ -55,7 +52,7 @@ impl Precedences {
         let ranges =
             told.ranges.iter().map(|it| Ok((it.keyspace.clone(), key_range(it.range.as_ref())?)));
         let ranges: Arc<[_]> = ranges.collect::<Result<_>>()?;
-        let (id, until) = (txn_id(told.id)?, Instant::now() + LASTS_FOR);
+        let (id, until) = (txn_id(told.id)?, Instant::now() + Retry::PRECEDENCE_TIME);
         let mut all = self.current();
         let before = all.extract_if(.., |given| given.id == id).next();
         if !ranges.is_empty() && all.len() < AT_ONCE {
@@ -213,7 +210,7 @@ mod tests {
         tell(&ranges);
         let began = Instant::now();
         wait("k", delete("c")).unwrap().await;
-        assert!((LASTS_FOR..2 * LASTS_FOR).contains(&began.elapsed()));
+        assert!((Retry::PRECEDENCE_TIME..2 * Retry::PRECEDENCE_TIME).contains(&began.elapsed()));
         assert!(wait("k", delete("c")).is_none());
     }
 }

@@ -24,9 +24,9 @@ const ATTEMPTS_MAX: u32 = 100;
 /// The attempt from which on keys of earlier conflicts are locked first.
 const LOCKING_FROM: u32 = 3;
 
-/// Numbers of failed attempts after which a batch gets precedence at a server. If that has not
-/// helped by the last of them, it would only delay others.
-const PRECEDENCE_AFTER: Range<u32> = 6..16;
+/// Numbers of failed attempts after which a batch gets precedence. It may not help, and then only
+/// delays others; but the cause may also pass, as a split does.
+const PRECEDENCE_AFTER: [Range<u32>; 3] = [6..16, 25..35, 60..70];
 
 /// Longest pause between attempts, in microseconds.
 const PAUSE_US_MAX: u64 = 64_000;
@@ -41,6 +41,9 @@ pub struct Retry {
 }
 
 impl Retry {
+    /// For how long a precedence lasts after it was last taken, and a writer waits at most.
+    pub const PRECEDENCE_TIME: Duration = Duration::from_secs(1);
+
     /// Returns the age of the next attempt.
     pub fn age(&self) -> Option<Timestamp> {
         self.age
@@ -51,9 +54,9 @@ impl Retry {
         if self.attempts + 1 >= LOCKING_FROM { &self.lost } else { &[] }
     }
 
-    /// Returns true if a server should hold other writers back for the next attempt of a batch.
+    /// Returns true if other writers should be held back for the next attempt of a batch.
     pub fn needs_precedence(&self) -> bool {
-        PRECEDENCE_AFTER.contains(&self.attempts)
+        PRECEDENCE_AFTER.iter().any(|attempts| attempts.contains(&self.attempts))
     }
 
     /// Records when an attempt began to read.

@@ -12,9 +12,18 @@ use crate::transaction::{Settings, Transaction, TransactionBuilder};
 pub(crate) async fn run(batch: Batch, db: &Database) -> Result<Executed> {
     let Batch { steps, label, durability } = batch;
     let settings = Settings { label, durability, ..Settings::default() };
-    let builder = TransactionBuilder { db: db.clone(), settings };
+    let mut builder = TransactionBuilder { db: db.clone(), settings };
     let mut retry = Retry::new(db.clone());
+    let is_range = |(_, step): &(_, Step)| matches!(step, Step::Scan { .. } | Step::DeleteRange(_));
+    let mut taken = None;
     loop {
+        if retry.so_far.needs_precedence() && steps.iter().any(is_range) {
+            taken.replace(db.precedence.take());
+            // Its own transactions do not give way.
+            builder.db = Database::of(db.target.clone());
+        } else {
+            taken = None;
+        }
         let mut txn = retry.begin(&builder);
         let read_ts = txn.known_read_timestamp();
         let error = match retry.lock_lost(&mut txn).await {

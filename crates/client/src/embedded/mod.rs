@@ -8,6 +8,7 @@
 //! ```
 
 pub(crate) mod batch;
+mod precedence;
 pub(crate) mod scan;
 
 use std::future::poll_fn;
@@ -25,6 +26,7 @@ use crate::keyspace::Keyspace;
 use crate::scan::Row;
 use crate::transaction::Settings;
 
+pub(crate) use precedence::Precedence;
 use scan::NextPage;
 
 /// Runs blocking work on a thread of the blocking pool.
@@ -42,6 +44,8 @@ pub(crate) async fn run_blocking<R: Send + 'static>(
 pub(crate) struct Transaction {
     txn: Arc<Shared>,
     settings: Settings,
+    /// What it gives way to, before its first lock or else its commit.
+    precedence: Option<Precedence>,
 }
 
 /// Also used by threads that may block, until its commit takes it.
@@ -52,7 +56,7 @@ fn lock(txn: &Shared) -> MutexGuard<'_, Option<holm::Transaction>> {
 }
 
 impl Transaction {
-    pub(crate) fn begin(db: &Db, settings: Settings) -> Transaction {
+    pub(crate) fn begin(db: &Db, settings: Settings, precedence: Precedence) -> Transaction {
         let mut builder = db.transaction();
         if settings.isolation == holm::Isolation::Snapshot {
             builder = builder.snapshot_isolation();
@@ -75,7 +79,11 @@ impl Transaction {
         if let Some(age) = settings.age {
             builder = builder.age(age);
         }
-        Transaction { txn: Arc::new(Mutex::new(Some(builder.begin()))), settings }
+        Transaction {
+            txn: Arc::new(Mutex::new(Some(builder.begin()))),
+            settings,
+            precedence: Some(precedence),
+        }
     }
 
     fn with<R>(&self, f: impl FnOnce(&mut holm::Transaction) -> Result<R>) -> Result<R> {
@@ -113,15 +121,22 @@ impl Transaction {
 
     /// Waits for a lock, and leaves the line if that is given up.
     async fn in_line(
-        &self,
+        &mut self,
         poll: impl Fn(&mut holm::Transaction, &mut Context<'_>) -> Poll<Result<()>>,
     ) -> Result<()> {
+        self.give_way().await;
         let _in_line = InLine(self);
         poll_fn(|cx| match lock(&self.txn).as_mut() {
             Some(txn) => poll(txn, cx),
             None => Poll::Ready(Err(Error::Finished)),
         })
         .await
+    }
+
+    async fn give_way(&mut self) {
+        if let Some(precedence) = self.precedence.take() {
+            precedence.give_way().await;
+        }
     }
 
     /// Runs a call that may wait for the disk. If it is given up, it is made before the next one or
@@ -196,7 +211,10 @@ impl Transaction {
         }
     }
 
-    pub(crate) async fn commit(self) -> Result<Timestamp> {
+    pub(crate) async fn commit(mut self) -> Result<Timestamp> {
+        if self.with(|txn| Ok(txn.has_writes()))? {
+            self.give_way().await;
+        }
         let txn = lock(&self.txn).take();
         let mut tried = txn.ok_or(Error::Finished)?.try_commit()?;
         loop {

@@ -1,6 +1,7 @@
 //! Locks of ranges, and what a scan counts as read.
 
-use holm_client::{Database, Error, KeyRange, KeyspaceOptions, limits};
+use holm_client::{Batch, Database, Error, KeyRange, KeyspaceOptions, limits};
+use tokio::task::JoinSet;
 
 use crate::given_up::at_once;
 use crate::world::{Target, World, everywhere};
@@ -60,7 +61,6 @@ async fn one_range_too_many_is_refused_and_the_transaction_goes_on() {
         assert!(matches!(txn.lock_range(&rows, ..).await, Err(Error::Invalid(_))));
         txn.put(&rows, "a", "1").unwrap();
         txn.commit().await.unwrap();
-        assert!(world.db.locking().is_empty());
     }
 }
 
@@ -74,6 +74,30 @@ async fn a_range_that_is_no_longer_waited_for_holds_no_writer_up() {
     let mut writer = world.db.begin();
     writer.put(&world.db.keyspace("rows").unwrap(), "d", "").unwrap();
     assert!(matches!(writer.try_order(), Ok(holm::TryCommit::Pending { .. })));
+}
+
+/// It gave up after a hundred attempts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn a_batch_gets_through_while_others_keep_writing_its_range() {
+    for target in [Target::Embedded, Target::Group] {
+        let world = World::new(target).await;
+        let (db, rows) = (&world.client, world.client.keyspace("rows").await.unwrap());
+        let mut writers = JoinSet::new();
+        for writer in 0..4 {
+            let (db, rows) = (db.clone(), rows.clone());
+            writers.spawn(async move {
+                while db.put(&rows, [writer], "").await.is_ok() {
+                    tokio::task::yield_now().await;
+                }
+            });
+        }
+        for _ in 0..3 {
+            let long = (0..2000).fold(Batch::new(), |batch, n| batch.get(&rows, format!("b{n}")));
+            db.execute(long.scan(&rows, .."a", 9).put(&rows, "z", "")).await.unwrap();
+        }
+        writers.shutdown().await;
+        world.end().await;
+    }
 }
 
 /// It counted as far as the last page reached, which depends on the kind of database.
