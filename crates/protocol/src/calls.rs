@@ -189,7 +189,7 @@ impl Calls {
         let mut state = self.lock();
         let is_idle = state.callers.is_empty() && state.unsent.is_empty();
         state.has_ended |= is_idle;
-        let sender = state.sender.take().filter(|_| is_idle);
+        let sender = state.sender.take_if(|_| is_idle);
         drop(state);
         sender.into_iter().for_each(Waker::wake);
         is_idle
@@ -289,6 +289,9 @@ pub fn from_failure(failure: Failure) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::Wake;
+
     use bytes::Bytes;
 
     use super::*;
@@ -335,6 +338,25 @@ mod tests {
         assert!(matches!(poll(&mut two), Poll::Ready(None)), "the outcome is unknown");
         assert!(calls.ask(BeginRequest::default().into_call()).is_none());
         assert_eq!(sent(&calls), None);
+    }
+
+    /// Nothing was sent any more after a call had waited for ten seconds.
+    #[test]
+    fn a_stream_that_is_not_idle_still_wakes_its_sender() {
+        struct Woken(AtomicBool);
+        impl Wake for Woken {
+            fn wake(self: Arc<Self>) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+        let (calls, woken) = (Calls::default(), Arc::new(Woken(AtomicBool::new(false))));
+        let _slow = begin(&calls);
+        sent(&calls);
+        let waker = woken.clone().into();
+        assert!(calls.poll_next_request(&mut Context::from_waker(&waker)).is_pending());
+        assert!(!calls.end_if_idle());
+        let _next = begin(&calls);
+        assert!(woken.0.load(Ordering::Relaxed));
     }
 
     #[test]
