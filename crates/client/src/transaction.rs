@@ -249,6 +249,10 @@ impl Transaction {
     /// conflict again and again, and before all reads: if the range has changed, the snapshot moves
     /// forward, unless something that was read has changed, too. The whole range counts as read.
     ///
+    /// If this call is dropped, parts of the range may stay locked until the transaction ends. A
+    /// shard forgets its locks when it is split or gets another leader, so the commit may
+    /// conflict all the same.
+    ///
     /// # Errors
     /// As [`Transaction::get_for_update`]; `Invalid` for more than 256 ranges.
     pub async fn lock_range(

@@ -216,6 +216,12 @@ fn a_transaction_that_is_run_again_needs_no_more_rights() {
             txn.put(&keys, "own", "")
         });
         done.await.unwrap();
+        // A refused lock ends its transaction, and so the earlier locks.
+        let mut txn = ada.begin();
+        txn.get_for_update(&keys, "own").await.unwrap();
+        assert!(matches!(txn.lock_range(&keys, ..).await, Err(Error::Denied(_))));
+        let listed = text(&by(&bed, "root", &served, "cluster transactions"));
+        assert!(listed.starts_with("no transaction holds locks"), "{listed}");
     });
 }
 

@@ -54,6 +54,19 @@ async fn a_watch_that_is_stopped_takes_no_change_with_it() {
     .await;
 }
 
+/// On one thread, nothing comes from the server between the two polls.
+#[tokio::test]
+async fn a_stop_ends_a_wait_while_the_server_is_silent() {
+    let world = World::new(Target::Server).await;
+    let rows = world.client.keyspace("rows").await.unwrap();
+    let mut watch = world.client.watch(&rows, .., WatchFrom::Now).await.unwrap();
+    let stopper = watch.stopper();
+    let mut next = std::pin::pin!(watch.next_change_until(watch.position().next()));
+    assert!(at_once(&mut next).await.is_none());
+    stopper.stop();
+    assert!(matches!(at_once(next).await, Some(Err(Error::Stopped))));
+}
+
 /// Each call began to open the stream anew.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_that_is_never_waited_for_gets_its_stream() {
@@ -85,18 +98,12 @@ async fn a_position_is_told_only_by_a_leader_that_is_confirmed() {
     let mut watch = db.watch(&rows, "a".."b", WatchFrom::Now).await.unwrap();
     let before = db.put(&rows, "z", "1").await.unwrap();
     assert_eq!(watch.next_change_until(before).await.unwrap(), None);
-    let mut other = db.watch(&rows, "a".."b", WatchFrom::Now).await.unwrap();
     group.pause(true);
     let passed = group.shard.last_issued().next();
     group.shard.pass(passed);
     // However long this takes, the position stays.
     assert_eq!(watch.next_change_within(Duration::from_millis(200)).await.unwrap(), None);
     assert!(watch.position() < passed);
-    // The server is silent, and a stop ends the wait all the same.
-    let stopper = other.stopper();
-    let (next, ()) = tokio::join!(other.next_change_until(passed), async { stopper.stop() });
-    assert!(matches!(next, Err(Error::Stopped)));
-    drop(other);
     group.pause(false);
     assert_eq!(watch.next_change_until(passed).await.unwrap(), None);
     drop(watch);

@@ -149,10 +149,12 @@ impl Transaction {
             self.is_finished = true;
             *self.gathered() = Gathered::default();
         });
-        // Other shards still have its locks, and the program may keep the transaction around.
-        if matches!(locked, Err(Error::Conflict(_) | Error::Deadlock { .. } | Error::TooOld { .. }))
+        // It may still have locks, and the program may keep the transaction around. If the server
+        // has not answered, dropping `kept` tells it in the background.
+        if let Err(error) = &locked
             && !self.locked.is_empty()
             && let Some(kept) = self.moment.kept.take()
+            && (error.is_retryable() || matches!(error, Error::TooOld { .. } | Error::Denied(_)))
         {
             let id = kept.id;
             kept.end_by(self.moment.remote().roll_back(id)).await;
