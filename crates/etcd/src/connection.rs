@@ -157,6 +157,9 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Hands a gRPC call to its service.
 pub(crate) async fn call(api: &Api, request: Request<Body>) -> Response<Body> {
+    if let Err(status) = api.contact.admit(request.headers()) {
+        return status.into_http();
+    }
     let service = request.uri().path().split('/').nth(1).unwrap_or_default().to_string();
     macro_rules! serve {
         ($server:ident) => {{

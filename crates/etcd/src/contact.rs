@@ -20,10 +20,14 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::Request;
+use tonic::{Request, Status};
 
 use crate::feed::Feed;
+use crate::refusal;
 use crate::store::Store;
+
+/// The metadata with which a call requires a leader.
+pub(crate) const HAS_LEADER: &str = "hasleader";
 
 /// The pause between reads. Leases expire up to this much late, as those of etcd do.
 const READ_EVERY: Duration = Duration::from_millis(500);
@@ -130,9 +134,15 @@ impl Contact {
         *self.is_lost.borrow()
     }
 
+    /// Refuses a new call that requires a leader, while contact is lost.
+    pub(crate) fn admit(&self, headers: &http::HeaderMap) -> Result<(), Status> {
+        let is_required = headers.get(HAS_LEADER).is_some_and(|it| it == "true");
+        if is_required && self.is_lost() { Err(refusal::NO_LEADER.into()) } else { Ok(()) }
+    }
+
     /// Returns a future that is ready when contact is lost, if the request requires a leader.
     pub(crate) fn lost_for<M>(&self, request: &Request<M>) -> impl Future<Output = ()> + use<M> {
-        self.lost_if(request.metadata().get("hasleader").is_some_and(|it| it == "true"))
+        self.lost_if(request.metadata().get(HAS_LEADER).is_some_and(|it| it == "true"))
     }
 
     /// Waits until contact is lost.

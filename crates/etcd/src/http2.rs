@@ -188,6 +188,7 @@ async fn receive<M: Message + Default>(
     api: &Api,
     request: Request<RecvStream>,
 ) -> Result<(tonic::Request<M>, Option<OwnedSemaphorePermit>), Status> {
+    api.contact.admit(request.headers())?;
     let (head, mut body) = request.into_parts();
     let (mut bytes, mut room) = (BytesMut::new(), None);
     let message = loop {

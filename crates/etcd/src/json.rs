@@ -177,6 +177,9 @@ async fn translate(
     if let Some(token) = head.headers.get(header::AUTHORIZATION) {
         request.headers_mut().insert(header::AUTHORIZATION, token.clone());
     }
+    if let Some(required) = head.headers.get("grpc-metadata-hasleader") {
+        request.headers_mut().insert(crate::contact::HAS_LEADER, required.clone());
+    }
     let answered = call(api, request).await;
     if let Some(status) = refused(answered.headers()) {
         return Err(status);

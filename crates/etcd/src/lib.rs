@@ -84,6 +84,7 @@ use holm_client::{Admin, Database};
 use tls::NodeCerts;
 use tokio::net::TcpListener;
 
+pub use crate::locks::Waiters;
 pub use crate::recovery::LastRecovery;
 pub use crate::relay::{Peers, TakeRelayed};
 use crate::services::Api;
@@ -143,6 +144,8 @@ pub struct Server {
     pub recovery: LastRecovery,
     /// Opens its own copy of some keyspaces, given by name and number.
     pub last_state: Arc<OpenLastState>,
+    /// The calls that it ends before it stops.
+    pub waiters: Waiters,
 }
 
 /// Returns the copy that a node has of some keyspaces, if it has one.

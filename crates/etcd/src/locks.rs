@@ -1,14 +1,18 @@
 //! Locks and elections: keys with leases, of which the oldest one wins.
 
+mod queue;
+#[cfg(test)]
+mod tests;
+mod waiting;
+
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
 
-use crate::feed::Event;
+pub(crate) use self::queue::Queues;
+pub use self::waiting::Waiters;
 use crate::login::Caller;
 use crate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -27,17 +31,8 @@ use crate::refusal;
 use crate::services::Api;
 use crate::turn::{Ask, Reply};
 
-/// The longest time until a change is looked for again, should one have been missed.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
-
-/// How often the key of a caller that has given up is tried to be deleted: for an hour or more.
-const LEAVING_ATTEMPTS: u32 = 720;
-
-/// The length of a lease for callers that bring none, in seconds.
-const OWN_LEASE: i64 = 60;
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -80,44 +75,6 @@ pub(crate) fn operation(request: request_op::Request) -> RequestOp {
 }
 
 impl Api {
-    /// Takes part: puts a key for this lease. Its create revision stays if it is there already.
-    async fn take_part(
-        &self,
-        caller: Caller,
-        name: &[u8],
-        lease: i64,
-        value: &[u8],
-    ) -> Result<Queued, Status> {
-        let (is_own, lease) = (lease == 0, if lease == 0 { new_id() } else { lease });
-        if is_own {
-            self.writer.ask(caller.clone(), Ask::Grant { id: lease, ttl: OWN_LEASE }).await?;
-        }
-        let key = [name, format!("/{lease:x}").as_bytes()].concat();
-        let (value, own) = (value.to_vec(), key.clone());
-        // With `prev_kv` the caller needs the right to read, too.
-        let put = PutRequest { key: own, value, lease, prev_kv: true, ..PutRequest::default() };
-        let (api, name) = (self.clone(), name.to_vec());
-        let waits = Arc::new(());
-        let client = Some(Arc::downgrade(&waits));
-        // In a task, so that the key also goes if the caller gives up during the put.
-        let queued = tokio::spawn(async move {
-            let Reply::Put(done) = api.writer.ask_for(client, caller, Ask::Put(put)).await? else {
-                return Err(refusal::STOPPED.into());
-            };
-            let claim = done.header.map_or(0, |header| header.revision);
-            Ok(Queued { api, part: Part { name, key, lease, claim }, has_turn: false })
-        });
-        queued.await.map_err(|_| refusal::STOPPED)?
-    }
-
-    async fn first_of(
-        &self,
-        caller: &Caller,
-        request: RangeRequest,
-    ) -> Result<Option<KeyValue>, Status> {
-        Ok(self.read(caller, &request).await?.kvs.into_iter().next())
-    }
-
     /// Returns the oldest key of a lock or an election, and the revision at which it was that.
     async fn holder(
         &self,
@@ -190,125 +147,12 @@ impl Api {
         }
     }
 
-    /// Waits until a key is the oldest one; returns the revision then, and when it was created. If
-    /// the caller gives up before, so does the key.
-    async fn wait_for_turn(&self, queued: &mut Queued) -> Result<(i64, i64), Status> {
-        let (part, name) = (&queued.part, &queued.part.name);
-        let (mut news, mut listener) = (self.feed.news(), None);
-        loop {
-            let mut seen = *news.borrow_and_update();
-            if let Some((holder, revision)) = self.holder(&Caller::Server, name).await?
-                && holder.key == part.key
-            {
-                queued.has_turn = true;
-                return Ok((revision, holder.create_revision));
-            }
-            let own = RangeRequest { key: part.key.clone(), ..RangeRequest::default() };
-            let Some(own) = self.first_of(&Caller::Server, own).await? else {
-                // The lease has ended meanwhile.
-                return Err(Status::unknown("mutex: session is expired"));
-            };
-            if listener.is_none() {
-                // Only now, because a lock that is free needs no feed.
-                listener = Some(self.feed.listen().await);
-                continue;
-            }
-            // Each waits for the one before it, or all would read the queue at each turn.
-            let before = RangeRequest {
-                max_create_revision: own.create_revision - 1,
-                sort_order: SortOrder::Descend.into(),
-                ..oldest_of(name)
-            };
-            let before = self.first_of(&Caller::Server, before).await?;
-            let is_about = |Event { row, is_delete, .. }: &Event| {
-                let is_before =
-                    before.as_ref().map_or(row.key.starts_with(name), |it| it.key == row.key);
-                *is_delete && (is_before || row.key == part.key)
-            };
-            let changed = async {
-                while news.changed().await.is_ok() {
-                    let last = *news.borrow_and_update();
-                    let commits = self.feed.after(seen);
-                    let mut events = commits.iter().flatten().flat_map(|commit| &commit.events);
-                    if commits.is_none() || events.any(is_about) {
-                        return;
-                    }
-                    seen = last;
-                }
-            };
-            let _ = tokio::time::timeout(LOOK_EVERY, changed).await;
-        }
-    }
-
-    /// Deletes a key whose caller does not wait any more, unless another call with the same lease
-    /// may have got the turn with it. Returns false if the holder has changed meanwhile.
-    async fn leave_queue(&self, Part { name, key, claim, .. }: Part) -> Result<bool, Status> {
-        let Some((holder, _)) = self.holder(&Caller::Server, &name).await? else { return Ok(true) };
-        if holder.key == key && holder.create_revision < claim {
-            return Ok(true);
-        }
-        let is_unchanged = Compare {
-            key: key.clone(),
-            target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(claim)),
-            ..Compare::default()
-        };
-        let only_if = |compare, request| TxnRequest {
-            compare: vec![compare],
-            success: vec![operation(request)],
-            failure: Vec::new(),
-        };
-        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        let delete = only_if(is_unchanged, request_op::Request::RequestDeleteRange(delete));
-        let still_holds = is_created(&holder.key, holder.create_revision);
-        let txn = only_if(still_holds, request_op::Request::RequestTxn(delete));
-        let reply = self.writer.ask(Caller::Server, Ask::Txn(txn)).await?;
-        Ok(matches!(reply, Reply::Txn(done) if done.succeeded))
-    }
-
     async fn give_up(&self, caller: Caller, key: Vec<u8>) -> Result<i64, Status> {
         let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
         match self.writer.ask(caller, Ask::Delete(delete)).await? {
             Reply::Delete(done) => Ok(done.header.map_or(0, |header| header.revision)),
             _ => Ok(0),
         }
-    }
-}
-
-/// The key with which a caller takes part.
-#[derive(Clone)]
-struct Part {
-    /// The lock or the election.
-    name: Vec<u8>,
-    key: Vec<u8>,
-    lease: i64,
-    /// The revision of the caller's put. Another call with the same lease has the same key.
-    claim: i64,
-}
-
-/// A key that waits for its turn, and is deleted if its caller does not wait any more.
-struct Queued {
-    api: Api,
-    part: Part,
-    has_turn: bool,
-}
-
-impl Drop for Queued {
-    fn drop(&mut self) {
-        let (Ok(runtime), false) = (Handle::try_current(), self.has_turn) else { return };
-        let (api, part) = (self.api.clone(), self.part.clone());
-        runtime.spawn(async move {
-            // The caller may have failed for an outage that is not over.
-            for _ in 0..LEAVING_ATTEMPTS {
-                match api.leave_queue(part.clone()).await {
-                    Ok(false) => {}
-                    Err(status) if status.code() == Code::Unavailable => {
-                        tokio::time::sleep(LOOK_EVERY).await
-                    }
-                    _ => return,
-                }
-            }
-        });
     }
 }
 
@@ -325,7 +169,7 @@ impl lock_server::Lock for Api {
         let caller = Caller::of(&request);
         let LockRequest { name, lease } = request.into_inner();
         let mut queued = self.take_part(caller, &name, lease, b"").await?;
-        let (revision, _) = self.wait_for_turn(&mut queued).await?;
+        let (revision, _) = queued.wait_for_turn().await?;
         let header = Some(self.header(revision));
         Ok(Response::new(LockResponse { header, key: queued.part.key.clone() }))
     }
@@ -344,7 +188,7 @@ impl election_server::Election for Api {
         let caller = Caller::of(&request);
         let CampaignRequest { name, lease, value } = request.into_inner();
         let mut queued = self.take_part(caller, &name, lease, &value).await?;
-        let (revision, rev) = self.wait_for_turn(&mut queued).await?;
+        let (revision, rev) = queued.wait_for_turn().await?;
         let header = Some(self.header(revision));
         let leader =
             Some(LeaderKey { name, key: queued.part.key.clone(), rev, lease: queued.part.lease });

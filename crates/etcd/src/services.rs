@@ -19,6 +19,7 @@ use crate::compaction;
 use crate::contact::{Contact, probe};
 use crate::feed::Feed;
 use crate::leases::Leases;
+use crate::locks::{Queues, Waiters};
 use crate::login::Caller;
 use crate::proto::etcdserverpb::{self as pb, ResponseHeader};
 use crate::reattach::finish_recovery;
@@ -73,6 +74,8 @@ pub(crate) struct Parts {
     pub(crate) writer: Writer,
     pub(crate) feed: Feed,
     leases: Leases,
+    pub(crate) queues: Queues,
+    pub(crate) waiters: Waiters,
     pub(crate) contact: Contact,
     /// The id of this node; zero until it is one of a cluster.
     node: AtomicU64,
@@ -116,6 +119,8 @@ impl Api {
             writer,
             feed,
             leases,
+            queues: Queues::default(),
+            waiters: server.as_ref().map(|server| server.waiters.clone()).unwrap_or_default(),
             contact,
             node,
             cluster_id,
@@ -337,4 +342,4 @@ impl pb::watch_server::Watch for Api {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

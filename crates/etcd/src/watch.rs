@@ -21,9 +21,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use prost::Message;
-use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
+use tokio::sync::{Mutex, Notify, OnceCell, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
@@ -54,6 +55,9 @@ const ANSWER_BYTES: usize = 2 << 20;
 
 /// Previous rows that one stream reads at once.
 const PREVIOUS_AT_ONCE: usize = 64;
+
+/// Requests of a stream that are answered before it sends events again.
+const REQUESTS_AT_ONCE: usize = 64;
 
 /// Questions for progress that may wait for the feed. Further ones are not answered.
 const QUESTIONS_MAX: usize = 1024;
@@ -275,7 +279,8 @@ impl Watchers {
     }
 
     /// Serves the stream until the client is gone.
-    pub(crate) async fn run(mut self, mut requests: Streaming<WatchRequest>) {
+    pub(crate) async fn run(mut self, requests: Streaming<WatchRequest>) {
+        let mut requests = requests.ready_chunks(REQUESTS_AT_ONCE);
         let mut look = interval_at(Instant::now() + LOOK_EVERY, LOOK_EVERY);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let wake = self.wake.clone();
@@ -286,14 +291,13 @@ impl Watchers {
         loop {
             let done = tokio::select! {
                 () = out.closed() => return,
-                asked = requests.message(), if is_asking => match asked {
-                    Ok(Some(request)) => self.asked(request).await,
+                asked = requests.next(), if is_asking => match asked {
+                    Some(arrived) => self.asked_all(arrived).await,
                     // The watches go on.
-                    Ok(None) => {
+                    None => {
                         is_asking = false;
                         Ok(())
                     }
-                    Err(_) => return,
                 },
                 Some(caught) = self.caught_up.1.recv() => self.take_over(caught).await,
                 () = wake.notified() => self.tell_news().await,
@@ -309,9 +313,18 @@ impl Watchers {
         }
     }
 
-    async fn asked(&mut self, request: WatchRequest) -> Result<(), Gone> {
+    /// Answers requests that have arrived together: one read of the head is new enough for all.
+    async fn asked_all(&mut self, arrived: Vec<Result<WatchRequest, Status>>) -> Result<(), Gone> {
+        let head = OnceCell::new();
+        for request in arrived {
+            self.asked(request.map_err(|_| Gone)?, &head).await?;
+        }
+        Ok(())
+    }
+
+    async fn asked(&mut self, request: WatchRequest, head: &OnceCell<Head>) -> Result<(), Gone> {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
+            Some(RequestUnion::CreateRequest(request)) => self.create(request, head).await,
             Some(RequestUnion::CancelRequest(request)) => {
                 let id = request.watch_id;
                 if self.watchers.remove(id) {
@@ -351,13 +364,17 @@ impl Watchers {
         send(&self.out, response).await
     }
 
-    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Gone> {
+    async fn create(
+        &mut self,
+        request: WatchCreateRequest,
+        head: &OnceCell<Head>,
+    ) -> Result<(), Gone> {
         let key = if request.key.is_empty() { b"\0" } else { &request.key[..] };
         let span = Span::new(key, &request.range_end);
         let interest = self.api.feed.interests.add(&span, &self.wake);
         let keys = [(Right::Read, span.clone())];
         let admitted = async {
-            let head = self.api.head().await?;
+            let head = *head.get_or_try_init(|| self.api.head()).await?;
             match self.api.admit(&self.caller, head, &keys).await {
                 // That passes, and clients do not open a cancelled watch again.
                 Err(status) if status.code() == tonic::Code::Unavailable => Err(status),

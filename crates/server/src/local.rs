@@ -53,6 +53,7 @@ pub struct LocalCalls {
     target: Arc<Mutex<Option<Target>>>,
     health: Arc<Health>,
     relayed: Arc<Relayed>,
+    last_work: Arc<Mutex<Vec<Later<()>>>>,
 }
 
 /// The server, while it runs.
@@ -73,7 +74,22 @@ struct Arrived {
 
 impl LocalCalls {
     pub(crate) fn new(health: Arc<Health>) -> LocalCalls {
-        LocalCalls { target: Arc::default(), health, relayed: Arc::default() }
+        LocalCalls {
+            target: Arc::default(),
+            health,
+            relayed: Arc::default(),
+            last_work: Arc::default(),
+        }
+    }
+
+    /// Has some short work done when the process is told to end, while calls are still answered.
+    pub fn before_stop(&self, work: Later<()>) {
+        self.last_work.lock().unwrap_or_else(PoisonError::into_inner).push(work);
+    }
+
+    pub(crate) async fn do_last_work(&self) {
+        let work = self.last_work.lock().unwrap_or_else(PoisonError::into_inner).split_off(0);
+        futures_util::future::join_all(work).await;
     }
 
     /// Has the status of the server warn that some work of this process fails, or no longer.

@@ -6,7 +6,7 @@ use crate::proto::etcdserverpb::kv_server::Kv;
 use crate::proto::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcdserverpb::request_op;
 
-async fn open(db: Database, id: u64) -> Api {
+pub(crate) async fn open(db: Database, id: u64) -> Api {
     let (name, url) = (format!("holm-{id}"), format!("http://{id}:2379"));
     let member = Member { id, name, peer: url.clone(), client: url };
     Api::open(db, member, None).await.unwrap()
@@ -93,22 +93,27 @@ async fn streams_that_require_a_leader_end_without_one() {
     use http_body_util::{BodyExt, StreamBody};
     let directory = tempfile::tempdir().unwrap();
     let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
-    let mut api = open(db, 1).await;
+    let mut apis = [open(db.clone(), 1).await, open(db, 2).await];
     tokio::time::pause();
-    Arc::get_mut(&mut api.0).unwrap().contact = Contact::start(std::future::pending);
-    for method in ["Watch/Watch", "Lease/LeaseKeepAlive"] {
+    for (method, api) in ["Watch/Watch", "Lease/LeaseKeepAlive"].into_iter().zip(&mut apis) {
+        Arc::get_mut(&mut api.0).unwrap().contact = Contact::start(std::future::pending);
         for (required, expected) in [("true", Some("etcdserver: no leader")), ("", None)] {
             type Frame = std::result::Result<http_body::Frame<bytes::Bytes>, Status>;
             let silent = StreamBody::new(futures_util::stream::pending::<Frame>());
             let request = http::Request::post(format!("/etcdserverpb.{method}"));
             let request = request.header("hasleader", required);
             let request = request.body(tonic::body::Body::new(silent)).unwrap();
-            let answer = crate::connection::call(&api, request).await.into_body().collect();
+            let answer = crate::connection::call(api, request).await.into_body().collect();
             let ended = tokio::time::timeout(Duration::from_secs(10), answer).await.ok();
             let status = ended.and_then(|it| Status::from_header_map(it.unwrap().trailers()?));
             assert_eq!(status.as_ref().map(Status::message), expected, "{method}");
         }
     }
+    // New calls are refused, also in JSON.
+    let request = http::Request::post("/v3/kv/range").header("Grpc-Metadata-Hasleader", "true");
+    let request = request.body(tonic::body::Body::new(r#"{"key": "YQ=="}"#.to_string())).unwrap();
+    let answer = crate::connection::answer(&apis[0], request).await.into_body().collect().await;
+    assert!(String::from_utf8_lossy(&answer.unwrap().to_bytes()).contains("no leader"));
 }
 
 #[tokio::test]

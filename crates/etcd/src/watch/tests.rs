@@ -119,7 +119,7 @@ async fn progress_is_not_older_than_a_write_that_was_acknowledged() {
     let put = PutRequest { key: "a".into(), ..PutRequest::default() };
     api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
     let request_union = Some(RequestUnion::ProgressRequest(Default::default()));
-    assert!(stream.asked(WatchRequest { request_union }).await.is_ok());
+    assert!(stream.asked_all(vec![Ok(WatchRequest { request_union })]).await.is_ok());
     assert!(answers.is_empty());
     let _listener = api.feed.listen().await;
     api.feed.news().wait_for(|last| *last == 2).await.unwrap();

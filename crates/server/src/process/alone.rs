@@ -71,6 +71,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         self.tell_started();
         let address = tokio::select! {
             signal = self.signals.next() => {
+                self.local.do_last_work().await;
                 self.tell_stopping(&running, signal);
                 self.drain(running).await?;
                 return Ok(Ended::Stopped);

@@ -278,6 +278,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 () = opening.wait() => {}
                 () = known.opening.wait() => {}
                 signal = self.signals.next() => {
+                    self.local.do_last_work().await;
                     self.hand_over(&running, &node, &mut leadership, &mut opening).await?;
                     if running.is_split() {
                         self.hand_over_shards(&running, &node, &mut views, &mut known).await?;

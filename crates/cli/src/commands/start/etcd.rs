@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etcd::Member;
-use futures_util::future::BoxFuture;
+use etcd::{Member, Waiters};
+use futures_util::future::{BoxFuture, join};
 use holm_client::{Admin, Database, Error};
 use server::LocalCalls;
 use server::config::Config;
@@ -33,6 +33,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// How long requests of other nodes may still take when the process is to end.
 const RELAYED_TIME: Duration = Duration::from_secs(1);
 
+/// The same for calls that have to leave the queues of locks.
+const LEAVING_TIME: Duration = Duration::from_secs(3);
+
 /// How often certificate files are looked at.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
@@ -47,17 +50,22 @@ pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
 
 /// Serves the API from now on, in threads of its own.
 pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, calls: LocalCalls) {
-    let config = config.clone();
+    let (config, waiters) = (config.clone(), Waiters::default());
+    let ending = waiters.clone();
+    calls.before_stop(Box::pin(async move {
+        _ = tokio::time::timeout(LEAVING_TIME, ending.end()).await;
+    }));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.thread_name("holm-etcd-calls");
     own::start(("etcd", "holm-etcd-calls"), calls, runtime, move |runtime, calls| {
         runtime.block_on(async {
             tokio::select! {
-                () = serve_on(&port, &config, listen, &calls) => {}
+                () = serve_on(&port, &config, listen, &calls, &waiters) => {}
                 () = stopped() => {}
             }
-            // Their clients would get errors, although their own servers go on.
-            _ = tokio::time::timeout(RELAYED_TIME, calls.take_relayed(None)).await;
+            // Clients of relayed requests would get errors, although their own servers go on.
+            let relayed = tokio::time::timeout(RELAYED_TIME, calls.take_relayed(None));
+            _ = join(relayed, tokio::time::timeout(LEAVING_TIME, waiters.end())).await;
         });
         // Clients go to another server at once, and this one need not wait for them.
         drop(port);
@@ -66,11 +74,17 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
 }
 
 /// Serves, and tries again after each failure.
-async fn serve_on(port: &TcpListener, config: &Config, listen: SocketAddr, calls: &LocalCalls) {
+async fn serve_on(
+    port: &TcpListener,
+    config: &Config,
+    listen: SocketAddr,
+    calls: &LocalCalls,
+    waiters: &Waiters,
+) {
     let mut failing = own::Failing::new(calls.clone(), "etcd");
     loop {
         let served = match port.try_clone() {
-            Ok(port) => attempt(port, config, listen, calls, &mut failing).await,
+            Ok(port) => attempt(port, config, listen, calls, waiters, &mut failing).await,
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = served {
@@ -98,6 +112,7 @@ async fn attempt(
     config: &Config,
     listen: SocketAddr,
     calls: &LocalCalls,
+    waiters: &Waiters,
     failing: &mut own::Failing,
 ) -> std::result::Result<(), String> {
     let address = port.local_addr().map_err(|error| error.to_string())?;
@@ -143,6 +158,7 @@ async fn attempt(
     let server = etcd::Server {
         recovery: Arc::new(move || recovered.last_recovery()),
         admin,
+        waiters: waiters.clone(),
         node: Arc::new(move || own.node()),
         term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
