@@ -93,6 +93,8 @@ mod remote;
 mod transact;
 mod url;
 
+/// The bytes of typed keys and values: for watches, bulk loads and an [`Element`] of your own.
+pub use ::typed as encoding;
 pub use ::typed::{Element, Key};
 #[cfg(feature = "remote")]
 pub use admin::Admin;

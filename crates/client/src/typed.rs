@@ -19,6 +19,9 @@ use crate::{Database, Keyspace, Row, Scan, Snapshot, Transaction};
 /// A keyspace whose keys have the type `K` and whose values have the type `V`, as
 /// [`holm::TypedKeyspace`] describes them. Both read and write the same rows.
 ///
+/// In a spawned task, take `String` for text in keys: with `&str` the compiler cannot tell that
+/// [`Database::transact`] is `Send`.
+///
 /// ```no_run
 /// #[derive(serde::Serialize, serde::Deserialize)]
 /// struct Order { cups: u32 }
@@ -106,8 +109,9 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
     /// # Errors
     /// `Invalid` if the value has another type; as [`Snapshot::get`].
     pub async fn get(&self, view: &impl View, key: &K) -> Result<Option<V>> {
-        let found = view.value_of(&self.keyspace, ::typed::encode(key)).await?;
-        found.map(|bytes| row::decode_value(self.keyspace.name(), &bytes)).transpose()
+        let key = ::typed::encode(key);
+        let found = view.value_of(&self.keyspace, key.clone()).await?;
+        found.map(|bytes| row::decode_value(self.keyspace.name(), &key, &bytes)).transpose()
     }
 
     /// As [`TypedKeyspace::get`], with an exclusive lock on the key.
@@ -115,8 +119,9 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
     /// # Errors
     /// As [`Transaction::get_for_update`].
     pub async fn get_for_update(&self, txn: &mut Transaction, key: &K) -> Result<Option<V>> {
-        let found = txn.get_for_update(&self.keyspace, ::typed::encode(key)).await?;
-        found.map(|bytes| row::decode_value(self.keyspace.name(), &bytes)).transpose()
+        let key = ::typed::encode(key);
+        let found = txn.get_for_update(&self.keyspace, &key).await?;
+        found.map(|bytes| row::decode_value(self.keyspace.name(), &key, &bytes)).transpose()
     }
 
     /// Locks the rows between two keys, also those that do not exist yet.
@@ -134,9 +139,9 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
     /// The same for the rows whose keys begin with some elements.
     ///
     /// # Errors
-    /// As [`Transaction::lock_range`].
+    /// `Invalid` if these have other types; as [`Transaction::lock_range`].
     pub async fn lock_prefix(&self, txn: &mut Transaction, first: &impl Key) -> Result<()> {
-        txn.lock_range(&self.keyspace, ::typed::prefix(first)).await
+        txn.lock_range(&self.keyspace, row::prefix::<K>(self.keyspace.name(), first)?).await
     }
 
     /// Writes a row.
@@ -183,13 +188,21 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
         self.rows(view, ::typed::range(&keys))
     }
 
-    /// Returns the rows whose keys begin with some elements: one, or a tuple.
+    /// Returns the rows whose keys begin with some elements: one, or a tuple. If these have other
+    /// types than those of a key, the scan fails with `Invalid`.
     pub fn scan_prefix<'v>(&self, view: &'v impl View, first: &impl Key) -> TypedScan<'v, K, V> {
-        self.rows(view, ::typed::prefix(first))
+        match row::prefix::<K>(self.keyspace.name(), first) {
+            Ok(range) => self.rows(view, range),
+            Err(error) => TypedScan { refusal: Some(error), ..self.rows(view, ("".."").into()) },
+        }
     }
 
     fn rows<'v>(&self, view: &'v impl View, range: KeyRange) -> TypedScan<'v, K, V> {
-        TypedScan { rows: view.rows_of(&self.keyspace, range), keyspace: self.clone() }
+        TypedScan {
+            rows: view.rows_of(&self.keyspace, range),
+            keyspace: self.clone(),
+            refusal: None,
+        }
     }
 
     /// Returns the key and the value of a row that was read without types.
@@ -225,6 +238,8 @@ impl<K, V> fmt::Debug for TypedKeyspace<K, V> {
 pub struct TypedScan<'v, K, V> {
     rows: Scan<'v>,
     keyspace: TypedKeyspace<K, V>,
+    /// Comes in place of the rows.
+    refusal: Option<crate::Error>,
 }
 
 impl<K, V> TypedScan<'_, K, V> {
@@ -247,6 +262,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedScan<'_, K, V> {
     /// # Errors
     /// `Invalid` if a row has other types; as [`Scan::try_next`].
     pub async fn try_next(&mut self) -> Result<Option<(K::Owned, V)>> {
+        self.refusal.take().map_or(Ok(()), Err)?;
         let row = self.rows.try_next().await?;
         row.map(|row| self.keyspace.row(&row)).transpose()
     }
@@ -257,6 +273,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Stream for TypedScan<'_, K, V> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let scan = self.get_mut();
+        scan.refusal.take().map_or(Ok(()), Err)?;
         let row = ready!(Pin::new(&mut scan.rows).poll_next(cx));
         Poll::Ready(row.map(|row| row.and_then(|row| scan.keyspace.row(&row))))
     }

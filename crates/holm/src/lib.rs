@@ -66,6 +66,8 @@ mod past;
 mod retry;
 
 pub use ::transaction::{PendingCommit, Row};
+/// The bytes of typed keys and values: for watches, bulk loads and an [`Element`] of your own.
+pub use ::typed as encoding;
 pub use ::typed::{Element, Key};
 pub use base::limits;
 pub use base::{KeyRange, Timestamp};

@@ -109,8 +109,9 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
     /// # Errors
     /// `Invalid` if the value has another type; as [`Snapshot::get`].
     pub fn get(&self, view: &impl View, key: &K) -> Result<Option<V>> {
-        let found = view.value_of(&self.keyspace, &::typed::encode(key))?;
-        found.map(|bytes| row::decode_value(self.keyspace.name(), &bytes)).transpose()
+        let key = ::typed::encode(key);
+        let found = view.value_of(&self.keyspace, &key)?;
+        found.map(|bytes| row::decode_value(self.keyspace.name(), &key, &bytes)).transpose()
     }
 
     /// As [`TypedKeyspace::get`], with an exclusive lock on the key.
@@ -118,8 +119,9 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
     /// # Errors
     /// As [`Transaction::get_for_update`].
     pub fn get_for_update(&self, txn: &mut Transaction, key: &K) -> Result<Option<V>> {
-        let found = txn.get_for_update(&self.keyspace, ::typed::encode(key))?;
-        found.map(|bytes| row::decode_value(self.keyspace.name(), &bytes)).transpose()
+        let key = ::typed::encode(key);
+        let found = txn.get_for_update(&self.keyspace, &key)?;
+        found.map(|bytes| row::decode_value(self.keyspace.name(), &key, &bytes)).transpose()
     }
 
     /// Locks the rows between two keys, also those that do not exist yet.
@@ -137,9 +139,9 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
     /// The same for the rows whose keys begin with some elements.
     ///
     /// # Errors
-    /// As [`Transaction::lock_range`].
+    /// `Invalid` if these have other types; as [`Transaction::lock_range`].
     pub fn lock_prefix(&self, txn: &mut Transaction, first: &impl Key) -> Result<()> {
-        txn.lock_range(&self.keyspace, ::typed::prefix(first))
+        txn.lock_range(&self.keyspace, row::prefix::<K>(self.keyspace.name(), first)?)
     }
 
     /// Writes a row.
@@ -181,13 +183,21 @@ impl<K: Key, V: Serialize + DeserializeOwned> TypedKeyspace<K, V> {
         self.rows(view, ::typed::range(&keys))
     }
 
-    /// Returns the rows whose keys begin with some elements: one, or a tuple.
+    /// Returns the rows whose keys begin with some elements: one, or a tuple. If these have other
+    /// types than those of a key, the scan fails with `Invalid`.
     pub fn scan_prefix<'v>(&self, view: &'v impl View, first: &impl Key) -> TypedScan<'v, K, V> {
-        self.rows(view, ::typed::prefix(first))
+        match row::prefix::<K>(self.keyspace.name(), first) {
+            Ok(range) => self.rows(view, range),
+            Err(error) => TypedScan { refusal: Some(error), ..self.rows(view, ("".."").into()) },
+        }
     }
 
     fn rows<'v>(&self, view: &'v impl View, range: KeyRange) -> TypedScan<'v, K, V> {
-        TypedScan { rows: view.rows_of(&self.keyspace, range), keyspace: self.clone() }
+        TypedScan {
+            rows: view.rows_of(&self.keyspace, range),
+            keyspace: self.clone(),
+            refusal: None,
+        }
     }
 
     /// Returns the key and the value of a row that was read without types.
@@ -223,6 +233,8 @@ impl<K, V> fmt::Debug for TypedKeyspace<K, V> {
 pub struct TypedScan<'v, K, V> {
     rows: Scan<'v>,
     keyspace: TypedKeyspace<K, V>,
+    /// Comes in place of the rows.
+    refusal: Option<crate::Error>,
 }
 
 impl<K, V> TypedScan<'_, K, V> {
@@ -243,7 +255,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Iterator for TypedScan<'_, K, V> {
     type Item = Result<(K::Owned, V)>;
 
     fn next(&mut self) -> Option<Result<(K::Owned, V)>> {
-        let row = self.rows.next()?;
+        let row = self.refusal.take().map(Err).or_else(|| self.rows.next())?;
         Some(row.and_then(|row| self.keyspace.row(&row)))
     }
 }

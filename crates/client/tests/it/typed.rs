@@ -39,6 +39,13 @@ async fn a_typed_keyspace_has_the_same_rows_everywhere() {
         assert!(rows.try_next().await.unwrap().is_some());
         assert_eq!(rows.try_next().await.unwrap(), None);
 
+        // A prefix of another type found nothing, and locked nothing.
+        assert!(orders.scan_prefix(&now, &"7").try_next().await.is_err());
+        let mut txn = db.begin();
+        assert!(orders.lock_prefix(&mut txn, &"7").await.is_err());
+        orders.lock_prefix(&mut txn, &7).await.unwrap();
+        txn.rollback().await;
+
         // What a program without types wrote is an error, and no panic.
         db.put(orders.keyspace(), "plain", "bytes").await.unwrap();
         let now = db.snapshot().await.unwrap();
