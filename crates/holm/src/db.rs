@@ -311,7 +311,7 @@ impl Db {
     /// to another disk to be safe from the loss of this one.
     ///
     /// # Errors
-    /// `Invalid` if the directory is not empty; disk errors.
+    /// `Invalid` if the directory is not empty; `ReadOnly`; disk errors.
     ///
     /// # Durability
     /// The copy survives a loss of power once this returns.
@@ -526,7 +526,7 @@ impl Db {
 
     /// Closes the database: makes everything durable, and frees the directory for other processes.
     /// If other handles, transactions, snapshots or watches are left, everything is made durable
-    /// now, and the directory is freed with the last of them.
+    /// now, and the directory is freed with the last of them. A watch waits until it is stopped.
     ///
     /// A database that is only ever open for moments is compacted here, now and then.
     ///

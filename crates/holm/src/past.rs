@@ -130,6 +130,10 @@ impl Db {
     /// since then, so that the age of earlier commits is unknown.
     pub fn ago(&self, age: Duration) -> Result<Snapshot> {
         let newest = self.now();
+        // The clock does not tell the commits of this millisecond apart.
+        if age.as_millis() == 0 {
+            return self.at(newest);
+        }
         let (found, _) = self.inner().clock.find(newest, age);
         // Nothing has changed since the newest commit, however old it is.
         self.at(found.known(age)?.min(newest))

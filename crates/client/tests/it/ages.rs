@@ -22,7 +22,7 @@ async fn what_was_there_before_a_keyspace_is_nothing() {
         assert!(before.timestamp() <= created && created < written);
         // Nothing has changed since the last commit.
         let now = db.ago(Duration::ZERO).await.unwrap().timestamp();
-        assert!(now <= written);
+        assert_eq!(now, written);
     })
     .await;
 }
