@@ -55,6 +55,7 @@ pub struct Prefix {
 impl std::ops::Deref for Prefix {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.bytes[..self.len]
     }

@@ -54,6 +54,7 @@ impl KeyspaceId {
     pub const CATALOGUE: KeyspaceId = KeyspaceId(0);
 
     /// Returns the five bytes that begin each key of this keyspace.
+    #[inline]
     pub fn prefix(self) -> [u8; PREFIX_BYTES] {
         let [a, b, c, d] = self.0.to_be_bytes();
         [DATA, a, b, c, d]

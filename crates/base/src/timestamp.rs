@@ -35,11 +35,13 @@ impl Timestamp {
     }
 
     /// Returns the timestamp with this raw value, as printed and as stored.
+    #[inline]
     pub const fn from_raw(raw: u64) -> Timestamp {
         Timestamp(raw)
     }
 
     /// Returns the raw value.
+    #[inline]
     pub const fn raw(self) -> u64 {
         self.0
     }

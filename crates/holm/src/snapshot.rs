@@ -251,7 +251,10 @@ impl<'t> Scan<'t> {
         let mut rows = match self.rows.take() {
             Some(rows) => rows,
             None if self.left == 0 => return Ok(0),
-            None => self.start(self.range.clone(), self.direction)?,
+            None => {
+                let range = std::mem::replace(&mut self.range, KeyRange::all());
+                self.start(range, self.direction)?
+            }
         };
         rows.visit(self.left, take)
     }

@@ -207,6 +207,8 @@ impl Transaction {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
+    /// A scan counts here once it is dropped.
+    ///
     /// # Errors
     /// The `Conflict` that the commit would return; `Finished`.
     pub fn check(&self) -> Result<()> {
@@ -215,6 +217,7 @@ impl Transaction {
 
     /// Checks as `get` does, if the transaction is to fail early.
     #[doc(hidden)]
+    #[inline]
     pub fn check_early(&self) -> Result<()> {
         match self.fails_early {
             true => self.core.check_often().map_err(|error| self.note_lost(error)),

@@ -72,6 +72,7 @@ const SHOWN_CHARS_MAX: usize = 40;
 ///
 /// # Errors
 /// `TooLarge`.
+#[inline]
 pub fn check_key(key: &Bytes) -> Result<()> {
     check_key_bytes(key.len() - prefix_len(key))
 }
@@ -80,6 +81,7 @@ pub fn check_key(key: &Bytes) -> Result<()> {
 ///
 /// # Errors
 /// `TooLarge`.
+#[inline]
 pub fn check_key_bytes(bytes: usize) -> Result<()> {
     if bytes > KEY_BYTES_MAX {
         return Err(Error::TooLarge {
@@ -125,6 +127,7 @@ fn check_bound(bound: &[u8]) -> Result<()> {
 ///
 /// # Errors
 /// `TooLarge`.
+#[inline]
 pub fn check_value(bytes: usize) -> Result<()> {
     if bytes > VALUE_BYTES_MAX {
         return Err(Error::TooLarge {

@@ -44,6 +44,7 @@ impl Sorted {
     }
 
     /// Finds the write of a key, or the place to insert it.
+    #[inline]
     pub(crate) fn find(&self, key: &[u8]) -> Result<Place, Place> {
         let last = self.more.last().unwrap_or(&self.first);
         if last.last().is_none_or(|(greatest, _)| compare(greatest, key).is_lt()) {
@@ -69,6 +70,7 @@ impl Sorted {
     }
 
     /// Inserts a write at the place that [`Sorted::find`] returned.
+    #[inline]
     pub(crate) fn insert(&mut self, place: Place, write: Write) {
         let Place { run, at } = place;
         self.len += 1;
@@ -141,6 +143,7 @@ impl Sorted {
         run.checked_sub(1).map_or(&self.first, |run| &self.more[run])
     }
 
+    #[inline]
     fn run_mut(&mut self, run: usize) -> &mut Vec<Write> {
         match run.checked_sub(1) {
             None => &mut self.first,
@@ -169,6 +172,7 @@ struct Iter<'w> {
 impl<'w> Iterator for Iter<'w> {
     type Item = &'w Write;
 
+    #[inline]
     fn next(&mut self) -> Option<&'w Write> {
         self.left = self.left.saturating_sub(1);
         self.writes.next()

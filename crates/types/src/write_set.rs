@@ -55,6 +55,7 @@ impl WriteSet {
     ///
     /// # Errors
     /// `TooLarge` if the transaction would exceed its limit; the buffer is unchanged then.
+    #[inline]
     pub fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<()> {
         self.write_within(TRANSACTION_BYTES_MAX, key, value)
     }
@@ -95,6 +96,7 @@ impl WriteSet {
     }
 
     /// Copies a key, given in two parts, and a value, for [`WriteSet::write`].
+    #[inline]
     pub fn copy(&mut self, prefix: &[u8], key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
         let bytes = prefix.len() + key.len() + value.len();
         // Most transactions have a single write.
@@ -107,8 +109,9 @@ impl WriteSet {
         }
         self.chunk.extend_from_slice(prefix);
         self.chunk.extend_from_slice(key);
-        let key = self.chunk.split().freeze();
         self.chunk.extend_from_slice(value);
+        // After all copies, because each split waits until the writes before it are done.
+        let key = self.chunk.split_to(bytes - value.len()).freeze();
         (key, self.chunk.split().freeze())
     }
 
@@ -251,15 +254,19 @@ impl WriteSet {
     }
 }
 
+#[inline]
 fn as_value(value: &Option<Bytes>) -> Value<'_> {
     value.as_ref().map_or(Value::Tombstone, |value| Value::Put(value))
 }
 
 /// Returns one of 64 bits for a key, by a multiplicative hash of its last bytes and length: keys
 /// mostly differ at their end.
+#[inline]
 pub(crate) fn signature_of(key: &[u8]) -> u64 {
-    let tail = &key[key.len().saturating_sub(8)..];
-    let word = tail.iter().fold(key.len() as u64, |word, &byte| word << 8 | u64::from(byte));
+    let word = match key.last_chunk() {
+        Some(tail) => u64::from_be_bytes(*tail),
+        None => key.iter().fold(key.len() as u64, |word, &byte| word << 8 | u64::from(byte)),
+    };
     1 << (word.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58)
 }
 

@@ -213,6 +213,7 @@ impl Open {
 impl Deref for Open {
     type Target = Inner;
 
+    #[inline]
     fn deref(&self) -> &Inner {
         &self.inner
     }

@@ -178,7 +178,7 @@ impl Engine {
         let generation = self.rows.generation();
         let view = self.view.load();
         let mut is_in_memory = false;
-        for memtable in view.memtables() {
+        for memtable in view.memtables().filter(|memtable| memtable.is_used()) {
             let pin = memtable.pin_reader(ts);
             match pin.find(key) {
                 memtable::Found::Version(version) => {
@@ -492,7 +492,7 @@ fn visit_merged(
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
     let values = view.version.values();
-    let memtables = view.memtables().filter(|memtable| !memtable.is_empty());
+    let memtables = view.memtables().filter(|memtable| memtable.is_used());
     let pins: Vec<Pin<&Memtable>> = memtables.map(|memtable| memtable.pin_reader(ts)).collect();
     let mut sources = Vec::with_capacity(pins.len() + runs.len());
     sources.extend(pins.iter().map(|pin| Source::Memtable(Box::new(pin.cursor()))));

@@ -22,6 +22,7 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
+use super::link::prefetch;
 use super::sync::{AtomicBool, AtomicUsize, Mutex, Ordering, Padded, STRIPES, thread_number};
 
 /// Largest block, in bytes; larger requests are separate allocations, whose cost is small beside
@@ -44,6 +45,9 @@ const CHUNK_BYTES_MIN: usize = 4 << 10;
 /// Length at which chunks stop growing, in bytes. It bounds the unused memory of a stripe, and each
 /// writing thread has a stripe.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
+
+/// How far ahead of the last block a chunk is prefetched, in bytes.
+const AHEAD_BYTES: usize = 512;
 
 /// The memory of a table's entries and versions.
 pub(super) struct Arena {
@@ -121,7 +125,12 @@ impl Arena {
             }
             stripe.begin_chunk();
         }
-        stripe.cut(bytes)
+        let block = stripe.cut(bytes);
+        // The next lock after a write to memory that is in no cache would wait for it.
+        for line in (0..bytes.min(AHEAD_BYTES)).step_by(64) {
+            prefetch(block.as_ptr().wrapping_add(AHEAD_BYTES + line));
+        }
+        block
     }
 
     /// Frees a block that was allocated with this layout.

@@ -184,7 +184,9 @@ impl<H: Holder> RowSource for Cursor<'_, H> {
     }
 
     fn seek_row(&mut self, key: &[u8], ts: Timestamp) -> Result<bool> {
-        self.walk_from(key, None, Direction::Forward);
+        self.walk.forward_from(key);
+        self.direction = Direction::Forward;
+        self.newer.clear();
         Ok(self.next_visible(ts))
     }
 

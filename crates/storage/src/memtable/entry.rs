@@ -201,6 +201,7 @@ impl<'g> EntryRef<'g> {
         Some(version)
     }
 
+    #[inline]
     pub(super) fn lock(self) -> MutexGuard<'g, ()> {
         self.header().lock.lock()
     }

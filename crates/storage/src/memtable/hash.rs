@@ -7,20 +7,24 @@ const K: [u64; 4] =
     [0xa076_1d64_78bd_642f, 0xe703_7ed1_a0b4_28db, 0x8ebc_6af0_9c88_c6e3, 0x5899_65cc_7537_4cc3];
 
 /// Multiplies to 128 bits and folds the halves together.
+#[inline]
 fn fold(a: u64, b: u64) -> u64 {
     let wide = u128::from(a).wrapping_mul(u128::from(b));
     (wide as u64) ^ ((wide >> 64) as u64)
 }
 
+#[inline]
 fn read8(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |chunk| u64::from_le_bytes(*chunk))
 }
 
+#[inline]
 fn read4(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |chunk| u64::from(u32::from_le_bytes(*chunk)))
 }
 
 /// Returns the hash of a key.
+#[inline]
 pub(super) fn hash(seed: u64, key: &[u8]) -> u64 {
     let len = key.len();
     let mut state = seed ^ K[0];

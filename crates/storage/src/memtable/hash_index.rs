@@ -114,6 +114,7 @@ impl HashIndex {
     }
 
     /// Returns the entry of a key.
+    #[inline]
     pub(super) fn find<'g>(&self, hash: u64, key: &[u8], guard: &'g Guard) -> Option<EntryRef<'g>> {
         let tag = tag_of(hash);
         for cell in self.slots(shard_of(hash), guard).probe(hash) {
@@ -135,6 +136,7 @@ impl HashIndex {
     }
 
     /// Prefetches the slot of a hash.
+    #[inline]
     pub(super) fn prefetch(&self, hash: u64, guard: &Guard) {
         self.slots(shard_of(hash), guard).home(hash).prefetch();
     }

@@ -102,6 +102,7 @@ use self::entry::{EntryRef, VersionRef};
 use self::hash_index::{HashIndex, Inserted};
 use self::link::Guard;
 use self::reclaim::{Memory, Retired};
+use self::sync::{AtomicBool, Ordering};
 use self::tree::{Finger, Outcome, Tree};
 use crate::Value;
 
@@ -133,6 +134,8 @@ pub struct Memtable {
     seed: u64,
     /// Whether tombstones must stay even when no reader can see a version behind them.
     tombstones: Tombstones,
+    /// Set before the first key is inserted.
+    is_used: AtomicBool,
     hash: HashIndex,
     tree: Tree,
     queue: Queue,
@@ -159,6 +162,7 @@ impl Memtable {
         Memtable {
             seed,
             tombstones,
+            is_used: AtomicBool::new(false),
             hash: HashIndex::new(&guard),
             tree: Tree::new(&guard),
             queue: Queue::default(),
@@ -246,6 +250,12 @@ impl Memtable {
         self.len() == 0
     }
 
+    /// Returns false if there has never been a key. Readers then save a pin, and a visit to memory.
+    #[inline]
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
     /// Returns the bytes held by entries, versions and indexes, without the allocator's overhead.
     pub fn memory_bytes(&self) -> usize {
         self.memory.counters.bytes()
@@ -287,6 +297,7 @@ impl Memtable {
         assert_eq!(queued, self.queue.len(), "the queue does not hold what is marked as queued");
     }
 
+    #[inline]
     fn hash_of(&self, key: &[u8]) -> u64 {
         hash::hash(self.seed, key)
     }
@@ -342,11 +353,13 @@ impl Memtable {
     }
 
     /// Puts a new entry into the ordered index.
+    #[inline]
     fn index<'g>(&self, entry: EntryRef<'_>, finger: &mut Finger<'g>, guard: &'g Guard) {
         self.apply(self.tree.insert(entry, finger, guard));
     }
 
     /// Counts the bytes that a change of the tree added, and retires the nodes it replaced.
+    #[inline]
     fn apply(&self, outcome: Outcome) {
         if outcome.bytes > 0 {
             self.memory.counters.add(0, outcome.bytes as isize);
@@ -361,7 +374,11 @@ impl Memtable {
         outgrown.into_iter().for_each(|slots| self.memory.retire(slots));
     }
 
+    #[inline]
     fn insert_hash<'g>(&self, hash: u64, entry: EntryRef<'g>, guard: &'g Guard) -> Inserted<'g> {
+        if !self.is_used() {
+            self.is_used.store(true, Ordering::SeqCst);
+        }
         let (inserted, outgrown) = self.hash.insert(hash, entry, guard, |key| self.hash_of(key));
         if let Some(outgrown) = outgrown {
             self.memory.retire(outgrown);
@@ -376,6 +393,7 @@ impl Memtable {
     }
 
     /// Queues a new entry whose only version is a tombstone.
+    #[inline]
     fn queue_tombstone(&self, entry: EntryRef<'_>) {
         if self.tombstones == Tombstones::Kept {
             return;
@@ -390,6 +408,7 @@ impl Memtable {
         }
     }
 
+    #[inline]
     fn new_entry<'g>(
         &self,
         key: &[u8],

@@ -100,12 +100,15 @@ struct Counter {
 }
 
 impl Counters {
+    #[inline]
     pub(super) fn add(&self, keys: isize, bytes: isize) {
         let counter = &self.stripes[thread_number() % STRIPES].0;
         if keys != 0 {
             counter.keys.fetch_add(keys, Ordering::Relaxed);
         }
-        counter.bytes.fetch_add(bytes, Ordering::Relaxed);
+        if bytes != 0 {
+            counter.bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn keys(&self) -> usize {

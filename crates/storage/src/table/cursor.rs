@@ -160,7 +160,7 @@ impl TableCursor {
         if !self.load_index(partition)? {
             return Ok(self.leave());
         }
-        let number = self.index.as_ref().map_or(0, |index| index.separators.lower_bound(target));
+        let number = self.index.as_ref().map_or(0, |index| index.block_of(target));
         if !self.load_data(number)? {
             return Err(self.damaged(self.index_at(), "the index ends before its separator"));
         }

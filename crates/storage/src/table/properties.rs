@@ -97,6 +97,7 @@ impl TableProperties {
     }
 
     /// Counts one more entry. `is_multiple` tells whether the last key had several.
+    #[inline]
     pub(crate) fn count(
         &mut self,
         is_new_key: bool,

@@ -193,18 +193,19 @@ impl Table {
                 &loaded
             }
         };
-        if let Some(filter) = &metadata.filter {
-            let may_be_there = filter.may_contain(hash);
-            inner.context.stats.add_probe(may_be_there);
-            if !may_be_there {
-                return Ok(None);
-            }
+        if metadata.filter.as_ref().is_some_and(|filter| !filter.may_contain(hash)) {
+            inner.context.stats.add_probe(false);
+            return Ok(None);
         }
-        let found = metadata.separators.lower_bound(target);
+        let found = metadata.block_of(target);
         let handle = metadata.handle(found).ok_or_else(|| {
             let index_at = partition.handle.index.offset;
             Error::damaged(inner.path(), index_at, "the index ends before its separator")
         })?;
+        // Only now, because a count would keep filter and index from waiting for memory together.
+        if metadata.filter.is_some() {
+            inner.context.stats.add_probe(true);
+        }
         // If the key has such an entry, it is in this block: see the invariants of a table.
         let block = inner.data_block(handle)?;
         let found = block.find(key, hash, ts).map_err(at(inner.path(), handle.offset))?;

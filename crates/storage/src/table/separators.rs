@@ -15,12 +15,19 @@ use super::block::{Block, BlockCursor, Decoded, Flaw, Handle};
 use super::filter::Filter;
 use super::index::decode_handle;
 use super::position::{Position, common_prefix};
+use crate::memtable::prefetch;
+
+/// Separators that are compared all at once. The search for their group takes so little memory that
+/// the processor keeps it, so an index costs one wait for memory in place of several.
+const GROUP: usize = if cfg!(test) { 3 } else { 16 };
 
 /// Keys in rising order, each of which separates a block from the next one.
 #[derive(Debug)]
 pub(crate) struct Separators {
     common: Box<[u8]>,
     next: Box<[u64]>,
+    /// The last of `next` in each whole group.
+    groups: Box<[u64]>,
     /// The end of each encoded key in `keys`.
     ends: Box<[u32]>,
     keys: Box<[u8]>,
@@ -59,11 +66,14 @@ impl Separators {
         let mut separators = Separators {
             common: common.unwrap_or_default().into(),
             next: Box::default(),
+            groups: Box::default(),
             ends: ends.into(),
             keys: keys.into(),
         };
         let next = (0..separators.len()).map(|at| separators.next_of(separators.get(at).key));
         separators.next = next.collect();
+        separators.groups =
+            separators.next.iter().skip(GROUP - 1).step_by(GROUP).copied().collect();
         Ok(separators)
     }
 
@@ -86,9 +96,15 @@ impl Separators {
     /// of the only block that can hold the position; the number of separators if there is none.
     #[inline]
     pub(crate) fn lower_bound(&self, target: Position<'_>) -> usize {
+        self.search(target, |_| ())
+    }
+
+    /// The same; calls `near` early with the first number of the group that has the result.
+    #[inline]
+    fn search(&self, target: Position<'_>, near: impl FnOnce(usize)) -> usize {
         let len = self.common.len();
         let head = target.key.get(..len).unwrap_or(target.key);
-        match head.cmp(self.common.get(..head.len()).unwrap_or_default()) {
+        match base::order::compare(head, self.common.get(..head.len()).unwrap_or_default()) {
             std::cmp::Ordering::Less => return 0,
             std::cmp::Ordering::Greater => return self.len(),
             // A key that is a prefix of the common part is before all others.
@@ -96,7 +112,10 @@ impl Separators {
             std::cmp::Ordering::Equal => {}
         }
         let next = self.next_of(target.key);
-        let mut at = self.next.partition_point(|&other| other < next);
+        let first = GROUP * self.groups.partition_point(|&last| last < next);
+        near(first);
+        let group = self.next.iter().skip(first).take(GROUP);
+        let mut at = first + group.filter(|&&other| other < next).count();
         if self.next.get(at) != Some(&next) {
             return at;
         }
@@ -125,7 +144,7 @@ impl Separators {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.common.len() + 12 * self.len() + self.keys.len()
+        self.common.len() + 12 * self.len() + 8 * self.groups.len() + self.keys.len()
     }
 }
 
@@ -152,6 +171,16 @@ impl Metadata {
             return Err(Flaw::new(0, "the index of a partition is empty"));
         }
         Ok(Metadata { filter, separators, handles: handles.into() })
+    }
+
+    /// Returns the number of the only data block that can hold a position.
+    #[inline]
+    pub(crate) fn block_of(&self, target: Position<'_>) -> usize {
+        self.separators.search(target, |first| {
+            for at in (0..=GROUP).step_by(64 / size_of::<Handle>()) {
+                prefetch(self.handles.as_ptr().wrapping_add(first + at));
+            }
+        })
     }
 
     /// Returns the position of the data block with this number in the file.

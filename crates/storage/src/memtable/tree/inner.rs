@@ -12,6 +12,8 @@
 
 use std::cmp::Ordering as Compare;
 
+use base::order::compare;
+
 use super::super::link::{Guard, Link, Shared};
 use super::leaf::{Leaf, common_prefix, head_of, partition};
 
@@ -143,7 +145,7 @@ impl Inner {
     pub(super) fn route(&self, key: &[u8], side: Side) -> usize {
         let count = self.len() - 1;
         let prefix = &self.prefix[..];
-        match key[..prefix.len().min(key.len())].cmp(prefix) {
+        match compare(&key[..prefix.len().min(key.len())], prefix) {
             Compare::Less => return 0,
             Compare::Greater => return count,
             Compare::Equal => {}

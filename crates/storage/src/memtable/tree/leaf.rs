@@ -200,6 +200,14 @@ impl Leaf {
         self.high(guard).map_or(Compare::Greater, |high| high.0[..].cmp(key))
     }
 
+    /// Returns the place of a key that is above all of the tree, as each of rising keys is.
+    #[inline]
+    pub(super) fn end_for(&self, key: &[u8], guard: &Guard) -> Option<Place> {
+        let at = self.high(guard).is_none().then(|| self.count())?;
+        let last = self.entry(at.checked_sub(1)?, guard)?;
+        compare(last.key(), key).is_lt().then_some(Place { at, found: false })
+    }
+
     /// Finds the position of a key, which must lie between the fences.
     pub(super) fn place(&self, key: &[u8], guard: &Guard) -> Place {
         let count = self.count();
@@ -213,10 +221,6 @@ impl Leaf {
             self.entry(at, guard).is_some_and(|entry| compare(entry.key(), key).is_lt())
         };
         if tie(at + 1) {
-            // The last leaf has no prefix, so keys that rise have equal heads there.
-            if tie(count - 1) && below(count - 1) {
-                return Place { at: count, found: false };
-            }
             let ties = partition(at, count, |at| self.heads[at].load(Ordering::Acquire) == head);
             at = partition(at, ties, below);
         } else if below(at) {

@@ -139,8 +139,8 @@ impl Tree {
         // A low fence never rises, so this leaf is at the key's leaf or left of it, whatever
         // changed.
         let mut near = finger.0;
-        let rises = near.is_none_or(|leaf| *leaf.low(guard).get().0 <= *key);
-        debug_assert!(rises, "keys do not rise");
+        let rises = || near.is_none_or(|leaf| *leaf.low(guard).get().0 <= *key);
+        debug_assert!(rises(), "keys do not rise");
         for _ in 0..2 {
             let Some(leaf) = near else { break };
             let lock = leaf.get().lock.lock();
@@ -168,7 +168,7 @@ impl Tree {
         let key = entry.key();
         loop {
             let (leaf, lock) = self.lock_leaf_near(key, finger, guard);
-            let place = leaf.place(key, guard);
+            let place = leaf.end_for(key, guard).unwrap_or_else(|| leaf.place(key, guard));
             if place.found {
                 leaf.replace(place.at, entry);
                 return outcome;

@@ -99,6 +99,14 @@ impl<'g> Walk<'g> {
         self.restart();
     }
 
+    /// Becomes a forward walk over all keys that is at `key`. Unlike a new one it allocates
+    /// nothing: a short scan has as many small allocations as the C library keeps at hand.
+    pub(in crate::memtable) fn forward_from(&mut self, key: &[u8]) {
+        (self.direction, self.start, self.end) = (Direction::Forward, Box::default(), None);
+        (self.at, self.len) = (0, 0);
+        self.load_forward(self.tree.leaf_for(key, Side::At, self.guard), key);
+    }
+
     fn restart(&mut self) {
         (self.at, self.len, self.rest) = (0, 0, Rest::Nothing);
         if self.end.as_ref().is_some_and(|end| *end <= self.start) {
@@ -159,7 +167,10 @@ impl<'g> Walk<'g> {
         for entry in self.copy[old.min(ahead)..ahead].iter().flatten() {
             entry.prefetch();
         }
-        if let Rest::From(leaf, _) = rest {
+        // Most short scans end in their first leaf.
+        if let Rest::From(leaf, _) = rest
+            && (old > 0 || len <= ENTRIES_AHEAD)
+        {
             leaf.prefetch_slots();
         }
     }
