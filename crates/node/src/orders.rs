@@ -57,6 +57,11 @@ impl Node {
         self.shared.placement().is_up(node)
     }
 
+    /// Returns true if some shard seems to have no majority.
+    pub fn misses_a_shard(&self) -> bool {
+        self.shared.misses_a_shard()
+    }
+
     /// Says why a shard is where it is, which node leads it, and what keeps it from moving: one
     /// sentence each.
     ///

@@ -96,9 +96,10 @@ impl Node {
                     self.shared.clock.pause(AGAIN);
                     continue;
                 }
-                Some(Response::Busy { .. }) => {
-                    refused("the shard is being changed already: ask again")
-                }
+                Some(Response::Busy { .. }) => refused(
+                    "the shard is being changed already, or a commit in it waits for another \
+                     shard: ask again, and see `holm cluster`",
+                ),
                 Some(Response::Refused(Refusal::OtherGroup)) => {
                     refused("a shard begins with this key already")
                 }

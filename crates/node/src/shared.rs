@@ -288,6 +288,11 @@ impl Shared {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).version
     }
 
+    pub(crate) fn misses_a_shard(&self) -> bool {
+        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        status.weakest.as_ref().is_some_and(|weakest| weakest.stopped > 0)
+    }
+
     pub(crate) fn set_status(&self, status: Status) {
         *self.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
     }

@@ -276,6 +276,11 @@ impl Users {
         self.table.load().may(caller, &TransactionsRequest::default())
     }
 
+    /// Returns true if a known caller could make a request.
+    pub(crate) fn may(&self, caller: &Caller, request: &impl Asks) -> bool {
+        self.table.load().may(caller, request).is_ok()
+    }
+
     /// Returns all accounts.
     pub(crate) fn accounts(&self) -> Accounts {
         self.table.load().source.clone()

@@ -23,7 +23,7 @@ use transaction::Retry;
 use transaction::check::check_locked_ranges;
 
 use crate::host::Host;
-use crate::identity::Asks;
+use crate::identity::{Asks, Caller, Users};
 use crate::service::{key_range, txn_id};
 
 /// Batches that have precedence at once. Others get it with a later attempt.
@@ -107,6 +107,7 @@ pub(crate) struct Precedence<'h> {
 }
 
 impl<'h> Precedence<'h> {
+    /// Without an id it is never taken.
     pub(crate) fn new(host: &'h Host, id: Option<v1::TxnId>) -> Precedence<'h> {
         Precedence { host, id, ends_with_drop: false }
     }
@@ -115,7 +116,8 @@ impl<'h> Precedence<'h> {
     pub(crate) async fn take(&mut self, operations: &[v1::Operation]) {
         let told = self.request(ranges_of(operations));
         // The step with a wrong range reports that.
-        if told.ranges.is_empty() || self.host.precedences.hear(&told).is_err() {
+        if self.id.is_none() || told.ranges.is_empty() || self.host.precedences.hear(&told).is_err()
+        {
             return;
         }
         self.ends_with_drop = true;
@@ -151,6 +153,12 @@ impl Drop for Precedence<'_> {
             tokio::spawn(async move { gateway.tell_leaders(end).await });
         }
     }
+}
+
+/// Returns true if a batch may get precedence: its caller could lock its ranges, too.
+pub(crate) fn may_precede(users: &Users, caller: &Caller, batch: &v1::ExecuteRequest) -> bool {
+    let locking = || LockKeysRequest { ranges: ranges_of(&batch.operations), ..Default::default() };
+    !batch.forgoes_precedence && (!users.are_there() || users.may(caller, &locking()))
 }
 
 /// Returns the first ranges that operations scan or delete.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holm_client::{Batch, Options};
 
 use crate::bed::Bed;
-use crate::cluster::{five, node};
+use crate::cluster::{five, node, wait_for};
 use crate::moves::put_on;
 
 #[test]
@@ -15,10 +15,11 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
     let url = nodes[0].url();
     bed.ok(&["--db", &url, "put", "r", "1"]);
     // The rows of lifetimes come to the last shard.
-    for key in ["h", "x"] {
+    for key in ["h", "x", "e"] {
         bed.ok(&["--db", &url, "cluster", "split", key]);
     }
     put_on(&bed, &nodes[0], 4, [1, 2, 3]);
+    put_on(&bed, &nodes[0], 5, [1, 2, 3]);
     put_on(&bed, &nodes[0], 3, [3, 4, 5]);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let db = Options::new().open(&url).await.unwrap();
@@ -51,6 +52,21 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
             node.wait();
         }
 
+        // The first commit after a pause blocked "c" until the shard with its record was back.
+        let await_status = |is_stopped| {
+            wait_for(|| {
+                let text = String::from_utf8(bed.holm(&["--db", &url, "status"], b"").out).unwrap();
+                if text.contains("no node leads") == is_stopped { Ok(()) } else { Err(text.into()) }
+            })
+        };
+        await_status(true);
+        assert!(db.execute(Batch::new().put(&keys, "s", "1").put(&keys, "c", "1")).await.is_err());
+        bed.ok(&["--db", &url, "put", "c", "2"]);
+
+        // Commits in the other shards go on, whichever nodes lead them.
+        let patient = Options::new().open(&url).await.unwrap();
+        patient.execute(Batch::new().put(&keys, "f", "1").put(&keys, "z", "1")).await.unwrap();
+
         // The first key that was due kept all later ones alive.
         let ended = tokio::time::timeout(Duration::from_secs(60), async {
             while db.get(&keys, "y").await.ok() != Some(None) {
@@ -65,6 +81,9 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         });
         named.await.expect("the error names the shard");
 
+        // A scan that ends before that shard does not need it.
+        patient.execute(Batch::new().scan(&keys, "c".., 1).put(&keys, "z", "1")).await.unwrap();
+
         // This and the checkpoint asked again for ever, because the first shard answered each time.
         let now = db.snapshot().await.unwrap();
         let mut changes = now.changes(&keys, "b".., None);
@@ -78,12 +97,13 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         };
         checkpoint();
 
-        // If its last leader has long been silent, nothing is promised. So the shard stops anew.
+        // While it is known to be stopped, nothing is promised. So the shard stops anew.
         nodes[3] = node(&bed, "n4", &[]);
         let is_back = tokio::time::timeout(Duration::from_secs(60), async {
             while db.get(&keys, "r").await.is_err() {}
         });
         is_back.await.expect("the shard goes on");
+        await_status(false);
         nodes[3].signal("-KILL");
         nodes[3].wait();
         // Its record belongs beside "r", and was written by the shard of "a".

@@ -48,6 +48,7 @@ impl Remote {
                 anchored: true,
                 is_first,
                 precedence,
+                forgoes_precedence: false,
             };
             let (asked, operations) = (node.ask(request), &operations);
             async move { asked.await.map_err(|status| complete(status, || keys_of(operations))) }

@@ -257,7 +257,7 @@ pub(crate) struct Progress {
     pub(crate) is_late: bool,
     /// How often a proxy or library rejected the current request for lack of room.
     pub(crate) throttled: u32,
-    /// Why a server could not answer, if one has said so.
+    /// Why an earlier attempt had no answer, if that is known.
     pub(crate) said: Option<Error>,
     /// True if the current attempt has less time than an answer may take.
     pub(crate) is_short: bool,
@@ -275,7 +275,7 @@ impl Progress {
     pub(crate) fn after(&mut self, meaning: Meaning, left: Duration, random: u64) -> Next {
         let doubled = PAUSE_FIRST * (1 << self.attempts.saturating_sub(1).min(10));
         let pause = spread(doubled.min(PAUSE_MAX), random);
-        if let Meaning::Elsewhere(error, _) = &meaning {
+        if let Meaning::Elsewhere(error, _) | Meaning::Lost(error) = &meaning {
             self.said = Some(error.clone());
         }
         let (error, pause, whom) = match meaning {

@@ -171,7 +171,8 @@ pub(super) async fn split(
             }
         }
         if Instant::now() >= until {
-            return Err(no_leader("no node leads the shard: ask again".into()));
+            let what = "no node leads the shard: ask again, and see `holm cluster`";
+            return Err(no_leader(what.into()));
         }
         tokio::time::sleep(AGAIN).await;
     }

@@ -287,7 +287,11 @@ impl Database for Gateway {
         &self,
         request: Request<ExecuteRequest>,
     ) -> Result<Response<ExecuteResponse>, Status> {
-        let (head, asked) = self.enter(Operation::Execute, request)?;
+        let (head, mut asked) = self.enter(Operation::Execute, request)?;
+        // The shards do not learn who calls.
+        if !crate::precedence::may_precede(&self.host.users, &head.caller, &asked) {
+            (asked.forgoes_precedence, asked.precedence) = (true, None);
+        }
         let mut touched = Touched::new(&self.map);
         let mut keyspace = None;
         for operation in &asked.operations {

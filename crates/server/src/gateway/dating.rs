@@ -65,10 +65,14 @@ impl Gateway {
             At::Nowhere => 2,
         };
         let Some(nearest) = shards.iter().min_by_key(distance) else { return Ok(()) };
-        let now = self.now(&Head::default()).await?;
-        let Place { shard, epoch } = nearest.place;
-        let not_now = || no_leader(format!("no node leads shard {shard} now: ask again"));
-        match &nearest.at {
+        self.pass(nearest, self.now(&Head::default()).await?).await
+    }
+
+    /// Has a shard give only timestamps after one that was issued.
+    pub(super) async fn pass(&self, asked: &Shard, now: holm::Timestamp) -> Answered<()> {
+        let Place { shard, epoch } = asked.place;
+        let not_now = || super::not_led(shard);
+        match &asked.at {
             At::Here(led) => led.reach(now, &self.node).await,
             At::There(leader) => {
                 let closed = leader.close(CloseRequest { shard, epoch, ts: now.raw() });

@@ -33,7 +33,6 @@ use transaction::{Direction, ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::{Held, Which};
-use super::map::Touched;
 use super::several::{engine_key, keys_of, label, too_wide};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
@@ -120,13 +119,13 @@ impl Gateway {
         check_items("operations", asked.operations.len()).map_err(|error| to_status(&error))?;
         let written = of_operations(&asked.operations);
         let writes_any = written.is_some();
-        if writes_any {
-            self.map.check_ways(shards)?;
-        }
         let anchor = self.anchor(asked.id.as_ref(), asked.anchored, written).await?;
         // A scan may end in the first of its shards.
         let is_scan = |it: &v1::Operation| matches!(it.action, Some(Action::Scan(_)));
         let touches_all = writes_any && !asked.operations.iter().any(is_scan);
+        if touches_all {
+            self.map.check_ways(shards)?;
+        }
         if let Some(refusal) = too_wide(shards.len()).filter(|_| touches_all) {
             return self.refuse(head, &asked, refusal, call).await;
         }
@@ -158,11 +157,13 @@ impl Gateway {
                 };
             }
         };
-        if too_wide(shards.len()).is_some()
-            && let Some(refusal) = too_wide(self.count_shards(&reads, &writes)?)
-        {
-            drop(executed);
-            return self.refuse(head, &asked, refusal, call).await;
+        if !touches_all {
+            let touched = self.shards_with(&reads, &writes, anchor.as_ref())?;
+            if let Some(refusal) = too_wide(touched.len()) {
+                drop(executed);
+                return self.refuse(head, &asked, refusal, call).await;
+            }
+            self.map.check_ways(&touched)?;
         }
         check_label(Some(&asked.label)).map_err(|error| to_status(&error))?;
         let id = named(asked.id).map_err(|error| to_status(&error))?;
@@ -205,19 +206,6 @@ impl Gateway {
         };
         answer.get_mut().pause_ms = pause_ms;
         Ok(self.point_to(anchor, answer))
-    }
-
-    /// Returns the number of shards that a transaction has read or written.
-    fn count_shards(&self, reads: &ReadSet, writes: &WriteSet) -> Answered<usize> {
-        let mut touched = Touched::new(&self.map);
-        for key in reads.points() {
-            touched.engine_key(key)?;
-        }
-        writes.entries().try_for_each(|(key, _)| touched.engine_key(key))?;
-        for range in reads.ranges() {
-            touched.engine_range(range)?;
-        }
-        Ok(touched.all()?.len())
     }
 
     /// Refuses operations, unless an earlier attempt has committed them.

@@ -84,6 +84,28 @@ pub(crate) struct Ending {
     had_none: Option<Instant>,
     /// When all rows were looked at.
     looked_at_all: Option<Instant>,
+    undecided: Undecided,
+}
+
+/// Due keys whose reads have waited in vain, and since when. While a shard is stopped they are
+/// passed over, or each search would wait for all of them.
+#[derive(Default)]
+struct Undecided {
+    keys: HashMap<Bytes, Instant>,
+    forgot_at: Option<Instant>,
+}
+
+impl Undecided {
+    /// At times, has those tried again that were passed over for longest.
+    fn forget_oldest(&mut self) {
+        if is_recent(self.forgot_at, LOOK_AT_ALL_EVERY) {
+            return;
+        }
+        self.forgot_at = Some(Instant::now());
+        let mut all: Vec<_> = self.keys.drain().collect();
+        all.sort_unstable_by_key(|(_, since)| *since);
+        self.keys.extend(all.into_iter().skip(READS_AT_ONCE));
+    }
 }
 
 fn is_recent(at: Option<Instant>, within: Duration) -> bool {
@@ -329,7 +351,14 @@ impl Gateway {
         let looks_at_all = !is_recent(known.looked_at_all, LOOK_AT_ALL_EVERY);
         let from_ms = if looks_at_all { 0 } else { now_ms.saturating_sub(SLACK_MS) };
         let wanted = rows.range(&rows_from(from_ms));
-        let (mut is_more, mut stuck) = (false, Stuck::default());
+        let undecided = &mut known.undecided;
+        if !self.node.misses_a_shard() {
+            *undecided = Undecided::default();
+        } else {
+            undecided.forget_oldest();
+        }
+        let mut stuck = Stuck { keys: 0, shards: HashSet::new(), undecided, why: None };
+        let mut is_more = false;
         for shard in self.shards()[within].iter().filter(led) {
             let At::Here(led) = &shard.at else { continue };
             let db = led.service.db.clone();
@@ -364,7 +393,7 @@ impl Gateway {
         head: &'s Head,
         rows: KeyspaceId,
         due: &'s [Due],
-        stuck: &'s mut Stuck,
+        stuck: &'s mut Stuck<'_>,
     ) -> Later<'s, Answered<()>> {
         Box::pin(async move {
             match (self.try_end(head, rows, due, stuck).await?, due) {
@@ -395,11 +424,13 @@ impl Gateway {
         head: &Head,
         rows: KeyspaceId,
         due: &[Due],
-        stuck: &mut Stuck,
+        stuck: &mut Stuck<'_>,
     ) -> Answered<Result<(), Option<Status>>> {
         let shards_of = |due: &Due| self.shards_of(due, rows);
-        let asked: Vec<_> =
-            due.iter().filter(|it| !stuck.shards.contains(&shards_of(it))).collect();
+        let is_stuck = |it: &Due| {
+            stuck.shards.contains(&shards_of(it)) || stuck.undecided.keys.contains_key(&it.key)
+        };
+        let asked: Vec<_> = due.iter().filter(|it| !is_stuck(it)).collect();
         stuck.keys += due.len() - asked.len();
         if asked.is_empty() {
             return Ok(Ok(()));
@@ -413,6 +444,9 @@ impl Gateway {
         }
         let mut known = Vec::with_capacity(asked.len());
         for (due, given) in asked.into_iter().zip(answers) {
+            if given.is_err() {
+                stuck.undecided.keys.insert(due.key.clone(), Instant::now());
+            }
             match given.unwrap_or_else(|_| Err(Status::deadline_exceeded("a key is not decided"))) {
                 Ok(given) => known.push((due, given)),
                 Err(status) => stuck.add(shards_of(due), status),
@@ -464,15 +498,15 @@ impl Gateway {
 }
 
 /// The keys that a search could not read or delete. They keep no others from ending.
-#[derive(Default)]
-struct Stuck {
+struct Stuck<'u> {
     keys: usize,
     /// The shards of a key and of its row that are not asked again in this search.
     shards: HashSet<[u64; 2]>,
+    undecided: &'u mut Undecided,
     why: Option<Status>,
 }
 
-impl Stuck {
+impl Stuck<'_> {
     fn add(&mut self, shards: [u64; 2], why: Status) {
         self.keys += 1;
         let concerns_few = matches!(why.code(), Code::DataLoss | Code::DeadlineExceeded);

@@ -234,6 +234,11 @@ async fn unless_silent<M: Asked>(
     timeout(SILENT_AFTER, asked).await.ok()?.ok()?
 }
 
+/// Returns the refusal of a call for a shard without a leader.
+fn not_led(shard: u64) -> Status {
+    no_leader(format!("no node leads shard {shard} now: ask again, and see `holm cluster`"))
+}
+
 /// Says in a refusal which shard has a conflict, too much to do, or no space.
 fn named(status: Status, place: Place, node: NodeId) -> Status {
     let at = format!("shard {} at node {node}", place.shard);
@@ -378,10 +383,7 @@ impl Gateway {
             At::There(_) => {
                 Err(unanswered(no_leader("another node leads the shard now: ask again".into())))
             }
-            At::Nowhere => {
-                let what = format!("no node leads shard {} now: ask again", shard.place.shard);
-                Err(unanswered(no_leader(what)))
-            }
+            At::Nowhere => Err(unanswered(not_led(shard.place.shard))),
         }
     }
 

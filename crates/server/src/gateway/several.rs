@@ -6,6 +6,7 @@ use std::time::Duration;
 use base::limits::TRANSACTION_SHARDS_MAX;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use holm::{Conflict, Error, TxnId};
 use node::{Awaited, WideCommit, WideOutcome};
 use protocol::anchor::of_writes;
@@ -19,6 +20,7 @@ use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::{Held, Which};
+use super::map::Touched;
 use super::map::several_shards;
 use super::one::anchor_of;
 use super::{Gateway, Head, Shard};
@@ -32,6 +34,9 @@ const SEVERAL: Place = Place { shard: 0, epoch: 0 };
 
 /// Time after which it is looked up what a commit waits for: a little before others give it up.
 const SLOW: Duration = Duration::from_millis(200);
+
+/// Time in which a shard has to show that it has a leader, while some shard has none.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// Why a transaction will never commit.
 pub(super) struct Failed {
@@ -194,6 +199,9 @@ impl Gateway {
         let bytes = commit.reads.memory_bytes() + commit.writes.memory_bytes();
         let room = self.host.semaphores.enter_transaction(bytes);
         let _room = room.map_err(|error| to_status(&error))?;
+        if self.node.misses_a_shard() {
+            Box::pin(self.check_all_answer(&commit)).await?;
+        }
         let keys: Vec<KeyRange> = shards.iter().map(|shard| shard.keys.clone()).collect();
         let (tell, mut told) = oneshot::channel();
         // The caller may have stopped waiting.
@@ -234,6 +242,42 @@ impl Gateway {
             // Without details, since it may commit yet.
             WideOutcome::Unknown => Err(Status::unavailable(not_done(awaited))),
         }
+    }
+
+    /// Refuses a commit unless each of its shards answers now. What the others promised would block
+    /// their keys and watches until a stopped one is back.
+    async fn check_all_answer(&self, commit: &WideCommit) -> Answered<()> {
+        // That is the answer of the first shard.
+        let now = self.now(&Head::default()).await?;
+        let shards = self.shards_with(&commit.reads, &commit.writes, commit.anchor.as_ref())?;
+        let others = shards.into_iter().filter(|shard| shard.place.shard != node::FIRST_SHARD);
+        let asked = others.map(|shard| async move {
+            match timeout(ANSWER_TIME, self.pass(shard, now)).await {
+                Ok(Ok(())) => Ok(()),
+                _ => Err(no_leader(not_done(Some((shard, false))))),
+            }
+        });
+        super::in_turns(asked).try_collect().await
+    }
+
+    /// Returns the shards with the reads, the writes and the anchor of a transaction.
+    pub(super) fn shards_with(
+        &self,
+        reads: &ReadSet,
+        writes: &WriteSet,
+        anchor: Option<&Bytes>,
+    ) -> Answered<Vec<&Shard>> {
+        let mut touched = Touched::new(&self.map);
+        for key in reads.points() {
+            touched.engine_key(key)?;
+        }
+        for key in writes.entries().map(|(key, _)| key).chain(anchor) {
+            touched.engine_key(key)?;
+        }
+        for range in reads.ranges() {
+            touched.engine_range(range)?;
+        }
+        touched.all()
     }
 
     /// Returns a shard whose answer is missing for a commit, and whether that says it is busy.

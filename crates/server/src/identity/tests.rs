@@ -59,6 +59,28 @@ fn may(grants: &[Grant], message: &impl Asks) -> bool {
     users.admit(Operation::Get, &headers, &Extensions::default(), message).is_ok()
 }
 
+#[test]
+fn only_who_may_write_a_range_holds_its_writers_back() {
+    let grants = [grant(Right::Read, "k", ""), grant(Right::Write, "k", "a")];
+    let users = Users::default();
+    let precedes = |caller: &Caller, end| {
+        let action =
+            Some(Action::Scan(ScanStep { range: span("a", Some(end)), ..Default::default() }));
+        let operations = vec![protocol::v1::Operation { keyspace: "k".into(), action }];
+        let batch = ExecuteRequest { operations, ..Default::default() };
+        crate::precedence::may_precede(&users, caller, &batch)
+    };
+    assert!(precedes(&Caller::Anybody, "c"));
+    users.learn(&accounts(&grants));
+    let token = users.token("ada", Duration::from_secs(60)).unwrap();
+    let headers =
+        HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);
+    let ada = users.identify(&headers, &Extensions::default()).unwrap();
+    assert_eq!(["b", "c"].map(|end| precedes(&ada, end)), [true, false]);
+    let told = LockKeysRequest { is_precedence: true, ..Default::default() };
+    assert!(!may(&grants, &told) && may(&[grant(Right::Administer, "", "")], &told));
+}
+
 /// Whether a request may be made with some rights.
 type Allowed = Box<dyn Fn(&[Grant]) -> bool>;
 

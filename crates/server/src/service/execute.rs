@@ -38,7 +38,7 @@ use super::writing::durability;
 use super::{Call, ITEMS_AT_ONCE, ITEMS_ON_THREAD, Service, anchor, find_keyspace, millis, txn_id};
 use crate::admission::Semaphore;
 use crate::observe::{Clock, Stage};
-use crate::precedence::Precedence;
+use crate::precedence::{Precedence, may_precede};
 
 /// The result of the steps.
 struct Executed {
@@ -93,6 +93,7 @@ impl Service {
         if request.precedence.is_none() {
             call.give_way(&self.host, &request).await?;
         }
+        let precedes = may_precede(&self.host.users, &call.caller, &request);
         let items = request.operations.iter().map(items_of).fold(0, usize::saturating_add);
         // The writer of the API of etcd is a task of its own already. Its next batch would wait
         // until the answers to the last one are sent.
@@ -133,7 +134,7 @@ impl Service {
         if is_named {
             self.rest(client, call).await?;
         }
-        let precedence = Precedence::new(&self.host, request.id);
+        let precedence = Precedence::new(&self.host, request.id.filter(|_| precedes));
         let (attempt, trial) = self.try_until_ordered(trial, precedence, items, call).await?;
         let (outcome, commit_ts, pause) = match attempt {
             Attempt::Ordered(outcome, commit, pause) => {

@@ -109,13 +109,15 @@ impl Gateway {
         head: &Head,
         parts: Vec<v1::WatchRequest>,
     ) -> Answered<(u64, Messages<v1::WatchResponse>)> {
-        let led = |part: &v1::WatchRequest| match &self.numbered(part.route?.shard)?.at {
-            At::Here(led) => Some(led.clone()),
-            At::There(_) | At::Nowhere => None,
+        let led = |part: &v1::WatchRequest| {
+            let shard = part.route.map_or(0, |route| route.shard);
+            match self.numbered(shard).map(|shard| &shard.at) {
+                Some(At::Here(led)) => Ok(led.clone()),
+                Some(At::Nowhere) => Err(crate::gateway::not_led(shard)),
+                _ => Err(no_leader(format!("another node leads shard {shard} now: ask again"))),
+            }
         };
-        let Some(shards) = parts.iter().map(led).collect::<Option<Arc<[_]>>>() else {
-            return Err(no_leader("another node leads one of the shards now: ask again".into()));
-        };
+        let shards = parts.iter().map(led).collect::<Answered<Arc<[_]>>>()?;
         let told = parts.iter().map(|part| part.after).min().unwrap_or_default();
         let (reached, mut head) = (watch::Sender::new(Timestamp::ZERO), head.clone());
         head.connection.insert(Reached(reached.subscribe()));
