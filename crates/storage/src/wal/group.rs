@@ -34,6 +34,7 @@ use crate::sync::{
 use crate::{Error, Result};
 
 mod batch;
+mod gate;
 mod held;
 mod queue;
 mod segments;
@@ -192,6 +193,7 @@ impl Wal {
             is_marked: recovered.closed,
             filling,
             sleeping: Vec::new(),
+            gates: Vec::new(),
             leading: false,
             writes: VecDeque::new(),
             alone: None,
@@ -371,6 +373,12 @@ impl Wal {
                 self.lead(queue, on_durable);
                 continue;
             }
+            // Once it was listed, those at a gate may rely on this thread.
+            if !is_listed && let Some(gate) = queue.gate_for(position) {
+                drop(queue);
+                gate.wait();
+                continue;
+            }
             // This thread is no longer on the list if it was woken to lead, but another one led
             // first.
             if !is_listed || !queue.lists_current_thread() {
@@ -425,6 +433,8 @@ impl Wal {
         let durable = self.durable();
         let served: Vec<_> =
             queue.sleeping.extract_if(.., |(position, _)| ends || *position <= durable).collect();
+        let gates: Vec<_> =
+            queue.gates.extract_if(.., |(position, _)| ends || *position <= durable).collect();
         let next_leader = queue.next_leader();
         drop(queue);
         // Wake the next leader first, so that the disk is busy while this thread finishes.
@@ -432,6 +442,7 @@ impl Wal {
             next_leader.unpark();
         }
         on_durable();
+        gates.into_iter().for_each(|(_, gate)| gate.open());
         served.into_iter().for_each(|(_, follower)| follower.unpark());
     }
 
@@ -530,7 +541,9 @@ impl Wal {
         let mut queue = lock(&self.queue);
         queue.failed.get_or_insert_with(|| cause.to_string());
         let sleeping = std::mem::take(&mut queue.sleeping);
+        let gates = std::mem::take(&mut queue.gates);
         drop(queue);
+        gates.into_iter().for_each(|(_, gate)| gate.open());
         sleeping.into_iter().for_each(|(_, thread)| thread.unpark());
     }
 

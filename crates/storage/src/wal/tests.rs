@@ -650,6 +650,34 @@ fn shuttle_finds_no_schedule_that_acknowledges_early_or_sleeps_for_ever() {
     shuttle::check_pct(explore, 3_000, 3);
 }
 
+/// One of those behind a write is listed, and the others wait at a gate.
+#[test]
+#[cfg(shuttle)]
+fn shuttle_finds_no_schedule_that_leaves_a_thread_at_a_gate() {
+    for end in ["written", "full", "broken", "failed"] {
+        let explore = move || {
+            let disk = new_disk();
+            let wal = Arc::new(open(&disk, Lsn(0)).unwrap().0);
+            append_bytes(&wal, b"alone");
+            let first = wal.try_take().unwrap();
+            let behind = [(); 4].map(|()| (wal.clone(), append_bytes(&wal, b"behind")));
+            let behind = behind.map(|(wal, end)| spawn(move || wal.sync_to(end)));
+            disk.set_copy_on_write(true);
+            match end {
+                "full" => disk.set_capacity_bytes(disk.allocated_bytes()),
+                "broken" => disk.fail_from(disk.operations(), std::io::ErrorKind::Other),
+                _ => {}
+            }
+            match end {
+                "failed" => wal.fail(&Error::DiskFull { path: folder() }),
+                _ => wal.write(first),
+            }
+            assert_eq!(behind.map(|it| it.join().unwrap().is_ok()), [end == "written"; 4]);
+        };
+        shuttle::check_pct(explore, 1_000, 3);
+    }
+}
+
 /// A leader that waited for more commits got one that began a segment, and wrote it beside an
 /// earlier write.
 #[test]

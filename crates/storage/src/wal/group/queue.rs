@@ -8,6 +8,7 @@ use base::{Timestamp, checksum};
 use env::{AlignedBuffer, WRITE_ALIGN};
 
 use super::batch::Batch;
+use super::gate::Gate;
 use super::space::Unwritten;
 use super::{Appended, NEXT_RECORD_BYTES, Taken, WalStats};
 use crate::sync::{Thread, current_thread};
@@ -34,10 +35,11 @@ pub(super) struct Queue {
     pub(super) is_marked: bool,
     /// The batch to which records are appended.
     pub(super) filling: Batch,
-    /// Threads waiting until the log is durable up to a position. Each is unparked separately: with
-    /// one condition variable, all would queue up behind its lock: a commit of 64 threads then took
-    /// 0.9 ms and 17 µs of processor time at the median, instead of 0.5 ms and 11 µs.
+    /// Threads waiting until the log is durable up to a position. Each can be woken to lead.
     pub(super) sleeping: Vec<(Lsn, Thread)>,
+    /// Where the other threads of their batches wait. Each gate has the position of a thread that
+    /// is at no gate, and sees to it that the batch is written.
+    pub(super) gates: Vec<(Lsn, Arc<Gate>)>,
     /// True while a leader is about to take the filling batch.
     pub(super) leading: bool,
     /// Writes that were begun and are not reported durable, in order: the position where each ends,
@@ -120,6 +122,21 @@ impl Queue {
         let taken = self.taken();
         let at = self.sleeping.iter().rposition(|(position, _)| *position > taken)?;
         Some(self.sleeping.swap_remove(at))
+    }
+
+    /// Returns the gate of the filling batch, if a position is in that, and another thread waits
+    /// for it already.
+    pub(super) fn gate_for(&mut self, position: Lsn) -> Option<Arc<Gate>> {
+        let (taken, next) = (self.taken(), self.next);
+        let is_filling = |position: Lsn| taken < position && position <= next;
+        if !is_filling(position) {
+            return None;
+        }
+        if !self.gates.last().is_some_and(|(of, _)| is_filling(*of)) {
+            let (of, _) = self.sleeping.iter().rfind(|(of, _)| is_filling(*of))?;
+            self.gates.push((*of, Arc::default()));
+        }
+        self.gates.last().map(|(_, gate)| gate.clone())
     }
 
     /// Decides, when the filling batch is taken, whether others can be written in parallel.
