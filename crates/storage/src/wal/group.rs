@@ -540,15 +540,20 @@ impl Wal {
     pub fn fail(&self, cause: &Error) {
         let mut queue = lock(&self.queue);
         queue.failed.get_or_insert_with(|| cause.to_string());
-        let sleeping = std::mem::take(&mut queue.sleeping);
-        let gates = std::mem::take(&mut queue.gates);
-        drop(queue);
-        gates.into_iter().for_each(|(_, gate)| gate.open());
-        sleeping.into_iter().for_each(|(_, thread)| thread.unpark());
+        wake_all(queue);
     }
 
     /// Returns the error that made the log fail, if any.
     pub fn failure(&self) -> Option<String> {
         lock(&self.queue).failed.clone()
     }
+}
+
+/// Has all waiting threads look at the queue again.
+fn wake_all(mut queue: MutexGuard<'_, Queue>) {
+    let sleeping = std::mem::take(&mut queue.sleeping);
+    let gates = std::mem::take(&mut queue.gates);
+    drop(queue);
+    gates.into_iter().for_each(|(_, gate)| gate.open());
+    sleeping.into_iter().for_each(|(_, thread)| thread.unpark());
 }

@@ -654,7 +654,7 @@ fn shuttle_finds_no_schedule_that_acknowledges_early_or_sleeps_for_ever() {
 #[test]
 #[cfg(shuttle)]
 fn shuttle_finds_no_schedule_that_leaves_a_thread_at_a_gate() {
-    for end in ["written", "full", "broken", "failed"] {
+    for end in ["written", "full", "broken", "failed", "held"] {
         let explore = move || {
             let disk = new_disk();
             let wal = Arc::new(open(&disk, Lsn(0)).unwrap().0);
@@ -664,12 +664,13 @@ fn shuttle_finds_no_schedule_that_leaves_a_thread_at_a_gate() {
             let behind = behind.map(|(wal, end)| spawn(move || wal.sync_to(end)));
             disk.set_copy_on_write(true);
             match end {
-                "full" => disk.set_capacity_bytes(disk.allocated_bytes()),
+                "full" | "held" => disk.set_capacity_bytes(disk.allocated_bytes()),
                 "broken" => disk.fail_from(disk.operations(), std::io::ErrorKind::Other),
                 _ => {}
             }
             match end {
                 "failed" => wal.fail(&Error::DiskFull { path: folder() }),
+                "held" => _ = wal.hold_of_group(RecordKind::HardState, 2, 1, 0, b"vote"),
                 _ => wal.write(first),
             }
             assert_eq!(behind.map(|it| it.join().unwrap().is_ok()), [end == "written"; 4]);

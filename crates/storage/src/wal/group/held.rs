@@ -63,7 +63,10 @@ impl Wal {
         let held = &mut queue.unwritten.held;
         held.records.push((Appended::Replicated { kind, group, term, index }, payload.to_vec()));
         held.bytes += record_bytes(payload.len());
-        queue.end()
+        let end = queue.end();
+        // The thread that was to write their batch may now leave without.
+        super::wake_all(queue);
+        end
     }
 
     /// Appends the held records, if a segment can be made for them now.
