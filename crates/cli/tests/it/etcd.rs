@@ -216,19 +216,18 @@ fn the_command_line_imports_from_a_server_and_shows_the_rows() {
 #[test]
 fn a_node_that_stops_takes_its_waiters_out_of_the_queue_of_a_lock() {
     let bed = Bed::new();
-    let mut nodes = three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
-    let [first, _, third] = nodes
-        .each_mut()
-        .map(|node| node.log_to("etcd")["address"].as_str().unwrap().replace("http://", ""));
-    // "l", and all keys behind it.
-    let (lock, all) = (json!({"name": "bA=="}), json!({"key": "bA==", "range_end": "AA=="}));
-    post(&first, "lock/lock", &lock);
-    let mut waits = TcpStream::connect(third).unwrap();
+    let [first, _second, mut third] =
+        three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
+    let address = third.log_to("etcd")["address"].as_str().unwrap().replace("http://", "");
+    let lock = json!({"name": "bA=="});
+    post(&address, "lock/lock", &lock);
+    let mut waits = TcpStream::connect(address).unwrap();
     let head = "POST /v3/lock/lock HTTP/1.1\r\nHost: holm\r\nContent-Length";
     write!(waits, "{head}: {}\r\n\r\n{lock}", lock.to_string().len()).unwrap();
-    let count = || post(&first, "kv/range", &all)["count"].take();
-    wait_for(|| if count() == "2" { Ok(()) } else { Err(count()) });
-    nodes[2].signal("-TERM");
-    nodes[2].wait();
-    assert_eq!(count(), "1");
+    let scan = ["--db", &first.url(), "--keyspace", "etcd", "scan", "--typed"];
+    let count = || bed.ok(&scan).lines().count();
+    wait_for(|| if count() == 2 { Ok(()) } else { Err(bed.ok(&scan).into()) });
+    third.signal("-TERM");
+    third.wait();
+    assert_eq!(count(), 1);
 }

@@ -53,11 +53,19 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         }
 
         // The first commit after a pause blocked "c" until the shard with its record was back.
+        let urls = [0, 1, 2].map(|at| nodes[at].url());
         let await_status = |is_stopped| {
-            wait_for(|| {
-                let text = String::from_utf8(bed.holm(&["--db", &url, "status"], b"").out).unwrap();
-                if text.contains("no node leads") == is_stopped { Ok(()) } else { Err(text.into()) }
-            })
+            for url in &urls {
+                wait_for(|| {
+                    let text =
+                        String::from_utf8(bed.holm(&["--db", url, "status"], b"").out).unwrap();
+                    if text.contains("no node leads") == is_stopped {
+                        Ok(())
+                    } else {
+                        Err(text.into())
+                    }
+                });
+            }
         };
         await_status(true);
         assert!(db.execute(Batch::new().put(&keys, "s", "1").put(&keys, "c", "1")).await.is_err());
@@ -86,7 +94,7 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
 
         // This and the checkpoint asked again for ever, because the first shard answered each time.
         let now = db.snapshot().await.unwrap();
-        let mut changes = now.changes(&keys, "b".., None);
+        let mut changes = now.changes(&keys, "g".., None);
         let ended = tokio::time::timeout(Duration::from_secs(60), changes.next_page()).await;
         assert!(ended.expect("it gives up").is_err());
         let checkpoint = || {

@@ -89,11 +89,11 @@ impl Service {
         call: &mut Call,
     ) -> Result<v1::ExecuteResponse> {
         check_items("operations", request.operations.len())?;
+        let precedes = may_precede(&self.host.users, &call.caller, &request);
         // It may have been in several shards until a moment ago, and would wait for itself.
-        if request.precedence.is_none() {
+        if request.precedence.is_none() || !precedes {
             call.give_way(&self.host, &request).await?;
         }
-        let precedes = may_precede(&self.host.users, &call.caller, &request);
         let items = request.operations.iter().map(items_of).fold(0, usize::saturating_add);
         // The writer of the API of etcd is a task of its own already. Its next batch would wait
         // until the answers to the last one are sent.
