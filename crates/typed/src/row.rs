@@ -81,8 +81,8 @@ pub fn prefix<K: Key>(keyspace: &str, first: &impl Key) -> Result<KeyRange> {
     match crate::decode::<K>(&range.start) {
         Err(error @ (TypeError::OtherType { .. } | TypeError::Long)) => {
             Err(Error::Invalid(format!(
-                "no key of the keyspace {keyspace:?} has this prefix ({error}): give it the types of \
-             the first elements of a key"
+                "no key of the keyspace {keyspace:?} has this prefix ({error}): give it the types \
+                 of the first elements of a key"
             )))
         }
         _ => Ok(range),
