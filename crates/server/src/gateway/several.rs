@@ -247,7 +247,7 @@ impl Gateway {
     /// Refuses a commit unless each of its shards answers now. What the others promised would block
     /// their keys and watches until a stopped one is back.
     async fn check_all_answer(&self, commit: &WideCommit) -> Answered<()> {
-        // That is the answer of the first shard.
+        // The time comes from the first shard, so that need not be asked again.
         let now = self.now(&Head::default()).await?;
         let shards = self.shards_with(&commit.reads, &commit.writes, commit.anchor.as_ref())?;
         let others = shards.into_iter().filter(|shard| shard.place.shard != node::FIRST_SHARD);

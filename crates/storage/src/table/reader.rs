@@ -202,7 +202,7 @@ impl Table {
             let index_at = partition.handle.index.offset;
             Error::damaged(inner.path(), index_at, "the index ends before its separator")
         })?;
-        // Only now, because a count would keep filter and index from waiting for memory together.
+        // Counted late: an atomic write would keep the loads of filter and index from overlapping.
         if metadata.filter.is_some() {
             inner.context.stats.add_probe(true);
         }

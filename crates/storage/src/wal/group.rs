@@ -373,7 +373,7 @@ impl Wal {
                 self.lead(queue, on_durable);
                 continue;
             }
-            // Once it was listed, those at a gate may rely on this thread.
+            // A thread that was listed may have to lead for a gate, so it never waits at one.
             if !is_listed && let Some(gate) = queue.gate_for(position) {
                 drop(queue);
                 gate.wait();

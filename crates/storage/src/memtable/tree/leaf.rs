@@ -200,7 +200,7 @@ impl Leaf {
         self.high(guard).map_or(Compare::Greater, |high| high.0[..].cmp(key))
     }
 
-    /// Returns the place of a key that is above all of the tree, as each of rising keys is.
+    /// Returns the end of this leaf if the key is above all keys of the tree: the case of a fill.
     #[inline]
     pub(super) fn end_for(&self, key: &[u8], guard: &Guard) -> Option<Place> {
         let at = self.high(guard).is_none().then(|| self.count())?;

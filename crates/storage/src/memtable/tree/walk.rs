@@ -99,8 +99,8 @@ impl<'g> Walk<'g> {
         self.restart();
     }
 
-    /// Becomes a forward walk over all keys that is at `key`. Unlike a new one it allocates
-    /// nothing: a short scan has as many small allocations as the C library keeps at hand.
+    /// Drops the bounds and goes forward from `key`. Unlike a new walk it allocates nothing: the C
+    /// library caches seven blocks of a size, and a short scan needs nearly as many.
     pub(in crate::memtable) fn forward_from(&mut self, key: &[u8]) {
         (self.direction, self.start, self.end) = (Direction::Forward, Box::default(), None);
         (self.at, self.len) = (0, 0);

@@ -64,7 +64,7 @@ impl Wal {
         held.records.push((Appended::Replicated { kind, group, term, index }, payload.to_vec()));
         held.bytes += record_bytes(payload.len());
         let end = queue.end();
-        // The thread that was to write their batch may now leave without.
+        // The next leader may now return an error without writing, and leave the others asleep.
         super::wake_all(queue);
         end
     }
