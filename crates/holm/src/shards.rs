@@ -112,6 +112,11 @@ impl Db {
         self.inner().shard.locking()
     }
 
+    /// Returns the parts of commits in several shards that should have ended by now.
+    pub fn late_promises(&self) -> Vec<transaction::Promise> {
+        self.inner().shard.late_promises()
+    }
+
     /// Returns the number of a keyspace, which may have a reserved name.
     pub fn id_of(&self, name: &str) -> Option<u32> {
         self.inner().names().find(name).map(|keyspace| keyspace.id())

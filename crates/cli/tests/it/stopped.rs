@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holm_client::{Batch, Options};
+use holm_client::{Batch, Options, WatchFrom};
 
 use crate::bed::Bed;
 use crate::cluster::{five, node, wait_for};
@@ -124,7 +124,14 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         let mut txn = db.begin();
         assert!(txn.get_for_update(&keys, "a").await.is_err());
         drop(txn);
+        // Watches of other keys waited, too, and nothing showed what they waited for.
+        let mut watch = patient.watch(&keys, "b".."g", WatchFrom::Now).await.unwrap();
         bed.ok(&["--db", &url, "put", "b", "1"]);
+        let told = tokio::time::timeout(Duration::from_secs(60), watch.next_change()).await;
+        assert_eq!(told.expect("the watch goes on").unwrap().changes[0].key, "b");
+        let listed = bed.holm(&["--db", &url, "cluster", "transactions"], b"");
+        let text = String::from_utf8_lossy(&listed.out);
+        assert!(text.contains("blocks its keys, such as default/a"), "{text}");
         let said = checkpoint();
         assert!(said.contains("the copy got no answer"), "{said}");
     });

@@ -86,7 +86,10 @@ pub(crate) enum Meaning {
 impl Meaning {
     /// Returns the meaning of a missing answer after waiting for a time.
     pub(crate) fn silent(address: &str, waited: Duration) -> Meaning {
-        let what = format!("no answer within {:.0?}", waited);
+        let what = format!(
+            "no answer within {waited:.0?}: `holm status` says whether the server is well, and \
+             `holm cluster transactions` what blocks keys"
+        );
         Meaning::Silent(Error::Unreachable { address: address.to_string(), what })
     }
 

@@ -476,7 +476,8 @@ function roleOfNode(node) {
   return node.is_here ? `${role}; shows this page` : role;
 }
 
-const doing = ({ waits_for: wait, locks }) => {
+const doing = ({ waits_for: wait, locks, is_undecided: isUndecided }) => {
+  if (isUndecided) return "! waits for another shard and blocks its keys";
   if (wait) return `! waits for ${wait.key}, locked by ${named(wait.holder_label, wait.holder)}`;
   return locks ? `holds ${count(locks, "lock")}` : "reads";
 };
@@ -572,7 +573,7 @@ const transactions = new Table("transactions", "Transactions", [
   { name: "Transaction", text: (it) => named(it.label, it.id), width: "28%", narrow: "38%" },
   { name: "For", text: (it) => span(it.age_s), width: "7.5rem", narrow: "6rem" },
   { name: "Shard", text: (it) => `${it.shard}`, isWide: true, width: "4.5rem" },
-  { name: "What it does", text: doing, state: (it) => (it.waits_for ? "warning" : "well") },
+  { name: "What it does", text: doing, state: (it) => (it.waits_for || it.is_undecided ? "warning" : "well") },
 ]);
 
 const slow = new Table("slow", "Slow operations", [

@@ -190,6 +190,7 @@ struct Transaction<'k> {
     age_s: u64,
     shard: u64,
     locks: u64,
+    is_undecided: bool,
     waits_for: Option<Wait<'k>>,
 }
 
@@ -466,7 +467,7 @@ fn transactions<'k>(
     running: &'k Answer<Vec<v1::RunningTransaction>>,
 ) -> Transactions<'k> {
     let mut sorted: Vec<_> = running.value.iter().collect();
-    sorted.sort_by_key(|it| (it.waits.is_none(), it.age_ts, it.shard));
+    sorted.sort_by_key(|it| (it.waits.is_none() && !it.is_undecided, it.age_ts, it.shard));
     let id = |id: Option<&v1::TxnId>| id.map(|id| format!("{:016x}", id.nonce)).unwrap_or_default();
     let listed = sorted.iter().take(TRANSACTIONS_MAX).map(|it| Transaction {
         id: id(it.id.as_ref()),
@@ -474,6 +475,7 @@ fn transactions<'k>(
         age_s: known.age_s(it.age_ts),
         shard: it.shard,
         locks: it.locks,
+        is_undecided: it.is_undecided,
         waits_for: it.waits.as_ref().map(|wait| Wait {
             key: wait.key.as_ref().map(shown).unwrap_or_default(),
             holder: id(wait.holder.as_ref()),

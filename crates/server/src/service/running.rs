@@ -7,12 +7,13 @@ use bytes::Bytes;
 use holm::{Deadlocked, TxnId};
 use protocol::v1;
 use tonic::Status;
-use transaction::{Locker, Locking};
+use transaction::{Locker, Locking, Promise};
 
 use super::Service;
 
 impl Service {
-    /// Returns the transactions that hold locks here, wait for one, or keep what they read.
+    /// Returns the transactions that hold locks here, wait for one, keep what they read, or
+    /// block keys with an undecided commit.
     pub(crate) fn running(&self) -> Vec<v1::RunningTransaction> {
         let shard = self.place.shard;
         let locking = self.db.locking().into_iter().map(|Locking { who, held, waits_for }| {
@@ -22,13 +23,37 @@ impl Service {
                 label: label(&holder),
             });
             let (id, label, age_ts) = (to_wire(&who), label(&who), who.age.raw());
-            v1::RunningTransaction { id, label, age_ts, shard, locks: held as u64, waits }
+            v1::RunningTransaction {
+                id,
+                label,
+                age_ts,
+                shard,
+                locks: held as u64,
+                waits,
+                ..Default::default()
+            }
         });
         let reading = self.sessions.reading().into_iter().map(|(id, read_ts)| {
             let (id, age_ts) = (Some(id_to_wire(id)), read_ts.raw());
             v1::RunningTransaction { id, age_ts, shard, ..Default::default() }
         });
-        locking.chain(reading).collect()
+        let undecided = self.db.late_promises().into_iter().map(|it| self.undecided(&it));
+        locking.chain(reading).chain(undecided).collect()
+    }
+
+    fn undecided(&self, Promise { since, part }: &Promise) -> v1::RunningTransaction {
+        let written = part.writes.key_in(&key::all_data());
+        let scanned = part.reads.ranges().first().map(|range| &range.start);
+        let blocked = written.or(part.reads.points().next()).or(scanned);
+        v1::RunningTransaction {
+            id: Some(id_to_wire(part.txn)),
+            label: part.label.as_deref().unwrap_or_default().to_string(),
+            age_ts: since.raw(),
+            shard: self.place.shard,
+            is_undecided: true,
+            blocks: blocked.and_then(|key| self.named(key)),
+            ..Default::default()
+        }
     }
 
     /// Reports the deadlocks that this shard has resolved since the last call.

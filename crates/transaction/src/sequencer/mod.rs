@@ -253,6 +253,7 @@ impl Sequencer {
             return;
         }
         self.visible.store(order.visible().raw(), Ordering::SeqCst);
+        let ended = self.end_shown(order, before);
         // The few commits with locks to release or a task to wake.
         let wants_more = |commit: &&Arc<Commit>| {
             commit.owner.is_some() || commit.is_polled.load(Ordering::SeqCst)
@@ -262,13 +263,11 @@ impl Sequencer {
         order.watches.retain(|watch| !watch.is_gone());
         // In commit order, and before any waiter is woken, so that a watch never lags behind an
         // acknowledgement.
-        let mut free = if order.promises.is_empty() {
-            order.watches.iter().for_each(|watch| watch.push(shown.clone()));
-            Vec::new()
-        } else {
-            self.tell_behind_promises(order, before)
-        };
         let visible = self.visible();
+        for watch in &order.watches {
+            watch.push(shown.clone(), ended.is_some(), || order.promises.safe(watch, visible));
+        }
+        let mut free = ended.unwrap_or_default();
         let is_over = |(ts, _): &mut (Timestamp, Waker)| *ts <= visible;
         free.extend(order.waiting.extract_if(.., is_over).map(|(_, waker)| waker));
         order.forget();
@@ -381,16 +380,16 @@ impl Sequencer {
         self.failed.load(Ordering::SeqCst)
     }
 
-    /// Adds a watch; returns the timestamp after which it receives all commits, and the one up to
-    /// which they are visible.
+    /// Adds a watch; returns the same as [`Sequencer::handed_over`].
     pub(crate) fn watch(&self, watch: Arc<WatchQueue>) -> (Timestamp, Timestamp) {
         let mut order = lock(&self.order);
         if order.failed {
             watch.fail();
         }
-        order.watches.push(watch);
         let visible = self.visible();
-        (order.told(visible), visible)
+        let told = order.told(&watch, visible);
+        order.watches.push(watch);
+        (told, visible)
     }
 
     /// Moves the pins of the watches up to what they still need. Returns true if there are any.
@@ -398,8 +397,10 @@ impl Sequencer {
         let mut order = lock(&self.order);
         order.watches.retain(|watch| !watch.is_gone());
         // Under the lock, so that no commit becomes visible before it was passed to the watches.
-        let told = order.told(self.visible());
-        order.watches.iter().for_each(|watch| watch.keep_from(told));
+        let visible = self.visible();
+        for watch in &order.watches {
+            watch.keep_from(order.promises.safe(watch, visible).unwrap_or(visible));
+        }
         !order.watches.is_empty()
     }
 
@@ -484,9 +485,12 @@ impl Sequencer {
         }
     }
 
-    /// Returns the timestamp up to which all commits were passed to the watches.
-    pub(crate) fn handed_over(&self) -> Timestamp {
-        lock(&self.order).told(self.visible())
+    /// Returns the timestamp up to which a watch may tell everything, and the visible one: commits
+    /// that become visible later are queued for it.
+    pub(crate) fn handed_over(&self, watch: &WatchQueue) -> (Timestamp, Timestamp) {
+        let order = lock(&self.order);
+        let visible = self.visible();
+        (order.told(watch, visible), visible)
     }
 
     /// Returns the memory of the remembered commits and its upper bound, in bytes.

@@ -19,16 +19,15 @@
 //!
 //! While a writer is blocked, promises of younger readers of its key wait behind it.
 //!
-//! Everything else goes on. Only watches wait, because they tell commits in the order of their
-//! versions.
+//! Everything else goes on. Only watches of the written keys wait, because they tell commits in the
+//! order of their versions.
 //!
 //! # Invariants
 //! * A transaction has at most one promise here.
 //! * The versions of an end are newer than all others of their keys.
-//! * Watches are told of a commit once no promise can end at or below its timestamp.
 //! * An end below the promise writes nothing: the promise was made again by a late message.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -39,11 +38,8 @@ use storage::sync::{AtomicBool, Mutex, Ordering, lock, wait};
 use super::{Commit, Listed, Order, Placed, Sequencer, log_failed};
 use crate::eval::{Footprint, Verdict, evaluate};
 use crate::log::Appended;
+use crate::watch::WatchQueue;
 use crate::{Error, Interrupt, ReadSet, Result, TxnId, WriteSet};
-
-/// Bytes of commits that are kept for watches while a promise is open. Beyond that they read them
-/// from the history.
-const WAITING_BYTES_MAX: usize = 8 << 20;
 
 /// The most keys of waiting writers for which one promise keeps new ones away.
 const WRITTEN_NEXT_MAX: usize = 16;
@@ -115,13 +111,6 @@ impl Promise {
 #[derive(Default)]
 pub(super) struct Promises {
     open: Vec<Open>,
-    /// Visible commits that watches are not told of yet, by the timestamps of their versions and
-    /// their places in the order.
-    untold: BTreeMap<(Timestamp, Timestamp), Arc<Commit>>,
-    untold_bytes: usize,
-    /// Up to this timestamp some are missing there: there were too many, or an earlier leader had
-    /// them.
-    missing_through: Option<Timestamp>,
     /// Tasks that wait for the end of a promise.
     waiting: Vec<Waker>,
     /// True if an awaited promise has ended.
@@ -165,9 +154,8 @@ impl Promises {
         self.open.len() as u64
     }
 
-    /// Returns true if there is no promise, and nothing that has waited for one.
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.untold.is_empty() && self.missing_through.is_none()
+        self.open.is_empty()
     }
 
     pub(super) fn add(&mut self, promise: Promise) {
@@ -247,9 +235,16 @@ impl Promises {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Returns the timestamp up to which no promise can end any more; `None` if there is none.
-    fn safe(&self) -> Option<Timestamp> {
-        self.open.iter().map(|open| open.promise.since.prev()).min()
+    /// Returns the timestamp up to which no promise can write a key of a watch any more, if that is
+    /// below the visible one.
+    pub(super) fn safe(&self, watch: &WatchQueue, visible: Timestamp) -> Option<Timestamp> {
+        let mut safe = visible;
+        for Open { promise, .. } in &self.open {
+            if promise.since <= safe && watch.sees(&promise.part.writes) {
+                safe = promise.since.prev();
+            }
+        }
+        (safe < visible).then_some(safe)
     }
 }
 
@@ -273,9 +268,12 @@ impl Order {
         })
     }
 
-    /// Returns the timestamp up to which watches were told of everything.
-    pub(super) fn told(&self, visible: Timestamp) -> Timestamp {
-        self.promises.safe().map_or(visible, |safe| safe.min(visible))
+    /// Returns the timestamp up to which a watch may tell everything, and has its reader woken
+    /// when a promise that holds it there ends.
+    pub(super) fn told(&self, watch: &WatchQueue, visible: Timestamp) -> Timestamp {
+        let safe = self.promises.safe(watch, visible);
+        watch.set_safe(safe);
+        safe.unwrap_or(visible)
     }
 }
 
@@ -286,9 +284,6 @@ impl Sequencer {
         let mut order = lock(&self.order);
         order.promises.driver = Some(driver.clone());
         promises.for_each(|promise| order.promises.add(promise));
-        if !cfg!(mutant = "watches_skip_held_commits") {
-            order.promises.missing_through = order.promises.safe().map(|_| order.last);
-        }
         self.promised.store(order.promises.len(), Ordering::SeqCst);
     }
 
@@ -336,45 +331,23 @@ impl Sequencer {
         Ok(Some(commit))
     }
 
-    /// Ends the promises of the commits that have just become visible, from position `before` on,
-    /// and tells the watches what is in order now. Returns the tasks that waited for a promise.
-    pub(super) fn tell_behind_promises(&self, order: &mut Order, before: usize) -> Vec<Waker> {
-        let Order { promises, commits, shown, watches, last, .. } = order;
-        let mut has_ended = false;
-        for commit in commits.range(before..*shown).map(|listed| &listed.commit) {
-            if let Some(ended) = &commit.ends {
-                for open in promises.open.extract_if(.., |open| open.promise.part.txn == *ended) {
-                    promises.has_woken |= open.is_awaited;
-                }
-                has_ended = true;
+    /// Ends the promises of the commits that have just become visible, from position `before` on.
+    /// Returns the tasks that waited for a promise, if one has ended.
+    pub(super) fn end_shown(&self, order: &mut Order, before: usize) -> Option<Vec<Waker>> {
+        let Order { promises, commits, shown, .. } = order;
+        if promises.is_empty() {
+            return None;
+        }
+        let mut ends = commits.range(before..*shown).filter_map(|it| it.commit.ends).peekable();
+        ends.peek()?;
+        for ended in ends {
+            for open in promises.open.extract_if(.., |open| open.promise.part.txn == ended) {
+                promises.has_woken |= open.is_awaited;
             }
-            promises.untold_bytes += commit.memory_bytes();
-            promises.untold.insert((commit.version, commit.ts), commit.clone());
         }
         self.promised.store(promises.len(), Ordering::SeqCst);
-        let later = match promises.safe() {
-            Some(safe) => promises.untold.split_off(&(safe.next(), Timestamp::ZERO)),
-            None => BTreeMap::new(),
-        };
-        let told = std::mem::replace(&mut promises.untold, later);
-        promises.untold_bytes -= told.values().map(|commit| commit.memory_bytes()).sum::<usize>();
-        if promises.missing_through.is_none() {
-            watches.iter().for_each(|watch| watch.push(told.values()));
-        } else if has_ended || !told.is_empty() {
-            // They read everything up to the oldest promise from the history.
-            let safe = promises.safe();
-            promises.missing_through.take_if(|missing| safe.is_none_or(|safe| safe >= *missing));
-            watches.iter().for_each(|watch| watch.overflow());
-        }
-        if promises.untold_bytes > WAITING_BYTES_MAX {
-            promises.untold.clear();
-            (promises.untold_bytes, promises.missing_through) = (0, Some(*last));
-        }
-        if !has_ended {
-            return Vec::new();
-        }
         self.moved.notify_all();
-        promises.take_waiting()
+        Some(promises.take_waiting())
     }
 
     /// Returns the promise of a transaction, and whether that is visible.
@@ -427,6 +400,17 @@ impl Sequencer {
         let mut order = lock(&self.order);
         let late = order.promises.open.iter_mut().filter(|open| open.promise.part.txn == *txn);
         late.for_each(|open| open.written_next = None);
+        // Those that still wait come back. The wakers of the others would keep their memory.
+        let waiting = order.promises.take_waiting();
+        drop(order);
+        waiting.into_iter().for_each(Waker::wake);
+    }
+
+    /// Returns the promises that are late.
+    pub(crate) fn late_promises(&self) -> Vec<Promise> {
+        let order = lock(&self.order);
+        let late = order.promises.open.iter().filter(|open| open.written_next.is_none());
+        late.map(|open| open.promise.clone()).collect()
     }
 
     /// Records that something waits for the ends of some promises.
@@ -434,7 +418,7 @@ impl Sequencer {
         lock(&self.order).promises.want(is_it);
     }
 
-    /// Returns the parts for whose ends something waits, each once. Watches wait for all of them.
+    /// Returns the parts for whose ends something waits, each once. A watch may wait for any.
     pub(crate) fn take_wanted(&self) -> Vec<Arc<Part>> {
         let mut order = lock(&self.order);
         let is_watched = !order.watches.is_empty();

@@ -73,6 +73,11 @@ impl Shard {
         self.sequencer.note_late(txn);
     }
 
+    /// Returns the promises that are late.
+    pub fn late_promises(&self) -> Vec<Promise> {
+        self.sequencer.late_promises()
+    }
+
     /// Records that something waits for the ends of some promises, other than in a call of this
     /// shard.
     pub fn want_ends(&self, is_it: impl Fn(&Promise) -> bool) {

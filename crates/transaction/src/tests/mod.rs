@@ -1,10 +1,11 @@
 //! Tests of a whole shard, on a simulated disk. [`scripts`] runs the golden scripts; [`found`] has
 //! one test for each bug found by reading or testing; [`replicated`] has a log that several nodes
-//! agree on.
+//! agree on; [`watches`] compares feeds beside promises with a model.
 
 mod found;
 mod replicated;
 mod scripts;
+mod watches;
 mod words;
 
 use std::path::Path;

@@ -154,7 +154,7 @@ impl CommitLog for ReplicatedLog {
 }
 
 /// Creates the shard of a leader that begins after `last`.
-fn lead(engine: &Arc<Engine>, last: Timestamp) -> (Arc<ReplicatedLog>, Arc<Shard>) {
+pub(super) fn lead(engine: &Arc<Engine>, last: Timestamp) -> (Arc<ReplicatedLog>, Arc<Shard>) {
     let log = ReplicatedLog::new(engine.clone());
     (log.clone(), Shard::with_log(engine.clone(), log, last))
 }
@@ -251,7 +251,12 @@ fn lead_with_promise() -> (Arc<ReplicatedLog>, Arc<Shard>) {
 }
 
 /// Ends a promise by an entry that is applied at once, and leaves its rows to the caller.
-fn end_promise(log: &ReplicatedLog, shard: &Arc<Shard>, txn: TxnId, at: Option<Timestamp>) {
+pub(super) fn end_promise(
+    log: &ReplicatedLog,
+    shard: &Arc<Shard>,
+    txn: TxnId,
+    at: Option<Timestamp>,
+) {
     let nothing = || {
         let mut state = log.state();
         state.applied += 1;

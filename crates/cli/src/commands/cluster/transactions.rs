@@ -35,6 +35,13 @@ pub(super) fn list(
             let begun = since(Timestamp::from_raw(it.age_ts).wall_ms());
             let does = match wait(it) {
                 Some(wait) => format!("waits for {wait}"),
+                None if it.is_undecided => {
+                    let keys = it.blocks.as_ref().map(|key| format!(", such as {}", shown(key)));
+                    format!(
+                        "waits for another shard and blocks its keys{}",
+                        keys.unwrap_or_default()
+                    )
+                }
                 None if it.locks > 0 => format!("holds {}", table::count(it.locks, "lock")),
                 None => "reads".to_string(),
             };
@@ -58,8 +65,19 @@ pub(super) fn list(
 /// Returns the lock that a transaction waits for.
 fn wait(it: &RunningTransaction) -> Option<String> {
     let wait = it.waits.as_ref()?;
-    let Anchor { keyspace, key } = wait.key.clone().unwrap_or_default();
-    Some(format!("{keyspace}/{}, locked by {}", text::escape(&key), name(&wait.label)))
+    let key = shown(&wait.key.clone().unwrap_or_default());
+    Some(format!("{key}, locked by {}", name(&wait.label)))
+}
+
+fn shown(Anchor { keyspace, key }: &Anchor) -> String {
+    format!("{keyspace}/{}", text::escape(key))
+}
+
+fn key_to_json(Anchor { keyspace, key }: Anchor) -> Map<String, Value> {
+    let mut object = Map::new();
+    object.insert("keyspace".to_string(), keyspace.into());
+    insert_bytes(&mut object, "key", &key);
+    object
 }
 
 fn name(label: &str) -> String {
@@ -73,12 +91,13 @@ fn to_json(it: &RunningTransaction) -> Value {
     object.insert("shard".to_string(), it.shard.into());
     object.insert("locks".to_string(), it.locks.into());
     if let Some(wait) = &it.waits {
-        let mut waits = Map::new();
-        let Anchor { keyspace, key } = wait.key.clone().unwrap_or_default();
-        waits.insert("keyspace".to_string(), keyspace.into());
-        insert_bytes(&mut waits, "key", &key);
+        let mut waits = key_to_json(wait.key.clone().unwrap_or_default());
         waits.insert("locked_by".to_string(), wait.label.clone().into());
         object.insert("waits_for".to_string(), waits.into());
+    }
+    if it.is_undecided {
+        object.insert("undecided".to_string(), true.into());
+        object.insert("blocks".to_string(), it.blocks.clone().map(key_to_json).into());
     }
     Value::Object(object)
 }
