@@ -204,13 +204,14 @@ impl Watch {
                     return Ok(Some(ChangeSet { ts: commit.version, changes }));
                 }
             } else {
-                if missing == Missing::All {
-                    waiting.room.grow();
-                }
                 // Nothing else moves the pin of a reader that stays behind.
                 let pin = waiting.keep_after(self.position).cloned();
                 drop(waiting);
                 let (told, visible) = self.shard.sequencer().handed_over(&self.queue);
+                // More room is of no use to a reader that only waits for a promise.
+                if missing == Missing::All && self.position < told {
+                    lock(&self.queue.waiting).room.grow();
+                }
                 let through = match missing {
                     Missing::Between { through, .. } => through,
                     _ => visible,

@@ -238,13 +238,7 @@ impl Promises {
     /// Returns the timestamp up to which no promise can write a key of a watch any more, if that is
     /// below the visible one.
     pub(super) fn safe(&self, watch: &WatchQueue, visible: Timestamp) -> Option<Timestamp> {
-        let mut safe = visible;
-        for Open { promise, .. } in &self.open {
-            if promise.since <= safe && watch.sees(&promise.part.writes) {
-                safe = promise.since.prev();
-            }
-        }
-        (safe < visible).then_some(safe)
+        watch.safe_from(self.open.iter().map(|open| &open.promise), visible)
     }
 }
 

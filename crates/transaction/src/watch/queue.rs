@@ -22,11 +22,11 @@ use base::buckets::prefix_len;
 use base::range::prefix_end;
 use base::{KeyRange, Timestamp};
 use storage::ReadPin;
-use storage::sync::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, lock};
+use storage::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, lock};
 
 use crate::WriteSet;
 use crate::room::Room;
-use crate::sequencer::Commit;
+use crate::sequencer::{Commit, Promise};
 
 /// Number of commits queued for a slow reader before it goes back to the history.
 const WAITING_MAX: usize = if cfg!(shuttle) { 1 } else { 4096 };
@@ -40,6 +40,8 @@ pub(crate) struct WatchQueue {
     pub(super) waiting: Mutex<Waiting>,
     pub(super) arrived: Condvar,
     pub(super) is_gone: AtomicBool,
+    /// No open promise up to this timestamp writes a watched key. Used under the sequencer's lock.
+    checked: AtomicU64,
 }
 
 /// Commits that are not in the queue, and have to be read from the history.
@@ -132,7 +134,7 @@ impl WatchQueue {
             waker: None,
         });
         let (arrived, is_gone) = (Condvar::new(), AtomicBool::new(false));
-        WatchQueue { range, user_keys, waiting, arrived, is_gone }
+        WatchQueue { range, user_keys, waiting, arrived, is_gone, checked: AtomicU64::new(0) }
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -141,7 +143,7 @@ impl WatchQueue {
     }
 
     /// Returns true if one of the keys is watched.
-    pub(crate) fn sees(&self, writes: &WriteSet) -> bool {
+    fn sees(&self, writes: &WriteSet) -> bool {
         let Some(mut key) = writes.key_in(&self.range) else { return false };
         let Some(watched) = &self.user_keys else { return true };
         // Two searches for each bucket, and no walk: other commits wait meanwhile.
@@ -157,6 +159,22 @@ impl WatchQueue {
             key = next;
         }
         true
+    }
+
+    /// Returns the timestamp before the oldest visible promise that writes a watched key.
+    pub(crate) fn safe_from<'p>(
+        &self,
+        open: impl Iterator<Item = &'p Promise>,
+        visible: Timestamp,
+    ) -> Option<Timestamp> {
+        let (checked, mut safe) = (self.checked.load(Ordering::Relaxed), visible);
+        for Promise { since, part } in open {
+            if since.raw() > checked && *since <= safe && self.sees(&part.writes) {
+                safe = since.prev();
+            }
+        }
+        self.checked.store(safe.raw(), Ordering::Relaxed);
+        (safe < visible).then_some(safe)
     }
 
     /// Queues commits that have become visible. `safe` returns the timestamp above which promises
