@@ -12,6 +12,8 @@
 //! The feed runs only while it has a [`Listener`]: at a node that does not lead, it has each value
 //! sent a second time.
 
+mod events;
+
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,6 +25,7 @@ use holm_client::{ChangeSet, Error, Result, WatchFrom};
 use tokio::sync::{Notify, OnceCell, watch};
 use tracing::warn;
 
+pub(crate) use self::events::Events;
 use crate::ahead::Ahead;
 use crate::interests::Interests;
 use crate::proto::mvccpb::KeyValue;
@@ -73,7 +76,7 @@ impl Event {
 
 /// The changes of one transaction, at least one, in the order of their revisions.
 pub(crate) struct Commit {
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Events,
     /// The last revision.
     pub(crate) last: i64,
     ts: Timestamp,
@@ -160,7 +163,7 @@ impl Store {
                 None => {}
             }
         }
-        events.sort_by_key(|event| (event.row.mod_revision, event.order));
+        let events = Events::new(events);
         let last = events.last().map(|event| event.row.mod_revision);
         ahead.next = last.map_or(ahead.next, |last| last + 1);
         Ok(last.map(|last| Commit {
@@ -364,6 +367,7 @@ impl Feed {
         {
             *bytes += more;
             ring.bytes += more;
+            ring.unseen_bytes += more;
             ring.trim();
         }
     }
@@ -406,7 +410,7 @@ mod tests {
         let wake = Arc::new(tokio::sync::Notify::new());
         let _interest = feed.interests.add(&crate::span::Span::new(b"x", b""), &wake);
         let woken = [2, 3].map(|last| {
-            let (events, ts) = (vec![Event::put("other")], Timestamp::ZERO);
+            let (events, ts) = (Events::new(vec![Event::put("other")]), Timestamp::ZERO);
             feed.add(Commit { events, last, ts, bytes: BYTES_MAX / 5, previous_bytes: 0.into() });
             wake.notified().now_or_never().is_some()
         });
@@ -499,7 +503,7 @@ mod tests {
             assert_eq!(previous.value.len(), VALUE_BYTES);
         }
         let commits = kept();
-        let events = commits.iter().flat_map(|commit| &commit.events);
+        let events = commits.iter().flat_map(|commit| commit.events.iter());
         let rows = events.filter(|event| matches!(event.previous.get(), Some(Some(_)))).count();
         assert!((20..=BYTES_MAX / VALUE_BYTES).contains(&rows), "{rows} previous rows are kept");
     }
@@ -521,7 +525,7 @@ mod tests {
         let deleted = watch.next_change().await.unwrap();
         let commit = store.commit(deleted, &mut Ahead::at(1)).await.unwrap().unwrap();
         let mut found = Vec::new();
-        for event in &commit.events {
+        for event in commit.events.iter() {
             found.push(commit.previous(&store, &feed, event).await.is_some());
         }
         assert_eq!(found, [true, true, true, true, false, false]);

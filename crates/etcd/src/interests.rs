@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::feed::Event;
+use crate::feed::Events;
 use crate::span::Span;
 
 /// The keys of all watches of this server.
@@ -16,7 +16,7 @@ pub(crate) struct Interests(Mutex<Table>);
 struct Table {
     last: u64,
     /// Watches of single keys.
-    keys: HashMap<Vec<u8>, Vec<(u64, Arc<Notify>)>>,
+    keys: HashMap<Vec<u8>, HashMap<u64, Arc<Notify>>>,
     ranges: HashMap<u64, (Span, Arc<Notify>)>,
 }
 
@@ -34,21 +34,21 @@ impl Interests {
         table.last += 1;
         let (number, wake) = (table.last, wake.clone());
         match span.is_single() {
-            true => table.keys.entry(span.start.clone()).or_default().push((number, wake)),
+            true => _ = table.keys.entry(span.start.clone()).or_default().insert(number, wake),
             false => _ = table.ranges.insert(number, (span.clone(), wake)),
         }
         Interest { all: self.clone(), number, span: span.clone() }
     }
 
     /// Wakes the streams with watches of these keys.
-    pub(crate) fn wake(&self, events: &[Event]) {
+    pub(crate) fn wake(&self, events: &Events) {
         let table = self.lock();
-        for event in events {
+        for event in events.iter() {
             let single = table.keys.get(&event.row.key);
             single.into_iter().flatten().for_each(|(_, wake)| wake.notify_one());
         }
         for (span, wake) in table.ranges.values() {
-            if events.iter().any(|event| span.contains(&event.row.key)) {
+            if !events.within(span).is_empty() {
                 wake.notify_one();
             }
         }
@@ -72,7 +72,7 @@ impl Drop for Interest {
         if !self.span.is_single() {
             table.ranges.remove(&self.number);
         } else if let Some(watches) = table.keys.get_mut(&self.span.start) {
-            watches.retain(|(number, _)| *number != self.number);
+            watches.remove(&self.number);
             if watches.is_empty() {
                 table.keys.remove(&self.span.start);
             }
@@ -85,6 +85,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::feed::Event;
 
     #[test]
     fn a_change_wakes_those_who_watch_its_key() {
@@ -96,7 +97,7 @@ mod tests {
         };
         let watches = [watch("b", ""), watch("a", "c"), watch("c", "\0"), watch("b", "")];
         let woken = |key: &str| {
-            all.wake(&[Event::put(key)]);
+            all.wake(&Events::new(vec![Event::put(key)]));
             let is_woken = |(_, wake): &(Interest, Arc<Notify>)| wake.notified().now_or_never();
             watches.iter().map(|watch| is_woken(watch).is_some()).collect::<Vec<_>>()
         };

@@ -14,7 +14,6 @@ use prost_reflect::{
     SerializeOptions,
 };
 use serde_json::{Value, json};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -191,27 +190,18 @@ async fn translate(
         answers.next().await?;
         return Ok(text(StatusCode::OK, &to_json(&output, &message)?));
     }
-    let (lines, stream) = tokio::sync::mpsc::channel::<Result<_, std::convert::Infallible>>(16);
-    tokio::spawn(async move {
-        loop {
-            let next = tokio::select! {
-                next = answers.next() => next,
-                () = lines.closed() => return,
-            };
-            let line = match next {
-                Ok(None) => return,
-                Ok(Some(message)) => to_json(&output, &message).map(|it| json!({ "result": it })),
-                Err(status) => Err(status),
-            };
-            let is_over = line.is_err();
-            let line = line.unwrap_or_else(|status| json!({ "error": error_of(&status) }));
-            let frame = http_body::Frame::data(Bytes::from(format!("{line}\n")));
-            if lines.send(Ok(frame)).await.is_err() || is_over {
-                return;
-            }
-        }
+    // A line is made only when the client has taken the last one.
+    let lines = futures_util::stream::unfold(Some((answers, output)), async |open| {
+        let (mut answers, output) = open?;
+        let next = answers.next().await.transpose()?;
+        let (line, open) = match next.and_then(|message| to_json(&output, &message)) {
+            Ok(result) => (json!({ "result": result }), Some((answers, output))),
+            Err(status) => (json!({ "error": error_of(&status) }), None),
+        };
+        let frame = http_body::Frame::data(Bytes::from(format!("{line}\n")));
+        Some((Ok::<_, std::convert::Infallible>(frame), open))
     });
-    let body = http_body_util::StreamBody::new(ReceiverStream::new(stream));
+    let body = http_body_util::StreamBody::new(futures_util::StreamExt::fuse(lines));
     Ok(with_type(Response::new(Body::new(body))))
 }
 

@@ -1,15 +1,15 @@
 //! Locks and elections: keys with leases, of which the oldest one wins.
 
+mod observer;
 mod queue;
 #[cfg(test)]
 mod tests;
 mod waiting;
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 pub(crate) use self::queue::Queues;
 pub use self::waiting::Waiters;
@@ -84,67 +84,6 @@ impl Api {
         let found = self.read(caller, &oldest_of(name)).await?;
         let revision = found.header.map_or(0, |header| header.revision);
         Ok(found.kvs.into_iter().next().map(|holder| (holder, revision)))
-    }
-
-    /// Sends the leader of an election, and then each new leader or value, in order. The leader is
-    /// read at each revision that changes a candidate, because the newest state lacks the values
-    /// that were replaced meanwhile. If those revisions are not kept, it goes on with the newest.
-    async fn send_leaders(
-        &self,
-        caller: &Caller,
-        name: &[u8],
-        out: &mpsc::Sender<Result<LeaderResponse, Status>>,
-    ) -> Result<(), Status> {
-        const NEWEST: i64 = 0;
-        let _listener = self.feed.listen().await;
-        let mut news = self.feed.news();
-        let mut request = oldest_of(name);
-        // The revisions to read at, and the one up to which changes are accounted for.
-        let (mut due, mut seen) = (VecDeque::from([NEWEST]), 0);
-        let mut last = None;
-        loop {
-            while let Some(revision) = due.pop_front() {
-                request.revision = revision;
-                let found = match self.read(caller, &request).await {
-                    Ok(found) => found,
-                    Err(refusal) if refusal.code() == Code::Unavailable => {
-                        due.push_front(revision);
-                        tokio::time::sleep(AGAIN_AFTER).await;
-                        continue;
-                    }
-                    Err(refusal) if refusal.code() == Code::OutOfRange && revision != NEWEST => {
-                        due = VecDeque::from([NEWEST]);
-                        continue;
-                    }
-                    Err(refusal) => return Err(refusal),
-                };
-                let newest = found.header.map_or(0, |header| header.revision);
-                let revision = if revision == NEWEST { newest } else { revision };
-                seen = seen.max(revision);
-                let kv = found.kvs.into_iter().next();
-                if kv.is_some() && kv != last {
-                    last.clone_from(&kv);
-                    let header = Some(self.header(revision));
-                    // The caller notices if the client is gone.
-                    let _ = out.send(Ok(LeaderResponse { header, kv })).await;
-                }
-            }
-            news.mark_unchanged();
-            let Some(commits) = self.feed.after(seen) else {
-                due.push_back(NEWEST);
-                continue;
-            };
-            for event in commits.iter().flat_map(|commit| &commit.events) {
-                let KeyValue { key, mod_revision, .. } = &event.row;
-                if key.starts_with(&request.key) && due.back() != Some(mod_revision) {
-                    due.push_back(*mod_revision);
-                }
-            }
-            seen = commits.last().map_or(seen, |commit| commit.last);
-            if due.is_empty() {
-                news.changed().await.map_err(|_| refusal::STOPPED)?;
-            }
-        }
     }
 
     async fn give_up(&self, caller: Caller, key: Vec<u8>) -> Result<i64, Status> {

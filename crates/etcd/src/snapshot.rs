@@ -23,6 +23,9 @@ use crate::span::Span;
 /// Bytes of a message, at least, apart from the last ones.
 const MESSAGE_BYTES: usize = 256 << 10;
 
+/// Messages that are queued for a client.
+pub(crate) const MESSAGES_AHEAD: usize = 8;
+
 /// Time for which a client may take nothing. The database keeps all old versions meanwhile.
 const STALLED: Duration = Duration::from_secs(60);
 
@@ -52,7 +55,12 @@ type Sender = mpsc::Sender<std::result::Result<SnapshotResponse, Status>>;
 
 /// Sends the file.
 pub(crate) async fn send(api: Api, out: Sender) {
-    let failure = match send_all(&api, &out).await {
+    // All keys are read before the first byte is sent, and the client may leave meanwhile.
+    let sent = tokio::select! {
+        () = out.closed() => return,
+        sent = send_all(&api, &out) => sent,
+    };
+    let failure = match sent {
         Ok(true) => return,
         Ok(false) => Status::deadline_exceeded("the snapshot was not read for a minute: ask again"),
         Err(error) => failed(&error),

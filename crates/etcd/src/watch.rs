@@ -53,6 +53,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// fragments.
 const ANSWER_BYTES: usize = 2 << 20;
 
+/// Bytes of answers of one length that are queued for a client, behind the first one.
+const QUEUED_BYTES: usize = 1 << 20;
+
 /// Previous rows that one stream reads at once.
 const PREVIOUS_AT_ONCE: usize = 64;
 
@@ -90,6 +93,16 @@ impl Out {
     fn new(sender: Sender) -> Out {
         Out { sender, turn: Arc::default(), catching_up: Arc::new(Semaphore::new(CATCHING_UP_MAX)) }
     }
+
+    /// Queues an answer. The longer it is, the fewer may be before it. So a client that does not
+    /// read keeps one answer, and less than five times [`QUEUED_BYTES`] in 63 more.
+    async fn queue(&self, response: WatchResponse) -> Result<(), Gone> {
+        let before = QUEUED_BYTES / response.encoded_len().max(1);
+        let free = self.sender.max_capacity().saturating_sub(before).max(1);
+        let mut places = self.sender.reserve_many(free).await.map_err(|_| Gone)?;
+        places.next().ok_or(Gone)?.send(Ok(response));
+        Ok(())
+    }
 }
 
 /// One watch.
@@ -110,10 +123,10 @@ struct Watcher {
 }
 
 impl Watcher {
+    /// Returns true if it wants an event of one of its keys.
     fn wants(&self, event: &Event) -> bool {
         event.row.mod_revision >= self.next
             && (if event.is_delete { self.wants_deletes } else { self.wants_puts })
-            && self.span.contains(&event.row.key)
     }
 
     /// Sends what some transactions have changed.
@@ -135,7 +148,7 @@ impl Watcher {
     /// Sends what a transaction has changed; returns whether there was anything.
     async fn tell(&mut self, api: &Api, out: &Out, commit: &Commit) -> Result<bool, Gone> {
         let mut events = Vec::new();
-        for event in commit.events.iter().filter(|event| self.wants(event)) {
+        for event in commit.events.in_order(&self.span).filter(|event| self.wants(event)) {
             let prev_kv = match self.wants_previous {
                 true => commit.previous(&api.store, &api.feed, event).await.cloned(),
                 false => None,
@@ -158,7 +171,7 @@ impl Watcher {
             let (watch_id, fragment) = (self.id, rest.first().is_some_and(is_same));
             let response =
                 WatchResponse { header, watch_id, fragment, events, ..WatchResponse::default() };
-            out.sender.send(Ok(response)).await.map_err(|_| Gone)?;
+            out.queue(response).await?;
             events = rest;
         }
         Ok(any)
@@ -194,10 +207,13 @@ async fn find_previous(api: &Api, watchers: &[&Watcher], commits: &[Arc<Commit>]
     }
     let mut finding = Vec::new();
     for commit in commits {
-        for event in commit.events.iter().filter(|event| event.lacks_previous()) {
-            if watchers.iter().any(|it| it.wants_previous && it.wants(event)) {
-                finding.push(commit.previous(&api.store, &api.feed, event));
-            }
+        let (events, mut wanted) = (&commit.events, BTreeSet::new());
+        for watcher in watchers.iter().filter(|it| it.wants_previous) {
+            let lacks = |at: &usize| events[*at].lacks_previous() && watcher.wants(&events[*at]);
+            wanted.extend(events.within(&watcher.span).iter().copied().filter(lacks));
+        }
+        for number in wanted {
+            finding.push(commit.previous(&api.store, &api.feed, &events[number]));
             if finding.len() == PREVIOUS_AT_ONCE {
                 join_all(std::mem::take(&mut finding)).await;
             }
@@ -232,7 +248,7 @@ fn fitting(events: &[mvccpb::Event], wants_fragments: bool) -> usize {
 
 async fn send(out: &Out, response: WatchResponse) -> Result<(), Gone> {
     let _turn = out.turn.lock().await;
-    out.sender.send(Ok(response)).await.map_err(|_| Gone)
+    out.queue(response).await
 }
 
 /// The watches of one stream.

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use holm_client::Database;
+use tonic::Code;
 
 use super::lock_server::Lock;
 use super::*;

@@ -4,7 +4,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Api, STREAM_BUFFER, Stream, everything, member_id};
+use super::{Answer, Api, Stream, everything, member_id};
 use crate::accounts::Right;
 use crate::login::Caller;
 use crate::proto::etcdserverpb as pb;
@@ -136,7 +136,7 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::SnapshotRequest>,
     ) -> Answer<Self::SnapshotStream> {
         self.admit(&Caller::of(&request), self.head().await?, &everything(Right::Read)).await?;
-        let (out, stream) = mpsc::channel(STREAM_BUFFER);
+        let (out, stream) = mpsc::channel(snapshot::MESSAGES_AHEAD);
         tokio::spawn(snapshot::send(self.clone(), out));
         Ok(Response::new(ReceiverStream::new(stream)))
     }

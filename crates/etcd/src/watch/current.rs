@@ -55,11 +55,12 @@ impl Current {
 
     /// Returns the ids of the watches that have a key which some commits change.
     pub(super) fn concerned(&self, commits: &[Arc<Commit>]) -> BTreeSet<i64> {
-        let keys = || commits.iter().flat_map(|commit| &commit.events).map(|event| &event.row.key);
+        let keys =
+            commits.iter().flat_map(|commit| commit.events.iter()).map(|event| &event.row.key);
         let of_ranges = self.of_ranges.iter().filter(|id| {
             let span = &self.all[id].span;
-            keys().any(|key| span.contains(key))
+            commits.iter().any(|commit| !commit.events.within(span).is_empty())
         });
-        keys().filter_map(|key| self.of_keys.get(key)).flatten().chain(of_ranges).copied().collect()
+        keys.filter_map(|key| self.of_keys.get(key)).flatten().chain(of_ranges).copied().collect()
     }
 }

@@ -1,6 +1,8 @@
 //! Tests of the answers of a stream.
 
+use futures_util::FutureExt;
 use holm_client::Database;
+use tokio::task::unconstrained;
 
 use super::*;
 use crate::Member;
@@ -170,4 +172,16 @@ async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing
     let (caught, ()) = tokio::join!(catch_up(&api, &out, watcher(&api, 1), &is_cancelled), read);
     assert!(caught.is_some_and(|it| it.is_ok_and(|watcher| watcher.next == 6)));
     assert!(answers.is_empty());
+}
+
+/// Ten streams whose clients did not read took a gigabyte.
+#[tokio::test]
+async fn few_long_answers_are_queued_and_many_short_ones() {
+    for (bytes, expected) in [(10, 64), (300 << 10, 4), (3 << 20, 1)] {
+        let (out, answers) = mpsc::channel(64);
+        let out = Out::new(out);
+        let answer = WatchResponse { cancel_reason: "x".repeat(bytes), ..Default::default() };
+        while unconstrained(send(&out, answer.clone())).now_or_never().is_some() {}
+        assert_eq!(answers.len(), expected);
+    }
 }
