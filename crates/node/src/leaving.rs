@@ -126,6 +126,15 @@ impl Node {
                     && !member.gets_snapshot
             });
             let Some(spare) = spares.min_by_key(|member| (member.behind, member.silent_ms)) else {
+                // Then a shard may have no majority without this node.
+                let mut silent = status.members.iter().filter(|it| !it.answers() && !it.is_drained);
+                if let Some(silent) = silent.find(|it| it.node != node) {
+                    return Err(format!(
+                        "no node stands by that could vote in place of node {node}, and node {} \
+                         does not answer: start that again first",
+                        silent.node
+                    ));
+                }
                 let drained = status.members.iter().find(|it| it.is_drained && it.node != node);
                 let mend = drained.map_or("start one with `holm start --join`".into(), |it| {
                     format!("restart node {}, which is drained", it.node)

@@ -134,10 +134,12 @@ fn order(
     if voters.contains(&to) && !voters.contains(&from) {
         return Ok(None);
     }
+    let ordered = placed.plan.as_ref().filter(|it| it.why == Reason::Order && !it.is_done());
     if let Some(away) = layout.away_of_stopped(placed) {
-        return Err(say_stopped(shard, placed, &away));
+        let later = ordered.map(|it| format!("; its move to {} may go on then", names(&it.nodes)));
+        return Err(say_stopped(shard, placed, &away) + &later.unwrap_or_default());
     }
-    if let Some(plan) = placed.plan.as_ref().filter(|it| it.why == Reason::Order && !it.is_done()) {
+    if let Some(plan) = ordered {
         // While the group changes, it has both nodes.
         let is_same = plan.nodes.contains(&to) && !plan.nodes.contains(&from);
         return match is_same && plan.was.contains(&from) {

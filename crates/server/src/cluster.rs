@@ -8,6 +8,7 @@ mod lifetimes;
 mod login;
 mod measured;
 mod merges;
+mod outages;
 mod recovery;
 mod shards;
 mod small;
@@ -30,6 +31,7 @@ use self::description::{alone, describe};
 pub(crate) use self::growth::{Limits, split_the_large};
 pub(crate) use self::lifetimes::end_lifetimes;
 use self::login::log_in;
+pub(crate) use self::outages::{log_outages, stopped_shards};
 use self::recovery::Recovery;
 pub(crate) use self::small::merge_the_small;
 pub(crate) use self::watches::move_watches;
@@ -38,6 +40,9 @@ use crate::host::Host;
 use crate::observe::Operation;
 use crate::relay;
 use crate::route::{Route, Served, no_leader};
+
+/// The refusal of an operator's call while the first shard has no leader.
+const NOT_LED: &str = "no node leads the cluster: `holm cluster` says what to do";
 
 /// Time limit for a change of the cluster.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
@@ -150,7 +155,7 @@ impl ClusterCalls {
         let done = done.map_err(|failed| Status::internal(failed.to_string()))?;
         done.map_err(|error| match error {
             node::Error::Unsettled(_) if node.status().leader.is_none() => {
-                no_leader("no node leads the cluster: `holm cluster` says what to do".into())
+                no_leader(NOT_LED.into())
             }
             node::Error::Unsettled(_) => no_leader(error.to_string()),
             _ => to_status(&holm::Error::Invalid(error.to_string())),
@@ -209,7 +214,10 @@ impl Cluster for ClusterCalls {
         let v1::DrainRequest { node } = self.host.admit(Operation::Drain, request)?;
         let drain = move |leader: &Node| {
             leader.drain(NodeId(node), CHANGE_TIME)?;
-            leader.empty(NodeId(node), CHANGE_TIME)
+            leader.empty(NodeId(node), CHANGE_TIME).map_err(|why| {
+                let state = "stays drained until it is restarted, but is not empty yet";
+                node::Error::Refused(format!("node {node} {state}: {why}"))
+            })
         };
         let shards = self.with_node(drain).await?;
         Ok(Response::new(v1::DrainResponse { shards }))

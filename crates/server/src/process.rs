@@ -218,6 +218,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     }
     let sockets = Sockets::within(system::open_files_max());
     options.limits.connections = options.limits.connections.min(sockets.clients);
+    tokio::spawn(return_memory(config.memory_bytes as u64));
     let figures = Arc::<Figures>::default();
     let (seen, users) = ((telemetry.clone(), health.clone()), options.users.clone());
     let console = Arc::new(Console::new(seen, figures.clone(), users, certs.is_some()));
@@ -345,6 +346,18 @@ async fn renew(certs: Arc<NodeCerts>) {
             Err(error) => {
                 tracing::warn!(event = "certificates_not_renewed", %error, "the old ones stay");
             }
+        }
+    }
+}
+
+/// Returns free memory to the system while the process is above its budget, for ever. What a burst
+/// of calls has taken would stay with the heap.
+async fn return_memory(budget_bytes: u64) {
+    const EVERY: Duration = Duration::from_secs(30);
+    loop {
+        tokio::time::sleep(EVERY).await;
+        if system::resident_bytes() > budget_bytes {
+            let _ = run_blocking(::env::heap::trim).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! One shard has lost its majority, between two that go on, on real processes.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use holm_client::{Batch, Options, WatchFrom};
 
@@ -135,4 +135,6 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         let said = checkpoint();
         assert!(said.contains("the copy got no answer"), "{said}");
     });
+    let always = UNIX_EPOCH..SystemTime::now();
+    assert!(nodes[..3].iter_mut().any(|node| node.kill_and_find("shards_stopped", always.clone())));
 }

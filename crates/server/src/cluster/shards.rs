@@ -123,6 +123,7 @@ pub(super) async fn split(
         (None, Served::Split(split)) if request.shard > 0 => {
             split.gateway.keyspace(&request.keyspace).await?
         }
+        _ if node.status().leader.is_none() => return Err(no_leader(super::NOT_LED.into())),
         _ => return Err(no_leader("another node leads the first shard now: ask again".into())),
     };
     let at = first_key(id, &request)?;

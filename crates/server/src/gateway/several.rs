@@ -20,8 +20,7 @@ use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::{Held, Which};
-use super::map::Touched;
-use super::map::several_shards;
+use super::map::{Touched, several_shards};
 use super::one::anchor_of;
 use super::{Gateway, Head, Shard};
 use crate::identity::Asks;

@@ -22,7 +22,8 @@ use super::opening::Opening;
 use super::shards::Known;
 use super::{Addresses, CanFound, Process, ProcessError, run_blocking};
 use crate::cluster::{
-    Joining, Limits, Part, end_lifetimes, merge_the_small, move_watches, split_the_large,
+    Joining, Limits, Part, end_lifetimes, log_outages, merge_the_small, move_watches,
+    split_the_large, stopped_shards,
 };
 use crate::connection::TakeNode;
 use crate::follower;
@@ -424,6 +425,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             );
         };
         tokio::spawn(keep_looking(Arc::downgrade(node), CLOSED_EVERY, look));
+        tokio::spawn(log_outages(Arc::downgrade(node)));
         tokio::spawn(end_lifetimes(running.route()));
         tokio::spawn(move_watches(running.route()));
         let limits = Limits {
@@ -451,9 +453,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                     .kept_from_ms
                     .store(node.oldest_kept().wall_ms(), Ordering::Relaxed);
                 observer.metrics.set_commit_rounds(status.commit_rounds);
-                let stopped = status.weakest.map_or(0, |weakest| weakest.stopped as u64);
-                let stopped = stopped.max(status.leader.is_none().into());
-                observer.metrics.stopped_shards.store(stopped, Ordering::Relaxed);
+                observer.metrics.stopped_shards.store(stopped_shards(&status), Ordering::Relaxed);
                 Some(match route.service() {
                     Some(service) => (service.db.stats(), service.report()),
                     None => follower::report(&host, &route, &node),

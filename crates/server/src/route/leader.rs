@@ -193,7 +193,10 @@ impl Leader {
     pub(crate) fn refusal(&self, other: Option<&Leader>) -> String {
         let through = other.map(|other| format!("{}{}", protocol::THROUGH, other.address));
         let (address, through) = (&self.address, through.unwrap_or_default());
-        format!("the leader at {address} does not answer this node (see `holm cluster`){through}")
+        format!(
+            "the last known leader, at {address}, does not answer this node (`holm cluster` says \
+             whether a majority is missing){through}"
+        )
     }
 
     /// Returns the connections, new ones if the certificates have been renewed.
