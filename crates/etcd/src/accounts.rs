@@ -215,6 +215,25 @@ impl Accounts {
         Ok(is_enabled)
     }
 
+    /// Returns the users and the role that a change would write.
+    pub(crate) fn touched_by<'c>(&self, change: &'c Change) -> (Vec<String>, Option<&'c str>) {
+        match change {
+            Change::Enable | Change::Disable => (Vec::new(), None),
+            Change::AddUser { name: user, .. }
+            | Change::DeleteUser(user)
+            | Change::SetPassword { name: user, .. }
+            | Change::GrantRole { user, .. }
+            | Change::RevokeRole { user, .. } => (vec![user.clone()], None),
+            Change::AddRole(role) | Change::Grant { role, .. } | Change::Revoke { role, .. } => {
+                (Vec::new(), Some(role))
+            }
+            Change::DeleteRole(role) => {
+                let users = self.users.iter().filter(|(_, user)| user.roles.contains(role));
+                (users.map(|(name, _)| name.clone()).collect(), Some(role))
+            }
+        }
+    }
+
     fn user(&mut self, name: &str) -> Result<&mut User, Refusal> {
         self.users.get_mut(name).ok_or(refusal::USER_NOT_FOUND)
     }

@@ -17,13 +17,14 @@ mod leases;
 
 use std::collections::HashSet;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use holm_client::Error;
 use tonic::Status;
 
 pub(crate) use self::compare::{holds, holds_for_none};
 use crate::access::{Access, Place, Values};
-use crate::accounts::Change;
+use crate::accounts::{Accounts, Change};
 use crate::login::Caller;
 use crate::past::check_revision;
 use crate::proto::etcdserverpb::{
@@ -198,6 +199,8 @@ pub(crate) struct Turn<'t, A> {
     /// The newest revision now, and when the transaction began.
     head: Head,
     began: Head,
+    /// The accounts, once a request of this transaction has asked to change them.
+    accounts: Option<Arc<Accounts>>,
     /// Keys that earlier requests have changed, and that the current one changes.
     changed: HashSet<Vec<u8>>,
     changing: Vec<Vec<u8>>,
@@ -217,6 +220,7 @@ impl<'t, A: Access> Turn<'t, A> {
             store,
             head: Head::default(),
             began: Head::default(),
+            accounts: None,
             changed: HashSet::new(),
             changing: Vec::new(),
             deleted: Vec::new(),

@@ -41,7 +41,8 @@ impl<A: Access> Turn<'_, A> {
 
     /// Returns the accounts as this transaction sees them.
     async fn accounts(&mut self) -> Done<Arc<Accounts>> {
-        if let Some(known) = self.store.known_accounts(self.head) {
+        if let Some(known) = self.accounts.clone().or_else(|| self.store.known_accounts(self.head))
+        {
             return Ok(known);
         }
         let before = self.rows.unknown();
@@ -57,30 +58,21 @@ impl<A: Access> Turn<'_, A> {
 
     /// Changes users and roles.
     pub(super) async fn change_accounts(&mut self, change: &Change) -> Done<()> {
-        let before = self.accounts().await?;
-        let mut after = (*before).clone();
-        let guarded = after.apply(change, self.head.guarded)?;
-        for (name, user) in &after.users {
-            if before.users.get(name) != Some(user) {
-                self.rows.set(Place::Accounts, user_row(name), Some(write(user)?))?;
-            }
+        let mut accounts = self.accounts().await?;
+        // They are copied only once in a transaction, and read anew if rows are taken back.
+        self.accounts = None;
+        let (users, role) = accounts.touched_by(change);
+        let applied = Arc::make_mut(&mut accounts).apply(change, self.head.guarded);
+        let guarded = applied.inspect_err(|_| self.accounts = Some(accounts.clone()))?;
+        for name in &users {
+            let user = accounts.users.get(name).map(write).transpose()?;
+            self.rows.set(Place::Accounts, user_row(name), user)?;
         }
-        for (name, role) in &after.roles {
-            if before.roles.get(name) != Some(role) {
-                self.rows.set(Place::Accounts, role_row(name), Some(write(role)?))?;
-            }
+        if let Some(name) = role {
+            let role = accounts.roles.get(name).map(write).transpose()?;
+            self.rows.set(Place::Accounts, role_row(name), role)?;
         }
-        let gone = before.users.keys().filter(|name| !after.users.contains_key(*name));
-        let gone = gone.map(|name| user_row(name)).chain(
-            before
-                .roles
-                .keys()
-                .filter(|name| !after.roles.contains_key(*name))
-                .map(|it| role_row(it)),
-        );
-        for row in gone {
-            self.rows.set(Place::Accounts, row, None)?;
-        }
+        self.accounts = Some(accounts);
         self.head.guarded = guarded;
         self.head.accounts += 1;
         Ok(())
