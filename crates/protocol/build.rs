@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         // Keys and values are slices of the message they came in, not copies.
         .bytes(".")
-        .codec_path("crate::codec::Protobuf")
+        .codec_path("crate::codec::Fitted")
         .build_transport(false)
         .compile_fds_with_config(descriptors, config)?;
     Ok(())

@@ -144,6 +144,12 @@ impl Watch {
     pub fn skip_quiet(&mut self) -> Timestamp {
         self.core.skip_quiet()
     }
+
+    /// Returns true if the next change takes a walk through the history, which may be long.
+    #[doc(hidden)]
+    pub fn needs_history(&self) -> bool {
+        self.core.needs_history()
+    }
 }
 
 /// The changes of a watch; see [`Watch::changes`].

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 
 use prost::{Message, Name};
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 use types::Error;
 
@@ -20,7 +20,7 @@ const BUFFER_BYTES: usize = 1_000;
 /// Size in bytes at which a stream passes on its buffered messages.
 const YIELD_BYTES: usize = 32 << 10;
 
-/// The Protocol Buffers codec that the generated code uses.
+/// A Protocol Buffers codec.
 #[derive(Debug, Clone)]
 pub struct Protobuf<T, U>(PhantomData<(T, U)>);
 
@@ -46,6 +46,51 @@ where
 
     fn decoder(&mut self) -> Counting<U> {
         Counting(ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)))
+    }
+}
+
+/// The codec of the generated code: as [`Protobuf`], but a long message gets a buffer of its exact
+/// length. So it is not copied while that grows, and no later message keeps it alive.
+#[derive(Debug)]
+pub struct Fitted<T, U>(Protobuf<T, U>);
+
+impl<T, U> Default for Fitted<T, U> {
+    fn default() -> Fitted<T, U> {
+        Fitted(Protobuf::default())
+    }
+}
+
+impl<T, U> Codec for Fitted<T, U>
+where
+    T: Message + Send + 'static,
+    U: Message + Name + Default + Send + 'static,
+{
+    type Encode = T;
+    type Decode = U;
+    type Encoder = Fitted<T, U>;
+    type Decoder = Counting<U>;
+
+    fn encoder(&mut self) -> Fitted<T, U> {
+        Fitted::default()
+    }
+
+    fn decoder(&mut self) -> Counting<U> {
+        self.0.decoder()
+    }
+}
+
+impl<T: Message, U> Encoder for Fitted<T, U> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.reserve(message.encoded_len());
+        message.encode_raw(buffer);
+        Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
     }
 }
 

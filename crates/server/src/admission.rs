@@ -43,7 +43,12 @@ impl Semaphore {
 
     /// Reserves an amount for work that can do without it, if half of the limit is left then.
     pub(crate) fn enter_if_spare(self: &Arc<Semaphore>, amount: usize) -> Option<Permit> {
-        self.enter(amount).ok().filter(|_| self.inside() <= self.limit / 2)
+        self.enter(amount).ok().filter(|_| self.has_spare())
+    }
+
+    /// Returns true if half of the limit is left.
+    pub(crate) fn has_spare(&self) -> bool {
+        self.inside() <= self.limit / 2
     }
 
     /// Returns a pass for nothing, which may grow.

@@ -131,6 +131,8 @@ pub(crate) struct Semaphores {
     pub(crate) feed_bytes: Arc<Semaphore>,
     /// For those of them that fall behind.
     pub(crate) spare_room: Arc<SpareRoom>,
+    /// Turns of watches that read the history. These wait, and are not refused.
+    pub(crate) walks: Arc<tokio::sync::Semaphore>,
 }
 
 impl Semaphores {
@@ -150,6 +152,7 @@ impl Semaphores {
                 limits.watches.saturating_mul(WAITING_BYTES_MAX),
             ),
             spare_room: Arc::default(),
+            walks: Arc::new(tokio::sync::Semaphore::new(crate::walks::WALKS_MAX)),
         }
     }
 
@@ -277,6 +280,7 @@ impl Host {
             logins: _,
             feed_bytes: _,
             spare_room: _,
+            walks: _,
         } = &self.semaphores;
         Holding {
             connections: connections.inside(),

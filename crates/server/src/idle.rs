@@ -9,7 +9,7 @@
 //! lent here, and taken back when idle. A client that continues gets new ones, as long as the
 //! history is kept.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,6 +23,12 @@ pub(crate) struct IdleTimeouts {
 /// A lent resource.
 pub(crate) struct Lent<T>(Arc<Mutex<Loan<T>>>);
 
+impl<T> Clone for Lent<T> {
+    fn clone(&self) -> Lent<T> {
+        Lent(self.0.clone())
+    }
+}
+
 struct Loan<T> {
     thing: Option<T>,
     /// When the resource is taken back.
@@ -35,7 +41,12 @@ trait GiveUp: Send + Sync {
 
 impl<T: Send> GiveUp for Mutex<Loan<T>> {
     fn give_up(&self, now: Instant) {
-        let mut loan = self.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loan = match self.try_lock() {
+            Ok(loan) => loan,
+            Err(TryLockError::Poisoned(loan)) => loan.into_inner(),
+            // It is in use, perhaps for long.
+            Err(TryLockError::WouldBlock) => return,
+        };
         if loan.until <= now {
             let thing = loan.thing.take();
             // Dropping it may take a while, so the lock is released first.

@@ -55,6 +55,7 @@ mod idle;
 mod observe;
 mod precedence;
 mod throttle;
+mod walks;
 
 mod service;
 mod sessions;

@@ -205,6 +205,9 @@ pub(crate) fn no_room(busy: &Error, has_effect: bool) -> Status {
     }
 }
 
+/// The longest message whose buffer a stream may use again, in bytes.
+const KEPT_BUFFER_BYTES: usize = 64 << 10;
+
 /// An answer that is being sent.
 pub(crate) struct ResponseBody {
     rest: Rest,
@@ -212,6 +215,9 @@ pub(crate) struct ResponseBody {
     host: Arc<Host>,
     /// True if the call has done something.
     has_effect: bool,
+    /// The last message, if it was long. The gRPC library would use its buffer for all later ones,
+    /// as long as a watch lasts. While that is shared it takes a new one.
+    last: Option<Bytes>,
 }
 
 /// The rest of an answer.
@@ -255,7 +261,7 @@ pub(crate) fn frame(message: &impl Message) -> Bytes {
 
 impl ResponseBody {
     pub(crate) fn new(body: Body, room: Option<Room>, host: Arc<Host>) -> ResponseBody {
-        ResponseBody { rest: Rest::Body(body), room, host, has_effect: false }
+        ResponseBody { rest: Rest::Body(body), room, host, has_effect: false, last: None }
     }
 
     /// Returns the answer of an operation.
@@ -271,10 +277,17 @@ impl ResponseBody {
         host: Arc<Host>,
     ) -> ResponseBody {
         // Whatever has an effect has a room.
-        ResponseBody { rest: Rest::Message(frame(message)), room, host, has_effect: false }
+        ResponseBody {
+            rest: Rest::Message(frame(message)),
+            room,
+            host,
+            has_effect: false,
+            last: None,
+        }
     }
 
     fn count(&mut self, data: Bytes) -> Frame<Bytes> {
+        self.last = (data.len() > KEPT_BUFFER_BYTES).then(|| data.clone());
         if data.len() <= SMALL_ANSWER_BYTES {
             return Frame::data(data);
         }
@@ -337,13 +350,33 @@ impl http_body::Body for ResponseBody {
 #[cfg(test)]
 mod tests {
     use http_body_util::{BodyExt, Full};
+    use protocol::codec::Fitted;
     use protocol::error::kind_of;
+    use protocol::v1::Write;
     use protocol::v1::error::Kind;
     use tonic::Code;
+    use tonic::codec::EncodeBody;
 
     use super::*;
     use crate::ServerOptions;
     use crate::health::Health;
+
+    /// Fifty idle watches kept 800 MB after one commit of 16 MiB.
+    #[tokio::test]
+    async fn a_stream_does_not_keep_the_buffer_of_a_long_message() {
+        let (host, _gone) =
+            Host::new(&ServerOptions::new(), String::new(), Arc::new(Health::new()));
+        let write = |len| Ok(Write { key: vec![1; len].into(), value: Some("1".into()) });
+        let messages = tokio_stream::iter([1 << 20, 1].map(write));
+        let encoded = EncodeBody::new_client(Fitted::<_, Write>::default(), messages, None, None);
+        let mut body = ResponseBody::new(Body::new(encoded), None, host);
+        let mut next = async || body.frame().await.unwrap().unwrap().into_data().unwrap();
+        drop(next().await);
+        let short = next().await;
+        assert!(body.last.is_none());
+        drop(body);
+        assert!(!short.try_into_mut().unwrap().try_reclaim(KEPT_BUFFER_BYTES));
+    }
 
     /// A node that has passed a call on learns how large the answer is once that is there.
     #[tokio::test]

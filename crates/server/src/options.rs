@@ -104,7 +104,8 @@ pub struct Limits {
     /// How long locks are held for a transaction that the server does not hear of.
     pub lease: Duration,
     /// How long the server keeps history for a scan, and changes for a watch, whose client takes no
-    /// data. If that stops in a message with more than 8 MiB left, its stream ends then.
+    /// data. If that stops in a message with more than 8 MiB left, or while more than half of
+    /// `response_bytes` is taken, its stream ends then.
     pub idle: Duration,
     /// Time limit for the HTTP/2 preface of a new connection, and for the rest of a message.
     pub patience: Duration,

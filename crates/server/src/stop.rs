@@ -12,17 +12,19 @@
 //! Each call gets a status after which clients retry on another server, or on this one when it is
 //! back. A watch and a scan then resume where they were.
 //!
-//! At other times only a call ends whose client has stopped in a large message. That takes a part
-//! of the memory for all answers.
+//! At other times only a call ends whose client has stopped reading, and keeps memory that other
+//! answers need: in a large message, or while more than half of that memory is taken.
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::time::Sleep;
 use transaction::WAITING_BYTES_MAX;
 
+use crate::admission::Semaphore;
 use crate::host::Host;
 use crate::service::Service;
 
@@ -50,8 +52,9 @@ pub(crate) struct Stop {
     begun: Pin<Box<dyn Future<Output = ()> + Send>>,
     has_begun: bool,
     listens: bool,
-    /// Time without progress after which a large message is given up.
+    /// Time without progress after which a call may have to give its memory back.
     idle: Duration,
+    answer_bytes: Arc<Semaphore>,
     /// Amount sent when the client last took data, and the time limit since then.
     stalled: Option<(u64, Pin<Box<Sleep>>)>,
 }
@@ -76,7 +79,15 @@ impl Stop {
             }
         });
         let listens = LISTENING.contains(&path) || !path.starts_with(WORKING);
-        Stop { begun, has_begun: false, listens, idle: host.limits.idle, stalled: None }
+        let answer_bytes = host.semaphores.response_bytes.clone();
+        Stop {
+            begun,
+            has_begun: false,
+            listens,
+            idle: host.limits.idle,
+            answer_bytes,
+            stalled: None,
+        }
     }
 
     /// Returns `Ready` when the call must end.
@@ -84,16 +95,48 @@ impl Stop {
         if !self.has_begun && self.begun.as_mut().poll(cx).is_ready() {
             (self.has_begun, self.stalled) = (true, None);
         }
-        let (sent, limit) = match stall {
+        let (Stall { sent, left_bytes }, limit) = match stall {
             _ if self.has_begun && self.listens => return Poll::Ready(()),
-            Some(stall) if self.has_begun => (stall.sent, STALL_MAX),
-            Some(stall) if stall.left_bytes > WAITING_BYTES_MAX => (stall.sent, self.idle),
-            _ => return Poll::Pending,
+            Some(stall) if self.has_begun => (stall, STALL_MAX),
+            Some(stall) => (stall, self.idle),
+            None => return Poll::Pending,
         };
         let until = match &mut self.stalled {
             Some((at, until)) if *at == sent => until,
             stalled => &mut stalled.insert((sent, Box::pin(tokio::time::sleep(limit)))).1,
         };
-        until.as_mut().poll(cx)
+        loop {
+            ready!(until.as_mut().poll(cx));
+            if self.has_begun || left_bytes > WAITING_BYTES_MAX || !self.answer_bytes.has_spare() {
+                return Poll::Ready(());
+            }
+            until.set(tokio::time::sleep(STALL_MAX));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::ServerOptions;
+    use crate::health::Health;
+
+    /// With 44 scans that were not read, large values were refused for ever.
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_is_not_read_ends_only_if_the_memory_for_answers_is_short() {
+        let (host, _gone) =
+            Host::new(&ServerOptions::new(), String::new(), Arc::new(Health::new()));
+        let mut stop = Stop::new("/holm.v1.Database/Scan", &host, None);
+        let mut ends = async |sent, seconds| {
+            let ended = poll_fn(|cx| stop.poll(Some(Stall { sent, left_bytes: 4 << 20 }), cx));
+            timeout(Duration::from_secs(seconds), ended).await.is_ok()
+        };
+        assert!(!ends(1, 600).await);
+        let _taken = host.semaphores.response_bytes.enter(200 << 20).unwrap();
+        assert_eq!([ends(1, 4).await, ends(2, 59).await, ends(2, 2).await], [true, false, true]);
     }
 }

@@ -107,6 +107,12 @@ impl Watch {
         self.backlog.held().0
     }
 
+    /// Returns true if the next change takes a walk through the history, which may be long.
+    pub fn needs_history(&self) -> bool {
+        let waiting = lock(&self.queue.waiting);
+        self.backlog.oldest().is_none() && waiting.missing != Missing::None && waiting.is_ready()
+    }
+
     /// Returns a handle that ends the feed from another thread.
     pub fn closer(&self) -> WatchCloser {
         WatchCloser { queue: self.queue.clone() }

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A scan reads a batch when its flow control window has room. A client that stops reading
-//! therefore costs one batch, and between two batches the server only holds a key and a timestamp.
+//! therefore costs two batches, the one that is being sent and the next. Apart from those the
+//! server only holds a key and a timestamp.
 //!
 //! In a hashed keyspace each read begins with a seek in every bucket. So a long scan reads several
 //! batches at once there, as long as the server has memory to spare.

@@ -6,7 +6,7 @@
 //! position.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use crate::admission::Permit;
 use crate::host::Host;
 use crate::identity::Guard;
 use crate::idle::{IdleTimeouts, Lent};
+use crate::walks::walk;
 
 /// Interval at which the client of a quiet watch gets its position, so that it can resume from
 /// there.
@@ -77,7 +78,7 @@ impl Service {
     ///
     /// # Errors
     /// Also if there are too many.
-    pub(super) fn follow(
+    pub(super) async fn follow(
         &self,
         request: &v1::WatchRequest,
         merged: Option<usize>,
@@ -103,10 +104,10 @@ impl Service {
         };
         let progress_every = progress_every.max(EAGER_PROGRESS_EVERY);
         let feed = self.open_feed(request, merged.unwrap_or(1), progress_every, reached, place);
-        feed.map_err(|error| status_in_stream(&self.db, &error))
+        feed.await.map_err(|error| status_in_stream(&self.db, &error))
     }
 
-    fn open_feed(
+    async fn open_feed(
         &self,
         request: &v1::WatchRequest,
         shards: usize,
@@ -121,8 +122,12 @@ impl Service {
             ts => Some(Timestamp::from_raw(ts)),
         };
         let spare = self.host.semaphores.spare_room.clone();
-        let source = Source { db: self.db.clone(), keyspace, range, shards, spare };
-        let watch = source.open(after)?;
+        let source = Arc::new(Source { db: self.db.clone(), keyspace, range, shards, spare });
+        let (host, opened) = (Arc::downgrade(&self.host), source.clone());
+        let watch = match after {
+            Some(_) => walk(&host, move || opened.open(after)).await?,
+            None => source.open(None)?,
+        };
         // The watch may be further, but that has to be confirmed like any position without changes.
         let begin = after.unwrap_or_else(|| watch.position());
         let mut progress = tokio::time::interval(progress_every);
@@ -130,6 +135,8 @@ impl Service {
         Ok(Changes {
             watch: self.host.idle.lend(watch),
             source,
+            walking: None,
+            host,
             told: begin,
             has_begun: false,
             progress,
@@ -177,8 +184,11 @@ impl Source {
 
 /// The changes to a range, as a stream to the client.
 pub(crate) struct Changes {
-    source: Source,
+    source: Arc<Source>,
     watch: Lent<Watch>,
+    /// The next change, while another thread has the watch and reads the history.
+    walking: Option<BoxFuture<'static, Result<Option<ChangeSet>>>>,
+    host: Weak<Host>,
     /// The position up to which the client has all changes.
     told: Timestamp,
     has_begun: bool,
@@ -203,6 +213,29 @@ impl Changes {
     /// Returns how often it is polled at least, unless the client has stopped reading.
     fn polled_every(&self) -> Duration {
         if self.reached.is_some() { PROGRESS_EVERY } else { self.progress.period() }
+    }
+
+    fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<ChangeSet>> {
+        loop {
+            if let Some(walking) = &mut self.walking {
+                let found = ready!(walking.poll_unpin(cx));
+                self.walking = None;
+                if let Some(found) = found.transpose() {
+                    return Poll::Ready(found);
+                }
+            }
+            let (every, told) = (self.polled_every(), self.told);
+            let at_hand = |it: &mut Watch| (!it.needs_history()).then(|| it.poll_change(cx));
+            if let Ok(Some(next)) = self.idle.with(&self.watch, every, || Err(()), at_hand) {
+                return next;
+            }
+            let (idle, watch, source) =
+                (self.idle.clone(), self.watch.clone(), self.source.clone());
+            // After a long pause of the client, the watch is opened again at its position.
+            let next =
+                move || idle.with(&watch, every, || source.open(Some(told)), Watch::try_next)?;
+            self.walking = Some(walk(&self.host, next));
+        }
     }
 
     /// Returns the timestamp up to which there are no more changes, if this node still leads.
@@ -276,13 +309,7 @@ impl Stream for Changes {
             feed.has_begun = true;
             return Poll::Ready(Some(Ok(feed.tell(feed.told, Vec::new()))));
         }
-        // After a long pause of the client, the watch is opened again at its position.
-        let (open, every) = (|| feed.source.open(Some(feed.told)), feed.polled_every());
-        let next = feed.idle.with(&feed.watch, every, open, |watch| watch.poll_change(cx));
-        let next = match next {
-            Ok(next) => next,
-            Err(error) => Poll::Ready(Err(error)),
-        };
+        let next = feed.poll_change(cx);
         // What was read from the history may be of the next leader, without its promises.
         let has_moved = || feed.source.db.has_moved();
         let next = next.map(|next| if has_moved() { Err(Error::Finished) } else { next });
@@ -297,6 +324,7 @@ impl Stream for Changes {
                 }
                 return Poll::Ready(Some(Err(status)));
             }
+            Poll::Pending if feed.walking.is_some() => return Poll::Pending,
             Poll::Pending => {}
         }
         let ts = match feed.reached {
