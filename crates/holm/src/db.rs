@@ -261,10 +261,11 @@ impl Db {
         range: impl Into<KeyRange>,
         from: WatchFrom,
     ) -> Result<Watch> {
-        self.watch_part(keyspace, range, from, Room::whole())
+        self.watch_part(keyspace, range, from, Room::whole())?.with_history()
     }
 
-    /// As [`Db::watch`], in one of several shards that have a part of the range.
+    /// As [`Db::watch`], in one of several shards that have a part of the range. It reads nothing
+    /// before it is asked for a change.
     ///
     /// # Errors
     /// As [`Db::watch`].

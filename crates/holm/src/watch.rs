@@ -71,6 +71,11 @@ impl Watch {
         self.stopper.clone()
     }
 
+    /// Reads the first changes of the past, so that damage there is an error of the opening.
+    pub(crate) fn with_history(mut self) -> Result<Watch> {
+        self.core.read_history().map(|()| self)
+    }
+
     fn check_stopped(&self) -> Result<()> {
         match self.stopper.is_stopped.load(Ordering::Acquire) {
             true => Err(Error::Stopped),

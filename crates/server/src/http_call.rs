@@ -37,7 +37,6 @@ use tonic::body::Body;
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::{Request, Response, Status};
 use tower::Service as _;
-use transaction::WAITING_BYTES_MAX;
 
 use crate::connections::{InUse, Usage};
 use crate::follower::Follower;
@@ -432,7 +431,7 @@ fn send(
                 }
             }
             // In slices, so that it shows whether the client of a large message still reads.
-            let is_large = part.len() > WAITING_BYTES_MAX;
+            let is_large = part.len() > SLICE_BYTES;
             let data = if is_large { part.split_to(SLICE_BYTES) } else { std::mem::take(part) };
             if stream.send_data(data, false).is_err() {
                 return Poll::Ready(());

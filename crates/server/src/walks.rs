@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::host::Host;
 
-/// Walks at once: enough that a few long ones hold up no other watch.
+/// Walks at once: more than one, so that a short one can pass a long one.
 pub(crate) const WALKS_MAX: usize = 8;
 
 /// Runs a walk in its turn, unless the result is not wanted any more by then. The server does not

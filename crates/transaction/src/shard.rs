@@ -179,11 +179,13 @@ impl Shard {
     /// # Errors
     /// `TooOld`, `InTheFuture`.
     pub fn watch(self: &Arc<Self>, range: KeyRange, after: Option<Timestamp>) -> Result<Watch> {
-        Watch::start(self, range, None, after, Room::whole())
+        let mut watch = self.watch_part(range, None, after, Room::whole())?;
+        watch.read_history()?;
+        Ok(watch)
     }
 
     /// As [`Shard::watch`], for some user keys of the range, whatever their bucket, if these are
-    /// given, and with the room of one feed among those of several shards.
+    /// given, and with the room of one feed among those of several shards. It reads nothing yet.
     ///
     /// # Errors
     /// As [`Shard::watch`].

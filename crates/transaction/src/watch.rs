@@ -65,7 +65,7 @@ impl WatchCloser {
 }
 
 impl Watch {
-    /// Starts a feed after a timestamp, or from now on.
+    /// Starts a feed after a timestamp, or from now on. It reads the history when it is first asked.
     pub(crate) fn start(
         shard: &Arc<Shard>,
         range: KeyRange,
@@ -84,9 +84,9 @@ impl Watch {
         let queue = Arc::new(WatchQueue::new(range, user_keys, pin.clone(), room));
         let (told, visible) = shard.sequencer().watch(queue.clone());
         let position = after.unwrap_or(visible);
-        let mut watch =
-            Watch { shard: shard.clone(), queue, position, backlog: Backlog::default() };
-        watch.read_history(&pin, told, visible)?;
+        let watch = Watch { shard: shard.clone(), queue, position, backlog: Backlog::default() };
+        let through = if cfg!(mutant = "watches_skip_held_commits") { told } else { visible };
+        watch.leave_for_later(&pin, through);
         Ok(watch)
     }
 
@@ -187,9 +187,10 @@ impl Watch {
                 }
                 return Ok(None);
             }
-            // Commits from here on are queued again; earlier ones are read from the history.
-            let missing = std::mem::replace(&mut waiting.missing, Missing::None);
-            if let Some(commit) = waiting.commits.pop_front_if(|_| missing == Missing::None) {
+            if waiting.missing != Missing::None {
+                drop(waiting);
+                self.read_history()?;
+            } else if let Some(commit) = waiting.commits.pop_front() {
                 waiting.bytes -= commit.writes.bytes();
                 // Transactions of several shards may have the timestamp of another one.
                 let same = |other: &mut Arc<Commit>| other.version == commit.version;
@@ -209,22 +210,6 @@ impl Watch {
                     self.position = commit.version;
                     return Ok(Some(ChangeSet { ts: commit.version, changes }));
                 }
-            } else {
-                // Nothing else moves the pin of a reader that stays behind.
-                let pin = waiting.keep_after(self.position).cloned();
-                drop(waiting);
-                let (told, visible) = self.shard.sequencer().handed_over(&self.queue);
-                // More room is of no use to a reader that only waits for a promise.
-                if missing == Missing::All && self.position < told {
-                    lock(&self.queue.waiting).room.grow();
-                }
-                let through = match missing {
-                    Missing::Between { through, .. } => through,
-                    _ => visible,
-                };
-                if let Some(pin) = pin {
-                    self.read_history(&pin, told, through).inspect_err(|_| self.go_back(&pin))?;
-                }
             }
         }
     }
@@ -242,32 +227,55 @@ impl Watch {
         changes
     }
 
-    /// Reads the commits after the position and up to `through` from the stored versions. Leaves
-    /// for later those above `told`, which wait for a promise, and those that do not fit.
-    fn read_history(
-        &mut self,
-        pin: &Arc<ReadPin>,
-        told: Timestamp,
-        through: Timestamp,
-    ) -> Result<()> {
-        let (queue, end) = (&self.queue, told.min(through));
+    /// Reads the commits that the queue lacks from the stored versions, if they are the next ones.
+    /// Leaves for later those that wait for a promise, and those that do not fit.
+    ///
+    /// # Errors
+    /// Disk errors; `TooLarge` for a bulk load that no watch returns.
+    pub fn read_history(&mut self) -> Result<()> {
+        if !self.needs_history() {
+            return Ok(());
+        }
+        let queue = &self.queue;
+        let mut waiting = lock(&queue.waiting);
+        // Commits from here on are queued again.
+        let missing = std::mem::replace(&mut waiting.missing, Missing::None);
+        // Nothing else moves the pin of a reader that stays behind.
+        let Some(pin) = waiting.keep_after(self.position).cloned() else { return Ok(()) };
+        drop(waiting);
+        let (told, visible) = self.shard.sequencer().handed_over(queue);
+        let through = match missing {
+            Missing::Between { through, .. } => through,
+            _ => visible,
+        };
+        let end = told.min(through);
         if self.position < end {
+            if missing == Missing::All {
+                lock(&queue.waiting).room.grow();
+            }
             let is_watched = |key: &[u8]| queue.contains(key);
             let bytes_max = HISTORY_SHARE * lock(&queue.waiting).room.bytes();
-            (self.backlog, self.position) =
-                Backlog::read(pin, &queue.range, is_watched, (self.position, end), bytes_max)?;
+            let time = (self.position, end);
+            let read = Backlog::read(&pin, &queue.range, is_watched, time, bytes_max);
+            (self.backlog, self.position) = read.inspect_err(|_| self.go_back(&pin))?;
         }
-        if self.position < end {
-            self.go_back(pin);
-        } else if self.position < through && !cfg!(mutant = "watches_skip_held_commits") {
-            // The queue stays. Otherwise steady promises would keep the reader in the history.
-            let mut waiting = lock(&queue.waiting);
+        match self.position < end {
+            true => self.go_back(&pin),
+            false => self.leave_for_later(&pin, through),
+        }
+        Ok(())
+    }
+
+    /// Has the history read from the position up to a timestamp. The queue stays: otherwise steady
+    /// promises would keep the reader in the history.
+    fn leave_for_later(&self, pin: &ReadPin, through: Timestamp) {
+        if self.position < through {
+            let mut waiting = lock(&self.queue.waiting);
             if waiting.missing == Missing::None {
                 waiting.missing = Missing::Between { after: self.position, through };
             }
             waiting.pin = Some(Arc::new(pin.later(self.position)));
         }
-        Ok(())
     }
 
     /// Has the history read again from the position on. Commits that were queued meanwhile are

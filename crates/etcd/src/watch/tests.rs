@@ -72,7 +72,9 @@ async fn a_transaction_with_many_revisions_has_several_answers() {
     let (first, revisions, _) = api.store.transaction_of(&now, 10).await.unwrap().unwrap();
     assert!(revisions.last > first + 5, "the requests shared no transaction");
     let (out, mut answers) = mpsc::channel(64);
-    assert!(catch_up(&api, &Out::new(out), watcher(&api, 1), &false.into()).await.is_some());
+    let caught = tokio::spawn(async move {
+        catch_up(&api, &Out::new(out), watcher(&api, 1), &false.into()).await.is_some()
+    });
     let mut keys = Vec::new();
     while let Some(Ok(answer)) = answers.recv().await {
         assert!(answer.encoded_len() < 4 << 20 && !answer.fragment);
@@ -82,6 +84,7 @@ async fn a_transaction_with_many_revisions_has_several_answers() {
         keys.extend(rows.into_iter().map(|(key, _)| key));
     }
     assert_eq!(keys, (0..KEYS).collect::<Vec<_>>());
+    assert!(caught.await.unwrap());
 }
 
 /// The client of Go drops the answers of other watches while it puts fragments together.

@@ -194,7 +194,7 @@ impl Database for Service {
         let reached = request.extensions().get().cloned();
         let (request, mut call) = self.enter(Operation::Watch, Needs::New, request)?;
         call.check_route(request.route.as_ref())?;
-        let followed = self.follow(&request, merged, reached).await;
+        let followed = self.follow(&request, merged, reached);
         // "Now", and a timestamp or a keyspace that is not known, hold only at the leader.
         if (request.after == 0 || followed.is_err()) && self.db.confirm_newest().await.is_err() {
             return call.end_unknown();

@@ -31,6 +31,7 @@ use crate::admission::Permit;
 use crate::host::Host;
 use crate::identity::Guard;
 use crate::idle::{IdleTimeouts, Lent};
+use crate::options::FOR_EVER;
 use crate::walks::walk;
 
 /// Interval at which the client of a quiet watch gets its position, so that it can resume from
@@ -78,7 +79,7 @@ impl Service {
     ///
     /// # Errors
     /// Also if there are too many.
-    pub(super) async fn follow(
+    pub(super) fn follow(
         &self,
         request: &v1::WatchRequest,
         merged: Option<usize>,
@@ -104,10 +105,10 @@ impl Service {
         };
         let progress_every = progress_every.max(EAGER_PROGRESS_EVERY);
         let feed = self.open_feed(request, merged.unwrap_or(1), progress_every, reached, place);
-        feed.await.map_err(|error| status_in_stream(&self.db, &error))
+        feed.map_err(|error| status_in_stream(&self.db, &error))
     }
 
-    async fn open_feed(
+    fn open_feed(
         &self,
         request: &v1::WatchRequest,
         shards: usize,
@@ -122,12 +123,8 @@ impl Service {
             ts => Some(Timestamp::from_raw(ts)),
         };
         let spare = self.host.semaphores.spare_room.clone();
-        let source = Arc::new(Source { db: self.db.clone(), keyspace, range, shards, spare });
-        let (host, opened) = (Arc::downgrade(&self.host), source.clone());
-        let watch = match after {
-            Some(_) => walk(&host, move || opened.open(after)).await?,
-            None => source.open(None)?,
-        };
+        let source = Source { db: self.db.clone(), keyspace, range, shards, spare };
+        let watch = source.open(after)?;
         // The watch may be further, but that has to be confirmed like any position without changes.
         let begin = after.unwrap_or_else(|| watch.position());
         let mut progress = tokio::time::interval(progress_every);
@@ -136,7 +133,7 @@ impl Service {
             watch: self.host.idle.lend(watch),
             source,
             walking: None,
-            host,
+            host: Arc::downgrade(&self.host),
             told: begin,
             has_begun: false,
             progress,
@@ -184,7 +181,7 @@ impl Source {
 
 /// The changes to a range, as a stream to the client.
 pub(crate) struct Changes {
-    source: Arc<Source>,
+    source: Source,
     watch: Lent<Watch>,
     /// The next change, while another thread has the watch and reads the history.
     walking: Option<BoxFuture<'static, Result<Option<ChangeSet>>>>,
@@ -224,16 +221,17 @@ impl Changes {
                     return Poll::Ready(found);
                 }
             }
-            let (every, told) = (self.polled_every(), self.told);
+            // After a long pause of the client, the watch is opened again at its position.
+            let (open, every) = (|| self.source.open(Some(self.told)), self.polled_every());
             let at_hand = |it: &mut Watch| (!it.needs_history()).then(|| it.poll_change(cx));
-            if let Ok(Some(next)) = self.idle.with(&self.watch, every, || Err(()), at_hand) {
+            if let Some(next) = self.idle.with(&self.watch, every, open, at_hand)? {
                 return next;
             }
-            let (idle, watch, source) =
-                (self.idle.clone(), self.watch.clone(), self.source.clone());
-            // After a long pause of the client, the watch is opened again at its position.
+            // It is not idle while it waits for its turn.
+            self.idle.with(&self.watch, FOR_EVER, open, |_| ())?;
+            let (idle, watch) = (self.idle.clone(), self.watch.clone());
             let next =
-                move || idle.with(&watch, every, || source.open(Some(told)), Watch::try_next)?;
+                move || idle.with(&watch, every, || Err(Error::Finished), Watch::try_next)?;
             self.walking = Some(walk(&self.host, next));
         }
     }

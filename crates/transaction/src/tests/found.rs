@@ -138,6 +138,7 @@ fn a_feed_that_falls_behind_borrows_room_until_it_has_caught_up() {
     let walks = |spare| {
         let room = Room::share(8192, spare);
         let mut watch = shard.watch_part(KeyRange::all(), None, Some(begin), room).unwrap();
+        watch.read_history().unwrap();
         let mut walks = 0;
         for n in 0..4000 {
             walks += usize::from(watch.changes_ahead() == 0);
@@ -167,6 +168,7 @@ fn a_feed_with_a_small_share_of_a_watch_loses_nothing() {
     put_some(0);
     let mut watch =
         shard.watch_part(KeyRange::all(), None, Some(begin), Room::share(1 << 20, None)).unwrap();
+    watch.read_history().unwrap();
     assert!(watch.held_bytes() <= 2 * 8, "{}", watch.held_bytes());
     put_some(50);
     assert!(watch.held_bytes() <= 3 * 8, "{}", watch.held_bytes());
@@ -202,6 +204,7 @@ fn a_watch_that_is_far_behind_leaves_values_in_tables_until_it_returns_them() {
     // It has 16 KiB for the history.
     let mut watch =
         shard.watch_part(KeyRange::all(), None, Some(begin), Room::share(1024, None)).unwrap();
+    watch.read_history().unwrap();
     assert!((200..300).contains(&watch.changes_ahead()), "{}", watch.changes_ahead());
     for taken in 0..500 {
         assert_eq!(watch.try_next().unwrap().unwrap().changes, [expected[taken].clone()]);

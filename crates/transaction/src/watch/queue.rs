@@ -48,7 +48,7 @@ pub(crate) struct WatchQueue {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Missing {
     None,
-    /// Those between two timestamps: a promise held them back when the history was read.
+    /// Those between two timestamps: from before the watch, or held back when it last read.
     Between {
         after: Timestamp,
         through: Timestamp,
