@@ -194,8 +194,8 @@ impl Leader {
         let through = other.map(|other| format!("{}{}", protocol::THROUGH, other.address));
         let (address, through) = (&self.address, through.unwrap_or_default());
         format!(
-            "the last known leader, at {address}, does not answer this node (`holm cluster` says \
-             whether a majority is missing){through}"
+            "the last known leader, at {address}, does not answer this node and may have lost its \
+             majority (see `holm cluster`){through}"
         )
     }
 
@@ -477,7 +477,7 @@ mod tests {
         leader.while_leading(|_| true, sleep(Duration::from_secs(3))).await.unwrap();
         let (start, asked) = (Instant::now(), http::Request::new(Body::empty()));
         let refused = leader.answer(asked).await.unwrap_err();
-        assert!(refused.message().ends_with("this node (see `holm cluster`)"), "{refused:?}");
+        assert!(refused.message().ends_with("majority (see `holm cluster`)"), "{refused:?}");
         assert_eq!(start.elapsed(), Duration::ZERO);
     }
 
