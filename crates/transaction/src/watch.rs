@@ -65,7 +65,7 @@ impl WatchCloser {
 }
 
 impl Watch {
-    /// Starts a feed after a timestamp, or from now on. It reads the history when it is first asked.
+    /// Starts a feed after a timestamp, or from now on. It reads the history when first asked.
     pub(crate) fn start(
         shard: &Arc<Shard>,
         range: KeyRange,
