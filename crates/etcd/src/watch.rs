@@ -94,8 +94,8 @@ impl Out {
         Out { sender, turn: Arc::default(), catching_up: Arc::new(Semaphore::new(CATCHING_UP_MAX)) }
     }
 
-    /// Queues an answer. The longer it is, the fewer may be before it. So a client that does not
-    /// read keeps one answer, and less than five times [`QUEUED_BYTES`] in 63 more.
+    /// Queues an answer. The longer it is, the fewer may be before it. An answer behind n others
+    /// has at most [`QUEUED_BYTES`] / n, so all but the first take less than five times that.
     async fn queue(&self, response: WatchResponse) -> Result<(), Gone> {
         let before = QUEUED_BYTES / response.encoded_len().max(1);
         let free = self.sender.max_capacity().saturating_sub(before).max(1);

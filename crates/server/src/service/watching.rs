@@ -3,7 +3,7 @@
 //! A watch is a future on the task of its connection: it has no thread, and a commit to its range
 //! wakes it. If the client does not take the changes, a bounded queue fills. Beyond that, the watch
 //! reads them from the history ([`holm::Watch`]), and after a while the server only keeps its
-//! position.
+//! position. The history is read on other threads ([`crate::walks`]).
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
