@@ -10,22 +10,24 @@
 //!     |         '--- bytes of the first version, or 0: it was too large to embed
 //!     v
 //!  version (newest)         version                 version (oldest)
-//!  0      8    16    20     21         22..24
-//!  +------+----+-----+------+----------+----+-------------+
-//!  | next | ts | len | kind | embedded | -- | value bytes |
-//!  +------+----+-----+------+----------+----+-------------+
+//!  0      8    16    20     21         22       24            (aligned to 8)
+//!  +------+----+-----+------+----------+--------+-------------+ - - - - -+
+//!  | next | ts | len | kind | embedded | number | value bytes | shortcut |
+//!  +------+----+-----+------+----------+--------+-------------+ - - - - -+
 //! ```
 //!
 //! Most keys are written once. So a small first version of a key lies in the same block as the key:
 //! a read that finds the entry has the value on the following cache line, without a third miss. The
 //! price: when a newer version supersedes it, its memory is not freed before the entry is;
-//! [`EMBEDDED_VALUE_BYTES_MAX`] bounds that.
+//! [`EMBEDDED_VALUE_BYTES_MAX`] bounds that. A few versions of a long chain have [`shortcuts`].
 //!
 //! # Invariants
 //! * A chain is never empty, and its timestamps fall strictly from the head on.
 //! * Key, timestamp and value never change once the entry or version is reachable; `head` and
 //!   `next` change only under the entry's lock.
 //! * A dead entry stays dead, and its chain does not change any more.
+
+mod shortcuts;
 
 use std::alloc::Layout;
 use std::marker::PhantomData;
@@ -34,6 +36,7 @@ use std::slice;
 
 use base::Timestamp;
 
+use self::shortcuts::has_shortcut;
 use super::arena::Arena;
 use super::link::{Guard, prefetch};
 use super::sync::{AtomicPtr, AtomicU8, Mutex, MutexGuard, Ordering};
@@ -62,12 +65,17 @@ pub(super) struct EntryHeader {
 
 #[repr(C)]
 pub(super) struct VersionHeader {
-    next: AtomicPtr<VersionHeader>,
+    next: Link,
     ts: u64,
     len: u32,
     tombstone: bool,
     embedded: bool,
+    /// About how many versions of the key came before. It wraps.
+    number: u16,
 }
+
+/// Leads to an older version, or is null.
+type Link = AtomicPtr<VersionHeader>;
 
 const KEY_AT: usize = size_of::<EntryHeader>();
 const VALUE_AT: usize = size_of::<VersionHeader>();
@@ -83,16 +91,30 @@ impl EntryHeader {
 }
 
 impl VersionHeader {
-    fn layout(len: usize) -> Layout {
-        let layout = Layout::from_size_align(VALUE_AT + len, align_of::<VersionHeader>());
+    fn layout(len: usize, number: u16) -> Layout {
+        let size = match has_shortcut(number) {
+            true => VersionHeader::shortcut_at(len) + size_of::<Link>(),
+            false => VALUE_AT + len,
+        };
+        let layout = Layout::from_size_align(size, align_of::<VersionHeader>());
         layout.expect("a value is shorter than 4 GiB, so the size cannot overflow")
+    }
+
+    fn shortcut_at(len: usize) -> usize {
+        (VALUE_AT + len).next_multiple_of(align_of::<Link>())
     }
 
     /// Writes a version to `at`.
     ///
     /// # Safety
-    /// `at` is writable for `VALUE_AT` plus the value's length, aligned, and not shared.
-    unsafe fn write(at: NonNull<VersionHeader>, ts: Timestamp, value: Value<'_>, embedded: bool) {
+    /// `at` is writable for the layout of this value and number, aligned, and not shared.
+    unsafe fn write(
+        at: NonNull<VersionHeader>,
+        ts: Timestamp,
+        value: Value<'_>,
+        embedded: bool,
+        number: u16,
+    ) {
         let bytes = value.as_put().unwrap_or_default();
         let len = u32::try_from(bytes.len()).expect("a value is shorter than 4 GiB");
         let header = VersionHeader {
@@ -101,12 +123,17 @@ impl VersionHeader {
             len,
             tombstone: value == Value::Tombstone,
             embedded,
+            number,
         };
-        // SAFETY: by this function's contract there is room for a header and the value behind it.
+        // SAFETY: by this function's contract there is room for a header and all behind it.
         unsafe {
             at.write(header);
             let room = at.cast::<u8>().add(VALUE_AT);
             ptr::copy_nonoverlapping(bytes.as_ptr(), room.as_ptr(), bytes.len());
+            if has_shortcut(number) {
+                let room = at.cast::<u8>().add(VersionHeader::shortcut_at(bytes.len()));
+                room.cast::<Link>().write(Link::new(ptr::null_mut()));
+            }
         }
     }
 }
@@ -142,11 +169,11 @@ impl<'g> EntryRef<'g> {
             // SAFETY: the layout has `embedded` bytes from `version_at` on, and it is aligned.
             unsafe {
                 let version = room.add(version_at).cast();
-                VersionHeader::write(version, ts, value, true);
+                VersionHeader::write(version, ts, value, true, 0);
                 version
             }
         } else {
-            VersionRef::new(arena, ts, value, guard).at
+            VersionRef::new(arena, ts, value, 0, guard).at
         };
         let header = EntryHeader {
             head: AtomicPtr::new(version.as_ptr()),
@@ -196,7 +223,7 @@ impl<'g> EntryRef<'g> {
     pub(super) fn visible(self, ts: Timestamp) -> Option<VersionRef<'g>> {
         let mut version = self.head();
         while version.ts() > ts {
-            version = version.next()?;
+            version = version.towards(ts)?;
         }
         Some(version)
     }
@@ -228,8 +255,11 @@ impl<'g> EntryRef<'g> {
 
     /// Puts a version into the chain at its timestamp. Returns false, and leaves the chain
     /// unchanged, if there is one with that timestamp.
-    pub(super) fn link(self, version: VersionRef<'g>, _lock: &MutexGuard<'_, ()>) -> bool {
+    pub(super) fn link(self, version: VersionRef<'g>, lock: &MutexGuard<'_, ()>) -> bool {
         let mut link = &self.header().head;
+        if version.ts() > self.head().ts() {
+            version.aim_shortcut(self.head(), lock);
+        }
         loop {
             let next = link.load(Ordering::Relaxed);
             if let Some(at) = NonNull::new(next) {
@@ -253,8 +283,9 @@ impl<'g> EntryRef<'g> {
     pub(super) fn cut_after(
         self,
         keep: VersionRef<'g>,
-        _lock: &MutexGuard<'_, ()>,
+        lock: &MutexGuard<'_, ()>,
     ) -> Option<VersionRef<'g>> {
+        self.head().end_shortcuts_at(keep, lock);
         let tail = keep.next();
         keep.header().next.store(ptr::null_mut(), Ordering::Release);
         tail
@@ -348,12 +379,13 @@ impl<'g> VersionRef<'g> {
         arena: &Arena,
         ts: Timestamp,
         value: Value<'_>,
+        number: u16,
         _: &'g Guard,
     ) -> VersionRef<'g> {
-        let layout = VersionHeader::layout(value.as_put().map_or(0, <[u8]>::len));
+        let layout = VersionHeader::layout(value.as_put().map_or(0, <[u8]>::len), number);
         let at = arena.allocate(layout).cast();
         // SAFETY: allocated with that layout just now.
-        unsafe { VersionHeader::write(at, ts, value, false) };
+        unsafe { VersionHeader::write(at, ts, value, false, number) };
         VersionRef { at, guard: PhantomData }
     }
 
@@ -396,10 +428,31 @@ impl<'g> VersionRef<'g> {
         Some(VersionRef { at, guard: PhantomData })
     }
 
+    /// Returns the number for the version after this one.
+    pub(super) fn next_number(self) -> u16 {
+        self.header().number.wrapping_add(1)
+    }
+
+    fn shortcut_place(self) -> Option<NonNull<Link>> {
+        let VersionHeader { len, number, .. } = *self.header();
+        let at = VersionHeader::shortcut_at(len as usize);
+        // SAFETY: the layout of such a version has a link there.
+        has_shortcut(number).then(|| unsafe { self.at.cast::<u8>().add(at).cast() })
+    }
+
+    fn shortcut_link(self) -> Option<&'g Link> {
+        // SAFETY: it was written before the version was reachable, lives as long, and is atomic.
+        self.shortcut_place().map(|place| unsafe { place.as_ref() })
+    }
+
     /// Returns the bytes of the block; zero for an embedded version.
     pub(super) fn bytes(self) -> usize {
         let header = self.header();
-        if header.embedded { 0 } else { VersionHeader::layout(header.len as usize).size() }
+        if header.embedded {
+            0
+        } else {
+            VersionHeader::layout(header.len as usize, header.number).size()
+        }
     }
 
     /// Frees the version.
@@ -410,7 +463,10 @@ impl<'g> VersionRef<'g> {
     pub(super) unsafe fn free(at: NonNull<VersionHeader>, arena: &Arena) {
         // SAFETY: allocated in `new` with the layout that follows from the header.
         unsafe {
-            let layout = VersionHeader::layout(at.as_ref().len as usize);
+            let layout = VersionHeader::layout(at.as_ref().len as usize, at.as_ref().number);
+            if let Some(shortcut) = (VersionRef { at, guard: PhantomData }).shortcut_place() {
+                shortcut.drop_in_place();
+            }
             at.drop_in_place();
             arena.free(at.cast(), layout);
         }

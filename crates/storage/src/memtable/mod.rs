@@ -288,6 +288,7 @@ impl Memtable {
             let collectable = self.is_collectable_tombstone(head) || head.next().is_some();
             assert!(!collectable || entry.is_queued(), "garbage that is not queued");
             queued += usize::from(entry.is_queued());
+            head.check_shortcuts();
             let mut version = head;
             while let Some(older) = version.next() {
                 assert!(older.ts() < version.ts(), "a chain is out of order");
@@ -439,7 +440,8 @@ impl Memtable {
         guard: &'g Guard,
     ) -> Option<bool> {
         // Allocated before the lock, which is then held for a few instructions.
-        let version = VersionRef::new(&self.memory.arena, ts, value, guard);
+        let number = entry.head().next_number();
+        let version = VersionRef::new(&self.memory.arena, ts, value, number, guard);
         self.memory.counters.add(0, version.bytes() as isize);
         let lock = entry.lock();
         let dead = entry.is_dead();

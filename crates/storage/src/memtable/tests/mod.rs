@@ -1,6 +1,7 @@
 //! Tests of the memtable as a whole. Leaves have 8 slots and inner nodes 4 children here, so that
 //! a few hundred keys make a deep tree.
 
+mod chains;
 mod model;
 mod stress;
 
