@@ -71,17 +71,14 @@ impl Backlog {
     /// fit into `bytes_max`, one at least. Also returns up to where it has read.
     pub(crate) fn read(
         pin: &Arc<ReadPin>,
-        range: &KeyRange,
-        is_watched: impl Fn(&[u8]) -> bool,
+        ranges: &[KeyRange],
         (after, through): (Timestamp, Timestamp),
         bytes_max: usize,
     ) -> Result<(Backlog, Timestamp)> {
         let mut walk = Walk { notes: Vec::new(), bytes: 0, through, too_large: None };
         let mut trim_at = bytes_max;
-        pin.early_history(range, after, through, Some(KEPT_BYTES_MAX), |key, ts, value| {
-            if is_watched(key) {
-                walk.add(Note::new(key, ts, value));
-            }
+        pin.early_history(ranges, after, through, Some(KEPT_BYTES_MAX), |key, ts, value| {
+            walk.add(Note::new(key, ts, value));
             // With room to grow, so that not each version is followed by a sort.
             if walk.bytes > trim_at {
                 walk.trim(bytes_max / 4 * 3);

@@ -20,6 +20,8 @@
 //!   the queue, or later than the queue's pin.
 
 mod queue;
+mod ranges;
+mod set;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -31,6 +33,7 @@ use storage::sync::{Ordering, lock, wait};
 
 use self::queue::Missing;
 pub(crate) use self::queue::WatchQueue;
+pub(crate) use self::set::WatchSet;
 use crate::backlog::Backlog;
 use crate::room::Room;
 use crate::sequencer::Commit;
@@ -253,10 +256,9 @@ impl Watch {
             if missing == Missing::All {
                 lock(&queue.waiting).room.grow();
             }
-            let is_watched = |key: &[u8]| queue.contains(key);
             let bytes_max = HISTORY_SHARE * lock(&queue.waiting).room.bytes();
             let time = (self.position, end);
-            let read = Backlog::read(&pin, &queue.range, is_watched, time, bytes_max);
+            let read = Backlog::read(&pin, &queue.ranges(), time, bytes_max);
             (self.backlog, self.position) = read.inspect_err(|_| self.go_back(&pin))?;
         }
         match self.position < end {

@@ -77,7 +77,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..120)
 }
 
-fn open(options: KeyspaceOptions) -> (Db, Keyspace) {
+pub(crate) fn open(options: KeyspaceOptions) -> (Db, Keyspace) {
     let environment = Environment {
         disk: Arc::new(SimDisk::new()),
         clock: Arc::new(ManualClock::new(1000)),

@@ -21,4 +21,5 @@ mod readers;
 mod register;
 mod typed;
 mod watch;
+mod watch_costs;
 mod world;

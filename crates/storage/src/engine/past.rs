@@ -6,6 +6,7 @@
 
 use std::ops::ControlFlow;
 
+use base::range::successor;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
@@ -16,6 +17,9 @@ use crate::table::{Entry, key_hash};
 use crate::value::Stored;
 use crate::version::LiveTable;
 use crate::{Result, Value};
+
+/// Versions of one key after which a search for the next key is quicker than further steps.
+const STEPS_BEFORE_SEEK: usize = if cfg!(test) { 2 } else { 32 };
 
 impl ReadPin {
     /// Visits all versions of a range that are newer than `after` and not newer than `through`, in
@@ -31,7 +35,7 @@ impl ReadPin {
         through: Timestamp,
         mut visit: impl FnMut(&[u8], Timestamp, Value<'_>),
     ) -> Result<()> {
-        self.early_history(range, after, through, None, |key, ts, value| {
+        self.early_history(std::slice::from_ref(range), after, through, None, |key, ts, value| {
             visit(key, ts, value.expect("no value is left in its table"));
             through
         })
@@ -45,7 +49,7 @@ impl ReadPin {
     /// As [`ReadPin::get`].
     pub fn early_history(
         &self,
-        range: &KeyRange,
+        ranges: &[KeyRange],
         after: Timestamp,
         mut through: Timestamp,
         bytes_max: Option<usize>,
@@ -58,9 +62,11 @@ impl ReadPin {
             Stored::Apart(_) => bytes_max.is_some(),
             Stored::Tombstone => false,
         };
-        let mut tables: Vec<_> = view.tables_after(range, after).collect();
-        tables.sort_by_key(|table| table.meta.ts_min());
-        for table in tables {
+        let newer = view.version.tables().filter(|table| table.meta.ts_max() > after);
+        let parts = newer.flat_map(|table| ranges.iter().map(move |range| (table, range)));
+        let mut parts: Vec<_> = parts.filter(|(table, range)| may_have(table, range)).collect();
+        parts.sort_by_key(|(table, _)| table.meta.ts_min());
+        for (table, range) in parts {
             if table.meta.ts_min() > through {
                 break;
             }
@@ -76,7 +82,8 @@ impl ReadPin {
             })?;
         }
         for memtable in view.memtables() {
-            for history in memtable.pin_reader(after).versions(range) {
+            let reader = memtable.pin_reader(after);
+            for history in ranges.iter().flat_map(|range| reader.versions(range)) {
                 for version in history.versions() {
                     if version.ts > after && version.ts <= through {
                         through = visit(history.key, version.ts, Some(version.value));
@@ -107,11 +114,13 @@ impl View {
         range: &'a KeyRange,
         after: Timestamp,
     ) -> impl Iterator<Item = &'a LiveTable> {
-        self.version.tables().map(|table| &**table).filter(move |LiveTable { meta, .. }| {
-            let begins_before_end = range.end.as_ref().is_none_or(|end| meta.first_key() < end);
-            meta.ts_max() > after && begins_before_end && meta.last_key() >= &range.start
-        })
+        let tables = self.version.tables().map(|table| &**table);
+        tables.filter(move |table| table.meta.ts_max() > after && may_have(table, range))
     }
+}
+
+fn may_have(LiveTable { meta, .. }: &LiveTable, range: &KeyRange) -> bool {
+    range.end.as_ref().is_none_or(|end| meta.first_key() < end) && meta.last_key() >= &range.start
 }
 
 /// Visits the versions of a range in a table that are newer than `after`, until `visit` breaks.
@@ -123,10 +132,21 @@ pub(super) fn each_after(
 ) -> Result<()> {
     let mut cursor = table.cursor();
     let mut is_valid = cursor.seek(&range.start, Timestamp::MAX)?;
+    // The number of entries since `sample` was the key.
+    let (mut steps, mut sample) = (0, Vec::new());
     while is_valid {
         let Some(Entry { key, ts, value }) = cursor.entry() else { break };
         if !range.contains(key) || ts > after && visit(key, ts, value)?.is_break() {
             break;
+        }
+        steps += 1;
+        if ts <= after && steps >= STEPS_BEFORE_SEEK {
+            steps = 0;
+            if key == sample {
+                is_valid = cursor.seek(&successor(&sample), Timestamp::MAX)?;
+                continue;
+            }
+            key.clone_into(&mut sample);
         }
         is_valid = cursor.next()?;
     }

@@ -45,7 +45,7 @@ use storage::wal::Lsn;
 use crate::WriteSet;
 use crate::eval::Outline;
 use crate::locks::TransactionId;
-use crate::watch::WatchQueue;
+use crate::watch::{WatchQueue, WatchSet};
 use crate::{Error, Result, TxnId};
 
 use self::promises::Promises;
@@ -170,7 +170,7 @@ struct Order {
     failed: bool,
     /// True while a bulk load, or the check of a large transaction, keeps out other commits.
     paused: bool,
-    watches: Vec<Arc<WatchQueue>>,
+    watches: WatchSet,
     promises: Promises,
     /// Tasks that wait until a timestamp is visible.
     waiting: Vec<(Timestamp, Waker)>,
@@ -202,7 +202,7 @@ impl Sequencer {
             floor: last,
             failed: false,
             paused: false,
-            watches: Vec::new(),
+            watches: WatchSet::default(),
             waiting: Vec::new(),
             promises: Promises::default(),
         };
@@ -260,12 +260,16 @@ impl Sequencer {
         };
         let shown = order.commits.range(before..order.shown).map(|listed| &listed.commit);
         let to_tell: Vec<Arc<Commit>> = shown.clone().filter(wants_more).cloned().collect();
-        order.watches.retain(|watch| !watch.is_gone());
         // In commit order, and before any waiter is woken, so that a watch never lags behind an
         // acknowledgement.
         let visible = self.visible();
-        for watch in &order.watches {
-            watch.push(shown.clone(), ended.is_some(), || order.promises.safe(watch, visible));
+        if !order.watches.is_empty() {
+            // A load, and a promise that ends without its writes, have no keys to go by.
+            let has_keys = ended.is_none() && shown.clone().all(|commit| commit.loaded.is_none());
+            let writes = has_keys.then(|| shown.clone().map(|commit| &*commit.writes));
+            order.watches.visit(writes, |watch| {
+                watch.push(shown.clone(), ended.is_some(), || order.promises.safe(watch, visible));
+            });
         }
         let mut free = ended.unwrap_or_default();
         let is_over = |(ts, _): &mut (Timestamp, Waker)| *ts <= visible;
@@ -349,7 +353,7 @@ impl Sequencer {
         self.moved.notify_all();
         let hidden = order.commits.range(order.shown..).map(|listed| listed.commit.clone());
         let hidden: Vec<Arc<Commit>> = hidden.collect();
-        for watch in &order.watches {
+        for watch in order.watches.iter() {
             watch.fail();
         }
         let mut waiting = order.promises.take_waiting();
@@ -388,17 +392,17 @@ impl Sequencer {
         }
         let visible = self.visible();
         let told = order.told(&watch, visible);
-        order.watches.push(watch);
+        order.watches.add(watch);
         (told, visible)
     }
 
     /// Moves the pins of the watches up to what they still need. Returns true if there are any.
     pub(crate) fn move_watches(&self) -> bool {
         let mut order = lock(&self.order);
-        order.watches.retain(|watch| !watch.is_gone());
+        order.watches.trim();
         // Under the lock, so that no commit becomes visible before it was passed to the watches.
         let visible = self.visible();
-        for watch in &order.watches {
+        for watch in order.watches.iter() {
             watch.keep_from(order.promises.safe(watch, visible).unwrap_or(visible));
         }
         !order.watches.is_empty()

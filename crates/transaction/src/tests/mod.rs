@@ -24,7 +24,7 @@ use crate::{Shard, Transaction, TransactionOptions};
 /// The keyspace that the tests work in.
 const SPACE: KeyspaceId = KeyspaceId(1);
 
-fn engine(disk: &SimDisk) -> Arc<Engine> {
+pub(crate) fn engine(disk: &SimDisk) -> Arc<Engine> {
     let options = EngineOptions {
         create: true,
         owner: "a test".into(),

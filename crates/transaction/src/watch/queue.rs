@@ -20,7 +20,7 @@ use std::task::Waker;
 
 use base::buckets::prefix_len;
 use base::range::prefix_end;
-use base::{KeyRange, Timestamp};
+use base::{KeyRange, Timestamp, key};
 use storage::ReadPin;
 use storage::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, lock};
 
@@ -140,6 +140,17 @@ impl WatchQueue {
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         let is_watched = |keys: &KeyRange| keys.contains(&key[prefix_len(key)..]);
         self.range.contains(key) && self.user_keys.as_ref().is_none_or(is_watched)
+    }
+
+    /// Returns the watched keys.
+    pub(super) fn ranges(&self) -> Vec<KeyRange> {
+        match (&self.user_keys, key::decode(&self.range.start)) {
+            (Some(keys), Some((keyspace, _))) if *keys != KeyRange::all() => {
+                let here = keyspace.ranges(keys).map(|bucket| bucket.common(&self.range));
+                here.filter(|bucket| !bucket.is_empty()).collect()
+            }
+            _ => vec![self.range.clone()],
+        }
     }
 
     /// Returns true if one of the keys is watched.
