@@ -30,6 +30,9 @@ const MOMENTS: u32 = 1024;
 /// Maximum age of the last observation: twice the time between two observations by the background.
 const LOOKED_WITHIN_MAX: Duration = Duration::from_secs(2);
 
+/// Time in which clients tell a new leader what they still read, in milliseconds.
+const TOLD_WITHIN_MS: u64 = 60_000;
+
 /// Recent commits, and until when each was the newest.
 #[derive(Default)]
 pub(crate) struct Past {
@@ -38,13 +41,15 @@ pub(crate) struct Past {
     seen: VecDeque<(Timestamp, u64)>,
     /// For the leader of a group: the elapsed time when it began to lead.
     began_ms: Option<u64>,
+    /// For that: a commit that its node has had for the whole retention.
+    old: Timestamp,
 }
 
 impl Past {
     /// Returns the past of a group whose leader has changed. The clocks of two machines may differ
     /// by any amount, so timestamps do not tell how old the earlier commits are. And clients
-    /// have not told it yet what they still read. So everything is kept until it has led for the
-    /// time of the retention.
+    /// have not told it yet what they still read. So everything is kept for a minute, and then
+    /// all that is not [known to be old](Db::note_old), until it has led for the retention.
     pub(crate) fn of_leader(passed_ms: u64) -> Past {
         Past { began_ms: Some(passed_ms), ..Past::default() }
     }
@@ -60,8 +65,9 @@ impl Past {
     ) -> Timestamp {
         let retention_ms = retention.as_millis().min(u128::from(u64::MAX)) as u64;
         let apart_ms = retention_ms / u64::from(MOMENTS);
-        let from = match self.began_ms {
-            Some(began_ms) if passed_ms < began_ms.saturating_add(retention_ms) => Timestamp::ZERO,
+        let from = match self.began_ms.map(|began_ms| passed_ms.saturating_sub(began_ms)) {
+            Some(led_ms) if led_ms < retention_ms.min(TOLD_WITHIN_MS) => Timestamp::ZERO,
+            Some(led_ms) if led_ms < retention_ms => from.min(self.old),
             _ => from,
         };
         // Shifted by the retention, so that its start is not negative.
@@ -107,6 +113,12 @@ impl Inner {
 }
 
 impl Db {
+    /// Tells the leader of a group of a commit that its node has had for the whole retention.
+    #[doc(hidden)]
+    pub fn note_old(&self, commit: Timestamp) {
+        self.inner().past.lock().unwrap_or_else(PoisonError::into_inner).old = commit;
+    }
+
     /// Returns a read-only view of the database as it was some time ago, for example five minutes.
     /// If nothing had been written by then, it is empty; see [`Db::created`].
     ///
@@ -192,6 +204,14 @@ mod tests {
             let from = keep_from(wall_s, wall_s).wall_ms() / 1000;
             assert!((wall_s - 603..=wall_s - 600).contains(&from), "at {wall_s}: {from}");
         }
+    }
+
+    /// With a retention of days, a new leader each day kept all versions for ever.
+    #[test]
+    fn a_new_leader_soon_gives_up_what_its_node_knows_to_be_old() {
+        let mut past = Past { old: ts(1200), ..Past::of_leader(2_000_000) };
+        let kept = [2000, 2059, 2060, 2599].map(|now| keep_from(&mut past, now, now));
+        assert_eq!(kept, [Timestamp::ZERO, Timestamp::ZERO, ts(1200), ts(1200)]);
     }
 
     #[test]

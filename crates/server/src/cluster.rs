@@ -1,5 +1,6 @@
 //! The gRPC service for cluster administration.
 
+mod ages;
 mod busy;
 mod console;
 mod description;
@@ -26,6 +27,7 @@ use protocol::v1::cluster_server::Cluster;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
+pub(crate) use self::ages::tell_ages;
 pub(crate) use self::description::leader_of;
 use self::description::{alone, describe};
 pub(crate) use self::growth::{Limits, split_the_large};

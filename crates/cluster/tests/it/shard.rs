@@ -121,7 +121,7 @@ fn a_commit_of_a_deposed_leader_has_one_outcome_at_the_next() {
 }
 
 #[test]
-fn a_new_leader_keeps_what_was_the_newest_state_before_it() {
+fn a_new_leader_gives_up_as_much_of_the_earlier_past_as_it_is_asked_to() {
     let mut group = Group::new(3, 3, options());
     let old = group.elect();
     group.run(10);
@@ -144,8 +144,9 @@ fn a_new_leader_keeps_what_was_the_newest_state_before_it() {
     let began_at = shard.visible();
     assert!(began_at > first, "timestamps that the old leader might have given out are left out");
     let second = put(&mut group, next, b"2");
-    shard.collect(began_at);
+    shard.collect(first);
     replicate(&mut group, next);
+    assert_eq!(group.replica(next).unwrap().gc_timestamp(), first);
     let read = shard.snapshot_at(first).expect("it is kept").get(&key("a")).unwrap();
     assert_eq!(read.as_deref(), Some(&b"1"[..]));
 

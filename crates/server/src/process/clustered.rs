@@ -23,7 +23,7 @@ use super::shards::Known;
 use super::{Addresses, CanFound, Process, ProcessError, run_blocking};
 use crate::cluster::{
     Joining, Limits, Part, end_lifetimes, log_outages, merge_the_small, move_watches,
-    split_the_large, stopped_shards,
+    split_the_large, stopped_shards, tell_ages,
 };
 use crate::connection::TakeNode;
 use crate::follower;
@@ -426,6 +426,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         };
         tokio::spawn(keep_looking(Arc::downgrade(node), CLOSED_EVERY, look));
         tokio::spawn(log_outages(Arc::downgrade(node)));
+        tokio::spawn(tell_ages(running.route(), Arc::downgrade(node), self.config.retention));
         tokio::spawn(end_lifetimes(running.route()));
         tokio::spawn(move_watches(running.route()));
         let limits = Limits {

@@ -347,7 +347,8 @@ impl Replica {
         }
     }
 
-    /// Proposes the watermark that was requested from the shard, if it is due.
+    /// Proposes the watermark that was requested from the shard, if it is due. Whoever asks knows
+    /// what clients may still read, also those of an earlier leader.
     fn raise_watermark(&mut self) {
         // The first group has the watermark of the cluster.
         let Some(leading) = self.leading.as_ref().filter(|_| self.group == FIRST_GROUP) else {
@@ -360,14 +361,9 @@ impl Replica {
         };
         let keep_from = leading.log.keep_from().min(newest);
         let gc_ts = self.state.gc_ts;
-        // The last state before this leader began may have an old timestamp, and still have been
-        // the newest a moment ago: a client may be reading it. This replica cannot tell for how
-        // long it was the newest, so the watermark stays until all earlier commits are past the
-        // retention.
-        let may_rise = keep_from > leading.began_at;
         // A watermark has a timestamp, too. If nothing was written since the last one, each would
         // only cause the next, for ever.
-        let rises = may_rise && keep_from > gc_ts && last_write > gc_ts;
+        let rises = keep_from > gc_ts && last_write > gc_ts;
         // One entry removes a limited number of records, so the same watermark comes again.
         let is_due = rises || self.has_expired_records;
         if !is_due || leading.watermark_at > leading.visible() {
