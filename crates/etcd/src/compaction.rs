@@ -5,21 +5,111 @@
 //! ```
 //!
 //! The later steps take place whether the client waits or not, and again after a restart.
+//!
+//! The hold keeps the past of all keyspaces, and each renewal of a lease. So while the newest
+//! revision is the only one that is kept, the hold follows the time. That revision is then read at
+//! its [last moment](Store::last_moment_of).
 
 use std::time::Duration;
 
+use holm_client::{Error, Snapshot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::login::Caller;
 use crate::refusal;
-use crate::store::Store;
+use crate::row::Head;
+use crate::store::{HOLD, Store};
 use crate::turn::{Ask, Reply};
 use crate::writer::Writer;
 
 /// Attempts to give up the past before a compacted revision, and the pause between them.
 const ATTEMPTS: u32 = 60;
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// The pause between looks for a past to give up is a tenth of the time that is kept, within these.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// Age at which a hold follows the time. Each move is a write to a database that may be idle.
+const HOLD_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// Gives up the past that is not needed, for ever: also revisions that were replaced `keep` ago.
+pub(crate) async fn go_on(store: Store, writer: Writer, keep: Option<Duration>) {
+    let mut has_failed = false;
+    loop {
+        let pause = keep.map_or(PAUSE_MAX, |keep| (keep / 10).clamp(PAUSE_MIN, PAUSE_MAX));
+        tokio::time::sleep(pause).await;
+        let done = look(&store, &writer, keep).await;
+        if let (false, Err(error)) = (has_failed, &done) {
+            tracing::warn!(event = "etcd_not_compacted", error, "old revisions stay for now");
+        }
+        has_failed = done.is_err();
+    }
+}
+
+/// Gives up the past that is not needed now.
+async fn look(store: &Store, writer: &Writer, keep: Option<Duration>) -> Result<(), String> {
+    if let Some(keep) = keep
+        && let Some(revision) = due(store, keep).await.map_err(|error| error.to_string())?
+    {
+        match compact(store, writer, Caller::Server, revision).await {
+            // Unless another server was quicker.
+            Err(status) if status.code() != tonic::Code::OutOfRange => {
+                return Err(status.message().to_string());
+            }
+            _ => {}
+        }
+    }
+    follow_time(store).await.map_err(|error| error.to_string())
+}
+
+/// Returns the state of some time ago; `None` if that is no longer kept.
+async fn ago(store: &Store, time: Duration) -> holm_client::Result<Option<Snapshot>> {
+    match store.db.ago(time).await {
+        Err(Error::TooOld { .. }) => Ok(None),
+        then => then.map(Some),
+    }
+}
+
+/// Returns the revision that was the newest some time ago, if earlier ones are kept. The database's
+/// past tells, so a restart does not put a compaction off.
+async fn due(store: &Store, keep: Duration) -> holm_client::Result<Option<i64>> {
+    let head = store.head(&store.db.snapshot().await?).await?;
+    if !head.has_past() {
+        return Ok(None);
+    }
+    let Some(then) = ago(store, keep).await? else { return Ok(None) };
+    let then = store.head(&then).await?;
+    let is_due = then.replaced == head.replaced && then.revision > head.oldest();
+    Ok(is_due.then_some(then.revision))
+}
+
+/// Moves the hold to the present if it is old, and no revision needs it.
+async fn follow_time(store: &Store) -> holm_client::Result<()> {
+    let now = store.db.snapshot().await?;
+    let head = store.head(&now).await?;
+    if !head.has_past()
+        && !head.is_importing()
+        && let Some(held) = store.kept_from().await?
+        && ago(store, HOLD_AGE_MAX).await?.is_some_and(|then| held < then.timestamp())
+        && store.may_pass(&now, head, held).await?
+    {
+        store.db.hold_forward(HOLD, now.timestamp(), None).await?;
+    }
+    Ok(())
+}
+
+impl Head {
+    /// Returns the first revision that can be read.
+    fn oldest(self) -> i64 {
+        self.compacted.max(Head::default().revision)
+    }
+
+    fn has_past(self) -> bool {
+        self.oldest() < self.revision
+    }
+}
 
 /// Compacts up to a revision; returns the newest one.
 pub(crate) async fn compact(
@@ -75,56 +165,4 @@ async fn forget(store: &Store, revision: i64) {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-    use holm_client::{Database, WatchFrom};
-    use tempfile::TempDir;
-
-    use super::*;
-    use crate::proto::etcdserverpb::PutRequest;
-    use crate::store::revisions_between;
-
-    /// Returns a database with the revisions up to 6.
-    async fn filled() -> (TempDir, Store, Writer) {
-        let directory = tempfile::tempdir().unwrap();
-        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
-        let store = Store::open(db).await.unwrap();
-        let writer = Writer::start(store.clone());
-        for _ in 0..5 {
-            let put = PutRequest { key: "a".into(), ..PutRequest::default() };
-            writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
-        }
-        (directory, store, writer)
-    }
-
-    #[tokio::test]
-    async fn a_compaction_is_finished_although_its_client_has_given_up() {
-        let (_directory, store, writer) = filled().await;
-        let old = revisions_between(1, 4);
-        let mut old = store.db.watch(&store.revisions, old, WatchFrom::Now).await.unwrap();
-        assert!(compact(&store, &writer, Caller::Server, 5).now_or_never().is_none());
-        let deleted = tokio::time::timeout(Duration::from_secs(60), old.next_change()).await;
-        assert_eq!(deleted.expect("nothing is deleted").unwrap().changes.len(), 3);
-    }
-
-    #[tokio::test]
-    async fn a_compaction_is_finished_although_its_outcome_is_unknown() {
-        let (_directory, store, writer) = filled().await;
-        let old = revisions_between(1, 4);
-        let mut old = store.db.watch(&store.revisions, old, WatchFrom::Now).await.unwrap();
-        writer.ask(Caller::Server, Ask::Compact(5)).await.unwrap();
-        compact(&store, &Writer::stopped(), Caller::Server, 5).await.unwrap_err();
-        let deleted = tokio::time::timeout(Duration::from_secs(60), old.next_change()).await;
-        assert_eq!(deleted.expect("nothing is deleted").unwrap().changes.len(), 3);
-    }
-
-    #[tokio::test]
-    async fn a_compaction_is_finished_after_a_restart() {
-        let (_directory, store, writer) = filled().await;
-        writer.ask(Caller::Server, Ask::Compact(5)).await.unwrap();
-        let held = async || store.db.holds().await.unwrap()[0].from;
-        let before = held().await;
-        resume(store.clone()).await;
-        assert!(held().await > before);
-    }
-}
+pub(crate) mod tests;

@@ -13,6 +13,7 @@
 //! sent a second time.
 
 mod events;
+mod oldest;
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -61,6 +62,21 @@ pub(crate) struct Event {
 }
 
 impl Event {
+    fn of_put(key: Vec<u8>, record: Record) -> Event {
+        let order = record.order;
+        Event {
+            row: record.into_key_value(key),
+            is_delete: false,
+            order,
+            previous: OnceCell::new(),
+        }
+    }
+
+    fn of_delete(key: Vec<u8>, mod_revision: i64, order: i64) -> Event {
+        let row = KeyValue { key, mod_revision, ..KeyValue::default() };
+        Event { row, is_delete: true, order, previous: OnceCell::new() }
+    }
+
     /// Returns true if the key had a row before, which has not been read yet.
     pub(crate) fn lacks_previous(&self) -> bool {
         self.row.version != 1 && !self.previous.initialized()
@@ -69,12 +85,11 @@ impl Event {
     /// Returns a put of a key.
     #[cfg(test)]
     pub(crate) fn put(key: &str) -> Event {
-        let row = KeyValue { key: key.into(), ..KeyValue::default() };
-        Event { row, is_delete: false, order: 0, previous: OnceCell::new() }
+        Event::of_put(key.into(), Record::default())
     }
 }
 
-/// The changes of one transaction, at least one, in the order of their revisions.
+/// The changes of one transaction, in the order of their revisions.
 pub(crate) struct Commit {
     pub(crate) events: Events,
     /// The last revision.
@@ -132,32 +147,26 @@ impl Store {
             let Ok(key) = user_key(&change.key) else { continue };
             bytes += key.len() + change.value.as_ref().map_or(0, |value| value.len()) + 200;
             match change.value.map(|value| read::<Record>(&value)) {
-                Some(Ok(record)) if !record.imported => {
-                    let order = record.order;
-                    let (row, previous) = (record.into_key_value(key), OnceCell::new());
-                    events.push(Event { row, is_delete: false, order, previous });
-                }
+                Some(Ok(record)) if !record.imported => events.push(Event::of_put(key, record)),
                 Some(_) => {}
                 None => deleted.push(key),
             }
         }
         if !deleted.is_empty() {
-            let event = |key, mod_revision, order| {
-                let row = KeyValue { key, mod_revision, ..KeyValue::default() };
-                Event { row, is_delete: true, order, previous: OnceCell::new() }
-            };
             match ahead.revisions_at(self, changes.ts).await? {
                 // Too many to be listed: they all have the one revision.
                 Some(revisions) if revisions.deleted.is_empty() => {
                     let last = revisions.last;
-                    events.extend(deleted.into_iter().map(|key| event(key, last, i64::MAX)));
+                    events.extend(
+                        deleted.into_iter().map(|key| Event::of_delete(key, last, i64::MAX)),
+                    );
                 }
                 Some(revisions) => {
                     // A watch of a part of the keys gets these alone.
                     let deleted: HashSet<Vec<u8>> = deleted.into_iter().collect();
                     let known = revisions.deleted.into_iter();
                     let known = known.filter(|it| deleted.contains(&it.key));
-                    events.extend(known.map(|it| event(it.key, it.revision, it.order)));
+                    events.extend(known.map(|it| Event::of_delete(it.key, it.revision, it.order)));
                 }
                 // Another program has deleted them.
                 None => {}

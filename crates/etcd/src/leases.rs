@@ -10,7 +10,7 @@
 //! time count in which a read has waited for a leader.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -33,6 +33,9 @@ const AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// How long a server leaves the end of a lease to the leader. It would do the same work, and need
 /// the lock to get between the leader's transactions.
 const LEFT_TO_LEADER: Duration = Duration::from_secs(1);
+
+/// The same while another server is seen to end leases late: it works its way through many.
+const LEFT_TO_BUSY: Duration = Duration::from_secs(30);
 
 /// Leases that are ended together, at least and at most. After a restart all with the same time are
 /// due at once, and the writes of clients have to get in between.
@@ -59,6 +62,8 @@ pub(crate) struct Leases {
     known: Arc<Mutex<HashMap<i64, Known>>>,
     /// [`Period::stalled`], as far as the leases were extended by it.
     stalled: Arc<Mutex<Duration>>,
+    /// When another server has last ended a lease late.
+    ended_late: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Leases {
@@ -85,7 +90,7 @@ impl Leases {
         Ok(watch)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<i64, Known>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<i64, Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,8 +101,27 @@ impl Leases {
                 let until = Instant::now() + time_of(lease);
                 known.insert(id, Known { lease, until });
             }
-            None => _ = known.remove(&id),
+            None => {
+                if known.remove(&id).is_some_and(|it| it.until.elapsed() > LEFT_TO_LEADER / 2) {
+                    *self.ended_late() = Some(Instant::now());
+                }
+            }
         }
+    }
+
+    fn ended_late(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.ended_late.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns how long a server that does not lead leaves the end of a lease to others.
+    fn patience(&self) -> Duration {
+        let is_busy = self.ended_late().is_some_and(|at| at.elapsed() < 2 * LEFT_TO_LEADER);
+        if is_busy { LEFT_TO_BUSY } else { LEFT_TO_LEADER }
+    }
+
+    /// Returns how many leases there are.
+    pub(crate) fn count(&self) -> usize {
+        self.lock().len()
     }
 
     /// Returns how many seconds a lease has left; `None` if its last renewal is not known here yet.
@@ -148,7 +172,7 @@ impl Leases {
         while period.changed().await.is_ok() {
             let newest = *period.borrow_and_update();
             let follows = writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
-            let due = self.due(newest, if follows { LEFT_TO_LEADER } else { Duration::ZERO });
+            let due = self.due(newest, if follows { self.patience() } else { Duration::ZERO });
             let (mut due, mut together) = (due.into_iter(), TOGETHER_MIN);
             while due.len() > 0 {
                 let began = Instant::now();
@@ -156,15 +180,21 @@ impl Leases {
                 together =
                     if began.elapsed() < TOGETHER_TIME { 2 * together } else { together / 2 };
                 together = together.clamp(TOGETHER_MIN, TOGETHER_MAX);
+                // Those were its own.
+                *self.ended_late() = None;
             }
         }
     }
 
     async fn end(&self, writer: &Writer, (id, lease): (i64, Lease)) {
+        // The watch may tell of its end or its renewal, while those before it end, and this one.
+        let is_as_known = || self.lock().get(&id).is_some_and(|known| known.lease == lease);
+        if !is_as_known() {
+            return;
+        }
         let expire = Ask::Expire { id, renewals: lease.renewals };
         let Ok(Reply::Lease(_, left)) = writer.ask(Caller::Server, expire).await else { return };
-        // Otherwise the watch knows more.
-        if self.lock().get(&id).is_some_and(|known| known.lease == lease) {
+        if is_as_known() {
             self.set(id, left);
         }
     }
@@ -212,6 +242,28 @@ mod tests {
         let mut period = Contact::start(|| std::future::ready(Some(Renewals::Here))).period();
         period.wait_for(|period| !leases.due(*period, LEFT_TO_LEADER).is_empty()).await.unwrap();
         assert_eq!(start.elapsed().as_secs(), 11);
+    }
+
+    /// All three nodes ended the same thousands of leases, and held up each other and all writes.
+    #[tokio::test(start_paused = true)]
+    async fn it_is_left_longer_while_the_leader_ends_others() {
+        for (others, expected) in [(0, 11), (50, 17), (1000, 40)] {
+            let (start, leases) = (Instant::now(), Leases::default());
+            (0..=others).for_each(|id| leases.set(id, Some(Lease::new(10))));
+            let told = leases.clone();
+            tokio::spawn(async move {
+                for id in 1..=others {
+                    tokio::time::sleep_until(
+                        start + Duration::from_millis(10_000 + id as u64 * 99),
+                    )
+                    .await;
+                    told.set(id, None);
+                }
+            });
+            let mut period = Contact::start(|| std::future::ready(Some(Renewals::Here))).period();
+            period.wait_for(|it| !leases.due(*it, leases.patience()).is_empty()).await.unwrap();
+            assert_eq!(start.elapsed().as_secs(), expected);
+        }
     }
 
     /// Leases ended while their renewals waited for a frozen leader.

@@ -78,6 +78,7 @@ mod watch;
 mod writer;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holm_client::{Admin, Database};
@@ -167,11 +168,13 @@ pub struct LastState {
 pub struct Limits {
     /// Connections at once.
     pub connections: usize,
+    /// How long a revision can be read after the next one; `None` until a client compacts it.
+    pub keep: Option<Duration>,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { connections: 1024 }
+        Limits { connections: 1024, keep: None }
     }
 }
 
@@ -188,6 +191,7 @@ pub async fn serve(
     limits: Limits,
 ) -> holm_client::Result<()> {
     let api = Api::open(db, member, server).await?;
+    tokio::spawn(compaction::go_on(api.store.clone(), api.writer.clone(), limits.keep));
     connection::accept(listener, api, certs, limits.connections).await;
     Ok(())
 }

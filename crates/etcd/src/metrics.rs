@@ -1,5 +1,5 @@
 //! The metrics that tools for etcd read, under their names there. Those of Holm are at the admin
-//! port, but for one about this API.
+//! port, but for two about this API.
 
 use std::fmt::Write;
 
@@ -13,17 +13,21 @@ const RELAYED: &str = "holm_etcd_requests_relayed_total";
 /// Returns the metrics as text.
 pub(crate) async fn page(api: &Api) -> String {
     let asked = async {
-        let revision = api.head().await.map_or(0, |head| head.revision);
-        (revision, api.size().await.unwrap_or_default())
+        let revisions = api.head().await.map_or((0, 0), |head| (head.revision, head.compacted));
+        (revisions, api.size().await.unwrap_or_default())
     };
-    let (revision, size) = tokio::select! {
+    let ((revision, compacted), size) = tokio::select! {
         biased;
         known = asked => known,
-        () = api.contact.lost() => (0, 0),
+        () = api.contact.lost() => ((0, 0), 0),
     };
+    let follows = api.writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
     let figures = [
         ("etcd_server_has_leader", u64::from(revision > 0)),
         ("etcd_debugging_mvcc_current_revision", revision.unsigned_abs()),
+        ("etcd_debugging_mvcc_compact_revision", compacted.unsigned_abs()),
+        ("etcd_server_is_leader", u64::from(revision > 0 && !follows)),
+        ("holm_etcd_leases", api.leases.count() as u64),
         ("etcd_mvcc_db_total_size_in_bytes", size),
         ("etcd_mvcc_db_total_size_in_use_in_bytes", size),
         ("process_resident_memory_bytes", resident_bytes().unwrap_or_default()),

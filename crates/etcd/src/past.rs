@@ -94,7 +94,7 @@ impl Store {
             return Ok(());
         }
         if request.revision > 0 && request.revision < head.revision {
-            return self.select_past(now, &span, request.revision, selection).await;
+            return self.select_past(now, head, &span, request.revision, selection).await;
         }
         if span.is_single() {
             if let Some(record) = self.record(now, &request.key).await? {
@@ -108,6 +108,7 @@ impl Store {
     async fn select_past(
         &self,
         now: &Snapshot,
+        head: Head,
         span: &Span,
         revision: i64,
         selection: &mut Selection<'_>,
@@ -116,10 +117,13 @@ impl Store {
             // Nothing was written yet.
             return Ok(());
         };
-        let then = self.db.at(ts).await?;
         if revisions.last <= revision {
-            return selection.add_all(&then, &self.rows, span.rows()).await;
+            // The hold may have passed its commit. The rows were the same until the next one.
+            let is_oldest = revision == head.compacted;
+            let ts = if is_oldest { self.last_moment_of(now, revision).await? } else { ts };
+            return selection.add_all(&self.db.at(ts).await?, &self.rows, span.rows()).await;
         }
+        let then = self.db.at(ts).await?;
         // No key has two of the revisions, so what is too new was before the transaction what it
         // still is at this revision.
         let earlier = self.db.at(before(ts)).await?;

@@ -73,7 +73,7 @@ pub(crate) struct Parts {
     pub(crate) store: Store,
     pub(crate) writer: Writer,
     pub(crate) feed: Feed,
-    leases: Leases,
+    pub(crate) leases: Leases,
     pub(crate) queues: Queues,
     pub(crate) waiters: Waiters,
     pub(crate) contact: Contact,

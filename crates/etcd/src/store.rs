@@ -18,7 +18,7 @@ use crate::row::{Head, Lease, Node, Record, Revisions};
 use crate::span::{is_too_long, row_key};
 
 /// The name of the hold that keeps the past.
-const HOLD: &str = "etcd";
+pub(crate) const HOLD: &str = "etcd";
 
 /// The key of the newest revision, before those of all transactions.
 pub(crate) const HEAD: u64 = 0;
@@ -61,7 +61,7 @@ impl Store {
         let store = Store::of(db).await?;
         // First: another server sets the hold before it writes.
         let now = store.db.snapshot().await?;
-        if !store.db.holds().await?.iter().any(|hold| *hold.name == *HOLD) {
+        if store.kept_from().await?.is_none() {
             store.begin_past(&now).await?;
             store.keep_from(now.timestamp()).await?;
         }
@@ -115,6 +115,11 @@ impl Store {
         all.map(|keyspace| (keyspace.name().to_string(), keyspace.number())).into()
     }
 
+    /// Returns where the hold is.
+    pub(crate) async fn kept_from(&self) -> Result<Option<Timestamp>> {
+        Ok(self.db.holds().await?.iter().find(|hold| *hold.name == *HOLD).map(|hold| hold.from))
+    }
+
     /// Keeps the past from a moment on, and gives up what was before.
     pub(crate) async fn keep_from(&self, moment: Timestamp) -> Result<()> {
         self.db.hold(HOLD, moment, None).await
@@ -150,14 +155,14 @@ impl Store {
         Ok(Some((first as i64, read(&bytes)?, ts)))
     }
 
-    /// Returns when the first transaction that is kept was committed.
-    pub(crate) async fn first_commit(&self, at: &Snapshot) -> Result<Option<Timestamp>> {
-        let range = revisions_between(1, i64::MAX - 1);
-        let Some(row) = at.scan(&self.revisions, range).limit(1).try_next().await? else {
-            return Ok(None);
+    /// Returns the last moment before a transaction has begun with a later revision.
+    pub(crate) async fn last_moment_of(&self, now: &Snapshot, revision: i64) -> Result<Timestamp> {
+        let later = revisions_between(revision + 1, i64::MAX - 1);
+        let Some(row) = now.scan(&self.revisions, later).limit(1).try_next().await? else {
+            return Ok(now.timestamp());
         };
-        let found = at.get_versioned(&self.revisions, row.key()).await?;
-        Ok(found.map(|(ts, _)| ts))
+        let found = now.get_versioned(&self.revisions, row.key()).await?;
+        Ok(found.map_or(now.timestamp(), |(ts, _)| before(ts)))
     }
 
     /// Returns the accounts of a head, if they are known.

@@ -43,8 +43,9 @@ use crate::row::Head;
 use crate::services::Api;
 use crate::span::Span;
 
-/// How often a watch without events is told how far it is, if it wants that.
-const PROGRESS_EVERY: Duration = Duration::from_secs(600);
+/// How often a watch is told how far it is, if it wants that. etcd's ten minutes are longer than
+/// Kubernetes keeps revisions, so a quiet watch could not go on at another node.
+const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
 /// How often a stream passes over changes that do not concern it, while those are still at hand.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

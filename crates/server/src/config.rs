@@ -87,6 +87,8 @@ pub struct Config {
     pub backup_key: Option<PathBuf>,
     /// Where the API of etcd is served, if it is.
     pub etcd: Option<SocketAddr>,
+    /// How long its earlier revisions are kept; zero until a client compacts them.
+    pub etcd_keep: Duration,
 }
 
 /// The source of a value.
@@ -243,6 +245,7 @@ impl Config {
             backup_rate: None,
             backup_key: None,
             etcd: None,
+            etcd_keep: Duration::ZERO,
         };
         for value in values {
             let read = match (&value.setting.set, value.text.to_str()) {

@@ -82,6 +82,25 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
     }
 }
 
+#[test]
+fn a_server_compacts_by_itself_if_it_is_told_to() {
+    let bed = Bed::new();
+    let mut served = node(&bed, "db", &["--etcd", "127.0.0.1:0", "--etcd-keep", "1ms"]);
+    let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
+    let address = url.strip_prefix("http://").unwrap();
+    (0..2).for_each(|_| _ = post(address, "kv/put", &json!({"key": "YQ==", "value": "MQ=="})));
+    wait_for(|| {
+        let (_, page) = page(address, "/metrics");
+        if page.contains("etcd_debugging_mvcc_compact_revision 3") {
+            Ok(())
+        } else {
+            Err(page.into())
+        }
+    });
+    let refused = post(address, "kv/range", &json!({"key": "YQ==", "revision": 2}));
+    assert!(refused.to_string().contains("has been compacted"), "{refused}");
+}
+
 /// Returns how many requests a node has given to the leader.
 fn relayed(address: &str) -> u64 {
     let (_, page) = page(address, "/metrics");

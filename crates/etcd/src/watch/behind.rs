@@ -34,7 +34,7 @@ const REFUSALS_MAX: u32 = 300;
 /// How a replay has ended.
 enum Replayed {
     All,
-    /// It has given way to others.
+    /// There is more to send.
     Part,
     Compacted,
     ClientGone,
@@ -51,7 +51,11 @@ pub(super) async fn catch_up(
     let is_wanted = || !is_cancelled.load(Ordering::Relaxed) && !out.sender.is_closed();
     let mut refusals = 0;
     while is_wanted() {
-        match replay(api, out, &mut watcher, &is_wanted).await {
+        let replayed = match replay(api, out, &mut watcher, &is_wanted).await {
+            Err(Error::TooOld { .. }) => tell_oldest(api, out, &mut watcher).await,
+            replayed => replayed,
+        };
+        match replayed {
             Ok(Replayed::All) => return Some(Ok(watcher)),
             // It goes on behind what was sent.
             Ok(Replayed::Part) => {}
@@ -71,6 +75,15 @@ pub(super) async fn catch_up(
         }
     }
     Some(Ok(watcher))
+}
+
+/// Sends the oldest revision that is kept, if the watch is at that.
+async fn tell_oldest(api: &Api, out: &Out, watcher: &mut Watcher) -> holm_client::Result<Replayed> {
+    let place = api.replays.acquire().await;
+    let found = api.store.oldest_commit(&watcher.span, watcher.next).await?;
+    drop(place);
+    let Some(commit) = found else { return Ok(Replayed::Compacted) };
+    Ok(watcher.tell(api, out, &commit).await.map_or(Replayed::ClientGone, |_| Replayed::Part))
 }
 
 /// Sends everything up to now, as long as it is wanted.
@@ -93,7 +106,7 @@ async fn replay(
             Some((_, revisions, ts)) if revisions.last >= watcher.next => before(ts),
             Some((.., ts)) => ts,
             // It begins before the first revision that there is.
-            None => store.first_commit(&now).await?.map_or(now.timestamp(), before),
+            None => store.last_moment_of(&now, 0).await?,
         };
         let (range, until) = (watcher.span.rows(), now.timestamp());
         // It would keep the past of the whole database for a client that has stopped reading.

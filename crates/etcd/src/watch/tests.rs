@@ -1,5 +1,7 @@
 //! Tests of the answers of a stream.
 
+mod oldest;
+
 use futures_util::FutureExt;
 use holm_client::Database;
 use tokio::task::unconstrained;

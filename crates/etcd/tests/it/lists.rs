@@ -38,4 +38,5 @@ async fn pages_of_a_list_count_what_is_left() {
     let metrics = server.get("/metrics").await;
     let has = |name: &str| metrics.lines().any(|line| line.starts_with(name));
     assert!(has("etcd_server_has_leader 1") && has("process_resident_memory_bytes "), "{metrics}");
+    assert!(has("etcd_server_is_leader 1") && has("holm_etcd_leases 0"), "{metrics}");
 }

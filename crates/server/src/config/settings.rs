@@ -58,7 +58,7 @@ pub(crate) const SHARD_CALLS_DEFAULT: u64 = match u64::from_str_radix(SHARD_CALL
 };
 
 /// All settings. The manual has the same table, and a test compares them.
-pub static SETTINGS: [Setting; 25] = [
+pub static SETTINGS: [Setting; 26] = [
     Setting {
         name: "db",
         form: "DIR",
@@ -254,5 +254,12 @@ pub static SETTINGS: [Setting; 25] = [
             config.etcd = if text.is_empty() { None } else { Some(address(text)?) };
             Ok(())
         }),
+    },
+    Setting {
+        name: "etcd-keep",
+        form: "TIME",
+        default: "0s",
+        what: "How long clients of etcd can read earlier revisions. 0s: until one of them compacts",
+        set: Set::Text(|config, text, _| time(text).map(|it| config.etcd_keep = it)),
     },
 ];

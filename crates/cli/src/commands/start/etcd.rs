@@ -152,7 +152,8 @@ async fn attempt(
             }
         })
     });
-    let limits = etcd::Limits { connections: server::more_connections_max() };
+    let keep = Some(config.etcd_keep).filter(|keep| !keep.is_zero());
+    let limits = etcd::Limits { connections: server::more_connections_max(), keep };
     let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
     let (recovered, elected) = (calls.clone(), calls.clone());
     let server = etcd::Server {

@@ -1,0 +1,137 @@
+//! Compactions of a database in a directory.
+
+use std::sync::Arc;
+
+use env::{ManualClock, SimDisk};
+use futures_util::FutureExt;
+use holm_client::{Database, WatchFrom};
+use tempfile::TempDir;
+
+use super::*;
+use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
+use crate::services::Api;
+use crate::store::revisions_between;
+
+/// Returns a database with the revisions up to 6.
+async fn filled() -> (TempDir, Store, Writer) {
+    let directory = tempfile::tempdir().unwrap();
+    let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+    let store = Store::open(db).await.unwrap();
+    let writer = Writer::start(store.clone());
+    for _ in 0..5 {
+        let put = PutRequest { key: "a".into(), ..PutRequest::default() };
+        writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+    }
+    (directory, store, writer)
+}
+
+#[tokio::test]
+async fn a_compaction_is_finished_although_its_client_has_given_up() {
+    let (_directory, store, writer) = filled().await;
+    let old = revisions_between(1, 4);
+    let mut old = store.db.watch(&store.revisions, old, WatchFrom::Now).await.unwrap();
+    assert!(compact(&store, &writer, Caller::Server, 5).now_or_never().is_none());
+    let deleted = tokio::time::timeout(Duration::from_secs(60), old.next_change()).await;
+    assert_eq!(deleted.expect("nothing is deleted").unwrap().changes.len(), 3);
+}
+
+#[tokio::test]
+async fn a_compaction_is_finished_although_its_outcome_is_unknown() {
+    let (_directory, store, writer) = filled().await;
+    let old = revisions_between(1, 4);
+    let mut old = store.db.watch(&store.revisions, old, WatchFrom::Now).await.unwrap();
+    writer.ask(Caller::Server, Ask::Compact(5)).await.unwrap();
+    compact(&store, &Writer::stopped(), Caller::Server, 5).await.unwrap_err();
+    let deleted = tokio::time::timeout(Duration::from_secs(60), old.next_change()).await;
+    assert_eq!(deleted.expect("nothing is deleted").unwrap().changes.len(), 3);
+}
+
+#[tokio::test]
+async fn a_compaction_is_finished_after_a_restart() {
+    let (_directory, store, writer) = filled().await;
+    writer.ask(Caller::Server, Ask::Compact(5)).await.unwrap();
+    let held = async || store.db.holds().await.unwrap()[0].from;
+    let before = held().await;
+    resume(store.clone()).await;
+    assert!(held().await > before);
+}
+
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+
+/// A server whose time the test sets.
+pub(crate) struct Timed {
+    pub(crate) api: Api,
+    db: holm::Db,
+    clock: Arc<ManualClock>,
+}
+
+impl Timed {
+    pub(crate) async fn open() -> Timed {
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1 << 40)));
+        let environment =
+            holm::Environment { disk, clock: clock.clone(), ..holm::Environment::system() };
+        let options = holm::Options::new().retention(Duration::from_secs(60));
+        let db = options.open_in(environment, "db").unwrap();
+        Timed { api: crate::services::tests::open(db.clone().into(), 1).await, db, clock }
+    }
+
+    /// Lets time pass in which another keyspace is written, and gives up the past that is due.
+    pub(crate) async fn pass(&self, time: Duration, keep: Option<Duration>) {
+        self.clock.advance(time.as_millis() as u64);
+        self.db.put(&self.db.keyspace("other").unwrap(), "k", "v").unwrap();
+        self.db.maintain();
+        look(&self.api.store, &self.api.writer, keep).await.unwrap();
+    }
+
+    /// Lets hours pass, and checks that the database has given up its past.
+    pub(crate) async fn rest(&self, keep: Option<Duration>) {
+        let before = self.db.now();
+        self.pass(2 * HOUR, keep).await;
+        self.pass(2 * HOUR, keep).await;
+        assert!(matches!(self.db.at(before), Err(Error::TooOld { .. })));
+    }
+
+    async fn put(&self) {
+        let put = PutRequest { key: "a".into(), ..PutRequest::default() };
+        self.api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+    }
+
+    /// Returns the version of the key at each revision; `None` if that is compacted.
+    async fn versions(&self) -> Vec<Option<i64>> {
+        let mut versions = Vec::new();
+        for revision in 1..=self.api.head().await.unwrap().revision {
+            let range = RangeRequest { key: "a".into(), revision, ..RangeRequest::default() };
+            let found = self.api.read(&Caller::Server, &range).await.ok();
+            versions.push(found.map(|found| found.kvs.first().map_or(0, |row| row.version)));
+        }
+        versions
+    }
+}
+
+#[tokio::test]
+async fn a_revision_is_kept_for_some_time_after_the_next() {
+    let timed = Timed::open().await;
+    for _ in 0..3 {
+        timed.put().await;
+        timed.pass(HOUR * 2 / 3, Some(HOUR)).await;
+    }
+    assert_eq!(timed.versions().await, [None, None, Some(2), Some(3)]);
+    timed.rest(Some(HOUR)).await;
+    timed.put().await;
+    timed.pass(HOUR / 2, Some(HOUR)).await;
+    assert_eq!(timed.versions().await, [None, None, None, Some(3), Some(4)]);
+}
+
+/// A server whose API was not used kept all versions of all keyspaces.
+#[tokio::test]
+async fn the_past_of_the_database_is_only_kept_for_earlier_revisions() {
+    let timed = Timed::open().await;
+    timed.rest(None).await;
+    for _ in 0..2 {
+        timed.put().await;
+        timed.pass(100 * HOUR, None).await;
+    }
+    assert_eq!(timed.versions().await, [Some(0), Some(1), Some(2)]);
+    timed.api.writer.ask(Caller::Server, Ask::Compact(3)).await.unwrap();
+    timed.rest(None).await;
+}
