@@ -4,12 +4,15 @@
 //!   LockKeys ──► busy ──► locked ──┬── Commit, Rollback ──► (gone)
 //!                 ▲  └── failed ───┤
 //!                 └── LockKeys ────┤
-//!   KeepAlive ─────────► pinned ───┴── silent for a lease ────► over ── leases later ──► (gone)
+//!   KeepAlive ─────────► pinned ───┴── no call for a lease ──► over, or ── leases later ──► (gone)
+//!                          ▲                                   silent if pinned
+//!                          └────────── KeepAlive ────────────────┘
 //! ```
 //!
-//! If a client vanishes, its transactions end after a lease without a message, and their state is
+//! If a client vanishes, its transactions end after a lease without a message, and their locks are
 //! released. The server remembers for a while that they have ended, so that it can tell the client
-//! if it still sends a KeepAlive.
+//! if it still sends a KeepAlive. What they read is kept for that while, since nobody waits for it:
+//! an export of hours must not fail for ten seconds without a network.
 //!
 //! A lock call may arrive after its client has moved on, because it was delayed or sent twice. It
 //! would lock keys until the lease expires, while others queue for them. The lock calls of a
@@ -21,15 +24,18 @@
 //! * A transaction is either here or with the call that works on it. After the call it only comes
 //!   back if the transaction was not ended meanwhile.
 
+mod behind;
+
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use holm::{Error, KeptPast, Result, Timestamp, Transaction, TxnId};
+use holm::{Db, Error, KeptPast, Result, Timestamp, Transaction, TxnId};
 use tokio::time::Instant;
 
+use self::behind::Behind;
 use crate::admission::{Permit, Semaphore};
 
 /// How long the server remembers that a transaction has expired, in leases.
@@ -44,6 +50,7 @@ pub(crate) struct Sessions {
     by_id: Mutex<HashMap<TxnId, Session>>,
     /// Locked after `by_id`, if both are.
     ended: Mutex<Ended>,
+    behind: Mutex<Behind>,
     lease: Duration,
     semaphore: Arc<Semaphore>,
     /// Set when all sessions were ended because the server stops.
@@ -124,6 +131,8 @@ enum Kept {
     Locked(Box<Transaction>),
     /// The transaction only reads.
     Pinned,
+    /// It only reads, and its lease has expired. Its client may come back.
+    Silent,
     /// A call with this number works on the transaction.
     Busy(u64),
     /// The transaction has expired.
@@ -181,6 +190,10 @@ impl Session {
         self.until = Instant::now() + self.lease;
     }
 
+    fn has_expired(&self) -> bool {
+        matches!(self.kept, Kept::Over | Kept::Silent)
+    }
+
     fn is_taken_by(&self, number: u64) -> bool {
         matches!(self.kept, Kept::Busy(by) if by == number)
     }
@@ -189,9 +202,8 @@ impl Session {
 impl Sessions {
     pub(crate) fn new(lease: Duration, limit: usize) -> Sessions {
         let semaphore = Semaphore::new("transactions with locks or kept alive", limit);
-        let (by_id, ended, is_closed) =
-            (Mutex::default(), Mutex::default(), AtomicBool::new(false));
-        Sessions { by_id, ended, lease, semaphore, is_closed }
+        let (by_id, ended, behind, is_closed) = Default::default();
+        Sessions { by_id, ended, behind, lease, semaphore, is_closed }
     }
 
     /// Takes a transaction out of its session to lock more keys, and creates the session if needed.
@@ -243,7 +255,7 @@ impl Sessions {
                         return Err(Error::Invalid(what.into()));
                     }
                     // The call that works on it gets an error when it puts the transaction back.
-                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned => {}
+                    Kept::Busy(_) | Kept::Locked(_) | Kept::Pinned | Kept::Silent => {}
                 }
                 session.call = call.number;
                 match std::mem::replace(&mut session.kept, Kept::Busy(number)) {
@@ -298,8 +310,10 @@ impl Sessions {
         match self.lock().entry(id) {
             Entry::Occupied(mut occupied) => {
                 let session = occupied.get_mut();
-                if matches!(session.kept, Kept::Over) {
-                    return Ok(false);
+                match session.kept {
+                    Kept::Over => return Ok(false),
+                    Kept::Silent => session.kept = Kept::Pinned,
+                    _ => {}
                 }
                 session.renew();
                 if session.past.is_none() {
@@ -317,11 +331,11 @@ impl Sessions {
         }
     }
 
-    /// Returns the transactions without locks whose versions are kept, and their read timestamps.
+    /// Returns the transactions without locks whose versions are kept, and from where on.
     pub(crate) fn reading(&self) -> Vec<(TxnId, Timestamp)> {
         let by_id = self.lock();
         let reading = by_id.iter().filter_map(|(id, session)| match &session.kept {
-            Kept::Pinned => Some((*id, session.past.as_ref()?.timestamp())),
+            Kept::Pinned | Kept::Silent => Some((*id, session.past.as_ref()?.timestamp())),
             _ => None,
         });
         reading.collect()
@@ -329,7 +343,7 @@ impl Sessions {
 
     /// Returns the number of sessions that have not expired.
     pub(crate) fn open(&self) -> usize {
-        self.lock().values().filter(|session| !matches!(session.kept, Kept::Over)).count()
+        self.lock().values().filter(|session| !session.has_expired()).count()
     }
 
     /// Returns true once all sessions were ended because the server stops. A transaction whose
@@ -344,10 +358,12 @@ impl Sessions {
         // Locks of transactions are released without holding the mutex.
         let all = std::mem::take(&mut *self.lock());
         drop(all);
+        *self.behind() = Behind::default();
     }
 
     /// Ends the sessions whose lease has expired.
     pub(crate) fn give_up(&self, now: Instant) {
+        self.behind().pass(now, self.lease);
         let mut given_up = Vec::new();
         let mut by_id = self.lock();
         by_id.retain(|_, session| {
@@ -355,10 +371,11 @@ impl Sessions {
                 return true;
             }
             session.until = now + self.lease * REMEMBERED_LEASES;
-            let kept = std::mem::replace(&mut session.kept, Kept::Over);
-            let was_over = matches!(kept, Kept::Over);
-            given_up.push((kept, session.memory.take(), session.past.take()));
-            !was_over
+            let goes = session.has_expired();
+            let next = if matches!(session.kept, Kept::Pinned) { Kept::Silent } else { Kept::Over };
+            let kept = std::mem::replace(&mut session.kept, next);
+            given_up.push((kept, session.memory.take(), session.past.take_if(|_| goes)));
+            !goes
         });
         // A node may lead thousands of shards, and each has had a session at some time.
         let room = 2 * by_id.len();
@@ -367,6 +384,18 @@ impl Sessions {
         self.ended().forget(|ended| ended + self.lease * REMEMBERED_LEASES <= now);
         // This wakes the transactions that wait for the locks.
         drop(given_up);
+    }
+
+    /// Keeps the past for watches at these positions, for a lease at least.
+    pub(crate) fn keep_watches(&self, db: &Db, positions: &[u64]) {
+        let mut behind = self.behind();
+        if !self.are_closed() {
+            behind.keep(db, positions);
+        }
+    }
+
+    fn behind(&self) -> MutexGuard<'_, Behind> {
+        self.behind.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn ended(&self) -> MutexGuard<'_, Ended> {

@@ -119,7 +119,7 @@ fn a_keep_alive_is_answered_once(nodes: &[Served]) {
         let read_ts = now(&mut client).await;
         let id = Some(v1::TxnId { start: read_ts, home: home_of_client(7), nonce: 1 });
         let transactions = vec![v1::LiveTransaction { id, read_ts }];
-        let alive = v1::KeepAliveRequest { transactions, route: None };
+        let alive = v1::KeepAliveRequest { transactions, ..Default::default() };
         // No shard gets it while the first one changes its leader.
         for _ in 0..100 {
             let answer = patiently(async || client.keep_alive(alive.clone()).await);

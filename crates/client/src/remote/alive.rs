@@ -3,7 +3,8 @@
 //! Most transactions end quickly, and the server learns of them only by their requests.
 //! Transactions that hold locks or live long are reported to it regularly, all in one message: the
 //! server then keeps what they read, and waits for them before it shuts down. One task does this
-//! for the whole database, and is idle without such transactions.
+//! for the whole database, and is idle without such transactions. The same message has the
+//! [watches that are behind](super::behind).
 //!
 //! ```text
 //!   begun ────────────── 1 s ───► reported every second ──► ended: dropped, or rolled back
@@ -21,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use types::{Result, TxnId};
 
+use super::behind::Watches;
 use super::{Remote, to_wire};
 
 /// The age at which a reader is reported to the server, and the interval of the reports. During
@@ -35,6 +37,7 @@ const TIMES_A_LEASE: u32 = 3;
 #[derive(Default)]
 pub(crate) struct Alive {
     state: Mutex<State>,
+    pub(super) watches: Watches,
     /// Wakes the task when a reader with server state has ended, since others may wait for its
     /// locks.
     left: Notify,
@@ -79,9 +82,9 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// Registers a reader of a timestamp.
-    pub(crate) fn new(remote: &Remote, read_ts: Timestamp) -> Kept {
-        Kept::note(remote, remote.name_from(read_ts), read_ts, false)
+    /// Registers a reader of a timestamp, which has begun at `start`.
+    pub(crate) fn new(remote: &Remote, start: Timestamp, read_ts: Timestamp) -> Kept {
+        Kept::note(remote, remote.name_from(start), read_ts, false)
     }
 
     /// Registers a reader for which the server keeps state.
@@ -163,12 +166,12 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
             continue;
         }
         due = Instant::now() + every;
-        let transactions = alive.to_name();
-        if transactions.is_empty() {
+        let report = alive.report();
+        if report.transactions.is_empty() && report.watch_positions.is_empty() {
             continue;
         }
         let told = remote.call("keep_alive", |node| {
-            let request = v1::KeepAliveRequest { transactions: transactions.clone(), route: None };
+            let request = report.clone();
             let mut client = node.client();
             async move { client.keep_alive(request).await }
         });
@@ -184,6 +187,7 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
                 tracing::warn!("the server has given up locks, or what a transaction reads");
             }
             Ok(_) => {}
+            Err(_) if report.transactions.is_empty() => {}
             Err(error) => tracing::warn!(%error, "cannot say that transactions are alive"),
         }
     }
@@ -201,7 +205,7 @@ async fn tell_others(
     loop {
         sleep(every).await;
         if let Some(node) = remote.nodes.other(turn) {
-            let request = v1::KeepAliveRequest { transactions: alive.to_name(), route: None };
+            let request = alive.report();
             tokio::spawn(timeout(lease, async move { node.client().keep_alive(request).await }));
         }
         turn += 1;
@@ -228,6 +232,11 @@ impl Alive {
             }
             released.await;
         }
+    }
+
+    fn report(&self) -> v1::KeepAliveRequest {
+        let (transactions, watch_positions) = (self.to_name(), self.watches.behind());
+        v1::KeepAliveRequest { transactions, watch_positions, route: None }
     }
 
     /// Returns the readers to report, which count as known to the server from now on.

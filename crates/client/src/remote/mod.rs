@@ -17,6 +17,7 @@
 
 pub(crate) mod alive;
 pub(crate) mod batch;
+mod behind;
 mod call;
 mod commit;
 pub(crate) mod connector;

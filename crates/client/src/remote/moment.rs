@@ -31,19 +31,26 @@ pub(crate) struct Moment {
     pub(super) kept: OnceLock<Kept>,
     /// Any server with a copy may answer reads.
     is_nearby: bool,
+    /// The start of a name that the program has chosen. The commit needs the past from there on.
+    named_at: Option<Timestamp>,
 }
 
 impl Moment {
     /// Returns a moment whose timestamp the first read will choose.
     pub(crate) fn unchosen(remote: Arc<Remote>) -> Moment {
         let (ts, choosing, kept) = Default::default();
-        Moment { remote, ts, choosing, kept, is_nearby: false }
+        Moment { remote, ts, choosing, kept, is_nearby: false, named_at: None }
     }
 
     /// Returns a moment with a given timestamp.
     pub(crate) fn at(remote: Arc<Remote>, ts: Timestamp) -> Moment {
-        let kept = OnceLock::from(Kept::new(&remote, ts));
+        let kept = OnceLock::from(Kept::new(&remote, ts, ts));
         Moment { ts: ts.into(), kept, ..Moment::unchosen(remote) }
+    }
+
+    /// Says under which name its transaction will commit.
+    pub(crate) fn named(self, name: Option<TxnId>) -> Moment {
+        Moment { named_at: name.map(|name| name.start), ..self }
     }
 
     /// Has reads be answered by the server in use, and not by the leader of the shard.
@@ -90,7 +97,7 @@ impl Moment {
             None => {
                 let (value, own) = read(Timestamp::ZERO).await?;
                 let ts = *self.ts.get_or_init(|| own);
-                self.kept.get_or_init(|| Kept::new(&self.remote, ts));
+                self.kept.get_or_init(|| Kept::new(&self.remote, self.named_at.unwrap_or(ts), ts));
                 if ts == own {
                     return Ok(value);
                 }

@@ -655,3 +655,47 @@ async fn a_handshake_that_is_not_answered_ends() {
     assert!(matches!(asked, Ok(Err(_))), "{asked:?}");
     greeted.await.unwrap();
 }
+
+/// A slow reader of several shards got `TooOld`, and so did any after a split or a move.
+#[tokio::test]
+async fn a_watch_that_is_behind_can_begin_again_beyond_the_retention() {
+    let (disk, clock) = (Arc::new(env::SimDisk::new()), Arc::new(env::ManualClock::new(0)));
+    let environment =
+        holm::Environment { disk, clock: clock.clone(), seed: 7, has_background: true };
+    let db = holm::Options::new().open_in(environment, "db").unwrap();
+    let rows = db.keyspace("k").unwrap();
+    let [first, second, third] = ["1", "2", "3"].map(|value| db.put(&rows, "a", value).unwrap());
+    let (tell, mut calls) = tokio::sync::mpsc::unbounded_channel();
+    let options = ServerOptions::new().observer(Arc::new(Calls(tell)));
+    let mut options = options.address(std::net::SocketAddr::from(([127, 0, 0, 1], 0)));
+    options.limits.lease = Duration::from_secs(3600);
+    let server = Server::start(db.clone(), options).await.unwrap();
+    let remote = Remote::open(&[server.address().to_string()], Options::new()).await.unwrap();
+    let (keys, from) = (remote.keyspace("k", None).await.unwrap(), types::WatchFrom::After(first));
+    let mut watch = watch::Watch::begin(remote, keys, base::KeyRange::all(), from).await.unwrap();
+    assert_eq!(watch.next_change().await.unwrap().ts, second);
+    while calls.recv().await != Some(server::Operation::KeepAlive) {}
+    // This ends its stream.
+    watch.set_progress(Duration::from_secs(1));
+    while calls.recv().await != Some(server::Operation::Watch) {}
+    for _ in 0..3 {
+        clock.advance(3_600_000);
+        db.maintain();
+    }
+    assert!(matches!(db.at(first.prev()), Err(Error::TooOld { .. })));
+    assert_eq!(watch.next_change().await.unwrap().ts, third);
+    assert_eq!(server.holding().sessions, 0, "a stop would wait for it");
+}
+
+#[tokio::test]
+async fn a_named_transaction_has_the_past_kept_from_its_name_on() {
+    let (_server, remote) = serve(Options::new()).await;
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let name = remote.new_name().await.unwrap();
+    remote.keyspace("later", Some(Default::default())).await.unwrap();
+    let settings = crate::transaction::Settings { id: Some(name), ..Default::default() };
+    let txn = transaction::Transaction::new(remote.clone(), settings);
+    txn.moment().read_key(&keys, "a".into()).await.unwrap();
+    assert!(txn.moment().get() > Some(name.start));
+    assert_eq!(txn.moment().kept.get().unwrap().id.start, name.start);
+}

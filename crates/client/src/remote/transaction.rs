@@ -66,8 +66,8 @@ pub(crate) struct Transaction {
 impl Transaction {
     pub(crate) fn new(remote: Arc<Remote>, settings: Settings) -> Transaction {
         Transaction {
+            moment: Moment::unchosen(remote).named(settings.id),
             settings,
-            moment: Moment::unchosen(remote),
             gathered: Mutex::default(),
             locked: locks::Locked::default(),
             lock_calls: 0,

@@ -7,6 +7,7 @@ use base::{KeyRange, Timestamp};
 use protocol::v1;
 use types::{Change, ChangeSet, Result, WatchFrom};
 
+use super::behind::Place;
 use super::stream::Open;
 use super::{Boxed, Remote, as_asked};
 use crate::keyspace::Keyspace;
@@ -20,6 +21,7 @@ pub(crate) struct Watch {
     range: KeyRange,
     /// All changes up to this timestamp have been received.
     position: Timestamp,
+    place: Arc<Place>,
     open: Option<Open<v1::WatchResponse>>,
     /// The response that is awaited, which has the stream meanwhile. It outlasts a caller that
     /// gives up: one with a short time limit would never get as far as a new stream. In a mutex
@@ -44,6 +46,7 @@ impl Watch {
             WatchFrom::After(ts) => as_asked(ts),
         };
         let mut watch = Watch {
+            place: remote.alive.watches.add(),
             remote,
             keyspace,
             range,
@@ -112,7 +115,11 @@ impl Watch {
         self.has_begun = true;
         let v1::WatchResponse { ts, changes } = response;
         let ts = Timestamp::from_raw(ts);
-        self.position = self.position.max(ts);
+        // Each new stream repeats the position. A watch that fails again and again keeps nothing.
+        if ts > self.position {
+            self.position = ts;
+            self.place.move_to(ts);
+        }
         let changes = changes.into_iter().map(|v1::Write { key, value }| Change { key, value });
         let changes: Vec<Change> = changes.collect();
         Ok((!changes.is_empty()).then_some(ChangeSet { ts, changes }))

@@ -141,7 +141,7 @@ impl<'g> Held<'g> {
 async fn renew(host: Arc<Host>, shard: u64, id: Option<v1::TxnId>) {
     // Not the newest timestamp, for which the first shard would have to be asked.
     let transactions = vec![v1::LiveTransaction { id, read_ts: txn_id(id).start.raw() }];
-    let alive = v1::KeepAliveRequest { transactions, route: None };
+    let alive = v1::KeepAliveRequest { transactions, ..Default::default() };
     loop {
         sleep(RENEWED_EVERY).await;
         if let Some(gateway) = host.gateway()

@@ -158,14 +158,21 @@ impl Service {
 
     pub(super) fn keep(&self, request: &v1::KeepAliveRequest) -> Result<v1::KeepAliveResponse> {
         check_items("transactions", request.transactions.len())?;
+        check_items("watches", request.watch_positions.len())?;
+        if self.place.shard <= node::FIRST_SHARD {
+            self.sessions.keep_watches(&self.db, &request.watch_positions);
+        }
         let is_alive = request.transactions.iter().map(|live| {
             let id = txn_id(live.id)?;
             // The first shard keeps old versions for all.
             if self.place.shard > node::FIRST_SHARD && !self.sessions.has_any(&[id]) {
                 return Ok(true);
             }
-            self.sessions
-                .is_alive(id, || self.db.keep_past(self.snapshot(live.read_ts)?.timestamp()))
+            self.sessions.is_alive(id, || {
+                let read_ts = self.snapshot(live.read_ts)?.timestamp();
+                // Its commit looks for an earlier one from the start of its id on.
+                self.db.keep_past(id.start.min(read_ts)).or_else(|_| self.db.keep_past(read_ts))
+            })
         });
         Ok(v1::KeepAliveResponse { is_alive: is_alive.collect::<Result<_>>()? })
     }

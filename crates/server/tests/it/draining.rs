@@ -81,8 +81,10 @@ async fn a_transaction_that_its_client_names_is_waited_for_until_it_ends() {
     let World { db, server, .. } = world;
     let draining = tokio::spawn(server.drain(Duration::from_secs(60)));
     for _ in 0..5 {
-        let alive =
-            KeepAliveRequest { transactions: vec![LiveTransaction { id, read_ts }], route: None };
+        let alive = KeepAliveRequest {
+            transactions: vec![LiveTransaction { id, read_ts }],
+            ..Default::default()
+        };
         client.keep_alive(alive).await.unwrap();
         pass(Duration::from_secs(5)).await;
     }

@@ -306,7 +306,7 @@ async fn transactions_that_wait_are_counted_with_all_they_remember() {
     let more = LockKeysRequest { keys: keys("b"), number: 1, ..lock };
     assert!(matches!(kind(client.lock_keys(more).await), Kind::Busy(_)));
     let alive = LiveTransaction { id: holder, read_ts };
-    let alive = KeepAliveRequest { transactions: vec![alive], route: None };
+    let alive = KeepAliveRequest { transactions: vec![alive], ..Default::default() };
     assert_eq!(client.keep_alive(alive).await.unwrap().into_inner().is_alive, [true]);
     client.rollback(RollbackRequest { id: holder, route: None }).await.unwrap();
     for commit in waiting {

@@ -54,7 +54,7 @@ async fn locks_of_who_is_not_heard_of_are_given_up() {
     let locked = client.lock_keys(lock(id, &["a"])).await.unwrap().into_inner();
     let alive = || {
         let transactions = vec![LiveTransaction { id, read_ts: locked.read_ts }];
-        KeepAliveRequest { transactions, route: None }
+        KeepAliveRequest { transactions, ..Default::default() }
     };
     for _ in 0..5 {
         tokio::time::advance(Duration::from_secs(8)).await;
@@ -94,7 +94,7 @@ async fn the_first_lock_call_can_shorten_the_lease() {
             client.lock_keys(LockKeysRequest { lease_ms, ..lock(id, &[key]) }).await.unwrap();
         }
         let transactions = vec![LiveTransaction { id, read_ts: 0 }];
-        let alive = KeepAliveRequest { transactions, route: None };
+        let alive = KeepAliveRequest { transactions, ..Default::default() };
         for (silent, is_alive) in [(lasts - 1, true), (lasts - 1, true), (lasts + 1, false)] {
             tokio::time::advance(Duration::from_secs(silent)).await;
             // The server looks for silent transactions meanwhile.

@@ -11,6 +11,7 @@ mod execute;
 mod holds;
 mod hostile;
 mod locks;
+mod long_lived;
 mod observing;
 mod reading;
 mod starting;

@@ -54,7 +54,15 @@ impl World {
     /// As [`World::with`], and the database has these options.
     pub(crate) async fn on(db: Options, change: impl FnOnce(&mut ServerOptions)) -> World {
         let directory = Directory::new();
-        let db = db.open(&directory.0).unwrap();
+        World::of(db.open(&directory.0).unwrap(), directory, change).await
+    }
+
+    /// As [`World::with`], for a database that is open.
+    pub(crate) async fn of(
+        db: Db,
+        directory: Directory,
+        change: impl FnOnce(&mut ServerOptions),
+    ) -> World {
         db.keyspace("k").unwrap();
         let mut options = ServerOptions::new().address("127.0.0.1:0".parse().unwrap());
         change(&mut options);

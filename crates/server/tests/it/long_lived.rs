@@ -1,0 +1,60 @@
+//! Transactions that last longer than the retention.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use env::ManualClock;
+use holm::{Environment, Options, Timestamp};
+use protocol::v1::*;
+
+use crate::world::{Directory, World, stand_still};
+
+async fn open() -> (World, Arc<ManualClock>) {
+    let (directory, clock) = (Directory::new(), Arc::new(ManualClock::new(0)));
+    let environment = Environment { clock: clock.clone(), ..Environment::system() };
+    let db = Options::new().open_in(environment, &directory.0).unwrap();
+    (World::of(db, directory, |_| {}).await, clock)
+}
+
+/// Lets seconds pass for the leases, and hours for the database.
+async fn pass(world: &World, clock: &ManualClock, seconds: u64) {
+    tokio::time::advance(Duration::from_secs(seconds)).await;
+    for _ in 0..5 {
+        world.client.clone().commit(world.put("other", "1")).await.unwrap();
+        clock.advance(3_600_000);
+        world.db.maintain();
+    }
+}
+
+async fn is_alive(world: &World, id: Option<TxnId>, read_ts: Timestamp) -> bool {
+    let transactions = vec![LiveTransaction { id, read_ts: read_ts.raw() }];
+    let alive = KeepAliveRequest { transactions, ..Default::default() };
+    world.client.clone().keep_alive(alive).await.unwrap().into_inner().is_alive[0]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_may_be_silent_for_a_minute() {
+    let _still = stand_still();
+    let (world, clock) = open().await;
+    let (id, read_ts) = (world.id(), world.db.now());
+    assert!(is_alive(&world, id, read_ts).await);
+    for (more_seconds, goes_on) in [(50, true), (50, true), (70, false)] {
+        pass(&world, &clock, 13).await;
+        assert_eq!(world.server.holding().sessions, 0, "a stop would wait for it");
+        pass(&world, &clock, more_seconds).await;
+        assert_eq!(world.db.at(read_ts).is_ok(), goes_on);
+        assert_eq!(is_alive(&world, id, read_ts).await, goes_on);
+    }
+}
+
+/// A lock moves the read timestamp beyond the start of the id.
+#[tokio::test(start_paused = true)]
+async fn a_transaction_commits_under_an_id_from_before_its_reads() {
+    let _still = stand_still();
+    let (world, clock) = open().await;
+    let commit = world.put("a", "1");
+    let read_ts = world.db.put(&world.db.keyspace("k").unwrap(), "b", "1").unwrap();
+    assert!(is_alive(&world, commit.id, read_ts).await);
+    pass(&world, &clock, 1).await;
+    world.client.clone().commit(commit).await.unwrap();
+}
