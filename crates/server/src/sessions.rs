@@ -11,7 +11,7 @@
 //!
 //! If a client vanishes, its transactions end after a lease without a message, and their locks are
 //! released. The server remembers for a while that they have ended, so that it can tell the client
-//! if it still sends a KeepAlive. What they read is kept for that while, since nobody waits for it:
+//! if it still sends a KeepAlive. What they read is kept for that while, since it blocks no call:
 //! an export of hours must not fail for ten seconds without a network.
 //!
 //! A lock call may arrive after its client has moved on, because it was delayed or sent twice. It

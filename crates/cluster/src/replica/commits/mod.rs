@@ -347,7 +347,7 @@ impl Replica {
         }
     }
 
-    /// Proposes the watermark that was requested from the shard, if it is due. Whoever asks knows
+    /// Proposes the watermark that was requested from the shard, if it is due. The caller knows
     /// what clients may still read, also those of an earlier leader.
     fn raise_watermark(&mut self) {
         // The first group has the watermark of the cluster.
