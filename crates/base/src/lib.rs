@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod gap;
+mod range_index;
 mod timestamp;
 
 pub mod buckets;
@@ -27,4 +28,5 @@ pub mod text;
 pub use gap::Gap;
 pub use key::KeyspaceId;
 pub use range::KeyRange;
+pub use range_index::RangeIndex;
 pub use timestamp::Timestamp;

@@ -19,7 +19,7 @@
 
 mod ranges;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -56,7 +56,7 @@ pub enum Acquired {
 /// The holders and waiters of locks: values in, values out.
 #[derive(Default, Debug)]
 pub struct LockTable {
-    locks: HashMap<Bytes, Lock>,
+    locks: BTreeMap<Bytes, Lock>,
     parties: HashMap<TransactionId, Party>,
     /// The locked ranges, the oldest first.
     claims: Vec<(Claim, Stage)>,
@@ -468,7 +468,6 @@ impl Locks {
     /// Releases the memory that is kept for more locks.
     pub(crate) fn shrink_to_fit(&self) {
         let mut table = lock(&self.table);
-        table.locks.shrink_to_fit();
         table.parties.shrink_to_fit();
         table.claims.shrink_to_fit();
         lock(&self.wakers).shrink_to_fit();

@@ -20,7 +20,6 @@
 //!   the queue, or later than the queue's pin.
 
 mod queue;
-mod ranges;
 mod set;
 
 use std::sync::Arc;

@@ -57,8 +57,10 @@ impl LockTable {
             let held = asker.and_then(|id| self.parties.get(&id)).map_or(&[][..], |it| &it.held);
             held.iter().rev().any(|key| claim.covers(key) && !self.is_lent(key))
         };
-        let mut claims = self.claims.iter().map(|(claim, _)| claim);
-        Some(claims.find(|it| Some(it.holder) != asker && it.covers(key) && !is_inside(it))?.holder)
+        let (keyspace, key) = key::decode(key)?;
+        let claims = self.claims.iter().map(|(claim, _)| claim);
+        let mut claims = claims.filter(|it| it.keyspace == keyspace && it.keys.contains(key));
+        Some(claims.find(|it| Some(it.holder) != asker && !is_inside(it))?.holder)
     }
 
     fn is_lent(&self, key: &[u8]) -> bool {
@@ -119,8 +121,11 @@ impl Locks {
     /// the holder has to wait for.
     pub(crate) fn claim(&self, claim: &Claim) -> Option<Bytes> {
         let mut table = lock(&self.table);
-        let of_others = table.locks.iter().filter(|(_, lock)| lock.holder != claim.holder);
-        let inside = of_others.map(|(key, _)| key).filter(|key| claim.covers(key));
+        let inside = claim.keyspace.ranges(&claim.keys).filter_map(|bucket| {
+            let from = table.locks.range(bucket.start.clone()..);
+            let mut locks = from.take_while(|(key, _)| bucket.contains(key));
+            Some(locks.find(|(_, lock)| lock.holder != claim.holder)?.0)
+        });
         // The order in which programs lock that avoid deadlocks.
         let next = inside.min_by_key(|key| key::decode(key)).cloned();
         let stage = if next.is_some() { Stage::Waiting } else { Stage::Granted };

@@ -253,7 +253,7 @@ impl Sequencer {
             return;
         }
         self.visible.store(order.visible().raw(), Ordering::SeqCst);
-        let ended = self.end_shown(order, before);
+        let (ended, mut free) = self.end_shown(order, before).unwrap_or_default();
         // The few commits with locks to release or a task to wake.
         let wants_more = |commit: &&Arc<Commit>| {
             commit.owner.is_some() || commit.is_polled.load(Ordering::SeqCst)
@@ -264,14 +264,16 @@ impl Sequencer {
         // acknowledgement.
         let visible = self.visible();
         if !order.watches.is_empty() {
-            // A load, and a promise that ends without its writes, have no keys to go by.
-            let has_keys = ended.is_none() && shown.clone().all(|commit| commit.loaded.is_none());
-            let writes = has_keys.then(|| shown.clone().map(|commit| &*commit.writes));
-            order.watches.visit(writes, |watch| {
-                watch.push(shown.clone(), ended.is_some(), || order.promises.safe(watch, visible));
-            });
+            let push = |watch: &WatchQueue| {
+                watch
+                    .push(shown.clone(), !ended.is_empty(), || order.promises.safe(watch, visible));
+            };
+            let writes = shown.clone().map(|commit| &commit.writes).chain(&ended);
+            match shown.clone().any(|commit| commit.loaded.is_some()) {
+                true => order.watches.iter().for_each(push),
+                false => order.watches.visit(writes.map(|writes| &**writes), push),
+            }
         }
-        let mut free = ended.unwrap_or_default();
         let is_over = |(ts, _): &mut (Timestamp, Waker)| *ts <= visible;
         free.extend(order.waiting.extract_if(.., is_over).map(|(_, waker)| waker));
         order.forget();

@@ -326,22 +326,28 @@ impl Sequencer {
     }
 
     /// Ends the promises of the commits that have just become visible, from position `before` on.
-    /// Returns the tasks that waited for a promise, if one has ended.
-    pub(super) fn end_shown(&self, order: &mut Order, before: usize) -> Option<Vec<Waker>> {
+    /// If one has ended, returns their writes, and the tasks that waited for a promise.
+    pub(super) fn end_shown(
+        &self,
+        order: &mut Order,
+        before: usize,
+    ) -> Option<(Vec<Arc<WriteSet>>, Vec<Waker>)> {
         let Order { promises, commits, shown, .. } = order;
         if promises.is_empty() {
             return None;
         }
         let mut ends = commits.range(before..*shown).filter_map(|it| it.commit.ends).peekable();
         ends.peek()?;
+        let mut writes = Vec::new();
         for ended in ends {
             for open in promises.open.extract_if(.., |open| open.promise.part.txn == ended) {
                 promises.has_woken |= open.is_awaited;
+                writes.push(open.promise.part.writes.clone());
             }
         }
         self.promised.store(promises.len(), Ordering::SeqCst);
         self.moved.notify_all();
-        Some(promises.take_waiting())
+        Some((writes, promises.take_waiting()))
     }
 
     /// Returns the promise of a transaction, and whether that is visible.

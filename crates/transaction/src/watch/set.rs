@@ -1,113 +1,93 @@
 //! The watches of a shard, found by the keys of commits. All other commits wait meanwhile, so a
 //! commit must not be compared with each of a thousand watches.
-//!
-//! ```text
-//!   [ in the index, until it is made anew | newer ones, which get every commit ]
-//! ```
 
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
-use base::KeyRange;
 use base::buckets::prefix_len;
+use base::{KeyRange, RangeIndex};
 
 use super::WatchQueue;
-use super::ranges::Ranges;
 use crate::WriteSet;
 
-/// A search takes about as long as so many watches take to pass over a commit. So does making the
-/// index, for each watch in it.
+/// A search takes about as long as so many watches take to pass over a commit.
 const SEARCH_COST: usize = if cfg!(test) { 1 } else { 8 };
 
 /// The queues of watches.
 #[derive(Default)]
 pub(crate) struct WatchSet {
-    all: Vec<Arc<WatchQueue>>,
-    index: Option<Box<Index>>,
-    /// Visits since the index was made that a new one may have saved.
-    wasted: usize,
-}
-
-struct Index {
-    /// The number of watches in it.
-    len: usize,
-    by_key: Ranges,
+    all: BTreeMap<u64, Arc<WatchQueue>>,
+    by_key: RangeIndex,
     /// Those of a part of a hashed keyspace.
-    by_user_key: Ranges,
+    by_user_key: RangeIndex,
+    /// The number of watches at which it looks for those without a reader.
+    trim_at: usize,
 }
 
 impl WatchSet {
     pub(crate) fn add(&mut self, watch: Arc<WatchQueue>) {
-        self.all.push(watch);
+        if self.all.len() >= self.trim_at {
+            self.trim();
+        }
+        let number = self.all.last_key_value().map_or(0, |(last, _)| last + 1);
+        let (index, range) = self.place_of(&watch);
+        index.insert(number, range.clone());
+        self.all.insert(number, watch);
+    }
+
+    fn place_of<'w>(&mut self, watch: &'w WatchQueue) -> (&mut RangeIndex, &'w KeyRange) {
+        match watch.user_keys.as_ref().filter(|keys| **keys != KeyRange::all()) {
+            Some(keys) => (&mut self.by_user_key, keys),
+            None => (&mut self.by_key, &watch.range),
+        }
     }
 
     /// Returns all that have a reader.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<WatchQueue>> {
-        self.all.iter().filter(|watch| !watch.is_gone())
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &WatchQueue> {
+        self.all.values().map(|watch| &**watch).filter(|watch| !watch.is_gone())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.iter().next().is_none()
     }
 
     /// Forgets those without a reader.
     pub(crate) fn trim(&mut self) {
-        let before = self.all.len();
-        self.all.retain(|watch| !watch.is_gone());
-        if self.all.len() < before {
-            self.index = None;
+        let gone = self.all.iter().filter(|(_, watch)| watch.is_gone());
+        for (number, watch) in Vec::from_iter(gone.map(|(number, it)| (*number, it.clone()))) {
+            let (index, range) = self.place_of(&watch);
+            index.remove(number, range);
+            self.all.remove(&number);
         }
+        self.trim_at = 2 * self.all.len();
     }
 
-    /// Visits each watch once that has one of the written keys, and perhaps others. Without
-    /// `writes` it visits all.
+    /// Visits each watch once that has one of the written keys, and perhaps others.
     pub(crate) fn visit<'w>(
-        &mut self,
-        writes: Option<impl Iterator<Item = &'w WriteSet>>,
-        mut visit: impl FnMut(&WatchQueue),
+        &self,
+        writes: impl Iterator<Item = &'w WriteSet>,
+        visit: impl FnMut(&WatchQueue),
     ) {
-        if self.wasted > SEARCH_COST * self.all.len() {
-            self.trim();
-            self.index = (self.all.len() > SEARCH_COST).then(|| Box::new(Index::of(&self.all)));
-            self.wasted = 0;
-        }
-        let indexed = self.index.as_ref().map_or(0, |index| index.len);
-        let found = self.index.as_ref().and_then(|index| index.find(writes?));
-        let rest = if found.is_some() { indexed } else { 0 }..self.all.len();
-        for number in found.into_iter().flatten().chain(rest) {
-            let is_gone = self.all[number].is_gone();
-            self.wasted += usize::from(is_gone || number >= indexed);
-            if !is_gone {
-                visit(&self.all[number]);
-            }
-        }
-    }
-}
-
-impl Index {
-    fn of(watches: &[Arc<WatchQueue>]) -> Index {
-        let (mut keys, mut user_keys) = (Vec::new(), Vec::new());
-        for (number, watch) in watches.iter().enumerate() {
-            match watch.user_keys.as_ref().filter(|keys| **keys != KeyRange::all()) {
-                Some(some) => user_keys.push((number, some.clone())),
-                None => keys.push((number, watch.range.clone())),
-            }
-        }
-        Index { len: watches.len(), by_key: Ranges::new(keys), by_user_key: Ranges::new(user_keys) }
+        let Some(found) = self.find(writes) else { return self.iter().for_each(visit) };
+        found.iter().map(|it| &*self.all[it]).filter(|watch| !watch.is_gone()).for_each(visit);
     }
 
     /// Returns the watches that may have a written key; `None` if it is quicker to ask all.
-    fn find<'w>(&self, writes: impl Iterator<Item = &'w WriteSet>) -> Option<Vec<usize>> {
-        let (mut found, mut cost, mut cost_of_all) = (Vec::new(), 0, 0);
+    fn find<'w>(&self, writes: impl Iterator<Item = &'w WriteSet>) -> Option<Vec<u64>> {
+        let mut found = Vec::new();
         for writes in writes {
-            cost += SEARCH_COST * writes.len();
-            cost_of_all += self.len;
-            for (key, _) in writes.iter() {
-                if cost + found.len() > cost_of_all {
-                    return None;
-                }
-                self.by_key.find(key, &mut found);
-                self.by_user_key.find(&key[prefix_len(key)..], &mut found);
+            let user_keys = if self.by_user_key.is_empty() { 0 } else { writes.len() };
+            if SEARCH_COST * (1 + user_keys) + found.len() >= self.all.len() {
+                return None;
             }
+            let first_from = |from: &[u8]| Some(&writes.first(Bound::Included(from), None)?.0[..]);
+            self.by_key.find(first_from, |number| found.push(number));
+            let keys = writes.iter().take(user_keys).map(|(key, _)| &key[prefix_len(key)..]);
+            let mut keys = Vec::from_iter(keys);
+            keys.sort_unstable();
+            let first_from = |from: &[u8]| keys.get(keys.partition_point(|it| *it < from)).copied();
+            self.by_user_key.find(first_from, |number| found.push(number));
         }
         found.sort_unstable();
         found.dedup();
@@ -153,7 +133,7 @@ mod tests {
                     for key in first..=last {
                         writes.write(id.encode(&[key]).into(), None).unwrap();
                     }
-                    set.visit(Some([&writes].into_iter()), |watch| {
+                    set.visit([&writes].into_iter(), |watch| {
                         assert!(!watch.is_gone());
                         seen.push(std::ptr::from_ref(watch));
                     });
