@@ -344,8 +344,8 @@ impl Feed {
         *ring = Ring { after, began, ..Ring::default() };
         // Under the lock, for streams that find the new head: this revision may be a lower one.
         self.news.send_replace(after);
+        self.interests.leave_out(after);
         drop(ring);
-        self.interests.wake_all();
         Ok(watch)
     }
 
@@ -362,8 +362,11 @@ impl Feed {
         }
         drop(ring);
         self.news.send_replace(last);
-        // Streams pass over these while they are here: in the past they may meet a compaction.
-        if is_much { self.interests.wake_all() } else { self.interests.wake(&commit.events) }
+        self.interests.wake(&commit.events, last);
+        // Observers of elections pass over these while they are here.
+        if is_much {
+            self.interests.wake_all();
+        }
     }
 
     /// Counts what a commit holds from now on, if it is kept here.
@@ -416,7 +419,7 @@ mod tests {
     #[tokio::test]
     async fn streams_are_woken_before_changes_of_other_keys_are_given_up() {
         let feed = Feed::default();
-        let wake = Arc::new(tokio::sync::Notify::new());
+        let wake = Arc::<crate::interests::Bell>::default();
         let _interest = feed.interests.add(&crate::span::Span::new(b"x", b""), &wake);
         let woken = [2, 3].map(|last| {
             let (events, ts) = (Events::new(vec![Event::put("other")]), Timestamp::ZERO);

@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use prost::Message;
-use tokio::sync::{Mutex, Notify, OnceCell, Semaphore, mpsc};
+use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
@@ -33,7 +33,7 @@ use self::behind::catch_up;
 use self::current::Current;
 use crate::accounts::Right;
 use crate::feed::{Commit, Event};
-use crate::interests::Interest;
+use crate::interests::{Bell, Interest};
 use crate::login::Caller;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
@@ -46,9 +46,6 @@ use crate::span::Span;
 /// How often a watch is told how far it is, if it wants that. etcd's ten minutes are longer than
 /// Kubernetes keeps revisions, so a quiet watch could not go on at another node.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
-
-/// How often a stream passes over changes that do not concern it, while those are still at hand.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Length above which an answer is divided: between revisions, and within one if the watch wants
 /// fragments.
@@ -120,7 +117,7 @@ struct Watcher {
     wants_progress: bool,
     wants_fragments: bool,
     /// Wakes the stream.
-    _interest: Interest,
+    interest: Interest,
 }
 
 impl Watcher {
@@ -269,7 +266,7 @@ pub(crate) struct Watchers {
     /// For each question for progress that waits: the newest revision when it came.
     questions: VecDeque<i64>,
     /// Told of changes that concern one of the watches.
-    wake: Arc<Notify>,
+    wake: Arc<Bell>,
 }
 
 /// A watch that has caught up; or its id, if what it asks for is not kept.
@@ -298,8 +295,6 @@ impl Watchers {
     /// Serves the stream until the client is gone.
     pub(crate) async fn run(mut self, requests: Streaming<WatchRequest>) {
         let mut requests = requests.ready_chunks(REQUESTS_AT_ONCE);
-        let mut look = interval_at(Instant::now() + LOOK_EVERY, LOOK_EVERY);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let wake = self.wake.clone();
         let mut progress = interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -318,7 +313,6 @@ impl Watchers {
                 },
                 Some(caught) = self.caught_up.1.recv() => self.take_over(caught).await,
                 () = wake.notified() => self.tell_news().await,
-                _ = look.tick(), if !self.watchers.all().is_empty() => self.tell_news().await,
                 Ok(()) = news.changed(), if !self.questions.is_empty() => {
                     self.answer_questions().await
                 }
@@ -344,6 +338,7 @@ impl Watchers {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, head).await,
             Some(RequestUnion::CancelRequest(request)) => {
                 let id = request.watch_id;
+                self.tell_news().await?;
                 if self.watchers.remove(id) {
                     return self.cancelled(id, self.seen, 0).await;
                 }
@@ -459,10 +454,8 @@ impl Watchers {
             wants_previous: request.prev_kv,
             wants_progress: request.progress_notify,
             wants_fragments: request.fragment,
-            _interest: interest,
+            interest,
         };
-        // There may have been changes before it was known.
-        self.wake.notify_one();
         self.add(watcher).await
     }
 
@@ -471,6 +464,9 @@ impl Watchers {
         if watcher.replaced < self.replaced {
             return self.cancelled(watcher.id, 0, self.api.feed.began().first_event()).await;
         }
+        self.skip_quiet();
+        // There may have been changes before it was known.
+        self.wake.ring(self.seen);
         if watcher.next <= self.seen {
             let Some(commits) = self.api.feed.after(watcher.next - 1) else {
                 let is_cancelled = Arc::new(AtomicBool::new(false));
@@ -507,7 +503,13 @@ impl Watchers {
         }
     }
 
+    /// Passes over the changes of other keys. The rest has to be told, or the bell rung again.
+    fn skip_quiet(&mut self) {
+        self.seen = self.seen.max(self.api.feed.interests.take_quiet(&self.wake));
+    }
+
     async fn tell_news(&mut self) -> Result<(), Gone> {
+        self.skip_quiet();
         let commits = self.api.feed.after(self.seen);
         let replaced = self.api.feed.began().replaced;
         let Some(commits) = commits.filter(|_| replaced == self.replaced) else {
@@ -558,6 +560,7 @@ impl Watchers {
     }
 
     async fn tell_progress(&mut self) -> Result<(), Gone> {
+        self.tell_news().await?;
         let header = Some(self.api.header(self.seen));
         let is_told = |it: &&Watcher| it.wants_progress && it.next <= self.seen + 1;
         for watcher in self.watchers.all().values().filter(is_told) {

@@ -28,6 +28,12 @@ impl Events {
         &rest[..rest.partition_point(|it| span.contains(key(it)))]
     }
 
+    /// Returns the first key from one on.
+    pub(crate) fn first_from(&self, from: &[u8]) -> Option<&[u8]> {
+        let key = |number: &usize| &self.all[*number].row.key[..];
+        self.by_key.get(self.by_key.partition_point(|it| key(it) < from)).map(key)
+    }
+
     /// Returns those with some keys.
     pub(crate) fn in_order<'e>(&'e self, span: &Span) -> std::vec::IntoIter<&'e Event> {
         let mut numbers = self.within(span).to_vec();

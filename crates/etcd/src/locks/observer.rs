@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
 use super::{AGAIN_AFTER, oldest_of};
@@ -45,7 +45,7 @@ impl Api {
     ) -> Result<(), Status> {
         let _listener = self.feed.listen().await;
         let mut request = oldest_of(name);
-        let (span, wake) = (Span::new(&request.key, &request.range_end), Arc::new(Notify::new()));
+        let (span, wake) = (Span::new(&request.key, &request.range_end), Arc::default());
         let _interest = self.feed.interests.add(&span, &wake);
         // The changes up to the revision `seen`, and the leader that was read last.
         let (mut changes, mut seen, mut leader) = (Changes::default(), 0, None);

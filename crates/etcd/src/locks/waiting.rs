@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at};
 use tonic::{Code, Status};
 
@@ -139,7 +139,7 @@ impl Part {
 
     /// Waits until this key or the one before it may have been deleted after a revision.
     async fn deletion(&self, before: &[u8], mut seen: i64) {
-        let (feed, wake, keys) = (&self.api.feed, Arc::new(Notify::new()), [before, &self.key]);
+        let (feed, wake, keys) = (&self.api.feed, Arc::default(), [before, &self.key]);
         let _interests = keys.map(|key| feed.interests.add(&Span::new(key, b""), &wake));
         loop {
             let Some(commits) = feed.after(seen) else { return sleep(AGAIN_AFTER).await };

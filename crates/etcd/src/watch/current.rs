@@ -1,10 +1,12 @@
 //! The watches of a stream that the feed serves, found by their keys.
 //!
-//! A change is only shown to those that it may concern, so thousands of idle watches of single keys
-//! cost it nothing. [`Watcher::next`] of the others stays behind until they leave.
+//! A change is only shown to those that it may concern, so thousands of idle watches cost it nothing.
+//! [`Watcher::next`] of the others stays behind until they leave.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+
+use base::RangeIndex;
 
 use super::Watcher;
 use crate::feed::Commit;
@@ -13,8 +15,9 @@ use crate::feed::Commit;
 #[derive(Default)]
 pub(super) struct Current {
     all: BTreeMap<i64, Watcher>,
-    of_keys: HashMap<Vec<u8>, BTreeSet<i64>>,
-    of_ranges: BTreeSet<i64>,
+    /// By the numbers of their interests.
+    ids: HashMap<u64, i64>,
+    keys: RangeIndex,
 }
 
 impl Current {
@@ -27,20 +30,16 @@ impl Current {
     }
 
     pub(super) fn insert(&mut self, watcher: Watcher) {
-        match watcher.span.is_single() {
-            true => self.of_keys.entry(watcher.span.start.clone()).or_default().insert(watcher.id),
-            false => self.of_ranges.insert(watcher.id),
-        };
+        self.ids.insert(watcher.interest.number, watcher.id);
+        self.keys.insert(watcher.interest.number, watcher.interest.keys.clone());
         self.all.insert(watcher.id, watcher);
     }
 
     /// Returns false if there is no such watch.
     pub(super) fn remove(&mut self, id: i64) -> bool {
-        let Some(Watcher { span, .. }) = self.all.remove(&id) else { return false };
-        self.of_ranges.remove(&id);
-        if self.of_keys.get_mut(&span.start).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
-            self.of_keys.remove(&span.start);
-        }
+        let Some(Watcher { interest, .. }) = self.all.remove(&id) else { return false };
+        self.ids.remove(&interest.number);
+        self.keys.remove(interest.number, &interest.keys);
         true
     }
 
@@ -55,12 +54,10 @@ impl Current {
 
     /// Returns the ids of the watches that have a key which some commits change.
     pub(super) fn concerned(&self, commits: &[Arc<Commit>]) -> BTreeSet<i64> {
-        let keys =
-            commits.iter().flat_map(|commit| commit.events.iter()).map(|event| &event.row.key);
-        let of_ranges = self.of_ranges.iter().filter(|id| {
-            let span = &self.all[id].span;
-            commits.iter().any(|commit| !commit.events.within(span).is_empty())
-        });
-        keys.filter_map(|key| self.of_keys.get(key)).flatten().chain(of_ranges).copied().collect()
+        let mut ids = BTreeSet::new();
+        for commit in commits {
+            self.keys.find(|key| commit.events.first_from(key), |it| _ = ids.insert(self.ids[&it]));
+        }
+        ids
     }
 }

@@ -32,7 +32,7 @@ fn watcher(api: &Api, id: i64) -> Watcher {
         wants_previous: false,
         wants_progress: false,
         wants_fragments: false,
-        _interest: api.feed.interests.add(&span, &Arc::default()),
+        interest: api.feed.interests.add(&span, &Arc::default()),
         span,
     }
 }
@@ -149,7 +149,8 @@ async fn a_change_is_shown_to_its_watches_and_the_others_do_not_go_back_to_it() 
     let spans = [("a", ""), ("b", ""), ("b", ""), ("b", "c"), ("b", "d"), ("c", "d")];
     for (id, (key, end)) in (0..).zip(spans) {
         let span = Span::new(key.as_bytes(), end.as_bytes());
-        current.insert(Watcher { span, ..watcher(&api, id) });
+        let interest = api.feed.interests.add(&span, &Arc::default());
+        current.insert(Watcher { span, interest, ..watcher(&api, id) });
     }
     assert_eq!([2, 3, 3].map(|id| current.remove(id)), [true, true, false]);
     assert_eq!(current.concerned(&api.feed.after(1).unwrap()), [1, 4].into());
@@ -188,5 +189,47 @@ async fn few_long_answers_are_queued_and_many_short_ones() {
         let answer = WatchResponse { cancel_reason: "x".repeat(bytes), ..Default::default() };
         while unconstrained(send(&out, answer.clone())).now_or_never().is_some() {}
         assert_eq!(answers.len(), expected);
+    }
+}
+
+/// A stream passes over what has not rung its bell, which a new watch may want.
+#[tokio::test]
+async fn watches_that_begin_anywhere_get_all_their_events_however_late_the_stream_runs() {
+    let (_directory, api) = api().await;
+    let _listener = api.feed.listen().await;
+    let (random, mut keys) = (&mut env::SeededRandom::new(1), vec![0, 0]);
+    for _ in 0..20 {
+        let (out, mut answers) = mpsc::channel(1000);
+        let mut stream = Watchers::new(api.clone(), Caller::Server, out);
+        let mut watches = Vec::new();
+        for step in (0..25).rev() {
+            let key = b'a' + random.below(5) as u8;
+            match random.below(8).min(step) {
+                0 if stream.wake.notified().now_or_never().is_some() => {
+                    assert!(stream.tell_news().await.is_ok());
+                }
+                0 => {}
+                1 | 2 => {
+                    let from = keys.len().saturating_sub(random.below(6) as usize).max(2);
+                    watches.push((key, from));
+                    let (key, start_revision) = (vec![key], from as i64);
+                    let request = WatchCreateRequest { key, start_revision, ..Default::default() };
+                    assert!(stream.create(request, &OnceCell::new()).await.is_ok());
+                }
+                _ => {
+                    put(&api, &char::from(key).to_string()).await;
+                    api.feed.news().wait_for(|last| *last == keys.len() as i64).await.unwrap();
+                    keys.push(key);
+                }
+            }
+        }
+        let mut told = vec![Vec::new(); watches.len()];
+        while let Ok(Ok(answer)) = answers.try_recv() {
+            told[answer.watch_id as usize].extend(answer.events.iter().map(revision_of));
+        }
+        for ((key, from), told) in watches.into_iter().zip(told) {
+            let expected = (from..keys.len()).filter(|at| keys[*at] == key);
+            assert_eq!(told, Vec::from_iter(expected.map(|at| at as i64)));
+        }
     }
 }
