@@ -426,7 +426,7 @@ impl Admin {
     /// # Errors
     /// Network errors.
     pub async fn deadlocks(&self) -> Result<Vec<ResolvedDeadlock>> {
-        let asked = v1::TransactionsRequest { here: false, deadlocks: true };
+        let asked = v1::TransactionsRequest { deadlocks: true, ..Default::default() };
         self.repeat(|| async { self.node().await.transactions(asked).await })
             .await
             .map(|listed| listed.deadlocks)

@@ -57,6 +57,12 @@ impl fmt::Display for Deadlock {
 }
 
 impl Db {
+    /// Returns the name of the keyspace of a locked key, if it is known here.
+    #[doc(hidden)]
+    pub fn keyspace_name(&self, id: u32) -> Option<Arc<str>> {
+        self.inner().names().name_of(base::KeyspaceId(id)).cloned()
+    }
+
     /// Returns the last deadlocks that were resolved, up to 16, the oldest first.
     pub fn deadlocks(&self) -> Vec<Deadlock> {
         let names = self.inner().names();

@@ -125,13 +125,13 @@ impl ClusterCalls {
         &self,
         asked: v1::TransactionsRequest,
     ) -> Result<v1::TransactionsResponse, Status> {
-        let v1::TransactionsRequest { here, deadlocks } = asked;
+        let v1::TransactionsRequest { here, deadlocks, only_waiting } = asked;
         let now = Arc::clone(&self.route.now());
         let transactions = match &*now {
-            Served::Here(it) => it.service.running(),
-            Served::Split(split) if here => split.gateway.running_here(),
+            Served::Here(it) => it.service.running(only_waiting),
+            Served::Split(split) if here => split.gateway.running_here(only_waiting),
             Served::Split(split) => return Ok(split.gateway.running(deadlocks).await),
-            Served::Away(Some(leader)) if !here => return leader.running(deadlocks).await,
+            Served::Away(Some(leader)) if !here => return leader.running(asked).await,
             Served::Away(_) => Vec::new(),
         };
         let deadlocks = if deadlocks { self.host.deadlocks.last() } else { Vec::new() };

@@ -15,16 +15,17 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::PoisonError;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use holm::TxnId;
-use protocol::v1::{RunningTransaction, TransactionsResponse};
+use protocol::v1::{RunningTransaction, TransactionsRequest, TransactionsResponse};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Gateway;
 use super::several::txn_id;
@@ -33,8 +34,14 @@ use crate::deadlocks::keep_last;
 /// How long a call waits for a lock before the first look, and between two.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
+/// A call that has waited for long looks after a tenth of that time, and at least so often.
+const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
+
 /// For how long a question to the leaders serves all calls that wait at this node.
 const GOOD_FOR: Duration = Duration::from_millis(25);
+
+/// That time for each transaction that waits, if they are many: each answer lists all of them.
+const GOOD_FOR_EACH: Duration = Duration::from_micros(250);
 
 /// How long a leader has for its answer.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
@@ -49,6 +56,8 @@ pub(super) struct Look {
     began: Instant,
     /// Grows with each answer.
     said: watch::Receiver<Waits>,
+    /// How many waited when the last answer came, to this question or an earlier one.
+    count: Arc<AtomicUsize>,
 }
 
 /// A cycle of transactions: each waits for a lock of the next one.
@@ -56,6 +65,7 @@ pub(super) type Circle = Vec<RunningTransaction>;
 
 impl Look {
     fn begin(
+        count: Arc<AtomicUsize>,
         here: impl FnOnce() -> Vec<RunningTransaction>,
         mut others: FuturesUnordered<
             impl Future<Output = Option<TransactionsResponse>> + Send + 'static,
@@ -64,12 +74,19 @@ impl Look {
         let began = Instant::now();
         let (tell, said) = watch::channel(Waits::default());
         tell.send_modify(|waits| waits.add(here()));
-        tokio::spawn(timeout(ANSWER_TIME, async move {
-            while let Some(answer) = others.next().await {
+        let look = Look { began, said, count: count.clone() };
+        tokio::spawn(async move {
+            while let Ok(Some(answer)) = timeout_at(began + ANSWER_TIME, others.next()).await {
                 tell.send_modify(|waits| waits.add(answer.unwrap_or_default().transactions));
             }
-        }));
-        Look { began, said }
+            count.store(tell.borrow().0.len(), Ordering::Relaxed);
+        });
+        look
+    }
+
+    fn is_outdated(&self) -> bool {
+        let count = self.count.load(Ordering::Relaxed) as u32;
+        self.began.elapsed() >= (GOOD_FOR_EACH * count).clamp(GOOD_FOR, LOOK_EVERY_MAX)
     }
 
     /// Waits until the answers show a cycle that this transaction has to break, or all are there.
@@ -83,6 +100,7 @@ impl Look {
 async fn deadlock_of(id: TxnId, look: impl Fn() -> Look) -> Circle {
     let mut looks = FuturesUnordered::new();
     let mut seen: Option<(Instant, Circle)> = None;
+    let since = Instant::now();
     let mut pause = pin!(sleep(LOOK_EVERY));
     loop {
         tokio::select! {
@@ -92,12 +110,17 @@ async fn deadlock_of(id: TxnId, look: impl Fn() -> Look) -> Circle {
                         return circle;
                     }
                 }
-                (Some((_, circle)), _) => seen = Some((Instant::now(), circle)),
+                (Some((_, circle)), _) => {
+                    seen = Some((Instant::now(), circle));
+                    let soon = pause.deadline().min(Instant::now() + LOOK_EVERY);
+                    pause.as_mut().reset(soon);
+                }
                 (None, _) => {}
             },
             () = &mut pause => {
                 looks.push(look().circle_of(id));
-                pause.set(sleep(LOOK_EVERY));
+                let quiet = seen.as_ref().map_or(since, |(at, _)| *at).elapsed();
+                pause.set(sleep((quiet / 10).clamp(LOOK_EVERY, LOOK_EVERY_MAX)));
             }
         }
     }
@@ -147,14 +170,15 @@ impl Gateway {
     /// Asks all leaders who waits for whom, unless that was done a moment ago.
     fn look(&self) -> Look {
         let mut last = self.lockers.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.take_if(|look| look.began.elapsed() >= GOOD_FOR);
+        let count = last.take_if(|look| look.is_outdated()).map(|look| look.count);
         let begin = || {
             // Shards may have been split or moved since the call began to wait.
             let newest = self.host.gateway();
             let gateway = newest.as_deref().unwrap_or(self);
             let leaders = gateway.other_leaders().into_iter();
-            let others = leaders.map(|leader| async move { leader.running(false).await.ok() });
-            Look::begin(|| gateway.running_here(), others.collect())
+            let asked = TransactionsRequest { only_waiting: true, ..Default::default() };
+            let others = leaders.map(|leader| async move { leader.running(asked).await.ok() });
+            Look::begin(count.unwrap_or_default(), || gateway.running_here(true), others.collect())
         };
         last.get_or_insert_with(begin).clone()
     }
@@ -163,11 +187,12 @@ impl Gateway {
     /// that answer, and the last deadlocks if they are wanted.
     pub(crate) async fn running(&self, deadlocks: bool) -> TransactionsResponse {
         let mut all = TransactionsResponse {
-            transactions: self.running_here(),
+            transactions: self.running_here(false),
             deadlocks: if deadlocks { self.host.deadlocks.last() } else { Vec::new() },
         };
         let leaders = self.other_leaders();
-        let asked = leaders.iter().map(|leader| timeout(ANSWER_TIME, leader.running(deadlocks)));
+        let asked = TransactionsRequest { deadlocks, ..Default::default() };
+        let asked = leaders.iter().map(|leader| timeout(ANSWER_TIME, leader.running(asked)));
         for answer in join_all(asked).await.into_iter().flatten().flatten() {
             all.transactions.extend(answer.transactions);
             all.deadlocks.extend(answer.deadlocks);
@@ -177,8 +202,8 @@ impl Gateway {
     }
 
     /// The same for the shards that this node leads.
-    pub(crate) fn running_here(&self) -> Vec<RunningTransaction> {
-        self.services().flat_map(|service| service.running()).collect()
+    pub(crate) fn running_here(&self, only_waiting: bool) -> Vec<RunningTransaction> {
+        self.services().flat_map(|service| service.running(only_waiting)).collect()
     }
 }
 
@@ -233,7 +258,7 @@ mod tests {
                 Some(TransactionsResponse { transactions, ..Default::default() })
             };
             let others = [(delay, there), (60_000, Vec::new())].into_iter().map(answer);
-            Look::begin(|| vec![waiting(1, 20, 2)], others.collect())
+            Look::begin(Arc::default(), || vec![waiting(1, 20, 2)], others.collect())
         };
         timeout(Duration::from_secs(10), deadlock_of(id(1), look)).await.ok().map(|_| now())
     }
@@ -242,6 +267,25 @@ mod tests {
     async fn a_silent_leader_does_not_hold_up_the_end_of_a_deadlock() {
         assert_eq!(ended_after(1, 0..u64::MAX).await, Some(101));
         assert_eq!(ended_after(1, 420..u64::MAX).await, Some(501));
+    }
+
+    /// A thousand that waited for one lock took a processor, and held up all writes.
+    #[tokio::test(start_paused = true)]
+    async fn long_waits_and_many_waiters_ask_less_often() {
+        let (looks, count) = (AtomicUsize::new(0), Arc::<AtomicUsize>::default());
+        let look = || {
+            looks.fetch_add(1, Ordering::Relaxed);
+            let here = || (1..=1000).map(|nonce| waiting(nonce, 1, 0)).collect();
+            Look::begin(count.clone(), here, [std::future::ready(None)].into_iter().collect())
+        };
+        timeout(Duration::from_secs(30), deadlock_of(id(1), look)).await.unwrap_err();
+        assert!(looks.load(Ordering::Relaxed) < 70, "{looks:?}");
+        let last = look();
+        for is_outdated in [false, true] {
+            sleep(Duration::from_millis(200)).await;
+            assert_eq!(last.is_outdated(), is_outdated);
+        }
+        assert!((5000..5600).contains(&ended_after(1, 5000..u64::MAX).await.unwrap()));
     }
 
     #[tokio::test(start_paused = true)]

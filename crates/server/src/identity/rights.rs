@@ -84,10 +84,12 @@ impl Table {
                  user who may, allows it"
             )));
         }
-        let mut refusal = None;
+        let (mut refusal, mut last) = (None, None);
         message.touches(&mut |touch| {
-            if refusal.is_none() && !grants.iter().any(|grant| allows(grant, &touch)) {
-                refusal = Some(refuse(name, &touch));
+            if refusal.is_none() {
+                // Most keys of a message are under one grant.
+                last = last.into_iter().chain(grants).find(|grant| allows(grant, &touch));
+                refusal = last.is_none().then(|| refuse(name, &touch));
             }
         });
         refusal.map_or(Ok(()), |what| Err(denied(what)))
@@ -112,6 +114,8 @@ impl Table {
 fn allows(grant: &Grant, touch: &Touch<'_>) -> bool {
     grant.right() == touch.right
         && (grant.keyspace.is_empty() || grant.keyspace == touch.keyspace)
+        // Few get past this, and need a range.
+        && (touch.keys.start.starts_with(&grant.prefix) || touch.keys.is_empty())
         && (grant.prefix.is_empty() || KeyRange::prefix(&grant.prefix[..]).covers(&touch.keys))
 }
 

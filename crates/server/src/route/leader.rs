@@ -266,10 +266,10 @@ impl Leader {
     /// Returns the transactions that the node knows, and its last deadlocks if they are wanted.
     pub(crate) async fn running(
         &self,
-        deadlocks: bool,
+        asked: v1::TransactionsRequest,
     ) -> Result<v1::TransactionsResponse, Status> {
         let mut client = self.cluster();
-        let answer = client.transactions(v1::TransactionsRequest { here: true, deadlocks }).await;
+        let answer = client.transactions(v1::TransactionsRequest { here: true, ..asked }).await;
         answer.map(tonic::Response::into_inner).map_err(|status| self.explain(&status))
     }
 

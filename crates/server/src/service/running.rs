@@ -14,9 +14,11 @@ use super::Service;
 impl Service {
     /// Returns the transactions that hold locks here, wait for one, keep what they read, or
     /// block keys with an undecided commit.
-    pub(crate) fn running(&self) -> Vec<v1::RunningTransaction> {
+    pub(crate) fn running(&self, only_waiting: bool) -> Vec<v1::RunningTransaction> {
         let shard = self.place.shard;
-        let locking = self.db.locking().into_iter().map(|Locking { who, held, waits_for }| {
+        let locking =
+            self.db.locking().into_iter().filter(|it| !only_waiting || it.waits_for.is_some());
+        let locking = locking.map(|Locking { who, held, waits_for }| {
             let waits = waits_for.map(|(key, holder)| v1::LockWait {
                 key: self.named(&key),
                 holder: to_wire(&holder),
@@ -33,6 +35,9 @@ impl Service {
                 ..Default::default()
             }
         });
+        if only_waiting {
+            return locking.collect();
+        }
         let reading = self.sessions.reading().into_iter().map(|(id, read_ts)| {
             let (id, age_ts) = (Some(id_to_wire(id)), read_ts.raw());
             v1::RunningTransaction { id, age_ts, shard, ..Default::default() }
@@ -93,9 +98,8 @@ impl Service {
 
     fn named(&self, key: &[u8]) -> Option<v1::Anchor> {
         let (id, key) = key::decode(key)?;
-        let keyspaces = self.db.keyspaces();
-        let known = keyspaces.iter().find(|known| known.id() == id.0);
-        let keyspace = known.map_or_else(|| format!("/{}", id.0), |known| known.name().to_string());
+        let known = self.db.keyspace_name(id.0);
+        let keyspace = known.map_or_else(|| format!("/{}", id.0), |name| name.to_string());
         Some(v1::Anchor { keyspace, key: Bytes::copy_from_slice(key) })
     }
 }
