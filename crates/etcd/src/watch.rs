@@ -338,7 +338,8 @@ impl Watchers {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, head).await,
             Some(RequestUnion::CancelRequest(request)) => {
                 let id = request.watch_id;
-                self.tell_news().await?;
+                self.skip_quiet();
+                self.wake.ring(self.seen);
                 if self.watchers.remove(id) {
                     return self.cancelled(id, self.seen, 0).await;
                 }

@@ -1,7 +1,7 @@
 //! The watches of a stream that the feed serves, found by their keys.
 //!
-//! A change is only shown to those that it may concern, so thousands of idle watches cost it nothing.
-//! [`Watcher::next`] of the others stays behind until they leave.
+//! A change is only shown to those that it may concern, so thousands of idle watches cost it
+//! nothing. [`Watcher::next`] of the others stays behind until they leave.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -129,6 +129,8 @@ async fn deadlock_of(id: TxnId, look: impl Fn() -> Look) -> Circle {
 impl Waits {
     fn add(&mut self, running: Vec<RunningTransaction>) {
         let waiting = running.into_iter().filter(|running| running.waits.is_some());
+        // The locks of a range grow while it waits, and a cycle has to look the same twice.
+        let waiting = waiting.map(|running| RunningTransaction { locks: 0, ..running });
         self.0.extend(waiting.map(|running| (txn_id(running.id), running)));
     }
 

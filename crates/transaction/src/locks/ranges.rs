@@ -120,8 +120,9 @@ impl Locks {
     /// Makes a claim whose holder has the first key, unless it is there. Returns the next key that
     /// the holder has to wait for.
     pub(crate) fn claim(&self, claim: &Claim) -> Option<Bytes> {
+        let buckets = Vec::from_iter(claim.keyspace.ranges(&claim.keys));
         let mut table = lock(&self.table);
-        let inside = claim.keyspace.ranges(&claim.keys).filter_map(|bucket| {
+        let inside = buckets.iter().filter_map(|bucket| {
             let from = table.locks.range(bucket.start.clone()..);
             let mut locks = from.take_while(|(key, _)| bucket.contains(key));
             Some(locks.find(|(_, lock)| lock.holder != claim.holder)?.0)

@@ -421,7 +421,7 @@ impl Sequencer {
     /// Returns the parts for whose ends something waits, each once. A watch may wait for any.
     pub(crate) fn take_wanted(&self) -> Vec<Arc<Part>> {
         let mut order = lock(&self.order);
-        let is_watched = !order.watches.is_empty();
+        let is_watched = order.watches.iter().next().is_some();
         let is_new = |open: &&mut Open| match open.demand {
             Demand::None => is_watched,
             Demand::New => true,

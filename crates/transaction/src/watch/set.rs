@@ -49,7 +49,7 @@ impl WatchSet {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.iter().next().is_none()
+        self.all.is_empty()
     }
 
     /// Forgets those without a reader.
