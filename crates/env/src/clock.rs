@@ -1,9 +1,9 @@
 //! Wall time in milliseconds, for times that people read: the wall part of timestamps, and the
 //! retention. Nothing is ordered by it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The wall time. It may stand still, jump, and run backwards; no code may depend on its order.
 pub trait Clock: Send + Sync + 'static {
@@ -84,4 +84,11 @@ impl Clock for ManualClock {
         self.advance(how_long.as_millis() as u64);
         std::thread::yield_now();
     }
+}
+
+/// Returns the real time since the first call, also beside a simulated [`Clock`]. It may decide
+/// when a thread gives way to others, and nothing else.
+pub fn scheduler_time() -> Duration {
+    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    FIRST.elapsed()
 }

@@ -20,6 +20,12 @@ pub use std::thread::{Thread, current as current_thread, park, yield_now};
 pub use shuttle::thread::{Thread, current as current_thread, park, yield_now};
 
 use std::sync::PoisonError;
+use std::time::Duration;
+
+/// Returns the time by which yields are measured. It stands still in a schedule that is replayed.
+pub(crate) fn scheduler_time() -> Duration {
+    if cfg!(shuttle) { Duration::ZERO } else { env::clock::scheduler_time() }
+}
 
 /// Locks, ignoring poison. A panic while the lock was held has already been reported, and the queue
 /// behind the lock is consistent after every step of a change.

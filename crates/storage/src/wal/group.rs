@@ -29,18 +29,20 @@ use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::{Lsn, segment_name};
 use crate::reserve::Reserve;
 use crate::sync::{
-    AtomicU64, Condvar, Mutex, MutexGuard, Ordering, current_thread, lock, park, wait, yield_now,
+    AtomicU64, Condvar, Mutex, MutexGuard, Ordering, current_thread, lock, park, wait,
 };
 use crate::{Error, Result};
 
 mod batch;
 mod gate;
+mod gather;
 mod held;
 mod queue;
 mod segments;
 mod space;
 
 use batch::Batch;
+use gather::Losses;
 use queue::{Queue, WRITES_MAX};
 use space::Unwritten;
 
@@ -201,6 +203,7 @@ impl Wal {
             commits: 0,
             commits_taken: 0,
             served_last: 0,
+            losses: Losses::default(),
             failed: None,
             unwritten,
             active,
@@ -457,33 +460,6 @@ impl Wal {
     pub(super) fn write(&self, mut taken: Taken) {
         let written = taken.batch.write();
         self.finish(taken, written, &|| ());
-    }
-
-    /// Lets the threads whose commits were just acknowledged append their next ones, so that these
-    /// share this write instead of waiting for the one after it.
-    ///
-    /// There is no timer: the leader yields the processor as long as that makes the batch grow, and
-    /// a few times more. If no other thread is ready to run, that costs about a microsecond.
-    ///
-    /// Clients behind a network come back too late for this: on a slow disk they form two groups
-    /// that alternate, and a commit takes two writes. Holding a write back while commits arrive was
-    /// measured and gained nothing, because serving all with one write takes as long.
-    fn gather<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
-        /// Number of yields in a row without a new commit before the leader goes on.
-        const PATIENCE: u32 = 4;
-        if queue.served_last < 2 {
-            return queue;
-        }
-        let wanted = queue.commits + queue.served_last;
-        let mut patience = PATIENCE;
-        while patience > 0 && queue.commits < wanted {
-            let before = queue.commits;
-            drop(queue);
-            yield_now();
-            queue = lock(&self.queue);
-            patience = if queue.commits > before { PATIENCE } else { patience - 1 };
-        }
-        queue
     }
 
     /// Makes everything durable and appends the mark of a clean close, unless the log ends with one

@@ -56,6 +56,7 @@ pub(super) struct Queue {
     /// Number of commits in batches taken so far, and in the last batch.
     pub(super) commits_taken: u64,
     pub(super) served_last: u64,
+    pub(super) losses: super::Losses,
     /// The error that made the log fail, if any.
     pub(super) failed: Option<String>,
     /// Batches waiting for space on the disk.
