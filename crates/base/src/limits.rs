@@ -30,5 +30,5 @@ pub const BUCKETS_MAX: u32 = 1024;
 /// those questions delay heartbeats, and shards lose their leaders.
 pub const TRANSACTION_SHARDS_MAX: usize = 1500;
 
-/// Most ranges that a transaction may lock. Each key that another one writes is compared with all.
+/// Most ranges that a transaction may lock. Each new one is compared with its others.
 pub const LOCKED_RANGES_MAX: usize = 256;

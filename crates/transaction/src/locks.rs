@@ -17,19 +17,22 @@
 //! * A key has one holder, and waiters only while it has one.
 //! * A transaction that waits holds its other locks and waits for nothing else.
 
+mod claims;
 mod ranges;
+mod waiters;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use base::Timestamp;
 use bytes::Bytes;
-use storage::sync::{Condvar, Mutex, lock, wait};
+use storage::sync::{Mutex, lock};
 
+use self::claims::Claims;
 pub(crate) use self::ranges::Claim;
-use self::ranges::Stage;
+use self::waiters::Waiters;
 use crate::record::TxnId;
 
 /// Number of deadlocks that are remembered.
@@ -58,8 +61,7 @@ pub enum Acquired {
 pub struct LockTable {
     locks: BTreeMap<Bytes, Lock>,
     parties: HashMap<TransactionId, Party>,
-    /// The locked ranges, the oldest first.
-    claims: Vec<(Claim, Stage)>,
+    claims: Claims,
     /// The cycle that the last request has closed, from the victim on, and the keys that these
     /// transactions wait for. Each has the key of the one before it.
     closed: Option<Vec<(TransactionId, Bytes)>>,
@@ -150,7 +152,7 @@ impl LockTable {
     pub fn release(&mut self, id: TransactionId) -> Vec<TransactionId> {
         self.cancel(id);
         let Some(party) = self.parties.remove(&id) else { return Vec::new() };
-        self.claims.retain(|(claim, _)| claim.holder != id);
+        self.claims.remove(id, |_| true);
         self.pass_on(party.held)
     }
 
@@ -228,7 +230,7 @@ impl LockTable {
             let holds =
                 self.parties.get(&lock.holder).is_some_and(|party| party.held.contains(key));
             assert!(holds, "the holder of {key:?} does not know it");
-            let has_claim = self.claims.iter().any(|(claim, _)| claim.holder == lock.holder);
+            let has_claim = self.claims.of(lock.holder).next().is_some();
             assert!(!lock.is_lent || has_claim, "{key:?} is lent without a claim");
             for waiter in &lock.waiters {
                 let party = self.parties.get(waiter);
@@ -297,10 +299,8 @@ pub struct Deadlock {
 #[derive(Default)]
 pub struct Locks {
     table: Mutex<LockTable>,
-    changed: Condvar,
-    /// Wakers of the transactions that wait as tasks. If both are locked, the table comes first.
-    wakers: Mutex<HashMap<TransactionId, Waker>>,
-    /// Those that have asked for a lock. Locked after the table, as `wakers`.
+    waiters: Waiters,
+    /// Those that have asked for a lock. Locked after the table, as `waiters`.
     lockers: Mutex<HashMap<TransactionId, Locker>>,
     /// The last deadlocks, the oldest first. Locked after `lockers`.
     deadlocks: Mutex<VecDeque<Deadlock>>,
@@ -321,7 +321,7 @@ impl Locks {
         let mut table = lock(&self.table);
         let (mut acquired, victim) = table.acquire(id, age, key);
         self.note_deadlock(&mut table);
-        self.wake(victim.as_slice());
+        self.waiters.wake(victim.as_slice());
         loop {
             match acquired {
                 Acquired::Granted => return Ok(()),
@@ -332,7 +332,7 @@ impl Locks {
                     return Err(Refused::Interrupted);
                 }
                 Acquired::Waiting => {
-                    table = wait(&self.changed, table);
+                    table = self.waiters.sleep(id, interrupt, table);
                     acquired = table.poll(id);
                 }
             }
@@ -354,12 +354,12 @@ impl Locks {
             false => table.acquire(id, age, key),
         };
         self.note_deadlock(&mut table);
-        self.wake(victim.as_slice());
+        self.waiters.wake(victim.as_slice());
         match acquired {
             Acquired::Granted => Poll::Ready(Ok(())),
             Acquired::Deadlock { parties } => Poll::Ready(Err(Refused::Deadlock { parties })),
             Acquired::Waiting => {
-                lock(&self.wakers).insert(id, cx.waker().clone());
+                self.waiters.add_task(id, cx.waker());
                 Poll::Pending
             }
         }
@@ -414,32 +414,22 @@ impl Locks {
     pub fn leave_line(&self, id: TransactionId) {
         let mut table = lock(&self.table);
         table.cancel(id);
-        self.wake(&table.give_claim_up(id));
-        lock(&self.wakers).remove(&id);
-    }
-
-    /// Wakes transactions whose request was decided.
-    fn wake(&self, decided: &[TransactionId]) {
-        if decided.is_empty() {
-            return;
-        }
-        self.changed.notify_all();
-        let mut wakers = lock(&self.wakers);
-        decided.iter().filter_map(|id| wakers.remove(id)).for_each(Waker::wake);
+        self.waiters.wake(&table.give_claim_up(id));
+        self.waiters.remove(id);
     }
 
     /// Ends the lock waits of all transactions that have this interrupt, for good.
     pub fn interrupt(&self, interrupt: &Interrupt) {
         interrupt.0.store(true, Ordering::Release);
         drop(lock(&self.table));
-        self.changed.notify_all();
+        self.waiters.wake_interrupted();
     }
 
     /// Releases all locks of a transaction.
     pub fn release(&self, id: TransactionId) {
         let granted = lock(&self.table).release(id);
-        self.wake(&granted);
-        lock(&self.wakers).remove(&id);
+        self.waiters.wake(&granted);
+        self.waiters.remove(id);
         lock(&self.lockers).remove(&id);
     }
 
@@ -467,10 +457,8 @@ impl Locks {
 
     /// Releases the memory that is kept for more locks.
     pub(crate) fn shrink_to_fit(&self) {
-        let mut table = lock(&self.table);
-        table.parties.shrink_to_fit();
-        table.claims.shrink_to_fit();
-        lock(&self.wakers).shrink_to_fit();
+        lock(&self.table).parties.shrink_to_fit();
+        self.waiters.shrink_to_fit();
         lock(&self.lockers).shrink_to_fit();
     }
 
@@ -613,7 +601,7 @@ mod tests {
         locks.release(T3);
         assert_eq!(poll(T2, "a"), Poll::Ready(Ok(())));
         locks.release(T2);
-        assert!(locks.is_empty() && lock(&locks.wakers).is_empty());
+        assert!(locks.is_empty() && locks.waiters.is_empty());
     }
 
     #[test]

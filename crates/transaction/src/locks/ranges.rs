@@ -40,7 +40,7 @@ impl Claim {
         self.keyspace.encode(&self.keys.start).into()
     }
 
-    fn covers(&self, key: &[u8]) -> bool {
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
         key::decode(key).is_some_and(|(id, key)| id == self.keyspace && self.keys.contains(key))
     }
 }
@@ -57,9 +57,7 @@ impl LockTable {
             let held = asker.and_then(|id| self.parties.get(&id)).map_or(&[][..], |it| &it.held);
             held.iter().rev().any(|key| claim.covers(key) && !self.is_lent(key))
         };
-        let (keyspace, key) = key::decode(key)?;
-        let claims = self.claims.iter().map(|(claim, _)| claim);
-        let mut claims = claims.filter(|it| it.keyspace == keyspace && it.keys.contains(key));
+        let mut claims = self.claims.with_key(key);
         Some(claims.find(|it| Some(it.holder) != asker && !is_inside(it))?.holder)
     }
 
@@ -94,16 +92,13 @@ impl LockTable {
 
     /// Ends the claim that a transaction waits with; returns those that get a key lent for it.
     pub(super) fn give_claim_up(&mut self, id: TransactionId) -> Vec<TransactionId> {
-        let ended = self
-            .claims
-            .extract_if(.., |(claim, stage)| claim.holder == id && *stage == Stage::Waiting);
-        let has_ended = ended.count() > 0;
+        let has_ended = self.claims.remove(id, |stage| stage == Stage::Waiting);
         let Some(party) = self.parties.get_mut(&id).filter(|_| has_ended) else {
             return Vec::new();
         };
         let is_over = |key: &mut Bytes| {
             self.locks.get(key).is_some_and(|lock| lock.is_lent)
-                && !self.claims.iter().any(|(claim, _)| claim.holder == id && claim.covers(key))
+                && !self.claims.of(id).any(|claim| claim.covers(key))
         };
         let keys = party.held.extract_if(.., is_over).collect();
         self.pass_on(keys)
@@ -113,8 +108,7 @@ impl LockTable {
 impl Locks {
     /// Returns how many claims a transaction has with this one.
     pub(crate) fn claims_with(&self, claim: &Claim) -> usize {
-        let is_other = |it: &&(Claim, Stage)| it.0.holder == claim.holder && it.0 != *claim;
-        1 + lock(&self.table).claims.iter().filter(is_other).count()
+        1 + lock(&self.table).claims.of(claim.holder).filter(|it| *it != claim).count()
     }
 
     /// Makes a claim whose holder has the first key, unless it is there. Returns the next key that
@@ -130,10 +124,9 @@ impl Locks {
         // The order in which programs lock that avoid deadlocks.
         let next = inside.min_by_key(|key| key::decode(key)).cloned();
         let stage = if next.is_some() { Stage::Waiting } else { Stage::Granted };
-        match table.claims.iter_mut().find(|(known, _)| known == claim) {
-            Some((_, Stage::Granted)) => return None,
-            Some(known) => known.1 = stage,
-            None => table.claims.push((claim.clone(), stage)),
+        match table.claims.stage_of(claim) {
+            Stage::Granted => return None,
+            known => *known = stage,
         }
         next
     }

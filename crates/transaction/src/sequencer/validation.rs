@@ -120,11 +120,7 @@ impl Sequencer {
                 if winner.version <= request.read_ts {
                     continue;
                 }
-                let verdict = match &winner.loaded {
-                    None => evaluate(request.footprint, &winner.writes),
-                    Some(range) => evaluate_load(request.footprint, range),
-                };
-                if let Verdict::Conflict { key, touched } = verdict {
+                if let Verdict::Conflict { key, touched } = winner.verdict(request.footprint) {
                     // What is not visible yet may still be lost, whatever version it writes.
                     let is_hidden = winner.ts > self.visible();
                     let ts = if is_hidden { winner.ts } else { winner.version };
@@ -174,6 +170,13 @@ impl Sequencer {
         Ok(Placed::Ordered(commit, memtable))
     }
 
+    /// Returns the newest commit that conflicts with a footprint and is not visible yet.
+    pub(crate) fn hidden_conflict(&self, footprint: Footprint<'_>) -> Option<Timestamp> {
+        let order = lock(&self.order);
+        let mut hidden = order.commits.range(order.shown..);
+        Some(hidden.rfind(|listed| listed.commit.verdict(footprint) != Verdict::Free)?.ts)
+    }
+
     /// Returns a part of a footprint that a crash may have taken back since it was read.
     pub(crate) fn taken_back(&self, read_ts: Timestamp, footprint: Footprint<'_>) -> Option<Newer> {
         lock(&self.order).taken_back(read_ts, footprint)
@@ -208,6 +211,16 @@ impl Sequencer {
         let found = order.commits.binary_search_by_key(&ts, |commit| commit.ts);
         let ends_here = || order.commits.iter().rposition(|listed| listed.commit.version == ts);
         order.commits[found.ok().or_else(ends_here)?].commit.label.clone()
+    }
+}
+
+impl Commit {
+    /// Decides whether a transaction that has not seen this commit may follow it.
+    fn verdict(&self, footprint: Footprint<'_>) -> Verdict {
+        match &self.loaded {
+            None => evaluate(footprint, &self.writes),
+            Some(range) => evaluate_load(footprint, range),
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use env::{CrashMode, SeededRandom, SimDisk};
 use storage::Compacted;
 
-use super::{begin, key, put, range, shard};
+use super::{SPACE, begin, key, put, range, shard};
 use crate::eval::Footprint;
 use crate::sequencer::Request;
 use crate::{Change, Durability, Error, ReadSet, Room, TransactionOptions, WriteSet};
@@ -346,4 +346,17 @@ fn a_scan_that_hides_different_prefixes_empties_no_row() {
         let rows = txn.scan(both, crate::Direction::Reverse).unwrap();
         assert_eq!(rows.hiding_prefix(other.prefix().len()).count(), 1);
     }
+}
+
+/// Each lock of a range took a write of the log, if any commit was under way.
+#[test]
+fn a_lock_of_a_range_waits_only_for_commits_in_it() {
+    let shard = shard(&SimDisk::new());
+    let (mut writer, mut txn, before) = (begin(&shard), begin(&shard), shard.visible());
+    writer.put(key("k"), Bytes::from_static(b"1")).unwrap();
+    let _pending = writer.commit_pending(0).unwrap();
+    txn.lock_range(SPACE, &("a".."c").into()).unwrap();
+    assert_eq!(shard.visible(), before);
+    txn.lock_range(SPACE, &("j".."l").into()).unwrap();
+    assert_eq!(txn.get(key("k")).unwrap().unwrap(), "1");
 }

@@ -66,8 +66,10 @@ impl Transaction {
             reads.add_range(range.common(&own));
         }
         self.wait_settled_at(reads.ranges(), Timestamp::MAX)?;
-        self.shard.wait_visible(self.shard.last_issued())?;
         let footprint = Footprint { reads: &reads, writes: &none, blind: false, record: None };
+        if let Some(hidden) = self.shard.sequencer().hidden_conflict(footprint) {
+            self.shard.wait_visible(hidden)?;
+        }
         self.look(footprint)?.map_or(Ok(()), |newer| self.move_forward(&newer.key))
     }
 }
