@@ -10,9 +10,6 @@
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use argon2::Argon2;
-use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::hmac::{HMAC_SHA256, Key, sign, verify};
@@ -26,19 +23,15 @@ use crate::refusal::{self, Refusal};
 /// How long a token holds.
 const TOKEN_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Passwords that are checked at once. Each takes 19 MiB and some ten milliseconds of a processor,
-/// on purpose.
+/// Passwords that are checked at once.
 const CHECKS_MAX: usize = 4;
 
 static CHECKS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(CHECKS_MAX)));
 
-/// Checks that may wait.
-const WAITING_MAX: usize = 256;
+/// Checks that may wait: all clients log in at once after a new password.
+const WAITING_MAX: usize = 2048;
 
 static WAITING: Semaphore = Semaphore::const_new(WAITING_MAX);
-
-/// Stands in for the hash of an unknown user, who then takes as long as a wrong password.
-static UNKNOWN_USER: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_default());
 
 /// Bytes of the time and of the signature in a token, before the name.
 const TIME_BYTES: usize = 8;
@@ -118,9 +111,7 @@ pub(crate) async fn log_in(
 ) -> Result<String, Status> {
     let check = move || {
         let known = accounts.users.get(&user).and_then(|user| user.password.as_deref());
-        let is_right = PasswordHash::new(known.unwrap_or(&UNKNOWN_USER)).is_ok_and(|hash| {
-            Argon2::default().verify_password(password.as_bytes(), &hash).is_ok()
-        });
+        let is_right = tls::password::is_right(&password, known);
         known.filter(|_| is_right).map(|hash| new_token(&user, hash, now_s()))
     };
     in_turn(check).await?.ok_or_else(|| refusal::WRONG_PASSWORD.into())
@@ -129,14 +120,10 @@ pub(crate) async fn log_in(
 /// Returns the hash of a password.
 ///
 /// # Errors
-/// If the system gives no random numbers.
+/// If the system gives no random numbers or no memory.
 pub(crate) async fn hash_password(password: String) -> Result<String, Status> {
-    in_turn(move || hash(&password)).await?.ok_or_else(|| Status::internal("no random numbers"))
-}
-
-fn hash(password: &str) -> Option<String> {
-    let hashed: Result<PasswordHash, _> = Argon2::default().hash_password(password.as_bytes());
-    hashed.ok().map(|hash| hash.to_string())
+    let hash = in_turn(move || tls::password::hash(&password)).await?;
+    hash.ok_or_else(|| Status::internal("no random numbers or no memory for a password"))
 }
 
 /// Runs a check on a thread of its own, a few at once.

@@ -19,6 +19,8 @@
 #![forbid(unsafe_code)]
 
 mod create;
+#[cfg(feature = "password")]
+pub mod password;
 mod pem;
 
 use std::path::{Path, PathBuf};

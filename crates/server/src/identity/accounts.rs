@@ -1,8 +1,5 @@
 //! Changes of accounts, and passwords.
 
-use argon2::Argon2;
-use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use bytes::Bytes;
 use holm::{Accounts, Error, Result};
 use prost::Message;
@@ -20,19 +17,10 @@ const NAME_BYTES_MAX: usize = 64;
 /// Shortest password, in characters.
 const PASSWORD_CHARS_MIN: usize = 8;
 
-/// The hash that stands in for that of an unknown user, who then takes as long as a wrong password.
-pub(super) const UNKNOWN_USER: &str = "$argon2id$v=19$m=19456,t=2,p=1$aG9sbS1ub2JvZHktaG9sbQ\
-                      $3mDY0oBSqQVJMx0t7RzTz1nqVZbpSgG6n5OQ8nQx4cE";
-
 /// Returns true if this is the password of the user. Takes some ten milliseconds.
 pub(crate) fn check_password(accounts: &Accounts, user: &str, password: &str) -> bool {
     let known = accounts.get(user).filter(|_| user != NODES).map(|bytes| account(bytes).password);
-    let hash = known.filter(|hash| !hash.is_empty());
-    let is_right = |hash: &str| {
-        let parsed = PasswordHash::new(hash);
-        parsed.is_ok_and(|it| Argon2::default().verify_password(password.as_bytes(), &it).is_ok())
-    };
-    is_right(hash.as_deref().unwrap_or(UNKNOWN_USER)) && hash.is_some()
+    tls::password::is_right(password, known.as_deref().filter(|hash| !hash.is_empty()))
 }
 
 /// Changes the accounts as a request asks for.
@@ -149,9 +137,8 @@ fn hash(password: &str) -> Result<String> {
     if password.is_empty() {
         return Ok(String::new());
     }
-    let hashed: std::result::Result<PasswordHash, _> =
-        Argon2::default().hash_password(password.as_bytes());
-    hashed.map(|hash| hash.to_string()).map_err(|error| Error::Invalid(error.to_string()))
+    let what = "the system gives no random numbers or no memory for a password";
+    tls::password::hash(password).ok_or_else(|| Error::Server { what: what.into() })
 }
 
 fn new_secret() -> Result<Bytes> {
@@ -159,9 +146,4 @@ fn new_secret() -> Result<Bytes> {
     let filled = SystemRandom::new().fill(&mut secret);
     filled.map_err(|_| Error::Server { what: "the system gives no random numbers".into() })?;
     Ok(Bytes::copy_from_slice(&secret))
-}
-
-#[cfg(test)]
-pub(super) fn is_hash(text: &str) -> bool {
-    PasswordHash::new(text).is_ok_and(|hash| hash.hash.is_some() && hash.salt.is_some())
 }

@@ -301,7 +301,6 @@ fn a_wrong_password_and_an_unknown_user_take_the_same_way() {
     {
         assert!(!check_password(&accounts, user, password), "{user} {password}");
     }
-    assert!(accounts::is_hash(accounts::UNKNOWN_USER), "it would be refused at once");
     let shown = format!("{:?}", describe(&accounts));
     assert!(!shown.contains("argon2"), "{shown}");
 }
