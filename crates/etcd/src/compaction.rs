@@ -42,7 +42,9 @@ pub(crate) async fn go_on(store: Store, writer: Writer, keep: Option<Duration>) 
         tokio::time::sleep(pause).await;
         let done = look(&store, &writer, keep).await;
         if let (false, Err(error)) = (has_failed, &done) {
-            tracing::warn!(event = "etcd_not_compacted", error, "old revisions stay for now");
+            let what = "old revisions stay for now, and this is tried again; if the database \
+                        keeps growing, run `etcdctl compact`";
+            tracing::warn!(event = "etcd_not_compacted", error, "{what}");
         }
         has_failed = done.is_err();
     }

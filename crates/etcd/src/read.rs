@@ -11,6 +11,9 @@ use crate::proto::mvccpb::KeyValue;
 use crate::refusal::foreign;
 use crate::row::Record;
 
+/// Rows that are worth reading one by one.
+const FEW_ROWS: usize = 1000;
+
 /// Gathers the rows of an answer.
 pub(crate) struct Selection<'r> {
     request: &'r RangeRequest,
@@ -86,6 +89,13 @@ impl<'r> Selection<'r> {
     pub(crate) fn needs_values(&self) -> bool {
         let RangeRequest { count_only, keys_only, sort_target, .. } = *self.request;
         !count_only && (!keys_only || sort_target == i32::from(SortTarget::Value))
+    }
+
+    /// Returns true if the answer has the values of a few rows, which are chosen without those.
+    pub(crate) fn needs_few_values(&self) -> bool {
+        self.needs_values()
+            && self.limit().is_some_and(|limit| limit <= FEW_ROWS)
+            && self.request.sort_target != i32::from(SortTarget::Value)
     }
 
     fn is_within_filters(&self, row: &Record) -> bool {

@@ -47,6 +47,8 @@ pub(crate) struct Store {
     pub(crate) accounts: Keyspace,
     /// The accounts that were read last, and which those were.
     known: Arc<Mutex<KnownAccounts>>,
+    /// Held while they are read: after a change, all calls miss them at once.
+    reading: Arc<tokio::sync::Mutex<()>>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) rivals: Arc<Rivals>,
     /// A full disk has refused a renewal since the last [probe](crate::contact::probe).
@@ -100,6 +102,7 @@ impl Store {
             members: db.keyspace("etcd-members").await?,
             accounts: db.keyspace("etcd-accounts").await?,
             known: Arc::default(),
+            reading: Arc::default(),
             pages: Arc::default(),
             rivals: Arc::default(),
             was_full: Arc::default(),
@@ -183,6 +186,10 @@ impl Store {
 
     pub(crate) async fn accounts(&self, at: &Snapshot) -> Result<Arc<Accounts>> {
         let head = self.head(at).await?;
+        if let Some(known) = self.known_accounts(head) {
+            return Ok(known);
+        }
+        let _reading = self.reading.lock().await;
         if let Some(known) = self.known_accounts(head) {
             return Ok(known);
         }

@@ -483,11 +483,18 @@ impl<'t, A: Access> Turn<'t, A> {
         }
         let mut selection = Selection::new(request);
         let span = Span::new(&request.key, &request.range_end);
-        let values = Values::needed_if(selection.needs_values());
+        let needs_few = selection.needs_few_values() && !span.is_single();
+        let values = Values::needed_if(selection.needs_values() && !needs_few);
         for (key, record) in self.records(&span, values).await? {
             selection.add(|| Ok(key), || Ok(record))?;
         }
-        Ok(selection.answer(self.revision_then()))
+        let mut answer = selection.answer(self.revision_then());
+        if needs_few {
+            for row in &mut answer.kvs {
+                row.value = self.record(&row.key).await?.unwrap_or_default().value;
+            }
+        }
+        Ok(answer)
     }
 
     /// Returns which branch is taken, here and in each transaction inside: all are chosen before

@@ -11,6 +11,8 @@ use tonic::{Code, Status};
 
 use super::{AGAIN_AFTER, oldest_of};
 use crate::login::Caller;
+use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::proto::mvccpb::KeyValue;
 use crate::proto::v3electionpb::LeaderResponse;
 use crate::services::Api;
 use crate::span::Span;
@@ -23,8 +25,8 @@ const NEWEST: i64 = 0;
 struct Changes(VecDeque<(i64, Vec<u8>)>);
 
 impl Changes {
-    /// Returns the next revision to read at, after one at which a key has led. A read walks all
-    /// candidates, and no other of them can take the place of the leader.
+    /// Returns the next revision to read at, after one at which a key has led. No other
+    /// candidate can take the place of the leader.
     fn next(&mut self, after: i64, leader: Option<&[u8]>) -> Option<i64> {
         loop {
             let (revision, key) = self.0.pop_front()?;
@@ -36,6 +38,23 @@ impl Changes {
 }
 
 impl Api {
+    /// Reads the oldest candidate. That is the leader of an earlier revision if it is still there.
+    async fn read_leader(
+        &self,
+        caller: &Caller,
+        oldest: &RangeRequest,
+        before: Option<&KeyValue>,
+    ) -> Result<RangeResponse, Status> {
+        if let Some(before) = before.filter(|_| oldest.revision != NEWEST) {
+            let (key, revision) = (before.key.clone(), oldest.revision);
+            let found = self.read(caller, &RangeRequest { key, revision, ..Default::default() }).await?;
+            if found.kvs.first().is_some_and(|now| now.create_revision == before.create_revision) {
+                return Ok(found);
+            }
+        }
+        self.read(caller, oldest).await
+    }
+
     /// Sends the leader of an election, and then each new leader or value, in order.
     pub(super) async fn send_leaders(
         &self,
@@ -51,7 +70,7 @@ impl Api {
         let (mut changes, mut seen, mut leader) = (Changes::default(), 0, None);
         loop {
             let replaced = self.feed.began().replaced;
-            let found = match self.read(caller, &request).await {
+            let found = match self.read_leader(caller, &request, leader.as_ref()).await {
                 Ok(found) => found,
                 Err(refusal) if refusal.code() == Code::Unavailable => {
                     tokio::time::sleep(AGAIN_AFTER).await;

@@ -286,6 +286,29 @@ async fn a_deletion_keeps_no_values_that_it_does_not_return() {
     }
 }
 
+/// Sixteen such transactions over 200 MB took 6 GB.
+#[tokio::test]
+async fn a_range_with_a_limit_reads_only_its_own_values() {
+    let (_directory, store, writer) = start().await;
+    for key in ["a", "b"] {
+        writer.ask(Caller::Server, put(key, 0)).await.unwrap();
+    }
+    let range = RangeRequest { key: vec![0], range_end: vec![0], limit: 1, ..Default::default() };
+    let success = vec![op(request_op::Request::RequestRange(range))];
+    let jobs = [job(Ask::Txn(TxnRequest { success, ..TxnRequest::default() }))];
+    let (mut known, mut wanted) = (Known::default(), Wanted::default());
+    assert!(draft(&store, &known, &jobs, &mut wanted).is_err());
+    assert!(matches!(wanted.ranges[..], [(_, _, Values::Unneeded)]));
+    // The second time, the value that it knows is outdated.
+    for value in [7, 8] {
+        let put = PutRequest { key: "a".into(), value: vec![value], ..PutRequest::default() };
+        writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        known.trim();
+        let replies = decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap().unwrap();
+        assert!(format!("{replies:?}").contains(&format!("value: [{value}]")), "{replies:?}");
+    }
+}
+
 /// A range holds as long as nothing has changed.
 #[tokio::test]
 async fn a_range_is_read_again_after_a_change() {

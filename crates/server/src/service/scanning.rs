@@ -42,6 +42,9 @@ const BATCH_BYTES: usize = 32 << 10;
 /// Maximum number of rows per batch: what the library reads at once.
 const BATCH_ROWS: usize = 512;
 
+/// Bytes of values that a batch of keys leaves out. Other calls wait while they are read.
+const LEFT_OUT_BYTES: usize = 2 << 20;
+
 /// Number of batches after which the task yields its thread.
 const BATCHES_AT_ONCE: u64 = 16;
 
@@ -152,14 +155,19 @@ impl Plan {
         let rows = snapshot.scan(&self.keyspace, self.range.clone());
         let rows = if self.is_reverse { rows.reverse() } else { rows };
         let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let mut room = count * BATCH_BYTES;
+        let (mut room, mut left_out) = (count * BATCH_BYTES, 0);
         for row in rows.limit(self.left.min(count * BATCH_ROWS)) {
-            let (key, value) = row?.into_parts();
-            let value = if self.keys_only { Bytes::new() } else { value };
+            let (mut key, mut value) = row?.into_parts();
+            if self.keys_only {
+                left_out += value.len();
+                // A copy, because the key shares its memory with values.
+                (key, value) = (Bytes::copy_from_slice(&key), Bytes::new());
+            }
             bytes += key.len() + value.len() + ROW_BYTES;
             batch.push(v1::Row { key, value, ..Default::default() });
             self.left -= 1;
-            if bytes >= BATCH_BYTES || batch.len() == BATCH_ROWS {
+            if bytes >= BATCH_BYTES || batch.len() == BATCH_ROWS || left_out >= LEFT_OUT_BYTES {
+                left_out = 0;
                 room = room.saturating_sub(bytes.max(BATCH_BYTES));
                 if room == 0 {
                     self.pass(&batch[batch.len() - 1].key);
