@@ -42,8 +42,7 @@ pub(crate) struct Lockers {
     known: Mutex<HashMap<TxnId, Instant>>,
     /// Transactions that were rolled back, for the shards that were not told: they had no locks.
     rolled_back: Mutex<Ended>,
-    /// The last question for deadlocks.
-    pub(super) last: Mutex<Option<waits::Look>>,
+    pub(super) search: waits::Search,
 }
 
 impl Lockers {
