@@ -110,6 +110,14 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             if matches!(restored, Err(Error::Damaged { .. } | Error::Place { .. })) {
                 db.wait(warn_if_half_restored(&db));
             }
+            if let Err(Error::Database(_)) = restored
+                && bar.position() > 0
+            {
+                bar.finish_and_clear();
+                say(
+                    "the restore has not ended: run the same command again before the rows are used",
+                );
+            }
             restored?
         }
     };

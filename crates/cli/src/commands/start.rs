@@ -246,6 +246,11 @@ pub(crate) fn run_config(context: &mut Context, args: ConfigArgs) -> Result {
     let ConfigCommand::Print { settings, effective, origin } = args.command;
     let output = &mut context.output;
     if !effective && !origin {
+        if !settings.flags.is_empty() {
+            crate::exit::say(
+                "these are the defaults: add --effective to see what the flags change",
+            );
+        }
         for setting in &SETTINGS {
             output.line(&format!("# {}.\n# {}\n", setting.what, setting.default_line()))?;
         }
