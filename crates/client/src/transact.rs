@@ -34,6 +34,13 @@ pub(crate) async fn transact<R>(
             None => done,
         };
         let read_ts = txn.known_read_timestamp();
+        match &txn.core {
+            #[cfg(feature = "remote")]
+            crate::transaction::Core::Remote(txn) if done.is_ok() => {
+                retry.so_far.wrote(&txn.gathered().writes);
+            }
+            _ => {}
+        }
         let error = match done {
             Ok(result) => match txn.commit().await {
                 Ok(_) => return Ok(result),
@@ -68,7 +75,7 @@ impl Retry {
         builder.begin()
     }
 
-    /// Locks the keys that earlier attempts conflicted on, if that happened often.
+    /// Locks the keys that [`types::Retry`] names after several conflicts.
     pub(crate) async fn lock_lost(&mut self, txn: &mut Transaction) -> Result<()> {
         for lost @ (keyspace, key) in self.so_far.keys_to_lock() {
             if !self.denied.contains(lost)

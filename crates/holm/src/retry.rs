@@ -24,7 +24,7 @@ impl Retry {
 
     /// Returns the engine keys to lock before the next attempt, in this order.
     pub(crate) fn keys_to_lock(&self) -> Vec<Bytes> {
-        let keys = self.0.keys_to_lock().iter();
+        let keys = self.0.keys_to_lock().into_iter();
         keys.map(|(keyspace, key)| keyspace.id.encode(key).into()).collect()
     }
 

@@ -6,16 +6,20 @@
 //! instead of losing again. What it has only scanned is not locked for it: writers would wait for
 //! as long as the program takes.
 //!
+//! A commit waits for the locks of the keys that it writes. If one of those comes before a key that
+//! is locked already, two attempts can wait for each other, and over shards that is found late. So
+//! a client has such keys locked first, too ([`Retry::wrote`]).
+//!
 //! This module only decides. The caller locks and pauses: a thread of the library, a task of a
 //! client, or a server.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use base::Timestamp;
+use base::{KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 
-use crate::{Error, KeyspaceName, Result, Touched};
+use crate::{Error, KeyspaceName, Result, Touched, WriteSet};
 
 /// Maximum number of attempts. Losing this often in a row means that something other than bad luck
 /// is wrong, for example a closure that waits for another transaction inside itself.
@@ -28,6 +32,9 @@ const LOCKING_FROM: u32 = 3;
 /// delays others; but the cause may also pass, as a split does.
 const PRECEDENCE_AFTER: [Range<u32>; 3] = [6..16, 25..35, 60..70];
 
+/// Most writes of an attempt for which the next one takes locks: each costs a call.
+const WRITES_LOCKED_MAX: usize = 8;
+
 /// Longest pause between attempts, in microseconds.
 const PAUSE_US_MAX: u64 = 64_000;
 
@@ -38,6 +45,8 @@ pub struct Retry {
     age: Option<Timestamp>,
     /// Keys of earlier conflicts, by keyspace and key: an order that all transactions share.
     lost: Vec<(KeyspaceName, Bytes)>,
+    /// The keys that the last attempt to commit has written, if they are few.
+    written: Vec<(KeyspaceName, Bytes)>,
 }
 
 impl Retry {
@@ -50,8 +59,28 @@ impl Retry {
     }
 
     /// Returns the keys to lock before the next attempt, in this order.
-    pub fn keys_to_lock(&self) -> &[(KeyspaceName, Bytes)] {
-        if self.attempts + 1 >= LOCKING_FROM { &self.lost } else { &[] }
+    pub fn keys_to_lock(&self) -> Vec<&(KeyspaceName, Bytes)> {
+        fn order((keyspace, key): &(KeyspaceName, Bytes)) -> (KeyspaceId, &Bytes) {
+            (keyspace.id, key)
+        }
+        let Some(last) = self.lost.last().filter(|_| self.attempts + 1 >= LOCKING_FROM) else {
+            return Vec::new();
+        };
+        let before = self.written.iter().filter(|it| order(it) < order(last));
+        let mut keys = Vec::from_iter(self.lost.iter().chain(before));
+        keys.sort_by_key(|it| order(it));
+        keys.dedup_by_key(|it| order(it));
+        keys
+    }
+
+    /// Records the writes of an attempt that is about to commit.
+    pub fn wrote(&mut self, writes: &WriteSet) {
+        self.written.clear();
+        if self.attempts > 0 && writes.len() <= WRITES_LOCKED_MAX {
+            for (id, key) in writes.iter().filter_map(|(key, _)| key::decode(key)) {
+                self.written.push((KeyspaceName { id, name: None }, Bytes::copy_from_slice(key)));
+            }
+        }
     }
 
     /// Returns true if other writers should be held back for the next attempt of a batch.
@@ -97,8 +126,6 @@ impl Retry {
 
 #[cfg(test)]
 mod tests {
-    use base::KeyspaceId;
-
     use super::*;
     use crate::Conflict;
 
@@ -121,8 +148,23 @@ mod tests {
         assert!(retry.keys_to_lock().is_empty());
         assert_eq!(retry.failed(lost(1, "b"), no_chance).unwrap(), Duration::ZERO);
         retry.failed(lost(1, "b"), |_| 0).unwrap();
-        let keys = retry.keys_to_lock().iter().map(|(keyspace, key)| (keyspace.id.0, &key[..]));
+        let keys =
+            retry.keys_to_lock().into_iter().map(|(keyspace, key)| (keyspace.id.0, &key[..]));
         assert_eq!(keys.collect::<Vec<_>>(), [(1, &b"b"[..]), (2, b"a")]);
+    }
+
+    #[test]
+    fn so_are_the_keys_before_those_that_the_last_attempt_wrote_if_it_wrote_few() {
+        let mut retry = Retry::default();
+        for (written, locked) in [("amz", ""), ("bmz", "bm"), ("cd", "cdm"), ("abcdefghm", "m")] {
+            let mut writes = WriteSet::default();
+            for key in written.bytes() {
+                writes.write(KeyspaceId(1).encode(&[key]).into(), None).unwrap();
+            }
+            retry.wrote(&writes);
+            retry.failed(lost(1, "m"), |_| 0).unwrap();
+            assert!(retry.keys_to_lock().iter().map(|it| it.1[0]).eq(locked.bytes()), "{written}");
+        }
     }
 
     #[test]

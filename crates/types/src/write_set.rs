@@ -36,6 +36,8 @@ pub struct WriteSet {
     /// The rest of the last chunk, and that chunk's full length.
     chunk: BytesMut,
     chunk_bytes: usize,
+    /// Bytes that were copied to chunks, also those that were overwritten or rolled back since.
+    chunked_bytes: usize,
     /// Bytes of all keys and values.
     bytes: usize,
     /// What each write since the first savepoint replaced, oldest first.
@@ -99,14 +101,17 @@ impl WriteSet {
     #[inline]
     pub fn copy(&mut self, prefix: &[u8], key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
         let bytes = prefix.len() + key.len() + value.len();
+        // A few keys would keep chunks full of overwritten values.
+        let is_wasteful = self.chunked_bytes > 2 * self.bytes;
         // Most transactions have a single write.
-        if bytes > CHUNKED_BYTES_MAX || self.is_empty() {
+        if bytes > CHUNKED_BYTES_MAX || self.is_empty() || is_wasteful {
             return (Bytes::from([prefix, key].concat()), Bytes::copy_from_slice(value));
         }
         if self.chunk.capacity() < bytes {
             self.chunk_bytes = (2 * self.chunk_bytes).min(CHUNK_BYTES_MAX).max(4 * bytes);
             self.chunk = BytesMut::with_capacity(self.chunk_bytes);
         }
+        self.chunked_bytes += bytes;
         self.chunk.extend_from_slice(prefix);
         self.chunk.extend_from_slice(key);
         self.chunk.extend_from_slice(value);
@@ -298,6 +303,19 @@ mod tests {
         set.write(bytes("c"), None).unwrap();
         set.rollback_to(outer).unwrap();
         assert_eq!(set.len(), 1);
+    }
+
+    /// 50,000 small rows took 160 MB beside a value that was written again with each.
+    #[test]
+    fn overwritten_values_fill_few_chunks() {
+        let mut set = WriteSet::default();
+        for row in 0..1000u32 {
+            for (key, value) in [(&row.to_be_bytes()[..], &[1][..]), (b"sum", &[2; 3000])] {
+                let (key, value) = set.copy(b"", key, value);
+                set.write(key, Some(value)).unwrap();
+            }
+        }
+        assert!(set.chunked_bytes < 3 * set.bytes(), "{}", set.chunked_bytes);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! All connections to the servers of a database share one token.
 
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(crate) struct Session {
     token: Mutex<Option<Token>>,
     /// Held during a login, so that there is one at a time. Has the last one that was refused.
     logging_in: tokio::sync::Mutex<Option<Refused>>,
+    /// Number of calls that have gone on without that lock.
+    passed: AtomicU64,
 }
 
 enum Proof {
@@ -78,7 +81,8 @@ impl Session {
     }
 
     fn new(proof: Proof, token: Option<Token>) -> Session {
-        Session { proof, token: Mutex::new(token), logging_in: tokio::sync::Mutex::default() }
+        let (logging_in, passed) = Default::default();
+        Session { proof, token: Mutex::new(token), logging_in, passed }
     }
 
     fn token(&self) -> MutexGuard<'_, Option<Token>> {
@@ -120,13 +124,25 @@ impl Session {
         self.log_in_by(ask).await
     }
 
+    /// Waits for the login of another call. That may be in a scan or a watch that is not polled any
+    /// more, so now and then a call goes on without the lock. Not all do: the server may be busy.
+    async fn await_turn(&self) -> Option<tokio::sync::MutexGuard<'_, Option<Refused>>> {
+        loop {
+            let passed = self.passed.load(Ordering::Relaxed);
+            let one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()).await.ok();
+            let is_first = || self.passed.fetch_max(passed + 1, Ordering::Relaxed) == passed;
+            if one.is_some() || self.header().is_some() || is_first() {
+                return one;
+            }
+        }
+    }
+
     async fn log_in_by<F: Future<Output = Result<Response<LoginResponse>, Status>>>(
         &self,
         ask: impl FnOnce(LoginRequest) -> F,
     ) -> Result<HeaderValue, Status> {
         let arrived = Instant::now();
-        // The other one may be in a scan or a watch that is not polled any more.
-        let mut one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()).await;
+        let mut one = self.await_turn().await;
         if let Some(header) = self.header() {
             return Ok(header);
         }
@@ -137,15 +153,15 @@ impl Session {
         };
         match one.as_deref() {
             // An earlier refusal may be outdated: the user may have been added since.
-            Ok(Some(refused)) if refused.begun > arrived => return Err(refused.status.clone()),
-            Ok(Some(refused)) => tokio::time::sleep_until(refused.begun + REFUSED_PAUSE).await,
+            Some(Some(refused)) if refused.begun > arrived => return Err(refused.status.clone()),
+            Some(Some(refused)) => tokio::time::sleep_until(refused.begun + REFUSED_PAUSE).await,
             _ => {}
         }
         let begun = Instant::now();
         let login = match ask(LoginRequest { user, password }).await {
             Ok(login) => login.into_inner(),
             Err(status) if status.code() == Code::PermissionDenied => {
-                if let Ok(last) = one.as_deref_mut() {
+                if let Some(last) = one.as_deref_mut() {
                     *last = Some(Refused { begun, status: status.clone() });
                 }
                 return Err(status);
@@ -178,6 +194,18 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_share_few_logins_at_a_slow_server() {
+        let (session, logins) = (Session::with_password("ada".into(), "pw".into()), Cell::new(0));
+        let ask = |_| async {
+            logins.set(logins.get() + 1);
+            tokio::time::sleep(OTHER_LOGIN_TIME * 5 / 2).await;
+            Ok(Response::new(LoginResponse { token: "t".into(), lasting_ms: 60_000 }))
+        };
+        assert!(join_all((0..100).map(|_| session.log_in_by(ask))).await.iter().all(Result::is_ok));
+        assert_eq!(logins.get(), 3);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn calls_with_a_wrong_password_share_few_logins_and_none_gets_an_old_refusal() {

@@ -47,7 +47,8 @@ impl Api {
     ) -> Result<RangeResponse, Status> {
         if let Some(before) = before.filter(|_| oldest.revision != NEWEST) {
             let (key, revision) = (before.key.clone(), oldest.revision);
-            let found = self.read(caller, &RangeRequest { key, revision, ..Default::default() }).await?;
+            let found =
+                self.read(caller, &RangeRequest { key, revision, ..Default::default() }).await?;
             if found.kvs.first().is_some_and(|now| now.create_revision == before.create_revision) {
                 return Ok(found);
             }

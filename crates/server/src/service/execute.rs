@@ -337,7 +337,7 @@ impl Trial {
     /// Returns the keys that the next attempt has to lock before its steps, in this order. Those of
     /// internal keyspaces, which also conflict, cannot be locked.
     fn keys_to_lock(&self) -> Vec<(Keyspace, Bytes)> {
-        let keys = self.retry.keys_to_lock().iter().filter_map(|(keyspace, key)| {
+        let keys = self.retry.keys_to_lock().into_iter().filter_map(|(keyspace, key)| {
             Some((self.db.find_keyspace(keyspace.name.as_deref()?)?, key.clone()))
         });
         keys.collect()

@@ -173,7 +173,10 @@ async fn an_answer_that_fills_all_room_comes_to_its_end() {
 async fn a_batch_of_keys_passes_over_few_large_values() {
     let world = filled().await;
     let keyspace = world.db.keyspace("large").unwrap();
-    world.db.transact(|txn| (0..5).try_for_each(|n| txn.put(&keyspace, [n], vec![n; 1 << 20]))).unwrap();
+    world
+        .db
+        .transact(|txn| (0..5).try_for_each(|n| txn.put(&keyspace, [n], vec![n; 1 << 20])))
+        .unwrap();
     let scan = ScanRequest { keyspace: "large".into(), keys_only: true, ..Default::default() };
     let mut batches = world.client.clone().scan(scan).await.unwrap().into_inner();
     for keys in [&[0, 1][..], &[2, 3], &[4]] {
