@@ -120,7 +120,9 @@ fn deleted_rows_between_others_are_skipped() {
             let rows = now.scan(&queue, ..);
             assert_eq!(if is_reverse { rows.reverse() } else { rows }.count(), 3);
         });
-        assert!((1..250).contains(&blocks), "{blocks} blocks");
+        // Without debug assertions, a scan takes 512 steps into each gap of 10,000 rows.
+        let most = if cfg!(debug_assertions) { 250 } else { 400 };
+        assert!((1..most).contains(&blocks), "{blocks} blocks");
     }
 }
 

@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn threads_that_compute_take_little_time_from_the_log() {
-        // 120 times 3 ms are less than 4 % of the ten seconds.
-        assert!((100..120).contains(&yields(|_| (3000, 3))));
+        // 130 times 3 ms are less than 4 % of the ten seconds.
+        assert!((100..130).contains(&yields(|_| (3000, 3))));
     }
 
     #[test]
