@@ -11,9 +11,6 @@ use crate::proto::mvccpb::KeyValue;
 use crate::refusal::foreign;
 use crate::row::Record;
 
-/// Rows that are worth reading one by one.
-const FEW_ROWS: usize = 1000;
-
 /// Gathers the rows of an answer.
 pub(crate) struct Selection<'r> {
     request: &'r RangeRequest,
@@ -91,10 +88,10 @@ impl<'r> Selection<'r> {
         !count_only && (!keys_only || sort_target == i32::from(SortTarget::Value))
     }
 
-    /// Returns true if the answer has the values of a few rows, which are chosen without those.
-    pub(crate) fn needs_few_values(&self) -> bool {
+    /// Returns true if the answer has the values of some rows, which are chosen without those.
+    pub(crate) fn needs_some_values(&self) -> bool {
         self.needs_values()
-            && self.limit().is_some_and(|limit| limit <= FEW_ROWS)
+            && self.limit().is_some()
             && self.request.sort_target != i32::from(SortTarget::Value)
     }
 

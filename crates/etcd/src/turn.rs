@@ -19,6 +19,7 @@ use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use base::range::successor;
 use holm_client::Error;
 use tonic::Status;
 
@@ -32,6 +33,7 @@ use crate::proto::etcdserverpb::{
     RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op,
     response_op,
 };
+use crate::proto::mvccpb::KeyValue;
 use crate::read::{Selection, record_of, user_key};
 use crate::refusal;
 use crate::row::{Deleted, Head, Lease, Record, Revisions};
@@ -46,6 +48,9 @@ const LEASE_MAX: i64 = 9_000_000_000;
 /// are. A request with more is alone in its transaction, whose deletions then all have its one
 /// revision.
 pub(crate) const DELETED_MAX: usize = 500;
+
+/// Most rows of an answer whose values are not read as a range.
+const READ_ONE_BY_ONE_MAX: usize = 16;
 
 /// A request, and its source.
 #[derive(Debug, Clone)]
@@ -483,18 +488,35 @@ impl<'t, A: Access> Turn<'t, A> {
         }
         let mut selection = Selection::new(request);
         let span = Span::new(&request.key, &request.range_end);
-        let needs_few = selection.needs_few_values() && !span.is_single();
-        let values = Values::needed_if(selection.needs_values() && !needs_few);
+        let needs_some = selection.needs_some_values() && !span.is_single();
+        let values = Values::needed_if(selection.needs_values() && !needs_some);
         for (key, record) in self.records(&span, values).await? {
             selection.add(|| Ok(key), || Ok(record))?;
         }
         let mut answer = selection.answer(self.revision_then());
-        if needs_few {
-            for row in &mut answer.kvs {
-                row.value = self.record(&row.key).await?.unwrap_or_default().value;
-            }
+        if needs_some {
+            self.add_values(&mut answer.kvs).await?;
         }
         Ok(answer)
+    }
+
+    /// Reads the values of rows that were chosen without them.
+    async fn add_values(&mut self, rows: &mut [KeyValue]) -> Done<()> {
+        if rows.len() <= READ_ONE_BY_ONE_MAX {
+            for row in rows {
+                row.value = self.record(&row.key).await?.unwrap_or_default().value;
+            }
+            return Ok(());
+        }
+        let mut rows = Vec::from_iter(rows);
+        rows.sort_by(|a, b| a.key.cmp(&b.key));
+        let span = Span::new(&rows[0].key, &successor(&rows[rows.len() - 1].key));
+        for (key, record) in self.records(&span, Values::Needed).await? {
+            if let Ok(at) = rows.binary_search_by(|row| row.key.cmp(&key)) {
+                rows[at].value = record.value;
+            }
+        }
+        Ok(())
     }
 
     /// Returns which branch is taken, here and in each transaction inside: all are chosen before

@@ -309,6 +309,27 @@ async fn a_range_with_a_limit_reads_only_its_own_values() {
     }
 }
 
+#[tokio::test]
+async fn a_range_with_a_limit_is_answered_as_outside_a_transaction() {
+    let (_directory, store, writer) = start().await;
+    for number in 0..30 {
+        let (key, value) = (vec![1 + number * 7 % 30], vec![number % 9]);
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+    }
+    let now = store.db.snapshot().await.unwrap();
+    let head = store.head(&now).await.unwrap();
+    for (limit, order) in [3, 20, 40].into_iter().flat_map(|it| (0..15).map(move |n| (it, n))) {
+        let all = RangeRequest { key: vec![0], range_end: vec![0], limit, ..Default::default() };
+        let range = RangeRequest { sort_order: order % 3, sort_target: order / 3, ..all };
+        let expected = format!("{:?}", store.range(&now, head, &range).await.unwrap());
+        let success = vec![op(request_op::Request::RequestRange(range))];
+        let ask = Ask::Txn(TxnRequest { success, ..TxnRequest::default() });
+        let reply = format!("{:?}", writer.ask(Caller::Server, ask).await);
+        assert!(reply.contains(&expected), "{reply}");
+    }
+}
+
 /// A range holds as long as nothing has changed.
 #[tokio::test]
 async fn a_range_is_read_again_after_a_change() {
