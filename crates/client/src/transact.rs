@@ -37,7 +37,8 @@ pub(crate) async fn transact<R>(
         match &txn.core {
             #[cfg(feature = "remote")]
             crate::transaction::Core::Remote(txn) if done.is_ok() => {
-                retry.so_far.wrote(&txn.gathered().writes);
+                let gathered = txn.gathered();
+                retry.so_far.commits(&gathered.reads, &gathered.writes, txn.may_have_locks());
             }
             _ => {}
         }

@@ -8,7 +8,7 @@
 //!
 //! A commit waits for the locks of the keys that it writes. If one of those comes before a key that
 //! is locked already, two attempts can wait for each other, and over shards that is found late. So
-//! a client has such keys locked first, too ([`Retry::wrote`]).
+//! a client has such keys locked first, too, if it has read them ([`Retry::commits`]).
 //!
 //! This module only decides. The caller locks and pauses: a thread of the library, a task of a
 //! client, or a server.
@@ -19,7 +19,7 @@ use std::time::Duration;
 use base::{KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 
-use crate::{Error, KeyspaceName, Result, Touched, WriteSet};
+use crate::{Error, KeyspaceName, ReadSet, Result, Touched, WriteSet};
 
 /// Maximum number of attempts. Losing this often in a row means that something other than bad luck
 /// is wrong, for example a closure that waits for another transaction inside itself.
@@ -45,8 +45,10 @@ pub struct Retry {
     age: Option<Timestamp>,
     /// Keys of earlier conflicts, by keyspace and key: an order that all transactions share.
     lost: Vec<(KeyspaceName, Bytes)>,
-    /// The keys that the last attempt to commit has written, if they are few.
-    written: Vec<(KeyspaceName, Bytes)>,
+    /// The keys that the last attempt to commit has read and written, if they are few.
+    changed: Vec<(KeyspaceName, Bytes)>,
+    /// True if the program takes locks, perhaps in an order of its own.
+    has_own_locks: bool,
 }
 
 impl Retry {
@@ -66,19 +68,21 @@ impl Retry {
         let Some(last) = self.lost.last().filter(|_| self.attempts + 1 >= LOCKING_FROM) else {
             return Vec::new();
         };
-        let before = self.written.iter().filter(|it| order(it) < order(last));
+        let before = self.changed.iter().filter(|it| order(it) < order(last));
         let mut keys = Vec::from_iter(self.lost.iter().chain(before));
         keys.sort_by_key(|it| order(it));
         keys.dedup_by_key(|it| order(it));
         keys
     }
 
-    /// Records the writes of an attempt that is about to commit.
-    pub fn wrote(&mut self, writes: &WriteSet) {
-        self.written.clear();
-        if self.attempts > 0 && writes.len() <= WRITES_LOCKED_MAX {
-            for (id, key) in writes.iter().filter_map(|(key, _)| key::decode(key)) {
-                self.written.push((KeyspaceName { id, name: None }, Bytes::copy_from_slice(key)));
+    /// Records an attempt that is about to commit.
+    pub fn commits(&mut self, reads: &ReadSet, writes: &WriteSet, has_locks: bool) {
+        self.has_own_locks |= has_locks && self.attempts + 1 < LOCKING_FROM;
+        self.changed.clear();
+        if self.attempts > 0 && writes.len() <= WRITES_LOCKED_MAX && !self.has_own_locks {
+            let changed = writes.iter().filter(|(key, _)| reads.contains_point(key));
+            for (id, key) in changed.filter_map(|(key, _)| key::decode(key)) {
+                self.changed.push((KeyspaceName { id, name: None }, Bytes::copy_from_slice(key)));
             }
         }
     }
@@ -153,18 +157,31 @@ mod tests {
         assert_eq!(keys.collect::<Vec<_>>(), [(1, &b"b"[..]), (2, b"a")]);
     }
 
+    /// Returns what is locked after an attempt has read all keys but "e", and lost over "m".
+    fn locked_after(retry: &mut Retry, written: &str, has_locks: bool) -> String {
+        let (mut reads, mut writes) = (ReadSet::default(), WriteSet::default());
+        let key = |letter| Bytes::from(KeyspaceId(1).encode(&[letter]));
+        (b'a'..=b'z').filter(|it| *it != b'e').for_each(|it| reads.add_point(key(it)));
+        written.bytes().for_each(|it| writes.write(key(it), None).unwrap());
+        retry.commits(&reads, &writes, has_locks);
+        retry.failed(lost(1, "m"), |_| 0).unwrap();
+        retry.keys_to_lock().iter().map(|(_, key)| char::from(key[0])).collect()
+    }
+
     #[test]
-    fn so_are_the_keys_before_those_that_the_last_attempt_wrote_if_it_wrote_few() {
-        let mut retry = Retry::default();
-        for (written, locked) in [("amz", ""), ("bmz", "bm"), ("cd", "cdm"), ("abcdefghm", "m")] {
-            let mut writes = WriteSet::default();
-            for key in written.bytes() {
-                writes.write(KeyspaceId(1).encode(&[key]).into(), None).unwrap();
-            }
-            retry.wrote(&writes);
-            retry.failed(lost(1, "m"), |_| 0).unwrap();
-            assert!(retry.keys_to_lock().iter().map(|it| it.1[0]).eq(locked.bytes()), "{written}");
-        }
+    fn so_are_a_few_keys_before_those_that_the_last_attempt_has_read_and_written() {
+        let retry = &mut Retry::default();
+        assert_eq!(locked_after(retry, "amz", false), "");
+        assert_eq!(locked_after(retry, "bmz", false), "bm");
+        assert_eq!(locked_after(retry, "cde", true), "cdm");
+        assert_eq!(locked_after(retry, "abcdefghm", true), "m");
+    }
+
+    #[test]
+    fn a_program_that_takes_locks_gets_no_such_ones() {
+        let retry = &mut Retry::default();
+        locked_after(retry, "am", true);
+        assert_eq!(locked_after(retry, "am", true), "m");
     }
 
     #[test]

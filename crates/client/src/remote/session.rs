@@ -33,6 +33,8 @@ pub(crate) struct Session {
     logging_in: tokio::sync::Mutex<Option<Refused>>,
     /// Number of calls that have gone on without that lock.
     passed: AtomicU64,
+    /// Notified of a new token, and of a refusal that the lock does not have.
+    answered: tokio::sync::Notify,
 }
 
 enum Proof {
@@ -81,8 +83,8 @@ impl Session {
     }
 
     fn new(proof: Proof, token: Option<Token>) -> Session {
-        let (logging_in, passed) = Default::default();
-        Session { proof, token: Mutex::new(token), logging_in, passed }
+        let (logging_in, passed, answered) = Default::default();
+        Session { proof, token: Mutex::new(token), logging_in, passed, answered }
     }
 
     fn token(&self) -> MutexGuard<'_, Option<Token>> {
@@ -129,7 +131,10 @@ impl Session {
     async fn await_turn(&self) -> Option<tokio::sync::MutexGuard<'_, Option<Refused>>> {
         loop {
             let passed = self.passed.load(Ordering::Relaxed);
-            let one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()).await.ok();
+            let one = tokio::select! {
+                one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()) => one.ok(),
+                () = self.answered.notified() => return None,
+            };
             let is_first = || self.passed.fetch_max(passed + 1, Ordering::Relaxed) == passed;
             if one.is_some() || self.header().is_some() || is_first() {
                 return one;
@@ -163,6 +168,8 @@ impl Session {
             Err(status) if status.code() == Code::PermissionDenied => {
                 if let Some(last) = one.as_deref_mut() {
                     *last = Some(Refused { begun, status: status.clone() });
+                } else {
+                    self.answered.notify_waiters();
                 }
                 return Err(status);
             }
@@ -172,6 +179,7 @@ impl Session {
         let (now, lasting) = (Instant::now(), Duration::from_millis(login.lasting_ms));
         let until = Some((now + lasting / RENEWED_AFTER, now + lasting));
         *self.token() = Some(Token { header: header.clone(), until });
+        self.answered.notify_waiters();
         Ok(header)
     }
 }
@@ -205,6 +213,22 @@ mod tests {
         };
         assert!(join_all((0..100).map(|_| session.log_in_by(ask))).await.iter().all(Result::is_ok));
         assert_eq!(logins.get(), 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_calls_end_soon_beside_a_login_that_is_not_polled() {
+        for is_right in [false, true] {
+            let session = Session::with_password("ada".into(), "pw".into());
+            let (_held, begun) = (session.logging_in.lock().await, Instant::now());
+            let ask = |_| async {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                let login = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
+                if is_right { Ok(Response::new(login)) } else { Err(denied("wrong")) }
+            };
+            let all = join_all((0..100).map(|_| session.log_in_by(ask))).await;
+            assert!(all.iter().all(|it| it.is_ok() == is_right));
+            assert!(begun.elapsed() < OTHER_LOGIN_TIME * 3 / 2);
+        }
     }
 
     #[tokio::test(start_paused = true)]

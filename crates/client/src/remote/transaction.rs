@@ -37,7 +37,7 @@ pub(super) const GIVEN_UP_MAX: u32 = 64;
 /// The buffered reads and writes.
 #[derive(Default)]
 pub(crate) struct Gathered {
-    reads: ReadSet,
+    pub(crate) reads: ReadSet,
     /// True once something was read that `reads` does not contain.
     has_unlisted: bool,
     pub(crate) writes: WriteSet,
@@ -229,7 +229,7 @@ impl Transaction {
         self.gathered_mut().writes.rollback_to(savepoint)
     }
 
-    fn may_have_locks(&self) -> bool {
+    pub(crate) fn may_have_locks(&self) -> bool {
         !self.locked.is_empty() || self.is_lock_unanswered
     }
 

@@ -1,7 +1,7 @@
 //! Locks of transactions that read or write in several shards.
 //!
 //! Each shard has the locks of its own keys, and finds deadlocks among those. The others are found
-//! by the calls that wait ([`super::waits`]).
+//! by the nodes at which calls wait ([`super::waits`]).
 //!
 //! If a locked key has changed, its shard moves the read timestamp forward. The shards with the
 //! other reads then confirm that those are the same at the new timestamp, or it is a conflict.
@@ -246,7 +246,7 @@ impl Gateway {
                 return Err(to_status(&Error::Finished));
             }
         }
-        match self.unless_deadlock(id, self.ask(shard, head, asked)).await {
+        match self.unless_deadlock(shard, id, self.ask(shard, head, asked)).await {
             Ok(locked) => locked,
             Err(circle) => {
                 self.release(id);

@@ -47,10 +47,11 @@ impl Gateway {
             return self.ask(shard, head, asked).await;
         }
         let (id, anchor) = (asked.id, anchor_of(&asked));
-        let circle = match self.unless_deadlock(txn_id(id), self.ask(shard, head, asked)).await {
-            Ok(committed) => return committed,
-            Err(circle) => circle,
-        };
+        let circle =
+            match self.unless_deadlock(shard, txn_id(id), self.ask(shard, head, asked)).await {
+                Ok(committed) => return committed,
+                Err(circle) => circle,
+            };
         // It may have got the lock in this moment.
         match self.settle(head, id, anchor).await? {
             Some(committed) => Ok(committed),
@@ -99,7 +100,7 @@ impl Gateway {
         id: Option<protocol::v1::TxnId>,
         asked: M,
     ) -> Answered<Response<M::Answer>> {
-        match self.unless_deadlock(txn_id(id), self.ask(shard, head, asked)).await {
+        match self.unless_deadlock(shard, txn_id(id), self.ask(shard, head, asked)).await {
             Ok(answer) => answer,
             Err(circle) => {
                 // The locks have ended with the call, and the client sends it again.

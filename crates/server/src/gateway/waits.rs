@@ -21,15 +21,18 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use holm::TxnId;
 use protocol::v1::{RunningTransaction, TransactionsRequest, TransactionsResponse};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::search::Question;
 pub(super) use self::search::Search;
-use super::Gateway;
+use super::{At, Gateway, Shard};
 use crate::deadlocks::keep_last;
 
 /// How long a leader has for its answer.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
+
+/// How long a forwarded call waits for its leader to end it. Otherwise both nodes would report it.
+const LEFT_TO_LEADER: Duration = Duration::from_millis(100);
 
 /// A cycle of transactions: each waits for a lock of the next one.
 pub(super) type Circle = Vec<RunningTransaction>;
@@ -39,6 +42,7 @@ impl Gateway {
     /// of a deadlock.
     pub(super) async fn unless_deadlock<A>(
         &self,
+        shard: &Shard,
         id: TxnId,
         locking: impl Future<Output = A>,
     ) -> Result<A, Circle> {
@@ -46,7 +50,12 @@ impl Gateway {
             // Shards may be split or moved while the call waits.
             let host = Arc::downgrade(&self.host);
             let questions = move || Some(host.upgrade()?.gateway()?.questions());
-            self.lockers.search.deadlock_of(id, move || questions().unwrap_or_default()).await
+            let questions = move || questions().unwrap_or_default();
+            let circle = self.lockers.search.deadlock_of(id, questions).await;
+            if let At::There(_) = shard.at {
+                sleep(LEFT_TO_LEADER).await;
+            }
+            circle
         };
         tokio::select! {
             biased;
