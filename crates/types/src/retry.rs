@@ -32,8 +32,8 @@ const LOCKING_FROM: u32 = 3;
 /// delays others; but the cause may also pass, as a split does.
 const PRECEDENCE_AFTER: [Range<u32>; 3] = [6..16, 25..35, 60..70];
 
-/// Most writes of an attempt for which the next one takes locks: each costs a call.
-const WRITES_LOCKED_MAX: usize = 8;
+/// Most writes of an attempt for which the next one takes locks: each costs a call, as its read.
+const WRITES_LOCKED_MAX: usize = 64;
 
 /// Longest pause between attempts, in microseconds.
 const PAUSE_US_MAX: u64 = 64_000;
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(locked_after(retry, "amz", false), "");
         assert_eq!(locked_after(retry, "bmz", false), "bm");
         assert_eq!(locked_after(retry, "cde", true), "cdm");
-        assert_eq!(locked_after(retry, "abcdefghm", true), "m");
+        assert_eq!(locked_after(retry, &String::from_iter('0'..='z'), true), "m");
     }
 
     #[test]
