@@ -66,6 +66,27 @@ fn the_past_stays_given_up_after_expired_records_were_dropped() {
     assert!(engine.pin_at(ts(2)).is_err());
 }
 
+/// With rising keys they stayed for ever, and took more space than small rows.
+#[test]
+fn tables_of_records_with_an_anchor_go_once_those_have_expired() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    for (anchor, start) in [(b'a', 7), (b'b', 1_u64)] {
+        let key = [&[0, anchor][..], &start.to_be_bytes(), &[0; 16]].concat();
+        let at = u64::from(anchor - b'a') + 8;
+        write(&engine, at, std::str::from_utf8(&key).unwrap(), Value::Put(b""));
+    }
+    flush(&engine, 9).unwrap();
+    for (watermark, done, left) in [(7, Compacted::Nothing, 1), (10, Compacted::Something, 0)] {
+        engine.collect(ts(watermark));
+        assert_eq!(compact(&engine, 0).unwrap(), done);
+        assert_eq!(compact(&engine, 0).unwrap(), Compacted::Nothing);
+        assert_eq!(tables(&disk).len(), left);
+    }
+    let engine = crate::engine::engine(&disk.crash(CrashMode::LoseUnsynced));
+    assert!(engine.pin_at(ts(7)).is_err());
+}
+
 #[test]
 fn filters_and_indexes_of_loaded_tables_stay_within_the_budget() {
     const BUDGET: usize = 2 << 20;
