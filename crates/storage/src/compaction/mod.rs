@@ -37,6 +37,9 @@
 //! and so on: limits are computed upwards from the last level, so all levels above it together are
 //! a fraction of the data.
 //!
+//! Tables that overlap nothing are moved down, not rewritten. So that this holds for keys that rise
+//! in several places, tables end at those (`rising`).
+//!
 //! # Garbage
 //! * Each table records how many of its entries are tombstones or old versions. If they are more
 //!   than a certain share, and the watermark has passed them, the table is compacted downwards, or
@@ -70,6 +73,7 @@
 pub mod garbage;
 mod leveled;
 mod picker;
+mod rising;
 mod run;
 mod shape;
 mod tiered;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Plan;
 use super::garbage::{Fate, Rule};
+use super::rising::Rising;
 use crate::directory::{FileId, FileKind, NewFile};
 use crate::iterator::{Cursor, Merge, RunCursor};
 use crate::manifest::{Edit, TableMeta};
@@ -192,6 +193,7 @@ fn write_from(
         cut_keys: &plan.cut_keys,
         grandparents: &plan.grandparents,
         grandparent_bytes: 0,
+        rising: Rising::default(),
         last_key: Vec::new(),
     };
     let mut written = Ok(());
@@ -261,6 +263,7 @@ struct Writer<'a, F, P> {
     grandparents: &'a [(Bytes, u64)],
     /// Bytes of the grandparents that the current table has passed.
     grandparent_bytes: u64,
+    rising: Rising,
     /// The last key that was written.
     last_key: Vec<u8>,
 }
@@ -294,7 +297,7 @@ where
             if fate == Fate::Keep {
                 self.entries_written += 1;
                 if self.builder.is_none() || compare(entry.key, &self.last_key).is_ne() {
-                    self.begin_key(entry.key)?;
+                    self.begin_key(entry.key, entry.ts)?;
                 }
                 let value = self.placed(entry.key, entry.value)?;
                 let (_, builder) = self.builder.as_mut().expect("a key begins with a table open");
@@ -350,7 +353,7 @@ where
     }
 
     /// Finishes the table before a new key if it should be cut there, and opens one if none is.
-    fn begin_key(&mut self, key: &[u8]) -> Result<(), Stop> {
+    fn begin_key(&mut self, key: &[u8], ts: Timestamp) -> Result<(), Stop> {
         let mut is_cut = false;
         while let [cut, rest @ ..] = self.cut_keys
             && compare(cut, key).is_le()
@@ -373,6 +376,8 @@ where
             // Not for very small tables, because each costs a sync.
             is_cut |= self.grandparent_bytes > self.plan.grandparent_bytes_max
                 && len >= self.plan.cut_bytes / 8;
+            let risen = self.rising.ends_at(ts, self.finished_bytes + len);
+            is_cut |= risen.is_some_and(|bytes| bytes >= cut_bytes / 4);
             if is_cut {
                 self.finish_table()?;
             }

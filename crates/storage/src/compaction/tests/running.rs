@@ -272,3 +272,15 @@ fn a_flush_does_not_end_with_a_tiny_table() {
     };
     assert_eq!((entries(usize::MAX), entries(versions.len())), (vec![89, 89, 12], vec![89, 101]));
 }
+
+/// Keys that rose in two places were written three times, and those in one place once.
+#[test]
+fn no_table_lies_across_a_place_where_keys_are_appended() {
+    let row = |ts: u64| {
+        let key = [&[(ts % 3) as u8][..], &ts.to_be_bytes()].concat();
+        (position(&key, ts), Some(vec![7]))
+    };
+    let tables = flush(&mut Fixture::new(), &(1..6000).map(row).collect(), 0).added;
+    assert_eq!(tables.iter().map(|table| table.entries).sum::<u64>(), 5999);
+    assert!(tables.iter().all(|table| table.first_key()[0] == table.last_key()[0]));
+}
