@@ -308,11 +308,13 @@ impl View<'_> {
         if is_expired {
             return self.plan(vec![Arc::clone(table)], target, reason).map(Choice::Drop);
         }
-        // If keys rise, nothing else ever merges such a table. Each record is newer than its start.
-        let is_anchored = |key: &Bytes| base::key::anchored_record_start(key).is_some();
-        if is_anchored(table.first_key()) && is_anchored(table.last_key()) {
-            let plan = || self.plan(vec![Arc::clone(table)], target, reason);
-            return (table.ts_max() < self.watermark).then(plan)?.map(Choice::Merge);
+        // If keys rise, nothing else ever merges a table of records with anchors. Each is newer than
+        // its start, so all go.
+        let is_over = |key: &Bytes| {
+            base::key::anchored_record_start(key).is_some_and(|it| it < self.watermark)
+        };
+        if is_over(table.first_key()) && is_over(table.last_key()) {
+            return self.plan(vec![Arc::clone(table)], target, reason).map(Choice::Merge);
         }
         // Beside many such values a rewrite costs little, and by hand the cost does not count.
         let is_cheap = table.apart_bytes() >= leveled::APART_SHARE.saturating_mul(table.bytes);

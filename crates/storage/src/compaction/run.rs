@@ -133,7 +133,8 @@ pub fn write(
 }
 
 /// Like [`write()`], for a cursor with at most so many keys. The last table is not tiny then: one
-/// would wait in level 0 for others, and be merged with them instead of moved.
+/// would wait in level 0 for others, and be merged with them instead of moved. Only the end of
+/// rising keys may leave such a one.
 pub(crate) fn write_keys(
     plan: &Plan,
     cursor: impl Cursor,
