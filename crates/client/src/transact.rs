@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use types::{Error, KeyspaceName, Result};
 
 use crate::database::Database;
-use crate::transaction::{Transaction, TransactionBuilder};
+use crate::transaction::{Core, Transaction, TransactionBuilder};
 
 pub(crate) async fn transact<R>(
     builder: TransactionBuilder,
@@ -36,11 +36,12 @@ pub(crate) async fn transact<R>(
         let read_ts = txn.known_read_timestamp();
         match &txn.core {
             #[cfg(feature = "remote")]
-            crate::transaction::Core::Remote(txn) if done.is_ok() => {
+            Core::Remote(txn) => {
                 let gathered = txn.gathered();
-                retry.so_far.commits(&gathered.reads, &gathered.writes, txn.may_have_locks());
+                retry.so_far.ran(&gathered.reads, &gathered.writes, txn.may_have_locks());
             }
-            _ => {}
+            #[cfg(feature = "embedded")]
+            Core::Embedded(_) => {}
         }
         let error = match done {
             Ok(result) => match txn.commit().await {

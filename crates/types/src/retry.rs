@@ -8,7 +8,7 @@
 //!
 //! A commit waits for the locks of the keys that it writes. If one of those comes before a key that
 //! is locked already, two attempts can wait for each other, and over shards that is found late. So
-//! a client has such keys locked first, too, if it has read them ([`Retry::commits`]).
+//! a client has such keys locked first, too, if it has read them ([`Retry::ran`]).
 //!
 //! This module only decides. The caller locks and pauses: a thread of the library, a task of a
 //! client, or a server.
@@ -75,10 +75,12 @@ impl Retry {
         keys
     }
 
-    /// Records an attempt that is about to commit.
-    pub fn commits(&mut self, reads: &ReadSet, writes: &WriteSet, has_locks: bool) {
+    /// Records an attempt, before its commit or after its failure.
+    pub fn ran(&mut self, reads: &ReadSet, writes: &WriteSet, has_locks: bool) {
         self.has_own_locks |= has_locks && self.attempts + 1 < LOCKING_FROM;
-        self.changed.clear();
+        if !writes.is_empty() {
+            self.changed.clear();
+        }
         if self.attempts > 0 && writes.len() <= WRITES_LOCKED_MAX && !self.has_own_locks {
             let changed = writes.iter().filter(|(key, _)| reads.contains_point(key));
             for (id, key) in changed.filter_map(|(key, _)| key::decode(key)) {
@@ -163,7 +165,7 @@ mod tests {
         let key = |letter| Bytes::from(KeyspaceId(1).encode(&[letter]));
         (b'a'..=b'z').filter(|it| *it != b'e').for_each(|it| reads.add_point(key(it)));
         written.bytes().for_each(|it| writes.write(key(it), None).unwrap());
-        retry.commits(&reads, &writes, has_locks);
+        retry.ran(&reads, &writes, has_locks);
         retry.failed(lost(1, "m"), |_| 0).unwrap();
         retry.keys_to_lock().iter().map(|(_, key)| char::from(key[0])).collect()
     }
@@ -180,8 +182,8 @@ mod tests {
     #[test]
     fn a_program_that_takes_locks_gets_no_such_ones() {
         let retry = &mut Retry::default();
-        locked_after(retry, "am", true);
-        assert_eq!(locked_after(retry, "am", true), "m");
+        locked_after(retry, "", true);
+        assert_eq!(locked_after(retry, "am", false), "m");
     }
 
     #[test]

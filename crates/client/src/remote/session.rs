@@ -29,11 +29,13 @@ const RENEWED_AFTER: u32 = 2;
 pub(crate) struct Session {
     proof: Proof,
     token: Mutex<Option<Token>>,
-    /// Held during a login, so that there is one at a time. Has the last one that was refused.
-    logging_in: tokio::sync::Mutex<Option<Refused>>,
+    /// Held during a login, so that there is one at a time.
+    logging_in: tokio::sync::Mutex<()>,
     /// Number of calls that have gone on without that lock.
     passed: AtomicU64,
-    /// Notified of a new token, and of a refusal that the lock does not have.
+    /// The last login that was refused.
+    refused: Mutex<Option<Refused>>,
+    /// Notified of a new token, and of a refusal.
     answered: tokio::sync::Notify,
 }
 
@@ -50,6 +52,7 @@ struct Token {
 }
 
 /// A login with a wrong user or password.
+#[derive(Clone)]
 struct Refused {
     begun: Instant,
     status: Status,
@@ -83,8 +86,8 @@ impl Session {
     }
 
     fn new(proof: Proof, token: Option<Token>) -> Session {
-        let (logging_in, passed, answered) = Default::default();
-        Session { proof, token: Mutex::new(token), logging_in, passed, answered }
+        let (logging_in, passed, refused, answered) = Default::default();
+        Session { proof, token: Mutex::new(token), logging_in, passed, refused, answered }
     }
 
     fn token(&self) -> MutexGuard<'_, Option<Token>> {
@@ -128,18 +131,26 @@ impl Session {
 
     /// Waits for the login of another call. That may be in a scan or a watch that is not polled any
     /// more, so now and then a call goes on without the lock. Not all do: the server may be busy.
-    async fn await_turn(&self) -> Option<tokio::sync::MutexGuard<'_, Option<Refused>>> {
+    async fn await_turn(&self, arrived: Instant) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         loop {
-            let passed = self.passed.load(Ordering::Relaxed);
+            let (passed, answered) =
+                (self.passed.load(Ordering::Relaxed), self.answered.notified());
+            let is_refused = self.refused().as_ref().is_some_and(|it| it.begun > arrived);
+            if is_refused || self.header().is_some() {
+                return None;
+            }
             let one = tokio::select! {
                 one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()) => one.ok(),
-                () = self.answered.notified() => return None,
+                () = answered => continue,
             };
-            let is_first = || self.passed.fetch_max(passed + 1, Ordering::Relaxed) == passed;
-            if one.is_some() || self.header().is_some() || is_first() {
+            if one.is_some() || self.passed.fetch_max(passed + 1, Ordering::Relaxed) == passed {
                 return one;
             }
         }
+    }
+
+    fn refused(&self) -> MutexGuard<'_, Option<Refused>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn log_in_by<F: Future<Output = Result<Response<LoginResponse>, Status>>>(
@@ -147,7 +158,7 @@ impl Session {
         ask: impl FnOnce(LoginRequest) -> F,
     ) -> Result<HeaderValue, Status> {
         let arrived = Instant::now();
-        let mut one = self.await_turn().await;
+        let _one = self.await_turn(arrived).await;
         if let Some(header) = self.header() {
             return Ok(header);
         }
@@ -156,21 +167,22 @@ impl Session {
             // It has characters that none has.
             Proof::Token(token) => return header(token),
         };
-        match one.as_deref() {
+        let refused = self.refused().clone();
+        match refused {
             // An earlier refusal may be outdated: the user may have been added since.
-            Some(Some(refused)) if refused.begun > arrived => return Err(refused.status.clone()),
-            Some(Some(refused)) => tokio::time::sleep_until(refused.begun + REFUSED_PAUSE).await,
-            _ => {}
+            Some(refused) if refused.begun > arrived => return Err(refused.status),
+            Some(refused) => tokio::time::sleep_until(refused.begun + REFUSED_PAUSE).await,
+            None => {}
         }
         let begun = Instant::now();
         let login = match ask(LoginRequest { user, password }).await {
             Ok(login) => login.into_inner(),
             Err(status) if status.code() == Code::PermissionDenied => {
-                if let Some(last) = one.as_deref_mut() {
+                let mut last = self.refused();
+                if last.as_ref().is_none_or(|last| last.begun < begun) {
                     *last = Some(Refused { begun, status: status.clone() });
-                } else {
-                    self.answered.notify_waiters();
                 }
+                self.answered.notify_waiters();
                 return Err(status);
             }
             Err(status) => return self.last().ok_or(status),
@@ -220,7 +232,9 @@ mod tests {
         for is_right in [false, true] {
             let session = Session::with_password("ada".into(), "pw".into());
             let (_held, begun) = (session.logging_in.lock().await, Instant::now());
+            let logins = Cell::new(0);
             let ask = |_| async {
+                logins.set(logins.get() + 1);
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 let login = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
                 if is_right { Ok(Response::new(login)) } else { Err(denied("wrong")) }
@@ -228,6 +242,7 @@ mod tests {
             let all = join_all((0..100).map(|_| session.log_in_by(ask))).await;
             assert!(all.iter().all(|it| it.is_ok() == is_right));
             assert!(begun.elapsed() < OTHER_LOGIN_TIME * 3 / 2);
+            assert_eq!(logins.get(), 1);
         }
     }
 
