@@ -1,4 +1,4 @@
-//! Ranges that may overlap, found by the keys in them: the watches and locks that a commit concerns.
+//! Ranges that may overlap, found by the keys in them: the watches and locks of a commit.
 //!
 //! They are a search tree by their starts, in which each node knows how far the ranges below it
 //! reach. It stays flat because it is also a heap by a hash of their numbers (a treap).

@@ -114,9 +114,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                 && bar.position() > 0
             {
                 bar.finish_and_clear();
-                say(
-                    "the restore has not ended: run the same command again before the rows are used",
-                );
+                say("the restore has not ended: run it again before its rows are used");
             }
             restored?
         }

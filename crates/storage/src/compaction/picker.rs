@@ -308,8 +308,8 @@ impl View<'_> {
         if is_expired {
             return self.plan(vec![Arc::clone(table)], target, reason).map(Choice::Drop);
         }
-        // If keys rise, nothing else ever merges a table of records with anchors. Each is newer than
-        // its start, so all go.
+        // If keys rise, nothing else ever merges a table of records with anchors. Each is newer
+        // than its start, so all go.
         let is_over = |key: &Bytes| {
             base::key::anchored_record_start(key).is_some_and(|it| it < self.watermark)
         };
