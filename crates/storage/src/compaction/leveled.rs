@@ -50,8 +50,9 @@ pub(crate) fn sizes(tree: &TreeShape, options: &CompactionOptions) -> Sizes {
     sizes
 }
 
-/// Tables of level 0 whose keys overlap, directly or through others. They are compacted together;
-/// no other table of level 0 overlaps them.
+/// Tables of level 0 whose keys overlap, directly or through others, or that lie side by side above
+/// the same table of the base level. They are compacted together; no other table of level 0
+/// overlaps them.
 struct Column {
     tables: Vec<Arc<TableMeta>>,
     bytes: u64,
@@ -77,6 +78,16 @@ fn columns(tree: &TreeShape, base: usize) -> Vec<Column> {
             _ => groups.push((table.last_key().clone(), vec![table])),
         }
     }
+    // Each by itself would never be worth a rewrite of that table, however many there are.
+    groups.dedup_by(|(end, next), (last, tables)| {
+        let is_joined = table_around(tree, base, last, end)
+            .is_some_and(|below| tables.iter().map(|table| table.bytes).sum::<u64>() < below.bytes);
+        if is_joined {
+            tables.append(next);
+            *last = end.clone();
+        }
+        is_joined
+    });
     let column = |(_, tables): (Bytes, Vec<Arc<TableMeta>>)| {
         let mut runs: Vec<u64> = tables.iter().map(|table| table.run).collect();
         runs.sort_unstable();
@@ -90,6 +101,18 @@ fn columns(tree: &TreeShape, base: usize) -> Vec<Column> {
         }
     };
     groups.into_iter().map(column).collect()
+}
+
+/// Returns the table of a level below level 0 that reaches over two keys.
+fn table_around<'a>(
+    tree: &'a TreeShape,
+    level: usize,
+    first: &Bytes,
+    last: &Bytes,
+) -> Option<&'a TableMeta> {
+    let run = tree.levels[level].first()?;
+    let table = run.get(run.partition_point(|table| table.last_key() < last))?;
+    (table.first_key() <= first).then_some(table)
 }
 
 fn overlap_bytes(tree: &TreeShape, level: usize, keys: &(Bytes, Bytes)) -> u64 {

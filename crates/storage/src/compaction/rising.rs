@@ -10,6 +10,9 @@
 //!
 //! Writers overtake each other a little, so a key is compared with the oldest of the group before
 //! its own, and not with its neighbour.
+//!
+//! A counter behind the place is as new as the last row. So rising keys also end where a key begins
+//! quite unlike them.
 
 use base::Timestamp;
 
@@ -28,25 +31,39 @@ pub(super) struct Rising {
     /// The oldest timestamps of the last whole group, and of the keys since.
     floor: Timestamp,
     oldest: Option<Timestamp>,
+    /// What the last keys of all groups begin with.
+    stem: Vec<u8>,
 }
 
 impl Rising {
-    /// Takes the newest timestamp of the next key, and the bytes of the output before it. If rising
+    /// Takes the next key, its newest timestamp, and the bytes of the output before it. If rising
     /// keys end there, returns their bytes.
     #[inline]
-    pub(super) fn ends_at(&mut self, ts: Timestamp, written: u64) -> Option<u64> {
+    pub(super) fn ends_at(&mut self, key: &[u8], ts: Timestamp, written: u64) -> Option<u64> {
         let mut ended = None;
-        if ts < self.floor {
-            ended = (self.keys >= RISING_KEYS_MIN).then_some(written.saturating_sub(self.start));
+        let has_risen = self.keys >= RISING_KEYS_MIN;
+        // A carry into the next digit is no end.
+        let stem = &self.stem[..self.stem.len().saturating_sub(1)];
+        if ts < self.floor || (has_risen && !key.starts_with(stem)) {
+            ended = has_risen.then_some(written.saturating_sub(self.start));
             *self = Rising { start: written, ..Rising::default() };
         }
         let oldest = self.oldest.take().map_or(ts, |oldest| oldest.min(ts));
         self.keys += 1;
         match self.keys.is_multiple_of(GROUP_KEYS) {
-            true => self.floor = oldest,
+            true => self.end_group(key, oldest),
             false => self.oldest = Some(oldest),
         }
         ended
+    }
+
+    fn end_group(&mut self, last: &[u8], oldest: Timestamp) {
+        self.floor = oldest;
+        if self.keys == GROUP_KEYS {
+            self.stem = last.to_vec();
+        }
+        let shared = self.stem.iter().zip(last).take_while(|(a, b)| a == b).count();
+        self.stem.truncate(shared);
     }
 }
 
@@ -59,7 +76,9 @@ mod tests {
     /// Returns the places and lengths of the ends among 100,000 keys of a byte each.
     fn ends(mut ts_of: impl FnMut(u64) -> u64) -> Vec<(u64, u64)> {
         let mut rising = Rising::default();
-        let end = |key| Some((key, rising.ends_at(Timestamp::from_raw(ts_of(key)), key)?));
+        let end = |key: u64| {
+            Some((key, rising.ends_at(&key.to_be_bytes(), Timestamp::from_raw(ts_of(key)), key)?))
+        };
         (0..100_000).filter_map(end).collect()
     }
 
@@ -68,6 +87,16 @@ mod tests {
         let mut random = SeededRandom::new(1);
         let found = ends(|key| key % 40_000 + random.below(200));
         assert_eq!(found, [(40_000, 40_000), (80_000, 40_000)]);
+    }
+
+    #[test]
+    fn a_counter_behind_rising_keys_ends_them_and_a_carry_does_not() {
+        let keys = (0..20_000).map(|number| format!("orders/{number:08}"));
+        let keys = ["count".into()].into_iter().chain(keys).chain(["total".into()]);
+        let mut rising = Rising::default();
+        let end =
+            |(key, at): (String, u64)| rising.ends_at(key.as_bytes(), Timestamp::from_raw(at), at);
+        assert_eq!(keys.zip(0..).filter_map(end).collect::<Vec<_>>(), [20_001]);
     }
 
     #[test]

@@ -377,7 +377,7 @@ where
             // Not for very small tables, because each costs a sync.
             is_cut |= self.grandparent_bytes > self.plan.grandparent_bytes_max
                 && len >= self.plan.cut_bytes / 8;
-            let risen = self.rising.ends_at(ts, self.finished_bytes + len);
+            let risen = self.rising.ends_at(key, ts, self.finished_bytes + len);
             is_cut |= risen.is_some_and(|bytes| bytes >= cut_bytes / 4);
             if is_cut {
                 self.finish_table()?;

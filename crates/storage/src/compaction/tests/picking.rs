@@ -163,6 +163,22 @@ fn rising_keys_are_moved_and_never_rewritten() {
     assert!(model.tree_shape().levels[0].len() <= 2, "{}", model.picture());
 }
 
+/// They all stayed in level 0, where merges grew as large as the database.
+#[test]
+fn keys_that_are_appended_inside_a_long_table_leave_level_0() {
+    for falls in [false, true] {
+        let mut model = model(Style::Leveled);
+        model.options.table_bytes *= 4;
+        (0..100).chain(50_000..50_050).for_each(|key| model.write(key, false));
+        model.flush();
+        model.settle();
+        model.options = options();
+        let keys = (1_000..21_000).map(|key| if falls { 30_000 - key } else { key });
+        write_all(&mut model, keys, false);
+        assert!(model.tree_shape().bytes(0) <= 2 * FLUSH_BYTES, "{}", model.picture());
+    }
+}
+
 #[test]
 fn sizes_come_to_rest_near_their_targets() {
     let mut model = model(Style::Leveled);
