@@ -100,6 +100,7 @@ impl Shared {
                 former_voters: Vec::new(),
                 weakest: None,
                 differences: Vec::new(),
+                compared_parts: [0; 3],
                 commit_rounds: [0; 2],
                 disk_problem: None,
                 has_data: false,

@@ -35,6 +35,8 @@ pub struct Status {
     /// Shards whose copies differ, and the node with the wrong one, if it is known. Only the leader
     /// knows them.
     pub differences: Vec<(u64, Option<NodeId>)>,
+    /// See [`cluster::Node::compared_parts`].
+    pub compared_parts: [u64; 3],
     /// Transactions in several shards that this node has committed in one round, and in more.
     pub commit_rounds: [u64; 2],
     /// The damage of this node's files, or why it cannot write tables.

@@ -72,6 +72,8 @@ pub(crate) struct Metrics {
     history: Mutex<History>,
     /// Commits in several shards that took one round, and more.
     commit_rounds: [AtomicU64; 2],
+    /// Parts of shards whose copies were the same, different, and not all there.
+    compared_parts: [AtomicU64; 3],
     pub(crate) has_disk_problem: AtomicBool,
     /// Shards without a majority, as far as this node knows.
     pub(crate) stopped_shards: AtomicU64,
@@ -121,6 +123,7 @@ impl Metrics {
             past,
             history,
             commit_rounds,
+            compared_parts: Default::default(),
             has_disk_problem,
             stopped_shards,
             backup_ms,
@@ -147,8 +150,10 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn set_commit_rounds(&self, counts: [u64; 2]) {
-        for (kept, count) in self.commit_rounds.iter().zip(counts) {
+    /// Takes what a node counts by itself.
+    pub(crate) fn take_counts(&self, status: &node::Status) {
+        let rounds = self.commit_rounds.iter().zip(status.commit_rounds);
+        for (kept, count) in rounds.chain(self.compared_parts.iter().zip(status.compared_parts)) {
             kept.store(count, Ordering::Relaxed);
         }
     }

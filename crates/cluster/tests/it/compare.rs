@@ -50,6 +50,8 @@ fn a_node_with_a_wrong_row_is_named_and_taken_out() {
     let mut nodes = Nodes::new(3);
     nodes.run(3 * EVERY);
     assert_eq!((&nodes.found[..], nodes.damaged()), (&[][..], vec![]), "they are the same");
+    let parts = |nodes: &Nodes| nodes.nodes[nodes.leader()].compared_parts();
+    assert!(matches!(parts(&nodes), [(3..), 0, 0]), "{:?}", parts(&nodes));
 
     let wrong = (nodes.leader() + 1) % 3;
     let key = KeyspaceId(1).encode(b"key 0200 is not there");
@@ -65,6 +67,9 @@ fn a_node_with_a_wrong_row_is_named_and_taken_out() {
     assert_eq!(nodes.reported(), [(FIRST_GROUP, Some(ReplicaId(wrong as u64 + 1)))]);
     let failure = nodes.nodes[wrong].failure().unwrap();
     assert!(failure.contains("its copy of shard 2 differs"), "{failure}");
+
+    nodes.run(EVERY);
+    assert!(matches!(parts(&nodes), [_, 2, (1..)]), "{:?}", parts(&nodes));
 
     // While no node takes its place, no other one is taken out.
     let next = (nodes.leader() + 2) % 3;

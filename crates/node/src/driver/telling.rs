@@ -134,6 +134,7 @@ impl Driver {
             former_voters: joint.outgoing.iter().map(|id| NodeId(id.0)).collect(),
             weakest,
             differences: differences.collect(),
+            compared_parts: self.node.compared_parts(),
             commit_rounds: self.node.commit_rounds(),
             disk_problem: self.disk_problem(),
             has_data: self.replica().has_data(),

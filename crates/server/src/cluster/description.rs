@@ -234,6 +234,7 @@ mod tests {
             failure: None,
         };
         NodeStatus {
+            compared_parts: [0; 3],
             commit_rounds: [0; 2],
             disk_problem: None,
             copies: 3,

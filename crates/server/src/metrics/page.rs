@@ -92,6 +92,12 @@ fn process(page: &mut Page, shown: &Shown<'_>) {
         .is(u8::from(shown.metrics.has_disk_problem.load(Ordering::Relaxed)));
     page.gauge("holm_shards_stopped", "Shards without a majority, as far as this node knows.")
         .is(shown.metrics.stopped_shards.load(Ordering::Relaxed));
+    let what = "Parts of the shards that this node leads whose copies were compared.";
+    let mut parts = page.counter("holm_shards_compared_parts_total", what);
+    let results = ["same", "different", "incomplete"];
+    for (result, count) in results.iter().zip(&shown.metrics.compared_parts) {
+        parts.with(format_args!("result=\"{result}\""), count.load(Ordering::Relaxed));
+    }
     let what =
         "The moment of the newest backup since 1970; 0 if there is none, or another node leads.";
     page.gauge("holm_backup_newest_seconds", what).is(shown

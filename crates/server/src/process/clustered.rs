@@ -453,7 +453,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                     .metrics
                     .kept_from_ms
                     .store(node.oldest_kept().wall_ms(), Ordering::Relaxed);
-                observer.metrics.set_commit_rounds(status.commit_rounds);
+                observer.metrics.take_counts(&status);
                 observer.metrics.stopped_shards.store(stopped_shards(&status), Ordering::Relaxed);
                 Some(match route.service() {
                     Some(service) => (service.db.stats(), service.report()),

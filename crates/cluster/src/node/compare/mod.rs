@@ -120,6 +120,8 @@ pub(super) struct Comparison {
     reading: Option<(ReplicaId, u64)>,
     /// Rises when rows are replaced or erased. What was read meanwhile is void.
     pub(super) replaced: u64,
+    /// See [`Node::compared_parts`].
+    parts: [u64; 3],
 }
 
 /// A part that is being compared.
@@ -153,6 +155,7 @@ impl Comparison {
             asked: BTreeMap::new(),
             reading: None,
             replaced: 0,
+            parts: [0; 3],
         }
     }
 }
@@ -162,6 +165,12 @@ impl Node {
     /// Returns when [`Node::compare`] has something to do.
     pub(super) fn compare_deadline(&self) -> Option<Ticks> {
         self.comparison.due
+    }
+
+    /// Returns how many parts this node has compared as a leader: those that were the same in all
+    /// replicas, that were different, and for which an answer was missing.
+    pub fn compared_parts(&self) -> [u64; 3] {
+        self.comparison.parts
     }
 
     /// Compares the next part of the groups that this node leads, if it is time.
@@ -247,7 +256,15 @@ impl Node {
     fn end_part(&mut self, open: Open, out: &mut Vec<Output>) {
         let Open { part, digests, .. } = open;
         let every = self.comparison.every;
+        let others = self.replicas.get(&part.group).map(|it| it.raft().others().count());
+        let is_complete = others.is_some_and(|others| digests.values().flatten().count() > others);
         let is_different = self.judge(&part, digests, out);
+        let [same, different, incomplete] = &mut self.comparison.parts;
+        match (is_different, is_complete) {
+            (true, _) => *different += 1,
+            (false, true) => *same += 1,
+            (false, false) => *incomplete += 1,
+        }
         let was_doubted = std::mem::replace(&mut self.comparison.is_doubted, false);
         let mut pause = every / PARTS_MAX;
         if is_different && !was_doubted {
