@@ -21,7 +21,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{LogIndex, ReplicaId, SnapshotMeta, Ticks};
+use crate::{LogIndex, Options, ReplicaId, SnapshotMeta, Ticks};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Progress {
@@ -38,6 +38,8 @@ pub(crate) struct Progress {
     pub(crate) sent_at: Ticks,
     /// When its last message arrived.
     pub(crate) heard_at: Ticks,
+    /// The ticks that its last answer took, if that is more than between two heartbeats.
+    pub(crate) delay: u32,
     /// It has not answered for long, although it was asked: the group can fall quiet without it.
     pub(crate) is_gone: bool,
     /// Send time of the newest heartbeat that it answered, by the leader's clock.
@@ -60,6 +62,9 @@ pub(crate) enum Feeding {
     /// Boxed, because it is large and rare.
     Snapshot(Box<Transfer>),
 }
+
+/// Election timeouts that a distant replica gets more for an answer, at most.
+const DELAY_TIMEOUTS_MAX: u64 = 4;
 
 /// One chunk is read and sent while the replica writes the one before.
 const CHUNKS_MAX: usize = 2;
@@ -113,11 +118,31 @@ impl Progress {
             sent_at: now,
             // The replica has one election timeout to answer.
             heard_at: now,
+            delay: 0,
             is_gone: false,
             acked_sent: None,
             acked_round: 0,
             told_commit: LogIndex(0),
         }
+    }
+
+    /// Records how many ticks an answer took.
+    pub(crate) fn answered_in(&mut self, ticks: u64, options: &Options) {
+        let most = options.election_timeout_ticks.saturating_mul(DELAY_TIMEOUTS_MAX);
+        let delay = if ticks >= options.heartbeat_ticks { ticks.min(most) } else { 0 };
+        self.delay = u32::try_from(delay).unwrap_or(u32::MAX);
+    }
+
+    /// Returns true if it is too far away ever to have answered the newest heartbeat, and has
+    /// answered one within some ticks.
+    pub(crate) fn answers_from_afar(&self, within_ticks: u64, now: Ticks) -> bool {
+        let is_recent = |sent: Ticks| now < sent.after(u64::from(self.delay) + within_ticks);
+        self.delay > 0 && self.acked_sent.is_some_and(is_recent)
+    }
+
+    /// Returns from when its silence counts. No lease depends on that.
+    pub(crate) fn missed_since(&self) -> Ticks {
+        self.heard_at.after(self.delay.into())
     }
 
     /// Releases the memory that is kept for more messages in flight.

@@ -19,6 +19,12 @@
 //! crash: a restarted replica does not know when it last heard from a leader, so it gives no vote
 //! for one election timeout. Only an election that the leader asks for ([`Body::TimeoutNow`]) is
 //! exempt, for the target and for the voters that it asks.
+//!
+//! # Slow disks and long ways
+//! A vote can take longer than an election timeout. A replica begins no election while its own vote
+//! is being written, and a candidate whose votes come too late waits twice as long the next time.
+//! Chance seldom keeps two candidates apart then, so of two that ask each other again, the one with
+//! the higher id gives way.
 
 use super::{Ballot, Raft, Role};
 use crate::config::Outcome;
@@ -120,8 +126,16 @@ impl Raft {
             }
         }
         let asked = term.next();
-        let is_granted =
-            asked > self.hard_state.term && !self.is_promised() && self.is_up_to_date(last);
+        // The election for which this replica is writing a vote has not failed yet.
+        let is_free = !self.is_promised() && self.ballot == Ballot::Nothing;
+        let is_granted = asked > self.hard_state.term && is_free && self.is_up_to_date(last);
+        if is_granted
+            && self.role == Role::PreCandidate
+            && self.late_elections > 0
+            && from < self.id
+        {
+            self.step_down(self.hard_state.term, None, out);
+        }
         self.send(from, Body::PreVoteReply { asked, is_granted }, out);
     }
 
@@ -194,7 +208,10 @@ impl Raft {
         }
         match std::mem::replace(&mut self.ballot, Ballot::Nothing) {
             Ballot::Nothing => {}
-            Ballot::Grant(to) => self.send(to, Body::VoteReply { is_granted: true }, out),
+            Ballot::Grant(to) => {
+                self.put_election_off(self.now.after(self.options.election_timeout_ticks));
+                self.send(to, Body::VoteReply { is_granted: true }, out);
+            }
             Ballot::Request { is_transfer } => {
                 debug_assert!(
                     self.log.durable() == self.log.last_index()

@@ -67,6 +67,7 @@ impl Raft {
             Role::Follower => self.draw_deadline(),
         }
         self.leader = Some(from);
+        self.late_elections = 0;
         self.is_quiet = false;
         self.promised_until = self.now.after(self.options.election_timeout_ticks);
         true
@@ -135,7 +136,12 @@ impl Raft {
         }
         let term = self.hard_state.term;
         let mut is_config = false;
-        for entry in entries {
+        for mut entry in entries {
+            // A probe is repeated while the disk is slow. Its new entries must not keep the memory
+            // of the whole message each time.
+            if let (1.., Payload::Command(command)) = (known, &mut entry.payload) {
+                *command = bytes::Bytes::copy_from_slice(command);
+            }
             if let Payload::Config(config) = &entry.payload {
                 self.configs.push(entry.index, config.clone());
                 is_config = true;

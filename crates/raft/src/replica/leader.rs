@@ -14,7 +14,7 @@
 //! * Only voters count, so a leader that is being removed does not count itself.
 //! * A leader that hears from no quorum for an election timeout stops leading (check-quorum; thesis
 //!   §6.2), so that clients go elsewhere and its heartbeats do not keep a majority from an
-//!   election.
+//!   election. A distant replica gets the time of its last answer on top.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -120,6 +120,12 @@ impl Raft {
         };
         let config = Arc::clone(self.config());
         self.leading.reconcile(self.id, &config, last, self.now);
+        self.late_elections = 0;
+        for progress in &mut self.leading.progress {
+            // The first answers may take as long as the votes.
+            let took = self.now.0 - self.waits_since.0;
+            progress.answered_in(took, &self.options);
+        }
         // Raft §8: the commit of this entry shows what else in the log is committed.
         self.append(Payload::Empty);
         self.broadcast_heartbeat(false, out);
@@ -246,13 +252,15 @@ impl Raft {
         out: &mut Vec<Output>,
     ) {
         let now = self.now;
-        let is_due = |since: Ticks, ticks: u64| now >= since.after(ticks);
+        // The answer to an earlier heartbeat does not show that something is lost.
+        let is_due = |since: Ticks, ticks: u64| now >= since.after(ticks) && sent >= since;
         let heartbeat_ticks = self.options.heartbeat_ticks;
         let snapshot_ticks = self.options.snapshot_retry_ticks;
         // A round that has not begun has no answers.
         let is_answer = round <= self.leading.round;
         let Some(progress) = self.leading.find(from).filter(|_| is_answer) else { return };
         progress.heard_at = now;
+        progress.answered_in(now.0.saturating_sub(sent.0), &self.options);
         progress.acked_round = progress.acked_round.max(round);
         progress.acked_sent = progress.acked_sent.max(Some(sent));
         let (is_behind, sent_at) = (progress.next.previous() > progress.matched, progress.sent_at);
@@ -361,7 +369,8 @@ impl Raft {
         if self.now >= self.leading.heartbeat_due {
             let patience = GONE_TIMEOUTS * self.options.election_timeout_ticks;
             for progress in &mut self.leading.progress {
-                progress.is_gone |= !is_excused && self.now >= progress.heard_at.after(patience);
+                progress.is_gone |=
+                    !is_excused && self.now >= progress.missed_since().after(patience);
             }
             let is_quiet = self.has_nothing_to_do();
             self.broadcast_heartbeat(is_quiet, out);
@@ -437,7 +446,7 @@ impl Raft {
     fn hears_quorum(&self, timeouts: u64) -> bool {
         let (me, now, leading) = (self.id, self.now, &self.leading);
         let heard = self.config().reached_by_quorum(|id| match leading.get(id) {
-            Some(progress) => progress.heard_at.0,
+            Some(progress) => progress.missed_since().0,
             None if id == me => now.0,
             None => 0,
         });
@@ -493,7 +502,8 @@ impl Raft {
                 || progress.feeding == Feeding::Replicate
                     && progress.next > last
                     // Otherwise it may be down since then, and would miss the quiet.
-                    && progress.acked_round == leading.round
+                    && (progress.acked_round == leading.round
+                        || progress.answers_from_afar(self.options.heartbeat_ticks, self.now))
         };
         self.may_fall_quiet
             && self.commit == last

@@ -129,7 +129,8 @@ impl Raft {
             () if to == self.id || !self.config().voters.contains(&to) => Refusal::NotAVoter,
             () => {
                 self.wake(out);
-                let until = self.now.after(self.options.election_timeout_ticks);
+                let delay = self.leading.get(to).map_or(0, |it| 2 * u64::from(it.delay));
+                let until = self.now.after(self.options.election_timeout_ticks + delay);
                 self.leading.transfer = Some((to, until));
                 self.leading.busy_at = self.now;
                 return self.hand_over_if_ready(out);

@@ -54,6 +54,9 @@ use crate::{
 use follower::Following;
 use leader::Leading;
 
+/// How often the time for an election is doubled, if votes do not come in time.
+const DOUBLINGS_MAX: u8 = 4;
+
 /// The role of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -106,6 +109,8 @@ pub struct Raft {
     /// When this replica starts an election, or gives one up, and since when it waits for that.
     deadline: Ticks,
     waits_since: Ticks,
+    /// Its elections that have timed out since it last knew a leader.
+    late_elections: u8,
     /// The group is idle, and this replica expects no heartbeats.
     is_quiet: bool,
     /// As a leader, this replica lets an idle group fall quiet.
@@ -246,7 +251,11 @@ impl Raft {
             Role::Leader => self.tick_leader(out),
             _ if self.now < self.deadline || !self.may_stand() => {}
             // Its own disk is slow, and another election would only make it slower.
-            Role::Candidate if self.ballot != Ballot::Nothing => self.draw_deadline(),
+            _ if self.ballot != Ballot::Nothing => self.draw_deadline(),
+            Role::Candidate => {
+                self.late_elections = DOUBLINGS_MAX.min(self.late_elections + 1);
+                self.ask_around(out);
+            }
             _ => self.ask_around(out),
         }
     }
@@ -375,7 +384,8 @@ impl Raft {
 
     /// Draws a random time to wait for a leader, or for an election (Raft §5.2).
     fn draw_deadline(&mut self) {
-        let least = self.options.election_timeout_ticks;
+        let doublings = if self.role == Role::Candidate { self.late_elections } else { 0 };
+        let least = self.options.election_timeout_ticks.saturating_mul(1 << doublings);
         self.waits_since = self.now;
         self.deadline = self.now.after(least + self.random.below(least.max(1)));
     }
@@ -501,7 +511,7 @@ impl Raft {
     pub fn hears(&self, other: ReplicaId, within_ticks: u64, now: Ticks) -> bool {
         let is_late = |since: Ticks| since.after(within_ticks) <= now;
         let progress = self.leading.get(other);
-        progress.is_some_and(|it| !is_late(it.heard_at) || self.is_quiet && !it.is_gone)
+        progress.is_some_and(|it| !is_late(it.missed_since()) || self.is_quiet && !it.is_gone)
     }
 
     /// Returns true if this leader goes on without a replica that has not answered for long. If

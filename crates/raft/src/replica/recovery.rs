@@ -166,6 +166,7 @@ impl Raft {
             promised_until: now,
             deadline: now,
             waits_since: now,
+            late_elections: 0,
             is_quiet: false,
             may_fall_quiet: true,
             needs_state: false,

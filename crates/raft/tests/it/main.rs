@@ -7,3 +7,4 @@ mod codec;
 mod disk;
 mod follower;
 mod scripts;
+mod slow;

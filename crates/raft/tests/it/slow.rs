@@ -1,0 +1,89 @@
+//! Groups whose disks or messages take longer than an election timeout.
+
+use std::collections::BTreeMap;
+
+use raft::{Config, Input, Options, Output, Raft, Recovered, ReplicaId, Role, Ticks};
+
+const TIMEOUT: u64 = 50;
+
+/// A group without faults, of which one more voter is away.
+struct Group {
+    replicas: Vec<Raft>,
+    /// The ticks of a write at each replica, and of a message.
+    writes: Vec<u64>,
+    way: u64,
+    due: BTreeMap<u64, Vec<(usize, Input)>>,
+    now: u64,
+}
+
+impl Group {
+    fn new(writes: &[u64], way: u64, seed: u64) -> Group {
+        let ids: Vec<u64> = (1..=writes.len() as u64 + 1).collect();
+        let (election_timeout_ticks, heartbeat_ticks) = (TIMEOUT, TIMEOUT / 5);
+        let options =
+            Options { election_timeout_ticks, heartbeat_ticks, seed, ..Options::default() };
+        let start = |id: &u64| {
+            let group = Recovered::new_group(Config::new(&ids, &[]));
+            Raft::new(ReplicaId(*id), options.clone(), group, Ticks(0)).unwrap()
+        };
+        let replicas = ids[..writes.len()].iter().map(start).collect();
+        Group { replicas, writes: writes.into(), way, due: BTreeMap::new(), now: 0 }
+    }
+
+    fn step(&mut self, at: usize, input: Input) {
+        let mut out = Vec::new();
+        self.replicas[at].step(Ticks(self.now), input, &mut out);
+        for output in out {
+            let (ticks, to, input) = match output {
+                Output::Append { stamp, .. } => (self.writes[at], at, Input::Persisted(stamp)),
+                Output::Send(message) if message.to.0 as usize <= self.replicas.len() => {
+                    (self.way, message.to.0 as usize - 1, Input::Message(message))
+                }
+                _ => continue,
+            };
+            self.due.entry(self.now + ticks).or_default().push((to, input));
+        }
+    }
+
+    /// Lets election timeouts pass. Returns the leader and its term, if it has committed.
+    fn run(&mut self, timeouts: u64) -> Option<(usize, u64)> {
+        for _ in 0..timeouts * TIMEOUT {
+            self.now += 1;
+            let ticks = (0..self.replicas.len()).map(|at| (at, Input::Tick));
+            for (at, input) in self.due.remove(&self.now).into_iter().flatten().chain(ticks) {
+                self.step(at, input);
+            }
+        }
+        let leads = |it: &Raft| it.role() == Role::Leader && it.commit_index() == it.last().index;
+        self.replicas.iter().position(leads).map(|at| (at, self.replicas[at].term().0))
+    }
+}
+
+fn assert_a_leader_lasts(writes: &[u64], way: u64) {
+    for seed in 0..20 {
+        let mut group = Group::new(writes, way, seed);
+        let leader = (0..100).find_map(|_| group.run(1));
+        let (at, _) = leader.unwrap_or_else(|| panic!("no leader: {writes:?}, {way}, seed {seed}"));
+        group.run(100);
+        assert!(group.replicas[at].is_quiet());
+        group.step(at, Input::Wake);
+        assert_eq!(group.run(20), leader, "{writes:?}, {way}, seed {seed}");
+    }
+}
+
+/// Each election was given up before the votes were written.
+#[test]
+fn a_leader_is_elected_although_writes_take_several_timeouts() {
+    for writes in [&[150, 150][..], &[1, 200], &[120; 4]] {
+        assert_a_leader_lasts(writes, 1);
+    }
+}
+
+/// A new leader, or one that was woken, stepped down before the first answers had come. And
+/// the group never fell quiet.
+#[test]
+fn a_leader_lasts_although_a_round_trip_takes_more_than_a_timeout() {
+    for writes in [&[1; 2][..], &[1; 4]] {
+        assert_a_leader_lasts(writes, 40);
+    }
+}
