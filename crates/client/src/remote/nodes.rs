@@ -39,8 +39,8 @@ const STREAM_AHEAD_BYTES: u32 = 64 << 10;
 /// With the smaller one, 20 MB took 315 round trips.
 const OWN_STREAM_AHEAD_BYTES: u32 = 1 << 20;
 
-/// Flow control window of any other answer, in bytes, so that a large value arrives without a
-/// pause.
+/// Flow control window of any other answer and of a long scan, in bytes, so that a large value
+/// arrives without a pause.
 const ANSWER_AHEAD_BYTES: u32 = 4 << 20;
 
 /// Flow control window of a connection, in bytes: the maximum of HTTP/2, so that only the windows
@@ -59,7 +59,8 @@ const HEADER_BYTES_MAX: u32 = 1 << 20;
 pub(crate) struct Node {
     pub(crate) address: String,
     calls: Vec<SmallCalls<Checked>>,
-    streams: Mutex<Vec<Streams>>,
+    /// For each [`Window`].
+    streams: [Mutex<Vec<Streams>>; 2],
     options: Options,
     turn: AtomicUsize,
     /// True once the server was seen to serve the right database, until a connection to it ends.
@@ -75,6 +76,13 @@ struct Streams {
     client: Client,
     /// Cloned for each open answer, so that its reference count is the number of them.
     lease: Lease,
+}
+
+/// How far a server may send ahead of the reader, and so how much arrives in a round trip.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Window {
+    Narrow,
+    Wide,
 }
 
 /// The way of a streamed answer.
@@ -154,7 +162,7 @@ impl Node {
         Ok(Arc::new(Node {
             address: address.to_string(),
             calls: calls.collect::<Result<_>>()?,
-            streams: Mutex::default(),
+            streams: Default::default(),
             options: options.clone(),
             turn: AtomicUsize::new(0),
             is_known,
@@ -227,12 +235,12 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::new`].
-    pub(crate) fn stream_transport(&self) -> Result<(Transport, Lease)> {
+    pub(crate) fn stream_transport(&self, window: Window) -> Result<(Transport, Lease)> {
         match self.local() {
             Some(server) => Ok((Transport::Local(server.clone()), Lease::default())),
-            None => {
-                self.stream_client().map(|(client, lease)| (Transport::Connection(client), lease))
-            }
+            None => self
+                .stream_client(window)
+                .map(|(client, lease)| (Transport::Connection(client), lease)),
         }
     }
 
@@ -247,8 +255,8 @@ impl Node {
     }
 
     /// Returns a connection for a scan or a watch, with its lease.
-    fn stream_client(&self) -> Result<(Client, Lease)> {
-        let mut all = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+    fn stream_client(&self, window: Window) -> Result<(Client, Lease)> {
+        let mut all = self.streams[window as usize].lock().unwrap_or_else(PoisonError::into_inner);
         let open = |streams: &Streams| Arc::strong_count(&streams.lease) - 1;
         // The first connection is kept for the next scan.
         let mut number = 0;
@@ -259,8 +267,11 @@ impl Node {
         if let Some(free) = all.iter().find(|it| open(it) < STREAMS_PER_CONNECTION) {
             return Ok((free.client.clone(), free.lease.clone()));
         }
-        let is_own = self.options.local.is_some();
-        let ahead_bytes = if is_own { OWN_STREAM_AHEAD_BYTES } else { STREAM_AHEAD_BYTES };
+        let ahead_bytes = match window {
+            Window::Wide => ANSWER_AHEAD_BYTES,
+            Window::Narrow if self.options.local.is_some() => OWN_STREAM_AHEAD_BYTES,
+            Window::Narrow => STREAM_AHEAD_BYTES,
+        };
         let client = connection(&self.address, &self.is_known, &self.options, ahead_bytes)?;
         let lease = Lease::default();
         all.push(Streams { client: client.clone(), lease: lease.clone() });
@@ -389,15 +400,16 @@ mod tests {
     #[tokio::test]
     async fn many_watches_take_several_connections_which_end_with_them() {
         let node = Node::new("a:1", &Options::new()).unwrap();
-        let connections = || node.streams.lock().unwrap().len();
-        let mut open: Vec<_> = (0..1030).map(|_| node.stream_client().unwrap().1).collect();
+        let connections = || node.streams[0].lock().unwrap().len();
+        let mut open: Vec<_> =
+            (0..1030).map(|_| node.stream_client(Window::Narrow).unwrap().1).collect();
         assert_eq!(connections(), 11);
         // The first connection has room again, and is used before the others.
         drop(open.drain(..100));
-        drop(node.stream_client().unwrap());
+        drop(node.stream_client(Window::Narrow).unwrap());
         assert_eq!(connections(), 11);
         open.clear();
-        drop(node.stream_client().unwrap());
+        drop(node.stream_client(Window::Narrow).unwrap());
         assert_eq!(connections(), 1);
     }
 

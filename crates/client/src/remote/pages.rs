@@ -3,6 +3,9 @@
 //! The server answers one request with many batches, under flow control: it sends the next batch
 //! while the program works on the current one, and no more than that. If the connection breaks, the
 //! scan resumes after the last row, at the same timestamp, so the caller does not notice.
+//!
+//! That is a batch or two for each round trip. So a scan that turns out to be long resumes in the
+//! same way with a wide window.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,15 +14,18 @@ use base::range::successor;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use protocol::v1;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Response;
 use types::{ChangedRow, Error, Result};
 
 use super::nodes::Transport;
-use super::stream::{Open, Patience, received};
+use super::stream::{Answered, Open, Patience, received};
 use super::{Boxed, Remote};
 use crate::keyspace::Keyspace;
 use crate::scan::Row;
+
+/// Bytes of rows after which a scan is long.
+const LONG_BYTES: u64 = 512 << 10;
 
 /// A remote scan.
 pub(crate) struct Pages {
@@ -35,6 +41,9 @@ pub(crate) struct Pages {
     /// The read timestamp; 0 for the newest, before the first batch.
     read_ts: Timestamp,
     open: Option<Open<v1::ScanResponse>>,
+    /// Bytes of the rows so far, and after how many a wide window is asked for.
+    bytes: u64,
+    widens_at: u64,
     /// True after the last row.
     is_over: bool,
     /// The timestamp since which changes are wanted; `None` for all rows.
@@ -70,6 +79,8 @@ impl Pages {
             limit,
             read_ts: Timestamp::ZERO,
             open: None,
+            bytes: 0,
+            widens_at: LONG_BYTES,
             is_over,
             since: None,
             behind: None,
@@ -164,19 +175,17 @@ impl Pages {
         if self.left == 0 || (self.is_over && self.read_ts != Timestamp::ZERO) {
             return Ok(None);
         }
+        // The client of a server has a wider window from the beginning.
+        if self.bytes >= self.widens_at && self.remote.options.local.is_none() {
+            Box::pin(self.widen()).await;
+        }
         let remote = self.remote.clone();
         let mut pending = remote.begin_call("scan");
         let batch = loop {
             let request = self.request();
             let (asked, attempts) = (Instant::now(), pending.progress.attempts);
             let next = remote.next_message(&mut pending, &mut self.open, Patience::Answer, |way| {
-                let request = request.clone();
-                async move {
-                    match way {
-                        Transport::Local(server) => server.scan(request).await.map(Response::new),
-                        Transport::Connection(mut client) => received(client.scan(request).await),
-                    }
-                }
+                send(way, request.clone())
             });
             match next.await {
                 // This may only tell the timestamp. If the stream breaks each time after that, the
@@ -196,7 +205,18 @@ impl Pages {
         };
         let batch = pending.end(batch)?;
         self.is_over |= batch.is_none();
+        let rows = batch.iter().flat_map(|batch| &batch.rows);
+        self.bytes += rows.map(|row| (row.key.len() + row.value.len()) as u64).sum::<u64>();
         Ok(batch)
+    }
+
+    async fn widen(&mut self) {
+        // It may be refused, or the scan may have to resume.
+        self.widens_at = self.bytes + 16 * LONG_BYTES;
+        let (request, limit) = (self.request(), self.remote.options.answer_timeout);
+        if let Some(open) = &mut self.open {
+            let _ = timeout(limit, open.widen(|way| send(way, request))).await;
+        }
     }
 
     fn request(&self) -> v1::ScanRequest {
@@ -240,6 +260,13 @@ impl Pages {
         }
         let rows = batch.rows.into_iter().map(|row| Row::new(row.key, row.value));
         Page { rows: rows.collect(), is_last: false }
+    }
+}
+
+async fn send(way: Transport, request: v1::ScanRequest) -> Answered<v1::ScanResponse> {
+    match way {
+        Transport::Local(server) => server.scan(request).await.map(Response::new),
+        Transport::Connection(mut client) => received(client.scan(request).await),
     }
 }
 

@@ -14,7 +14,7 @@ use types::Result;
 use super::Remote;
 use super::call::Pending;
 use super::failure::Meaning;
-use super::nodes::{Lease, Node, Transport};
+use super::nodes::{Lease, Node, Transport, Window};
 
 /// Time after which a break of a stream counts as a new failure, so that the call's time limit
 /// restarts.
@@ -24,7 +24,26 @@ const OPEN_LONG: Duration = Duration::from_secs(1);
 pub(crate) struct Open<M> {
     node: Arc<Node>,
     messages: Messages<M>,
+    window: Window,
     _lease: Lease,
+}
+
+impl<M: Send + Sync + 'static> Open<M> {
+    /// Asks the same server once for the rest of the answer, with a wide window. Unless that
+    /// begins, also if this is dropped, the open answer goes on.
+    pub(super) async fn widen<F>(&mut self, send: impl FnOnce(Transport) -> F)
+    where
+        F: Future<Output = Answered<M>>,
+    {
+        if self.window == Window::Narrow
+            && let Ok((way, lease)) = self.node.stream_transport(Window::Wide)
+            && let Ok(mut rest) = send(way).await.map(Response::into_inner)
+            && let Some(Ok(first)) = rest.next().await
+        {
+            self.messages = Box::pin(tokio_stream::once(Ok(first)).chain(rest));
+            (self.window, self._lease) = (Window::Wide, lease);
+        }
+    }
 }
 
 /// Time limit for the next message.
@@ -37,7 +56,7 @@ pub(crate) enum Patience {
 }
 
 /// A streamed answer, or the reason why there is none.
-type Answered<M> = std::result::Result<Response<Messages<M>>, Status>;
+pub(super) type Answered<M> = std::result::Result<Response<Messages<M>>, Status>;
 
 /// Returns the messages that a connection receives.
 pub(super) fn received<M: Send + 'static>(
@@ -63,7 +82,9 @@ impl Remote {
                 Some(open) => open,
                 None => {
                     let sent = self.attempt(pending, |node| {
-                        let sent = node.stream_transport().map(|(way, lease)| (send(way), lease));
+                        let sent = node
+                            .stream_transport(Window::Narrow)
+                            .map(|(way, lease)| (send(way), lease));
                         let address = node.address.clone();
                         async move {
                             let (sent, lease) = sent.map_err(|error| to_status(&error))?;
@@ -73,7 +94,7 @@ impl Remote {
                     let (messages, _lease, address) = sent.await?;
                     // Another call may have turned to another server meanwhile.
                     let node = self.nodes.at(&address).unwrap_or_else(|| self.nodes.in_use());
-                    open.insert(Open { node, messages, _lease })
+                    open.insert(Open { node, messages, window: Window::Narrow, _lease })
                 }
             };
             let asked = Instant::now();
@@ -150,6 +171,20 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn an_answer_goes_on_unless_the_one_with_a_wide_window_begins() {
+        let node = Node::new("127.0.0.1:9", &Options::new()).unwrap();
+        let messages: Messages<u8> = Box::pin(tokio_stream::iter([1, 2, 3].map(Ok)));
+        let mut open = Open { node, messages, window: Window::Narrow, _lease: Lease::default() };
+        let (busy, mut seen) = (|| Status::resource_exhausted("busy"), Vec::new());
+        for answer in [Err(busy()), Ok(Err(busy())), Ok(Ok(13)), Ok(Ok(99))] {
+            let rest = |first| Box::pin(tokio_stream::iter([first, Ok(14_u8)])) as Messages<u8>;
+            open.widen(|_| async { answer.map(rest).map(Response::new) }).await;
+            seen.push(open.messages.next().await.unwrap().unwrap());
+        }
+        assert_eq!(seen, [1, 2, 13, 14]);
+    }
+
     /// It waited for the pings of its connection, seconds after writes had gone on.
     #[tokio::test]
     async fn a_watch_leaves_a_silent_node_once_that_leads_no_more() {
@@ -157,7 +192,12 @@ mod tests {
         let (_server, remote) = serve(Options::new().local_server(local.clone())).await;
         remote.nodes.turn_to(Whom::Leader("127.0.0.1:9".into()), &remote.nodes.in_use());
         let messages: Messages<u8> = Box::pin(tokio_stream::pending());
-        let silent = Open { node: remote.nodes.in_use(), messages, _lease: Lease::default() };
+        let silent = Open {
+            node: remote.nodes.in_use(),
+            messages,
+            window: Window::Narrow,
+            _lease: Lease::default(),
+        };
         let (mut pending, mut open) = (remote.begin_call("watch"), Some(silent));
         let again =
             |_| async { Ok(Response::new(Box::pin(tokio_stream::once(Ok(7u8))) as Messages<u8>)) };

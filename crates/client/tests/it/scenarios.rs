@@ -58,7 +58,8 @@ async fn a_scan_of_many_rows_sees_one_moment() {
         let key = |n: u32| n.to_be_bytes();
         for some in (0..3000).collect::<Vec<u32>>().chunks(1000) {
             let mut txn = db.begin();
-            some.iter().for_each(|n| txn.put(&keys, key(*n), vec![7; 40]).unwrap());
+            // So much that a remote scan goes on with a wider window.
+            some.iter().for_each(|n| txn.put(&keys, key(*n), vec![7; 400]).unwrap());
             txn.commit().await.unwrap();
         }
         let mut txn = db.begin();
