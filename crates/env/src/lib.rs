@@ -41,6 +41,7 @@ pub mod overlay;
 pub mod random;
 pub mod real;
 pub mod sim;
+pub mod waiting;
 
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use descriptors::open_files_max;

@@ -431,7 +431,7 @@ impl File for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut read = 0;
         while read < buf.len() {
-            match self.buffered.read_at(&mut buf[read..], offset + read as u64) {
+            match crate::waiting::read_at(&self.buffered, &mut buf[read..], offset + read as u64) {
                 Ok(0) => break,
                 Ok(bytes) => read += bytes,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}

@@ -592,6 +592,12 @@ impl Transaction {
         Ok(ordered)
     }
 
+    /// As [`Db::stops_writes`](crate::Db::stops_writes).
+    #[doc(hidden)]
+    pub fn waits_for_flush(&self) -> bool {
+        self.db.stops_writes()
+    }
+
     /// As [`Transaction::try_commit`], but does not start the write to disk.
     /// [`PendingCommit::wait`] writes on its own thread. Before the commit is polled as a future,
     /// call [`Db::bring_to_disk`](crate::Db::bring_to_disk), so that the background writes.

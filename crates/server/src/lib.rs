@@ -36,6 +36,7 @@ mod cluster;
 mod connection;
 mod connections;
 mod deadlocks;
+mod disk_waits;
 mod follower;
 mod gateway;
 mod host;

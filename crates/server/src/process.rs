@@ -136,6 +136,7 @@ fn run_logged(
     let ports = Ports::bind(config)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("holm-server")
+        .on_thread_start(crate::disk_waits::prepare_thread)
         .enable_all()
         .build()?;
     runtime.block_on(serve(config, environment, ports, Limits::default(), announce))

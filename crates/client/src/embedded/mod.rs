@@ -214,6 +214,9 @@ impl Transaction {
     pub(crate) async fn commit(mut self) -> Result<Timestamp> {
         if self.with(|txn| Ok(txn.has_writes()))? {
             self.give_way().await;
+            while self.with(|txn| Ok(txn.waits_for_flush()))? {
+                sleep(FLUSH_PAUSE).await;
+            }
         }
         let txn = lock(&self.txn).take();
         let mut tried = txn.ok_or(Error::Finished)?.try_commit()?;
@@ -234,6 +237,9 @@ impl Transaction {
         }
     }
 }
+
+/// Interval at which a commit that waits for a flush looks again.
+const FLUSH_PAUSE: Duration = Duration::from_millis(10);
 
 /// A transaction that waits for a lock, and stops doing so if its caller gives up.
 struct InLine<'t>(&'t Transaction);

@@ -8,7 +8,7 @@ use storage::Error as StorageError;
 use storage::wal::Lsn;
 use transaction::{Durability, Error, Ordered, PendingCommit, Result};
 
-use super::Inner;
+use super::{Db, Inner};
 
 /// Upper bound for the log bytes of non-`Sync` commits that are not on disk: a few large writes'
 /// worth. They take memory twice, in the buffer being written and in the one being filled.
@@ -28,9 +28,22 @@ const UNSYNCED_SHARE: u64 = 4;
 /// leads soon.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 
+impl Db {
+    /// Returns true while commits have to wait for a flush. Those that block do so by themselves.
+    #[doc(hidden)]
+    pub fn stops_writes(&self) -> bool {
+        self.inner.stops_writes()
+    }
+}
+
 impl Inner {
     /// Gives a transaction its place in the log, and pauses if writes to disk lag behind.
     pub(crate) fn order(&self, txn: transaction::Transaction) -> Result<PendingCommit> {
+        if self.stops_writes() && txn.write_bytes() > 0 && self.owns_engine {
+            // The commit reports a flush that fails.
+            let _ = self.shard.engine().flush_if_stopped(self.shard.visible());
+            self.wake_compaction(0);
+        }
         let commit = |txn: transaction::Transaction| txn.commit_pending(self.stamp_ms());
         let (pending, pause) = self.order_by(txn, commit, |pending| Some(pending))?;
         if !pause.is_zero() {
@@ -47,6 +60,15 @@ impl Inner {
             Ordered::Pending(pending) => Some(pending),
             Ordered::Blocked(_) => None,
         })
+    }
+
+    /// Returns true if flushes work, but are too far behind for more writes.
+    pub(crate) fn stops_writes(&self) -> bool {
+        let engine = self.shard.engine();
+        engine.stops_writes()
+            && self.environment.has_background
+            && engine.no_room().is_none()
+            && self.shard.log().failure().is_none()
     }
 
     fn order_by<O>(

@@ -19,6 +19,7 @@ mod named;
 mod queue;
 mod readers;
 mod register;
+mod slow_flush;
 mod typed;
 mod watch;
 mod watch_costs;

@@ -65,7 +65,7 @@ impl Database for Service {
         let needs = beginning(request.get_ref().read_ts);
         let (request, mut call) = self.enter(Operation::Get, needs, request)?;
         call.check_route(request.route.as_ref())?;
-        let answer = self.read_one(request, &mut call);
+        let answer = self.read_one(request, &mut call).await;
         self.end(call, answer).await
     }
 

@@ -14,6 +14,7 @@ use transaction::check::{check_key_bytes, check_range};
 use super::load::engine_key;
 use super::{Call, ITEMS_AT_ONCE, ITEMS_ON_THREAD, Service, find_keyspace, snapshot};
 use crate::admission::{Permit, Semaphore};
+use crate::disk_waits;
 use crate::message::SMALL_ANSWER_BYTES;
 
 /// Memory for a key, value or row of an answer in bytes, besides its data, until it is sent.
@@ -27,7 +28,7 @@ pub(crate) const ANSWER_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + ITEMS_MAX * I
 const ROOM_BYTES: usize = 4 << 10;
 
 impl Service {
-    pub(super) fn read_one(
+    pub(super) async fn read_one(
         &self,
         request: v1::GetRequest,
         call: &mut Call,
@@ -43,7 +44,7 @@ impl Service {
         let keyspace = self.keyspace(&request.keyspace)?;
         self.load.note(|| Some(engine_key(&keyspace, &request.key)));
         let snapshot = self.snapshot(request.read_ts)?;
-        let found = snapshot.get_versioned(&keyspace, &request.key)?;
+        let found = call.read(|| snapshot.get_versioned(&keyspace, &request.key)).await?;
         let (written, value) = found.unzip();
         call.items = 1;
         call.bytes_in = request.key.len() as u64;
@@ -86,14 +87,29 @@ impl Service {
         if count > ITEMS_AT_ONCE {
             call.leave().await;
         }
-        let (db, answer) = (self.db.clone(), Answer::new(&self.host.semaphores.response_bytes));
+        let new_answer = || Answer::new(&self.host.semaphores.response_bytes);
         let (response, answer) = match count > ITEMS_ON_THREAD {
-            true => self.run_blocking(call, move || get_all(&db, &request, answer)).await?,
-            false => get_all(&db, &request, answer)?,
+            true => {
+                let (db, answer) = (self.db.clone(), new_answer());
+                self.run_blocking(call, move || get_all(&db, &request, answer)).await?
+            }
+            false => call.read(|| get_all(&self.db, &request, new_answer())).await?,
         };
         call.bytes_out = answer.bytes as u64;
         call.room = answer.into_room();
         Ok(response)
+    }
+}
+
+impl Call {
+    /// Reads at once if that needs no disk, and otherwise beside the other calls of the connection.
+    async fn read<R>(&mut self, read: impl Fn() -> Result<R>) -> Result<R> {
+        if let Some(found) = env::waiting::without_waiting(&read) {
+            return found;
+        }
+        self.leave().await;
+        let _turn = disk_waits::GETS.acquire().await;
+        read()
     }
 }
 

@@ -19,14 +19,19 @@ use holm::{
 use protocol::anchor::of_writes;
 use protocol::lifetimes::{self, LIFETIMES};
 use protocol::{check_items, v1};
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::load::engine_key;
 use super::reading::key_range;
 use super::{Call, Service, anchor, millis, txn_id};
 use crate::admission::Permit;
 use crate::connection::stay;
+use crate::disk_waits::in_place;
 use crate::observe::Stage;
+
+/// Interval at which a write that waits for a flush looks again, and how long it does: by then
+/// another node may lead.
+const FLUSH_PAUSE: Duration = Duration::from_millis(20);
+const FLUSH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The state of a transaction that was sent to be committed.
 pub(super) enum BegunCommit {
@@ -81,7 +86,7 @@ impl Service {
     ) -> Result<BegunCommit> {
         let client = request.id.map_or(0, |id| id.home);
         let txn = self.gather(request, call)?;
-        match self.throttle.left(client) {
+        match self.pause_left(client) {
             Some(left) => Ok(BegunCommit::Early(self.hold_back(Box::new(txn))?, left)),
             None => self.order(txn, client, call),
         }
@@ -254,16 +259,21 @@ impl Service {
     /// # Errors
     /// `Busy` if too many writes are delayed already.
     pub(super) async fn rest(&self, client: u64, call: &mut Call) -> Result<()> {
-        match self.throttle.left(client) {
+        match self.pause_left(client) {
             Some(left) => self.hold_up(left, call).await,
             None => Ok(()),
         }
     }
 
-    /// Delays a write for the rest of its client's pause.
+    /// Returns how long a write of a client has to wait at least, if it has to.
+    fn pause_left(&self, client: u64) -> Option<Duration> {
+        self.throttle.left(client).or_else(|| self.db.stops_writes().then_some(FLUSH_PAUSE))
+    }
+
+    /// Delays a write for the rest of its client's pause, and while flushes are far behind.
     ///
     /// # Errors
-    /// `Busy` if too many writes are delayed already.
+    /// `Busy` if too many writes are delayed already, or no flush ends.
     async fn hold_up(&self, left: Duration, call: &mut Call) -> Result<()> {
         let place = self.host.semaphores.throttled.enter(1).map_err(|busy| match busy {
             Error::Busy { what, .. } => Error::Busy { what, retry_after: left },
@@ -271,6 +281,14 @@ impl Service {
         })?;
         call.clock.turn(Stage::Queue);
         tokio::time::sleep(left).await;
+        let began = tokio::time::Instant::now();
+        while self.db.stops_writes() {
+            if began.elapsed() >= FLUSH_WAIT_MAX {
+                let what = "the disk does not keep up with the writes: write less, or check it";
+                return Err(Error::Busy { what: what.into(), retry_after: FLUSH_PAUSE });
+            }
+            tokio::time::sleep(FLUSH_PAUSE).await;
+        }
         call.clock.turn(Stage::Work);
         drop(place);
         Ok(())
@@ -330,15 +348,6 @@ impl Service {
             Some(Outcome::Aborted) => (State::Aborted, Timestamp::ZERO),
         };
         Ok(v1::TransactionStatusResponse { state: state.into(), commit_ts: commit_ts.raw() })
-    }
-}
-
-/// Runs work that waits for the disk, while other threads take over the tasks of this one.
-fn in_place<R>(work: impl FnOnce() -> R) -> R {
-    match Handle::current().runtime_flavor() {
-        RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
-        // The runtime has only this thread.
-        _ => work(),
     }
 }
 

@@ -50,6 +50,14 @@ impl Engine {
         self.flush_if(|oldest| oldest.seal_ts <= visible)
     }
 
+    /// Waits for the flush that is under way, and does the next one if writes are still stopped.
+    ///
+    /// # Errors
+    /// As [`Engine::flush_next`].
+    pub fn flush_if_stopped(&self, visible: Timestamp) -> Result<bool> {
+        self.flush_if(|oldest| oldest.seal_ts <= visible && self.stops_writes())
+    }
+
     /// Flushes the oldest sealed memtable if `may` allows it.
     pub(super) fn flush_if(&self, may: impl Fn(&Sealed) -> bool) -> Result<bool> {
         if self.is_read_only {

@@ -11,7 +11,10 @@
 //!
 //! A commit is delayed in proportion to its bytes and to the square of the pressure. So there is no
 //! step: writers settle at the pressure where flushes and compactions keep up with them. Each write
-//! is slowed a little rather than one of them for long, and none is ever stopped.
+//! is slowed a little rather than one of them for long.
+//!
+//! A delay has a bound, and each writer has its own. So many writers, or large commits, can still
+//! outrun a very slow disk: they are stopped once memtables take twice their memory.
 //!
 //! # Not here
 //! Waiting: the committing thread does that, outside of all locks.
@@ -19,10 +22,11 @@
 use std::time::Duration;
 
 use super::{Engine, memory};
+use crate::memtable::Memtable;
 use crate::sync::Ordering;
 
-/// Delay per byte at full pressure, in nanoseconds: it admits half a megabyte per second, less than
-/// any disk can write.
+/// Delay per byte at full pressure, in nanoseconds: it admits half a megabyte per second from a
+/// writer of small commits.
 const NANOS_PER_BYTE: f64 = 2_000.0;
 
 /// Longest delay of one commit, unless it is a large one. A few such delays in a row already reduce
@@ -78,6 +82,13 @@ impl Engine {
             self.counters.delayed_ns.fetch_add(delay.as_nanos() as u64, Ordering::Relaxed);
         }
         delay
+    }
+
+    /// Returns true if commits have to wait for a flush, because delays were not enough.
+    pub fn stops_writes(&self) -> bool {
+        let (view, most) = (self.view.load(), 2 * memory::MEMTABLES);
+        let bytes = || view.memtables().map(Memtable::memory_bytes).sum::<usize>();
+        view.sealed.len() >= most && bytes() >= most * self.memory.memtable_bytes
     }
 
     /// Returns the pause of a compaction after it has read `bytes` bytes, so that requests have

@@ -170,6 +170,15 @@ impl Engine {
         view.sealed.len() >= MEMTABLES && bytes() > (MEMTABLES + 1) * self.memory.memtable_bytes
     }
 
+    /// Returns true if much of the memory is log that waits for the disk. Each group has its own
+    /// window of entries in flight, so nothing else bounds their sum.
+    pub fn is_log_behind(&self) -> bool {
+        /// Bytes that may always wait: a good disk takes a moment for them.
+        const WAITING_BYTES_MIN: usize = 16 << 20;
+        let most = WAITING_BYTES_MIN.max(self.memory.budget_bytes / 8);
+        self.log_next().0.saturating_sub(self.log_durable().0) > most as u64
+    }
+
     /// Returns true if the active memtable should be sealed; `needed` is the log position of the
     /// first entry that is not applied.
     pub fn wants_seal(&self, needed: Lsn) -> bool {
