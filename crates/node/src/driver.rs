@@ -10,6 +10,7 @@
 //! Commits that arrive during a step or a write of the log are sent and written together
 //! afterwards: one message to each node, one write.
 
+mod disk_pace;
 mod lag;
 mod members;
 mod pace;
@@ -51,6 +52,9 @@ const ROOM_TICKS: u64 = 5;
 /// Interval at which the memtable is searched for deletions that would free much space.
 const DELETED_TICKS: u64 = 5000;
 
+/// Least interval at which the replicas learn of nodes at work, because that visits all of them.
+const BEAR_TICKS: u64 = 25;
+
 /// Pause before a failed flush is repeated.
 const FLUSH_PAUSE_TICKS: u64 = 1000;
 
@@ -82,6 +86,7 @@ pub(crate) struct Driver {
     wakes: Wakes,
     /// The nodes that have just said that they are in a long step; perhaps this one.
     at_work: BTreeSet<ReplicaId>,
+    borne_at: Ticks,
     /// The list of shards is not made anew before this.
     lists_at: Ticks,
     /// The shard that can lose the fewest nodes; `None` if that has to be found out again.
@@ -144,6 +149,7 @@ impl Driver {
             presence,
             wakes: Wakes::default(),
             at_work: BTreeSet::new(),
+            borne_at: Ticks(0),
             lists_at: Ticks(0),
             weakest: None,
             looked_at: Ticks(0),
@@ -173,8 +179,10 @@ impl Driver {
             for event in events.drain(..) {
                 self.take(event, now);
             }
-            while let Some(node) = self.at_work.pop_first() {
-                self.node.bear_with(now, node, &mut self.out);
+            if !self.at_work.is_empty() && now >= self.borne_at.after(BEAR_TICKS) {
+                self.borne_at = now;
+                let nodes = Vec::from_iter(std::mem::take(&mut self.at_work));
+                self.node.bear_with(now, &nodes, &mut self.out);
             }
             // Transactions wake this thread to have their commits replicated.
             self.inputs.push(Input::Timer);
@@ -209,6 +217,7 @@ impl Driver {
                 shared.questions.give_up_lost(now);
                 shared.look_at_locks(&self.node, now);
                 self.report_damage(now);
+                self.look_at_disk(now);
                 self.look(now);
             }
             if shared.mailbox.is_over() {
@@ -290,6 +299,7 @@ impl Driver {
                 self.end_quiet_with(&[node], now);
             }
             Event::Written { ticket, result } => {
+                self.troubles.pace.end(ticket, now);
                 self.inputs.push(Input::DiskDone { ticket, result });
             }
             Event::Flushed(result) => {
@@ -405,6 +415,7 @@ impl Driver {
         if let Some(ticket) = ticket
             && let Some(write) = self.node.log_work(ticket)
         {
+            self.troubles.pace.ask(ticket, now);
             self.disk.write_log(ticket, write);
         }
     }

@@ -7,12 +7,15 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cluster::TIME;
 use placement::{ANNOUNCED, NodeId};
 use raft::{LEARNERS_MAX, ReplicaId, VOTERS_MAX};
 
+use crate::backlog::Backlog;
 use crate::join::OTHER_DATABASE;
 use crate::link::Link;
+use crate::long_steps::AT_WORK;
 use crate::mailbox::Event;
 use crate::shared::Shared;
 use crate::wire::{Frame, Hello, Parts, VERSION, has_frame};
@@ -151,9 +154,13 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
     let (node, addresses) = (shared.node, shared.addresses());
     answer(link, &Frame::Welcome { node, addresses, version: VERSION })?;
     shared.mailbox.put(Event::Near { node: from, version: hello.version });
-    let mut reader = BufReader::with_capacity(READ_BYTES, link);
+    let backlog = Backlog::new(link, || shared.now(), || tell_of_backlog(shared, from));
+    let mut reader = BufReader::with_capacity(READ_BYTES, backlog);
     let (mut parts, mut arrived) = (Parts::default(), Vec::new());
     while let Some(frame) = Frame::read(&mut reader)? {
+        if reader.buffer().is_empty() {
+            reader.get_mut().end_frame();
+        }
         if let Some((group, bytes)) = parts.take(frame)?
             && !(group == TIME && shared.hear_of_time(from, &bytes))
         {
@@ -170,6 +177,13 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         }
     }
     Ok(())
+}
+
+/// Has this node and another one bear with each other.
+fn tell_of_backlog(shared: &Shared, other: NodeId) {
+    let bytes = Bytes::from_static(AT_WORK);
+    shared.peers.send_now(other, ANNOUNCED, bytes.clone());
+    shared.mailbox.put(Event::Message { group: ANNOUNCED, from: ReplicaId(other.0), bytes });
 }
 
 /// Returns the answer to a node that is not one of the other members; none for any other.

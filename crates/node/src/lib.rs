@@ -18,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backlog;
 mod commits;
 mod copies;
 mod differences;

@@ -17,6 +17,9 @@ pub(crate) const JOIN_ANSWER_TIME: Duration = Duration::from_secs(10);
 /// Maximum time without an acknowledgement of sent bytes by the other machine.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
+/// Bytes that may wait in the system, beside those on their way: no message overtakes them there.
+const SYSTEM_UNSENT_BYTES: u32 = 512 << 10;
+
 /// Maximum number of bytes that TLS encrypts ahead of the socket.
 const TLS_BUFFER_BYTES: usize = 256 << 10;
 
@@ -72,6 +75,9 @@ impl Link {
         socket.set_nodelay(true)?;
         #[cfg(target_os = "linux")]
         sockopt::set_tcp_user_timeout(socket, SILENCE_MAX.as_millis() as u32)?;
+        // Only speed depends on it, and sandboxes may lack it.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(SYSTEM_UNSENT_BYTES);
         sockopt::set_socket_keepalive(socket, true)?;
         sockopt::set_tcp_keepidle(socket, SILENCE_MAX)?;
         sockopt::set_tcp_keepintvl(socket, Duration::from_secs(1))?;

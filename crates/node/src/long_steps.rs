@@ -25,7 +25,8 @@ use raft::{ReplicaId, Ticks};
 use crate::mailbox::Event;
 use crate::shared::Shared;
 
-/// Says that the replicas' thread of a node is in a long step.
+/// Says that the replicas' thread of a node is in a long step, or that it has a
+/// [backlog](crate::backlog) of messages.
 pub(crate) const AT_WORK: &[u8] = &[6];
 
 /// A step that takes longer is taken for one without an end.

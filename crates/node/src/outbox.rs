@@ -1,7 +1,7 @@
 //! When the messages for another node are sent.
 //!
 //! Those for which nothing waits, such as the news of a commit, go with the next one to the same
-//! node: so they cost no packet, and wake no thread there. All stay in order, but for those about
+//! node: so they cost no packet, and wake no thread there. Here all stay in order, but those about
 //! the time, which go alone. The thread that reads the connection answers those by itself.
 
 use std::io;

@@ -64,6 +64,8 @@ pub struct MemberStatus {
     pub is_drained: bool,
     /// Whether its disk has no room for more commits.
     pub is_full: bool,
+    /// The milliseconds of a write to its disk, if most other nodes are much quicker.
+    pub slow_disk_ms: Option<u64>,
     /// Its zone; empty if it has told none.
     pub zone: String,
     /// Number of log entries that it has not confirmed.
@@ -79,6 +81,11 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    /// Returns true if its disk hangs, or does not keep up with the others.
+    pub fn is_stalled(&self) -> bool {
+        self.slow_disk_ms == Some(placement::STALLED_MS)
+    }
+
     /// Returns true if it has answered the leader lately.
     pub fn answers(&self) -> bool {
         self.has_answered && self.may_answer()

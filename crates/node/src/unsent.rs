@@ -10,14 +10,19 @@
 //! get their messages in order: these are short, because long commands are in several entries. Only
 //! the first chunk of a snapshot, which has the open promises of its group, may go in parts, too.
 //!
+//! While the network is behind, bulky messages wait in a line of their own, with all later ones of
+//! their groups. The others overtake them: so a shard with much to replicate keeps no other one
+//! from its commits, and no node from the time.
+//!
 //! Beyond a limit messages are lost, which the protocols between nodes allow for.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use base::limits::TRANSACTION_BYTES_MAX;
 use bytes::Bytes;
 use cluster::CALLS;
+use placement::ANNOUNCED;
 
 use crate::link::Link;
 use crate::wire::Frame;
@@ -40,8 +45,37 @@ const BETWEEN_PARTS_BYTES: usize = 1 << 20;
 /// Size of a part of a long message, in bytes. Other messages wait for one at most.
 const PART_BYTES: usize = 256 << 10;
 
+/// Length in bytes above which a message is bulky.
+const BULKY_BYTES: usize = 16 << 10;
+
+/// Messages that others may overtake, their bytes, and how many each group has.
+#[derive(Default)]
+struct Bulk {
+    line: VecDeque<(u64, Bytes)>,
+    bytes: usize,
+    counts: BTreeMap<u64, usize>,
+}
+
+impl Bulk {
+    fn push(&mut self, group: u64, bytes: Bytes) {
+        self.bytes += bytes.len();
+        *self.counts.entry(group).or_default() += 1;
+        self.line.push_back((group, bytes));
+    }
+
+    fn pop(&mut self) -> Option<(u64, Bytes)> {
+        let (group, bytes) = self.line.pop_front()?;
+        self.bytes -= bytes.len();
+        if let Some(count @ 2..) = self.counts.remove(&group) {
+            self.counts.insert(group, count - 1);
+        }
+        Some((group, bytes))
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Unsent {
+    bulk: Bulk,
     /// Whole frames, and how many of their bytes are sent.
     frames: Vec<u8>,
     sent: usize,
@@ -64,7 +98,13 @@ impl Unsent {
     pub(crate) fn add(&mut self, group: u64, bytes: Bytes) {
         // Calls stay in order among themselves: the end of a promise must not overtake the promise.
         let is_long = bytes.len() > PART_BYTES || !self.long.is_empty();
-        let spare = if bytes.len() <= TINY_BYTES_MAX { SPARE_BYTES } else { 0 };
+        let is_spared = bytes.len() <= TINY_BYTES_MAX || group == ANNOUNCED;
+        let spare = if is_spared { SPARE_BYTES } else { 0 };
+        let waiting = self.frames.len() - self.sent + self.bulk.bytes;
+        let is_bulk = bytes.len() > BULKY_BYTES
+            && waiting > PART_BYTES
+            && ![CALLS, ANNOUNCED].contains(&group)
+            || self.bulk.counts.contains_key(&group);
         if self.takes_parts && (group == CALLS && is_long || bytes.len() > UNSENT_BYTES_MAX) {
             // A chunk is sent again when heartbeats have overtaken it.
             let is_repeated = group != CALLS && self.long.iter().any(|(of, _)| *of == group);
@@ -72,12 +112,16 @@ impl Unsent {
                 self.long_bytes += bytes.len();
                 self.long.push_back((group, bytes));
             }
+        } else if is_bulk {
+            if waiting < UNSENT_BYTES_MAX + spare {
+                self.bulk.push(group, bytes);
+            }
         } else if self.frames.len() - self.sent < UNSENT_BYTES_MAX + spare {
             self.since_part += bytes.len();
             Frame::Message { group, bytes }.encode(&mut self.frames);
-            // Otherwise a long call would wait for ever while there is always something else.
+            // Otherwise long calls and bulk would wait while there is always something else.
             if self.since_part > BETWEEN_PARTS_BYTES {
-                self.add_part();
+                self.add_waiting();
             }
         }
     }
@@ -104,12 +148,24 @@ impl Unsent {
                 return Ok(false);
             }
             self.frames.clear();
-            self.frames.shrink_to(PART_BYTES);
             self.sent = 0;
-            if !self.add_part() {
+            if !self.add_waiting() {
+                self.frames.shrink_to(PART_BYTES);
+                self.bulk = Bulk::default();
                 return Ok(true);
             }
         }
+    }
+
+    /// Makes frames of some bulk, and of a part; returns false if there is neither.
+    fn add_waiting(&mut self) -> bool {
+        let before = self.frames.len();
+        while self.frames.len() < before + PART_BYTES
+            && let Some((group, bytes)) = self.bulk.pop()
+        {
+            Frame::Message { group, bytes }.encode(&mut self.frames);
+        }
+        self.add_part() || self.frames.len() > before
     }
 
     /// Makes a frame of the next part of a long message; returns false if there is none.
@@ -160,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn short_messages_overtake_a_long_call_and_nothing_else() {
+    fn short_messages_overtake_a_long_call_but_other_calls_do_not() {
         let long = 5 * PART_BYTES + 1;
         let sent = |takes_parts| {
             let mut unsent = Unsent::new(takes_parts);
@@ -169,7 +225,18 @@ mod tests {
             arrived(&mut unsent, PART_BYTES, &[(2, 10), (CALLS, 20)])
         };
         assert_eq!(sent(true), [(3, long), (2, 10), (CALLS, long), (CALLS, 20)]);
-        assert_eq!(sent(false), [(CALLS, long), (3, long), (2, 10), (CALLS, 20)]);
+        assert_eq!(sent(false), [(CALLS, long), (2, 10), (CALLS, 20), (3, long)]);
+    }
+
+    /// A node got no time for seconds, and gave all its shards to the one that filled the link.
+    #[test]
+    fn short_messages_overtake_the_bulk_of_other_groups() {
+        let (mut unsent, long) = (Unsent::new(true), 2 * PART_BYTES);
+        for (group, len) in [(3, long), (4, long), (3, long), (4, 10), (5, 20), (3, 30), (2, 40)] {
+            unsent.add(group, Bytes::from(vec![7; len]));
+        }
+        let expected = [(3, long), (5, 20), (2, 40), (4, long), (3, long), (4, 10), (3, 30)];
+        assert_eq!(arrived(&mut unsent, PART_BYTES, &[]), expected);
     }
 
     #[test]

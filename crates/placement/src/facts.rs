@@ -7,12 +7,13 @@
 //!
 //! ```text
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
-//!   | is damaged | hands over | copies | settings | is cut off | is full
+//!   | is damaged | hands over | copies | settings | is cut off | is full | write ms
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
 //!   copies a byte: how many of each shard the node asks for
 //!   settings  a text with a line for each: its name, a space, its value
+//!   write ms  one more than a write to its disk takes; 0 or nothing: unknown
 //! ```
 
 use std::collections::BTreeMap;
@@ -47,6 +48,8 @@ pub(crate) struct Facts {
     pub(crate) is_cut_off: bool,
     /// Its disk has no room for more commits.
     pub(crate) is_full: bool,
+    /// How long a write to its disk takes; `None` if it has not told.
+    pub(crate) write_ms: Option<u64>,
 }
 
 impl Reason {
@@ -87,6 +90,7 @@ impl Facts {
             out.extend([self.is_damaged.into(), self.hands_over.into(), self.copies]);
             put_bytes(&mut out, self.settings.as_bytes());
             out.extend([self.is_cut_off, self.is_full].map(u8::from));
+            put_varint(&mut out, self.write_ms.map_or(0, |ms| ms + 1));
         }
         Bytes::from(out)
     }
@@ -124,6 +128,8 @@ impl Facts {
         let settings = reader.take(3).and_then(|_| reader.bytes());
         let [is_cut_off, is_full] =
             [0, 1].map(|at| settings.is_ok() && reader.rest().get(at) == Some(&1));
+        let write_ms = settings.is_ok().then(|| reader.take(2).and_then(|_| reader.varint()));
+        let write_ms = write_ms.and_then(|told| told.ok()?.checked_sub(1));
         let settings = String::from_utf8_lossy(settings.unwrap_or_default()).into_owned();
         Ok(Facts {
             zone,
@@ -137,6 +143,7 @@ impl Facts {
             settings,
             is_cut_off,
             is_full,
+            write_ms,
         })
     }
 }
@@ -174,7 +181,7 @@ mod tests {
         assert_eq!(Facts::decode(&damaged.encode()), Some(damaged));
         let cut_off = Facts { is_cut_off: true, ..facts.clone() };
         assert_eq!(Facts::decode(&cut_off.encode()), Some(cut_off));
-        let full = Facts { is_full: true, ..facts.clone() };
+        let full = Facts { is_full: true, write_ms: Some(700), ..facts.clone() };
         assert_eq!(Facts::decode(&full.encode()), Some(full));
         let stopping = Facts { hands_over: true, ..facts.clone() };
         assert_eq!(Facts::decode(&stopping.encode()), Some(stopping));

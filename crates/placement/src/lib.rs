@@ -41,6 +41,7 @@ pub use explain::{names, say_needed_zone, say_place};
 pub use leaders::LAG_MAX;
 pub use losses::{UNKNOWN_SHARD, Weakest};
 pub use moves::Placement;
+pub use moves::disks::STALLED_MS;
 pub use placer::{Action, Placer};
 pub use plan::Room;
 pub use usage::{ALL_PROCESSORS, ShardUsage, Usage};

@@ -12,6 +12,7 @@
 //! carried out, and the next leader of the shard takes it over. A plan of an operator is announced
 //! for longer, so that the load does not move the shard again; after a restart of all nodes it may.
 
+pub(crate) mod disks;
 mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +64,7 @@ pub struct Placement {
     /// later plan fails.
     placed: BTreeMap<u64, Plan>,
     heard: BTreeMap<NodeId, Heard>,
+    slow: BTreeMap<NodeId, disks::Slow>,
     layout: Layout,
     /// The moves that even out the load, as they were a moment ago. One is begun only if it still
     /// is among them, because other leaders may have just begun some.
@@ -91,6 +93,7 @@ impl Placement {
             held_until: BTreeMap::new(),
             placed: BTreeMap::new(),
             heard: BTreeMap::new(),
+            slow: BTreeMap::new(),
             layout: Layout { copies, ..Layout::default() },
             proposed: Vec::new(),
             planned_at: Ticks(0),

@@ -18,6 +18,7 @@ use crate::announced::{self, Announced};
 use crate::leaders::{self, Ready, heirs, leaders_to_move, leads_more, offers};
 use crate::losses::{Unled, Weakest, weakest};
 use crate::moves::Placement;
+use crate::moves::disks::STALLED_MS;
 use crate::view::ShardView;
 
 /// Time between two leaderships that a node gives to others, so that each is known before the next
@@ -210,15 +211,24 @@ impl Placer {
             self.announce(node, placement, now, out);
         }
         out.extend(requests.into_iter().map(|(group, request)| Action::Ask { group, request }));
-        if gives_up {
+        let own = NodeId(node.id().0);
+        let is_slow = placement.slow_disk_ms(own).is_some();
+        if gives_up || is_slow {
             // Also just after a handover.
             self.balanced_at = self.balanced_at.min(now);
         }
         if now < self.balanced_at.after(placement.ticks(BALANCE_MS)) {
             return;
         }
-        let own = NodeId(node.id().0);
         let is_unfit = |node| placement.is_unfit(node) || node == own && gives_up;
+        if let Some(first) = node.replica(FIRST_GROUP).filter(|it| is_slow && it.is_ready())
+            && let Some(to) =
+                heirs(first, self.ready(now)).find(|to| !is_unfit(*to) && !placement.is_full(*to))
+        {
+            self.balanced_at = now;
+            let request = Request::Transfer(ReplicaId(to.0));
+            out.push(Action::Ask { group: FIRST_GROUP, request });
+        }
         let counts = leaders::led(&self.all);
         let mut nodes = placement.layout().nodes.keys();
         if !is_unfit(own) && !nodes.any(|other| leads_more(&counts, own, *other)) {
@@ -260,9 +270,10 @@ impl Placer {
         let mut led = leaders::led(&self.all);
         for &group in groups {
             let Some(replica) = node.replica(group) else { continue };
-            let heirs = heirs(replica, self.ready(now)).filter(|to| !placement.is_unfit(*to));
+            let heirs = heirs(replica, self.ready(now)).filter(|to| !placement.cannot_lead(*to));
             let is_full = |to: &NodeId| placement.layout().is_fuller(*to, NodeId(node.id().0));
-            let Some(to) = heirs.min_by_key(|to| (is_full(to), led.get(to).copied())) else {
+            let rank = |to: &NodeId| (placement.is_unfit(*to), is_full(to), led.get(to).copied());
+            let Some(to) = heirs.min_by_key(rank) else {
                 continue;
             };
             *led.entry(to).or_default() += 1;
@@ -277,7 +288,9 @@ impl Placer {
         let is_up = |node: &NodeId| known.get(node).is_none_or(|known| known.is_up);
         // Few, and it is asked for each copy of each shard.
         let absent: Vec<_> = nodes.iter().copied().filter(|node| !is_up(node)).collect();
-        let full: Vec<_> = nodes.iter().copied().filter(|node| placement.is_full(*node)).collect();
+        let is_full =
+            |node| placement.is_full(node) || placement.slow_disk_ms(node) == Some(STALLED_MS);
+        let full: Vec<_> = nodes.iter().copied().filter(|node| is_full(*node)).collect();
         let is_there = |node| nodes.contains(&node) && !absent.contains(&node);
         let known = weakest(&self.all, is_there, |node| full.contains(&node));
         let unled = self.unled.lasting(placement.ticks(UNLED_MS), now);

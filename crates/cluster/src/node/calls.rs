@@ -141,6 +141,13 @@ impl Calls {
         ticks * (1 + self.open.len() / OPEN_PER_PAUSE) as u64
     }
 
+    /// Takes the parts of transactions for lost later.
+    pub(super) fn put_parts_off(&mut self, ticks: u64) {
+        for underway in self.open.values_mut().filter_map(|open| open.underway.as_mut()) {
+            underway.until = underway.until.after(ticks);
+        }
+    }
+
     /// Returns true if a request still waits for its answer.
     pub(super) fn is_open(&self, id: u64) -> bool {
         self.open.contains_key(&id)

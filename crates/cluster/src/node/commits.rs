@@ -68,6 +68,8 @@ pub(super) struct Commits {
     in_doubt: BTreeMap<(u64, TxnId), Promised>,
     /// Number of those that have committed after one round, and after more.
     rounds: [u64; 2],
+    /// When their timeouts were last made longer.
+    pub(super) stretched_at: Ticks,
 }
 
 /// After how many rounds a transaction is answered.
@@ -120,6 +122,11 @@ enum Step {
 impl Commits {
     pub(super) fn next_deadline(&self) -> Option<Ticks> {
         self.open.values().map(|open| open.until).min()
+    }
+
+    /// Gives all transactions up later.
+    pub(super) fn put_off(&mut self, ticks: u64) {
+        self.open.values_mut().for_each(|open| open.until = open.until.after(ticks));
     }
 
     /// Returns the election timeouts that a transaction may take more than a small one.

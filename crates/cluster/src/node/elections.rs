@@ -46,16 +46,18 @@ impl Elections {
 }
 
 impl Node {
-    /// Keeps the leaders for another election timeout although a node is silent, because it is in a
-    /// long step. If it is this node, call this after that step and before the timer.
-    pub fn bear_with(&mut self, now: Ticks, node: ReplicaId, out: &mut Vec<Output>) {
+    /// Keeps the leaders for another election timeout although some nodes are silent: they are in a
+    /// long step, or messages to or from them are held up behind others. Transactions get more
+    /// time, too. If this node is one, call this after that step and before the timer.
+    pub fn bear_with(&mut self, now: Ticks, nodes: &[ReplicaId], out: &mut Vec<Output>) {
         self.now = self.now.max(now);
         // A leader that is woken gives new time only to those that it has not missed before.
         let waiting =
             self.replicas().filter(|(_, it)| !it.raft().is_quiet() || it.raft().misses_one());
         for group in waiting.map(|(group, _)| group).collect::<Vec<_>>() {
-            self.touch(group).into_iter().for_each(|replica| replica.bear_with(node));
+            self.touch(group).into_iter().for_each(|replica| replica.bear_with(nodes));
         }
+        self.stretch_timeouts();
         self.finish(out);
     }
 }

@@ -5,6 +5,9 @@
 //! transaction as left behind. So the node that drives it first tells their leaders how long it may
 //! take, and again when it repeats a part. Nothing relies on that message: without it, an attempt
 //! may be aborted.
+//!
+//! That time is for a quick network. While a node bears with another ([`Node::bear_with`]), the
+//! timeouts of transactions run at a tenth of the speed. So they still end if a link is always full.
 
 use base::KeyRange;
 use base::limits::TRANSACTION_BYTES_MAX;
@@ -26,6 +29,9 @@ const REPEAT_TIMEOUTS: u64 = 2;
 
 /// More than the largest transaction needs.
 const TIMEOUTS_MAX: u64 = 512;
+
+/// How many times as long timeouts take while messages are held up.
+const STRETCH: u64 = 10;
 
 /// Returns the work for a part, in bytes.
 fn work_of(part: &Commit) -> usize {
@@ -65,6 +71,22 @@ impl Underway {
 }
 
 impl Node {
+    /// Gives transactions most of the time back that has passed since the last call, but for pauses
+    /// between such calls.
+    pub(super) fn stretch_timeouts(&mut self) {
+        let before = std::mem::replace(&mut self.commits.stretched_at, self.now);
+        let passed = (self.now.0 - before.0).min(self.options.raft.election_timeout_ticks / 2);
+        let ticks = passed - passed.div_ceil(STRETCH);
+        self.commits.put_off(ticks);
+        // Or this node would give its shards to the one that fills the link.
+        self.time.excuse(ticks, self.now);
+        self.calls.put_parts_off(ticks);
+        let promising = self.replicas().filter(|(_, replica)| replica.expects_ends());
+        for group in promising.map(|(group, _)| group).collect::<Vec<_>>() {
+            self.touch(group).into_iter().for_each(|replica| replica.put_ends_off(ticks));
+        }
+    }
+
     /// Tells the leaders of the groups of a transaction, if it is large, how long it may take from
     /// now on.
     pub(super) fn announce(&mut self, number: u64, out: &mut Vec<Output>) {

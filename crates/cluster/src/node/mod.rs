@@ -67,6 +67,7 @@ mod open;
 mod pairs;
 mod recovery;
 mod replicas;
+mod sending;
 mod snapshots;
 mod time;
 mod writes;
@@ -153,6 +154,7 @@ pub struct Node {
     is_flushing: bool,
     /// A chunk of a snapshot is being read.
     is_reading: bool,
+    sending: sending::Sending,
     /// The driver writes tables on another thread, and whether it does now.
     writes_beside: bool,
     is_writing: bool,

@@ -103,6 +103,7 @@ impl Node {
             seals: VecDeque::new(),
             is_flushing: false,
             is_reading: false,
+            sending: Default::default(),
             writes_beside: false,
             is_writing: false,
             written_last: 0,

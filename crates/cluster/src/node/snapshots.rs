@@ -5,6 +5,7 @@ use base::{KeyRange, Timestamp, key};
 use raft::Ticks;
 use storage::Value;
 
+use super::sending::{STUCK_TIMEOUTS, Sent};
 use super::{Node, Output};
 use crate::options::FIRST_GROUP;
 use crate::replica::{Arrived, Chunk, ChunkRead, Replica};
@@ -18,9 +19,17 @@ impl Node {
             return None;
         }
         self.note_senders();
+        self.sending.retain(|group, to| {
+            let mut others =
+                self.replicas.get(&group).into_iter().flat_map(|it| it.raft().others());
+            others.any(|other| other.id == to && other.gets_snapshot)
+        });
+        let chunk_bytes = self.options.chunk_bytes as u64;
+        // A group that has to wait is among them again after its next heartbeat.
         while let Some(group) = self.agenda.senders.pop_first() {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
-            if let Some(read) = replica.next_chunk() {
+            let may_get = |to| self.sending.admits(group, to, chunk_bytes, self.now);
+            if let Some(read) = replica.next_chunk(may_get) {
                 // There may be more, for other nodes.
                 self.agenda.senders.insert(group);
                 self.is_reading = true;
@@ -59,6 +68,12 @@ impl Node {
         out: &mut Vec<Output>,
     ) {
         self.is_reading = false;
+        if let Ok(Chunk { data, next }) = &chunk {
+            let (bytes, is_whole) = (read.offset + data.len() as u64, next.is_none());
+            let until = self.now.after(STUCK_TIMEOUTS * self.options.raft.election_timeout_ticks);
+            let sent = Sent { bytes, is_whole, until };
+            self.sending.add(read.group, read.to, sent, self.options.chunk_bytes as u64);
+        }
         if let Some(replica) = self.touch(read.group) {
             replica.was_read(read, chunk, out);
         }

@@ -79,6 +79,11 @@ impl Questions {
             reached_until: Ticks(0),
         }
     }
+
+    /// Leaves some ticks out of [`Node::lacks_time_since`].
+    pub(super) fn excuse(&mut self, ticks: u64, now: Ticks) {
+        self.unanswered_since = self.unanswered_since.map(|since| since.after(ticks).min(now));
+    }
 }
 
 impl Node {

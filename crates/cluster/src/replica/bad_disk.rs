@@ -10,7 +10,7 @@
 //! room for votes is used up: then it drops the messages of elections and of later terms, too.
 //!
 //! Both also hold if the memory is full because flushes fail, for whatever reason. Entries are also
-//! dropped if flushes are only too slow.
+//! dropped if flushes, or writes of the log, are only too slow.
 //!
 //! # Unreadable
 //! If a snapshot or a request of the replica cannot be read, another voter has the same rows. That
@@ -46,6 +46,10 @@ const PATIENCE: u64 = 8;
 
 /// Election timeouts before a leader with a full or unreadable disk hands the leadership on again.
 const RETURN_PATIENCE: u64 = 30;
+
+/// Messages up to this length are taken although the log is behind, as it is for a moment after a
+/// large transaction.
+const SHORT_BYTES: usize = 4 << 10;
 
 impl Replica {
     /// Returns true if a message shows that this replica has lost durable entries. A heartbeat
@@ -148,7 +152,9 @@ impl Replica {
         }
         match &message.body {
             Body::Append { entries, .. } if !entries.is_empty() => {
-                let lacks_memory = self.engine.no_room().is_some() || self.engine.is_overfull();
+                let lacks_memory = self.engine.no_room().is_some()
+                    || self.engine.is_overfull()
+                    || bytes > SHORT_BYTES && self.engine.is_log_behind();
                 // With a cut and a hard state.
                 lacks_memory || !self.engine.has_log_room(entries.len() + 2, bytes)
             }

@@ -108,10 +108,10 @@ impl Replica {
         self.raft.excuse_silence(self.now);
     }
 
-    /// Excuses the silence of the replica on a node that is in a long step.
-    pub(crate) fn bear_with(&mut self, node: ReplicaId) {
+    /// Excuses the silence of the replicas on some nodes.
+    pub(crate) fn bear_with(&mut self, nodes: &[ReplicaId]) {
         let known = self.raft.others().map(|other| other.id).chain(self.raft.leader());
-        let there: Vec<_> = known.filter(|id| node_of(*id) == node).collect();
+        let there: Vec<_> = known.filter(|id| nodes.contains(&node_of(*id))).collect();
         there.into_iter().for_each(|id| self.raft.bear_with(id, self.now));
     }
 

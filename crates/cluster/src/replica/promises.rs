@@ -392,6 +392,20 @@ impl Replica {
         self.known.allowed.insert(txn, until);
     }
 
+    /// Returns true if a promise, or a large one that was announced, can still become late.
+    pub(crate) fn expects_ends(&self) -> bool {
+        !self.known.promises.is_empty() || self.known.allowed.values().any(|it| *it > self.now)
+    }
+
+    /// Gives those more time.
+    pub(crate) fn put_ends_off(&mut self, ticks: u64) {
+        self.known.allowed.values_mut().for_each(|until| *until = until.after(ticks));
+        // The early question aborts nothing.
+        for watched in self.known.promises.values_mut().filter(|it| it.has_asked) {
+            watched.since = watched.since.after(ticks).min(self.now);
+        }
+    }
+
     /// Records what the record says of a promise.
     pub(crate) fn note_outcome(&mut self, txn: &TxnId, outcome: Outcome) {
         if let Some(watched) = self.known.promises.get_mut(txn)

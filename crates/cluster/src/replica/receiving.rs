@@ -27,7 +27,7 @@ use crate::command::as_value;
 use crate::node::Output;
 use crate::state::{ReplicaState, state_key};
 
-/// Maximum number of chunks that wait while others are written, of any group: enough for the time
+/// Maximum number of chunks that wait while others are written, of each group: enough for the time
 /// in which a table is synced. The leader sends two more.
 const WAITING_MAX: usize = 8;
 

@@ -116,8 +116,8 @@ struct Source {
 pub struct ChunkRead {
     source: Arc<Source>,
     pub(crate) group: u64,
-    to: ReplicaId,
-    offset: u64,
+    pub(crate) to: ReplicaId,
+    pub(crate) offset: u64,
     from: Place,
     /// Where the chunk ended when it was read before.
     end: Option<Box<Option<Place>>>,
@@ -127,9 +127,9 @@ pub struct ChunkRead {
 
 /// A chunk that was read.
 pub struct Chunk {
-    data: Bytes,
+    pub(crate) data: Bytes,
     /// The first version of the next one; none after the last.
-    next: Option<Place>,
+    pub(crate) next: Option<Place>,
 }
 
 /// The leader's side.
@@ -229,12 +229,15 @@ impl Replica {
         self.outgoing.iter().any(|outgoing| !outgoing.wanted.is_empty())
     }
 
-    /// Returns the next chunk to read.
-    pub(crate) fn next_chunk(&mut self) -> Option<ChunkRead> {
-        let next = self.outgoing.iter().find_map(|outgoing| outgoing.wanted.front());
-        let is_repair = next.is_some_and(|(to, _)| self.repeats_snapshot(*to) || self.lacks_copy());
-        let outgoing = self.outgoing.iter_mut().find(|outgoing| !outgoing.wanted.is_empty())?;
-        let (to, offset) = outgoing.wanted.pop_front()?;
+    /// Returns the next chunk to read for a replica that may get one.
+    pub(crate) fn next_chunk(&mut self, may_get: impl Fn(ReplicaId) -> bool) -> Option<ChunkRead> {
+        let (at, (to, offset)) =
+            self.outgoing.iter_mut().enumerate().find_map(|(at, outgoing)| {
+                let next = outgoing.wanted.iter().position(|(to, _)| may_get(*to))?;
+                Some((at, outgoing.wanted.remove(next)?))
+            })?;
+        let (is_repair, outgoing) =
+            (self.repeats_snapshot(to) || self.lacks_copy(), &self.outgoing[at]);
         let from = outgoing.chunks.get(&offset)?.clone();
         Some(ChunkRead {
             source: outgoing.source.clone(),

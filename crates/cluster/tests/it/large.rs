@@ -101,8 +101,28 @@ fn soon_quiet(id: ReplicaId, members: &[u64], seed: u64) -> ReplicaOptions {
 fn tell_of_long_step(nodes: &mut Nodes, slow: u64) {
     for id in nodes.up.keys().copied().collect::<Vec<_>>() {
         let (node, mut out) = (nodes.up.get_mut(&id).unwrap(), Vec::new());
-        node.bear_with(Ticks(nodes.now), ReplicaId(slow), &mut out);
+        node.bear_with(Ticks(nodes.now), &[ReplicaId(slow)], &mut out);
         nodes.handle(id, out);
+    }
+}
+
+/// Each attempt was aborted and sent again, which made the link fuller.
+#[test]
+fn a_large_part_gets_ten_times_as_long_on_a_full_link_and_no_more() {
+    let held_up = |nodes: &mut Nodes, at, ticks: u64| {
+        for _ in 0..ticks / 20 {
+            nodes.run(20);
+            tell_of_long_step(nodes, at);
+        }
+        std::mem::take(&mut nodes.held)
+    };
+    for rounds in ROUNDS {
+        let (mut nodes, at) = send(rounds, 1, 1);
+        assert_eq!(held_up(&mut nodes, at, 4000).len(), 1, "it is sent once");
+        let again = held_up(&mut nodes, at, 2500);
+        assert_eq!(again.len(), 1, "it may be lost after all");
+        nodes.wire.extend(again);
+        assert_commits_within(&mut nodes, 200);
     }
 }
 

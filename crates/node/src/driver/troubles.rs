@@ -1,8 +1,9 @@
-//! What the disk refuses or has spoiled, and the node goes on with.
+//! What the disk refuses, delays or has spoiled, and the node goes on with.
 
 use raft::Ticks;
 
 use super::Driver;
+use super::disk_pace::DiskPace;
 
 /// Least time between two lines of the log about troubles, most of which repeat.
 const LOG_EVERY_TICKS: u64 = 10_000;
@@ -18,6 +19,9 @@ pub(super) struct Troubles {
     damage: Option<(String, Ticks)>,
     /// Why the last flush has failed, if it has.
     pub(super) unflushed: Option<String>,
+    pub(super) pace: DiskPace,
+    /// The milliseconds of a write, if the disks of most other nodes are much quicker.
+    slow_ms: Option<u64>,
 }
 
 impl Troubles {
@@ -55,7 +59,21 @@ impl Driver {
             let what = what.rsplit_once("; ").map_or(&**what, |(what, _)| what);
             format!("{what}; this node gets its data anew by itself: see `holm cluster`")
         };
-        damage.map(heals).or(unflushed.cloned())
+        // Not if all disks are so slow: no node would be ready.
+        let is_stalled = self.troubles.slow_ms.is_some() && self.troubles.pace.hangs;
+        let stalled = || "a write of the log has not ended for seconds: check the disk".into();
+        damage.map(heals).or(unflushed.cloned()).or_else(|| is_stalled.then(stalled))
+    }
+
+    /// Tells the others how long the disk takes, and logs when it has become the slow one.
+    pub(super) fn look_at_disk(&mut self, now: Ticks) {
+        let write_ms = self.troubles.pace.look(self.node.engine().is_overfull(), now);
+        let mut placement = self.shared.placement();
+        placement.set_write_ms(write_ms);
+        let slow_ms = placement.slow_disk_ms(self.shared.node);
+        if std::mem::replace(&mut self.troubles.slow_ms, slow_ms).is_none() && slow_ms.is_some() {
+            tracing::warn!(event = "disk_slow", write_ms, "other nodes lead until it is quicker");
+        }
     }
 
     /// Reports damage, if there is any and it is time.

@@ -78,6 +78,11 @@ impl Placement {
 
     /// Returns true if others are to lead the shards of a node.
     pub fn is_unfit(&self, node: NodeId) -> bool {
+        self.cannot_lead(node) || self.slow_disk_ms(node).is_some()
+    }
+
+    /// Returns true if a node is not even better than no leader.
+    pub(crate) fn cannot_lead(&self, node: NodeId) -> bool {
         // Whether this node is cut off for long enough to give its own away, the caller knows.
         let is_unfit = |facts: &Facts| {
             facts.is_damaged || facts.hands_over || facts.is_cut_off && node != self.own
@@ -197,6 +202,7 @@ impl Placement {
             (node, candidate)
         });
         self.layout.nodes = nodes.collect();
+        self.look_at_disks(now);
         self.heard.retain(|node, _| self.layout.nodes.contains_key(node));
         let asked = self.heard.values().flat_map(|heard| &heard.facts).map(|facts| facts.copies);
         self.layout.copies = asked.fold(self.facts.copies, u8::max).into();

@@ -33,8 +33,9 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         is_drained: member.is_drained,
         zone: member.zone.clone(),
     });
-    let lacks_data =
-        |it: &&MemberStatus| it.is_voter && (it.gets_snapshot || it.is_full) && is_there(it);
+    let lacks_data = |it: &&MemberStatus| {
+        it.is_voter && (it.gets_snapshot || it.is_full || it.is_stalled()) && is_there(it)
+    };
     let lacking = status.members.iter().filter(lacks_data);
     let mut can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
     let mut advice = advice(status, votes, there, is_there);
@@ -43,16 +44,22 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         can_lose = former;
     }
     let full = status.members.iter().filter(|it| it.is_full && is_there(it)).map(|it| it.node);
-    let full: Vec<_> = full.collect();
+    let mut full: Vec<_> = full.collect();
     advice.extend(full.iter().map(|node| {
         format!(
             "the disk of node {node} is full, so it cannot stand in for another: give it space, \
              delete rows, or replace it"
         )
     }));
-    advice.extend(lacking.filter(|it| !it.is_full).map(|MemberStatus { node, .. }| {
-        format!("node {node} gets the data: wait until it has them, before another node stops")
-    }));
+    // With a disk that hangs, a node gives a new leader no answer.
+    let linked = status.members.iter().filter(|it| it.failure.is_none());
+    advice.extend(linked.clone().filter_map(say_slow_disk));
+    full.extend(linked.filter(|it| it.is_stalled()).map(|it| it.node));
+    advice.extend(lacking.filter(|it| !full.contains(&it.node)).map(
+        |MemberStatus { node, .. }| {
+            format!("node {node} gets the data: wait until it has them, before another node stops")
+        },
+    ));
     let weakest = status.weakest.as_ref();
     let weakest = weakest.filter(|weakest| weakest.can_lose < can_lose || !weakest.has_majority);
     if let Some(Weakest { shard, missing, has_majority, .. }) = weakest {
@@ -94,6 +101,15 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         advice,
         version: status.version,
     }
+}
+
+fn say_slow_disk(member: &MemberStatus) -> Option<String> {
+    let (node, write_ms) = (member.node, member.slow_disk_ms?);
+    let what = match member.is_stalled() {
+        true => "hangs or does not keep up, so it cannot stand in for another".into(),
+        false => format!("takes {write_ms} ms for a write, so others lead its shards"),
+    };
+    Some(format!("the disk of node {node} {what}: check it, and its load"))
 }
 
 /// Returns how many of the former voters can be lost, while a change needs their majority, too.
@@ -226,6 +242,7 @@ mod tests {
             is_voter: *is_voter,
             is_drained: false,
             is_full: *silent_ms == FULL,
+            slow_disk_ms: None,
             zone: String::new(),
             behind: 0,
             has_answered: true,
@@ -273,6 +290,17 @@ mod tests {
         assert!(described.advice[0].contains("are changing"), "{:?}", described.advice);
         let former_voters = [1, 2, 3].map(NodeId).to_vec();
         assert_eq!(describe(&NodeStatus { former_voters, ..changing }).can_lose, 1);
+    }
+
+    #[test]
+    fn a_slow_disk_is_named_and_one_that_hangs_does_not_count() {
+        for (write_ms, can_lose, said) in [(500, 1, "node 3 takes 500 ms"), (2000, 0, "3 hangs")] {
+            let mut status = status(&[0; 3], &[true; 3]);
+            status.members[2].slow_disk_ms = Some(write_ms);
+            let described = describe(&status);
+            assert_eq!((described.can_lose, described.advice.len()), (can_lose, 1));
+            assert!(described.advice[0].contains(said), "{:?}", described.advice);
+        }
     }
 
     #[test]

@@ -1,0 +1,89 @@
+//! Which nodes have much slower disks than the others. They lead no shards, and keep their copies.
+//!
+//! A disk is slow only beside those of most nodes, so those stay fit, however slow all are.
+
+use raft::Ticks;
+
+use super::Placement;
+use crate::addresses::NodeId;
+
+/// The time of a write that stands for a disk which hangs, or whose flushes do not keep up.
+pub const STALLED_MS: u64 = 2000;
+
+/// A slow disk takes at least so much longer, and half as long again. From about there a leader
+/// leaves by itself, and must not get its shards back.
+const SLOWER_MS: u64 = 60;
+
+/// How long it has to be so. If all disks have become slow, the others have told that by then.
+const LASTING_MS: u64 = 2000;
+
+/// A disk that is slower than most.
+pub(super) struct Slow {
+    write_ms: u64,
+    since: Ticks,
+    has_lasted: bool,
+}
+
+impl Placement {
+    /// Sets how long a write to the disk of this node takes, up to [`STALLED_MS`].
+    pub fn set_write_ms(&mut self, write_ms: u64) {
+        self.facts.write_ms = Some(write_ms);
+    }
+
+    /// Returns how long a write to the disk of a node takes, if that is slow.
+    pub fn slow_disk_ms(&self, node: NodeId) -> Option<u64> {
+        self.slow.get(&node).filter(|slow| slow.has_lasted).map(|slow| slow.write_ms)
+    }
+
+    pub(super) fn look_at_disks(&mut self, now: Ticks) {
+        let slow = self.layout.nodes.keys().filter_map(|node| {
+            let write_ms = self.slower_than_most(*node)?;
+            let since = self.slow.get(node).map_or(now, |slow| slow.since);
+            let has_lasted = since.after(self.ticks(LASTING_MS)) <= now;
+            Some((*node, Slow { write_ms, since, has_lasted }))
+        });
+        self.slow = slow.collect();
+    }
+
+    fn slower_than_most(&self, node: NodeId) -> Option<u64> {
+        let of = |node: NodeId| self.facts_of(node)?.write_ms;
+        let write_ms = of(node).filter(|write_ms| *write_ms >= SLOWER_MS)?;
+        let is_quicker = |other: u64| other.saturating_add(SLOWER_MS.max(other / 2)) <= write_ms;
+        let up = self.layout.nodes.iter().filter(|(_, known)| known.is_up);
+        let quicker = up.filter(|(node, _)| of(**node).is_some_and(is_quicker)).count();
+        (2 * quicker > self.layout.nodes.len()).then_some(write_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::Config;
+
+    use super::*;
+    use crate::addresses::Addresses;
+    use crate::usage::Usage;
+
+    /// Returns the nodes that the first one takes for unfit.
+    fn unfit(write_ms: [u64; 3]) -> Vec<u64> {
+        let mut nodes = [1, 2, 3].map(|id| Placement::new(NodeId(id), "", 3, 1));
+        for at in 0..3 {
+            nodes[at].set_usage(Usage::default(), Ticks(1));
+            nodes[at].set_write_ms(write_ms[at]);
+            let bytes = nodes[at].encode();
+            nodes[0].hear(NodeId(at as u64 + 1), &bytes, Ticks(1));
+        }
+        nodes[0].look_at_nodes(&Config::new(&[1, 2, 3], &[]), &Addresses::default(), Ticks(1));
+        assert!((1..=3).all(|id| !nodes[0].is_unfit(NodeId(id))), "not at once");
+        nodes[0].look_at_disks(Ticks(1 + LASTING_MS));
+        (1..=3).filter(|id| nodes[0].is_unfit(NodeId(*id))).collect()
+    }
+
+    #[test]
+    fn a_disk_is_slow_only_beside_most_others() {
+        assert_eq!(unfit([0, 1, 500]), [3]);
+        assert_eq!(unfit([STALLED_MS, 100, 100]), [1]);
+        for alike in [[0, 0, 50], [0, 500, 500], [400, 400, 500], [STALLED_MS; 3]] {
+            assert_eq!(unfit(alike), [], "{alike:?}");
+        }
+    }
+}
