@@ -7,7 +7,7 @@
 //! may be aborted.
 //!
 //! That time is for a quick network. While a node bears with another ([`Node::bear_with`]), the
-//! timeouts of transactions run at a tenth of the speed. So they still end if a link is always full.
+//! timeouts of transactions run at a tenth of the speed. So they end even if a link stays full.
 
 use base::KeyRange;
 use base::limits::TRANSACTION_BYTES_MAX;

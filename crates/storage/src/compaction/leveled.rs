@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::gain::Beneath;
 use super::picker::{LAST, Scored, Target, View, is_share, keys_of};
-use super::{Choice, CompactionOptions, READERS_PERCENT, Reason, TreeShape, tiered};
+use super::{Choice, CompactionOptions, READERS_PERCENT, Reason, TreeShape, steps, tiered};
 use crate::manifest::TableMeta;
 use crate::version::LEVELS;
 
@@ -63,7 +64,7 @@ struct Column {
     base_bytes: u64,
 }
 
-fn columns(tree: &TreeShape, base: usize) -> Vec<Column> {
+fn columns(tree: &TreeShape, base: usize, options: &CompactionOptions) -> Vec<Column> {
     let mut tables: Vec<Arc<TableMeta>> = tree.tables(0).cloned().collect();
     tables.sort_by(|a, b| a.first_key().cmp(b.first_key()));
     let mut groups: Vec<(Bytes, Vec<Arc<TableMeta>>)> = Vec::new();
@@ -80,8 +81,10 @@ fn columns(tree: &TreeShape, base: usize) -> Vec<Column> {
     }
     // Each by itself would never be worth a rewrite of that table, however many there are.
     groups.dedup_by(|(end, next), (last, tables)| {
-        let is_joined = table_around(tree, base, last, end)
-            .is_some_and(|below| tables.iter().map(|table| table.bytes).sum::<u64>() < below.bytes);
+        let is_joined = tree.overlapped(base, &(last.clone(), last.clone())).iter().any(|below| {
+            below.last_key() >= end
+                && !is_share(bytes_of(tables), below.bytes, options.l0_share_percent.max(100))
+        });
         if is_joined {
             tables.append(next);
             *last = end.clone();
@@ -93,37 +96,18 @@ fn columns(tree: &TreeShape, base: usize) -> Vec<Column> {
         runs.sort_unstable();
         runs.dedup();
         Column {
-            bytes: tables.iter().map(|table| table.bytes).sum(),
+            bytes: bytes_of(&tables),
             apart_bytes: tables.iter().map(|table| table.apart_bytes()).sum(),
             runs: runs.len(),
-            base_bytes: overlap_bytes(tree, base, &keys_of(&tables)),
+            base_bytes: bytes_of(tree.overlapped(base, &keys_of(&tables))),
             tables,
         }
     };
     groups.into_iter().map(column).collect()
 }
 
-/// Returns the table of a level below level 0 that reaches over two keys.
-fn table_around<'a>(
-    tree: &'a TreeShape,
-    level: usize,
-    first: &Bytes,
-    last: &Bytes,
-) -> Option<&'a TableMeta> {
-    let run = tree.levels[level].first()?;
-    let table = run.get(run.partition_point(|table| table.last_key() < last))?;
-    (table.first_key() <= first).then_some(table)
-}
-
-fn overlap_bytes(tree: &TreeShape, level: usize, keys: &(Bytes, Bytes)) -> u64 {
-    let runs = tree.levels.get(level).into_iter().flatten();
-    let overlapped = runs.map(|run| {
-        // The tables of a run are sorted, so the overlapping ones are adjacent.
-        let start = run.partition_point(|table| table.last_key() < &keys.0);
-        let end = run.partition_point(|table| table.first_key() <= &keys.1);
-        run.get(start..end).unwrap_or_default().iter().map(|table| table.bytes).sum::<u64>()
-    });
-    overlapped.sum()
+fn bytes_of(tables: &[Arc<TableMeta>]) -> u64 {
+    tables.iter().map(|table| table.bytes).sum()
 }
 
 /// Returns the ratio of a column's size to its allowed share of the overlapped base level.
@@ -169,7 +153,7 @@ pub(crate) fn most_overdue(view: &View<'_>) -> Option<Scored> {
 fn from_top(view: &View<'_>, sizes: &Sizes) -> Option<Scored> {
     let View { tree, options, .. } = view;
     let runs_max = options.l0_runs_max.max(2);
-    let mut scored: Vec<(f64, Column)> = columns(tree, sizes.base)
+    let mut scored: Vec<(f64, Column)> = columns(tree, sizes.base, options)
         .into_iter()
         .map(|column| {
             let runs = column.runs as f64 / runs_max as f64;
@@ -214,16 +198,19 @@ fn merge_runs(view: &View<'_>, tables: &[Arc<TableMeta>]) -> Option<Choice> {
     let inputs = tables.iter().filter(|table| table.run >= oldest).cloned().collect();
     (count > 1).then_some(())?;
     let target = Target { level: 0, run: newest };
-    Some(Choice::Merge(view.plan(inputs, target, Reason::Debt)?))
+    let mut plan = view.plan(inputs, target, Reason::Debt)?;
+    plan.cut_keys = cut_keys(view.tree, view.options);
+    Some(Choice::Merge(plan))
 }
 
-/// Returns the choice to compact a whole column to the base level.
+/// Returns the choice to compact a column to the base level.
 fn column_down(
     view: &View<'_>,
     tables: Vec<Arc<TableMeta>>,
     base: usize,
     reason: Reason,
 ) -> Option<Choice> {
+    let tables = steps::of_column(tables, view.options);
     let uppers = tables.len();
     let is_one_run = tables.windows(2).all(|pair| pair[0].run == pair[1].run);
     let run = tables.iter().map(|table| table.run).max()?;
@@ -249,31 +236,38 @@ fn move_or_merge(view: &View<'_>, plan: super::Plan) -> Choice {
 }
 
 /// Returns the choice to move one table of a level down: of those that `is_wanted` accepts, given
-/// the overlapped bytes, the one with the least rewriting per byte.
+/// the overlapped tables, the one with the least rewriting per byte.
 fn descend(
     view: &View<'_>,
     level: usize,
     reason: Reason,
-    is_wanted: impl Fn(&TableMeta, u64) -> bool,
+    is_wanted: impl Fn(&TableMeta, &[Arc<TableMeta>]) -> bool,
 ) -> Option<Choice> {
     let tree = view.tree;
-    let mut candidates: Vec<(f64, &Arc<TableMeta>)> = Vec::new();
+    let mut candidates = Vec::new();
     for table in tree.tables(level).filter(|table| !view.busy.has(table.number)) {
         let keys = (table.first_key().clone(), table.last_key().clone());
-        let overlap = overlap_bytes(tree, level + 1, &keys);
-        if is_wanted(table, overlap) {
+        let lower = tree.overlapped(level + 1, &keys);
+        let levels = (level as u8, level as u8 + 1);
+        if is_wanted(table, lower) && view.busy.is_free(tree.id, levels, &keys) {
             // A tombstone will remove an entry of about the average length below.
             let average = table.bytes / table.entries.max(1);
             let weight = table.bytes + 2 * average * table.tombstones;
-            candidates.push((overlap as f64 / weight.max(1) as f64, table));
+            candidates.push((bytes_of(lower) as f64 / weight.max(1) as f64, table, lower));
         }
     }
     candidates.sort_by(|a, b| a.0.total_cmp(&b.0));
-    candidates.into_iter().find_map(|(_, table)| {
+    candidates.into_iter().find_map(|(_, table, lower)| {
+        if steps::is_wide(lower, view.options) {
+            return steps::cut(view, table, lower, reason);
+        }
+        let tables = match lower.is_empty() && table.garbage_entries() == 0 {
+            true => steps::moved_together(view, table),
+            false => vec![Arc::clone(table)],
+        };
         let target = Target { level: level + 1, run: table.run };
-        let plan = view.plan(vec![Arc::clone(table)], target, reason)?;
-        let is_alone = plan.inputs.len() == 1;
-        Some(if is_alone { move_or_merge(view, plan) } else { Choice::Merge(plan) })
+        let plan = view.plan(tables, target, reason)?;
+        Some(if lower.is_empty() { move_or_merge(view, plan) } else { Choice::Merge(plan) })
     })
 }
 
@@ -295,13 +289,17 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
     };
     let base = sizes(tree, options).base;
     for level in (1..LAST).rev() {
-        let found = descend(view, level, Reason::Garbage, |table, _| is_dense(table));
+        let found = descend(view, level, Reason::Garbage, |table, lower| {
+            // Some piece of a wide one may be worth it.
+            let is_worth_it = || Beneath::of(lower).is_worth(table.tombstones, options);
+            is_dense(table) && (steps::is_wide(lower, options) || is_worth_it())
+        });
         if found.is_some() {
             return found;
         }
     }
     let is_dense = |column: &Column| column.tables.iter().any(|table| is_dense(table));
-    let dense = columns(tree, base).into_iter().filter(is_dense);
+    let dense = columns(tree, base, options).into_iter().filter(is_dense);
     let mut dense = dense.map(|column| column.tables);
     dense.find_map(|tables| column_down(view, tables, base, Reason::Garbage))
 }
@@ -310,9 +308,13 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
 pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     let View { tree, options, .. } = view;
     let base = sizes(tree, options).base;
-    let aged = columns(tree, base).into_iter().filter(|column| {
+    let is_worth_it = |bytes, entries, lower: &[Arc<TableMeta>]| {
+        view.is_in_proportion(bytes, bytes_of(lower)) || Beneath::of(lower).has_values_for(entries)
+    };
+    let aged = columns(tree, base, options).into_iter().filter(|column| {
+        let entries = column.tables.iter().map(|table| table.entries).sum();
         column.tables.iter().all(|table| view.is_aged(table))
-            && view.is_in_proportion(column.bytes, column.base_bytes)
+            && is_worth_it(column.bytes, entries, tree.overlapped(base, &keys_of(&column.tables)))
     });
     let mut aged = aged.map(|column| column.tables);
     let found = aged.find_map(|tables| column_down(view, tables, base, Reason::Age));
@@ -320,8 +322,8 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
         return found;
     }
     for level in 1..LAST {
-        let found = descend(view, level, Reason::Age, |table, overlap| {
-            view.is_aged(table) && view.is_in_proportion(table.bytes, overlap)
+        let found = descend(view, level, Reason::Age, |table, lower| {
+            view.is_aged(table) && is_worth_it(table.bytes, table.entries, lower)
         });
         if found.is_some() {
             return found;
@@ -329,6 +331,7 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     }
     let mut old = tree.tables(LAST).filter(|table| view.is_aged(table));
     old.find_map(|table| view.rewrite(table, options.garbage_percent.div_ceil(4), Reason::Age))
+        .or_else(|| steps::join_tiny(view))
 }
 
 /// Returns the choice to compact tables that cost readers much time.
@@ -339,7 +342,7 @@ pub(crate) fn costly(view: &View<'_>) -> Option<Choice> {
     }
     let is_costly = |cost: u64, bytes: u64| is_share(cost, bytes, READERS_PERCENT);
     let base = sizes(tree, options).base;
-    let costly = columns(tree, base).into_iter().filter(|column| {
+    let costly = columns(tree, base, options).into_iter().filter(|column| {
         let cost = column.tables.iter().map(|table| tree.reader_cost(table)).sum();
         is_costly(cost, column.bytes + column.base_bytes)
     });
@@ -347,8 +350,8 @@ pub(crate) fn costly(view: &View<'_>) -> Option<Choice> {
     let found = costly.find_map(|tables| column_down(view, tables, base, Reason::Readers));
     found.or_else(|| {
         (1..LAST).find_map(|level| {
-            descend(view, level, Reason::Readers, |table, overlap| {
-                is_costly(tree.reader_cost(table), table.bytes + overlap)
+            descend(view, level, Reason::Readers, |table, lower| {
+                is_costly(tree.reader_cost(table), table.bytes + bytes_of(lower))
             })
         })
     })
@@ -360,7 +363,7 @@ pub(crate) fn debt_bytes(tree: &TreeShape, options: &CompactionOptions) -> u64 {
     let over = |column: &Column| {
         column.bytes.saturating_sub(column.base_bytes * options.l0_share_percent / 100)
     };
-    let columns = columns(tree, sizes.base);
+    let columns = columns(tree, sizes.base, options);
     let top: u64 = columns.iter().map(over).sum();
     let levels = (1..LAST).map(|level| tree.bytes(level).saturating_sub(sizes.bytes_max[level]));
     let runs = columns.iter().map(|column| column.runs).max().unwrap_or(0);

@@ -38,12 +38,14 @@
 //! a fraction of the data.
 //!
 //! Tables that overlap nothing are moved down, not rewritten. So that this holds for keys that rise
-//! in several places, tables end at those (`rising`).
+//! in several places, tables end at those (`rising`). `steps` keeps compactions small where tables
+//! are unusually wide or many.
 //!
 //! # Garbage
 //! * Each table records how many of its entries are tombstones or old versions. If they are more
 //!   than a certain share, and the watermark has passed them, the table is compacted downwards, or
-//!   at the bottom rewritten in place, even without new writes.
+//!   at the bottom rewritten in place, even without new writes. A few tombstones above much data
+//!   wait for more (`gain`).
 //! * A tombstone is dropped where no older version of its key can lie beneath: in any compaction,
 //!   and already in the flush.
 //! * The share of garbage in all value files together is bounded
@@ -70,12 +72,14 @@
 //! # Not here
 //! Threads, rates, clocks, and the manifest: the engine's.
 
+mod gain;
 pub mod garbage;
 mod leveled;
 mod picker;
 mod rising;
 mod run;
 mod shape;
+mod steps;
 mod tiered;
 mod values;
 

@@ -142,7 +142,10 @@ pub fn bulk_level(shape: &Shape, tree: TreeId, keys: &(Bytes, Bytes), busy: &InP
     let Some(tree) = shape.trees.iter().find(|of| of.id == tree) else {
         return 0;
     };
-    let overlaps = |level: usize| tree.tables(level).any(|table| table.overlaps(&keys.0, &keys.1));
+    let overlaps = |level: usize| match level {
+        0 => tree.tables(0).any(|table| table.overlaps(&keys.0, &keys.1)),
+        _ => !tree.overlapped(level, keys).is_empty(),
+    };
     let is_free = busy.is_free(tree.id, (0, LAST as u8), keys);
     if tree.style == Style::Tiered || !is_free || (0..LEVELS).any(overlaps) {
         return 0;
@@ -211,7 +214,7 @@ impl View<'_> {
         }
         let keys = keys_of(&inputs);
         let older = |table: &&Arc<TableMeta>| {
-            !inputs.iter().any(|input| input.number == table.number)
+            !numbers.contains(&table.number)
                 && table.overlaps(&keys.0, &keys.1)
                 // Runs of level 0 older than the target run.
                 && (usize::from(table.level) > lower_level
@@ -324,12 +327,18 @@ impl View<'_> {
         if !is_share(table.garbage_entries(), table.entries, percent.min(100)) {
             return None;
         }
+        let old_versions = table.entries.saturating_sub(table.distinct_keys);
+        let keys = (table.first_key().clone(), table.last_key().clone());
+        let hides =
+            (target.level + 1..LEVELS).any(|level| !self.tree.overlapped(level, &keys).is_empty());
+        if hides && !is_share(old_versions, table.entries, percent) {
+            return None;
+        }
         let plan = self.plan(vec![Arc::clone(table)], target, reason)?;
         let is_bottom = plan.beneath.is_empty();
         if is_bottom && table.entries == table.tombstones {
             return Some(Choice::Drop(plan));
         }
-        let old_versions = table.entries.saturating_sub(table.distinct_keys);
         let droppable = if is_bottom { table.garbage_entries() } else { old_versions };
         let is_worth_it = is_share(droppable, table.entries, percent);
         is_worth_it.then_some(Choice::Merge(plan))

@@ -69,6 +69,14 @@ impl TreeShape {
         self.levels[level].iter().flatten()
     }
 
+    /// Returns the tables of a level below level 0 that overlap some keys, both ends included.
+    pub(crate) fn overlapped(&self, level: usize, keys: &(Bytes, Bytes)) -> &[Arc<TableMeta>] {
+        let Some(run) = self.levels.get(level).and_then(|runs| runs.first()) else { return &[] };
+        let start = run.partition_point(|table| table.last_key() < &keys.0);
+        let end = run.partition_point(|table| table.first_key() <= &keys.1);
+        run.get(start..end).unwrap_or_default()
+    }
+
     /// Returns the bytes of value files that the tables of a level refer to.
     pub fn apart_bytes(&self, level: usize) -> u64 {
         self.tables(level).map(|table| table.apart_bytes()).sum()

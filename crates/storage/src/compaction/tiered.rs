@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use super::gain::Beneath;
 use super::picker::{Scored, Target, View, is_share};
 use super::{Choice, CompactionOptions, Reason, TreeShape};
 use crate::manifest::TableMeta;
@@ -88,8 +89,11 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
     let is_dense = |table: &Arc<TableMeta>| {
         view.is_settled(table) && is_share(table.tombstones, table.entries, 2 * percent)
     };
-    let is_any = view.tree.tables(0).any(is_dense);
-    is_any.then(|| merge_all(view, Reason::Garbage))?
+    let dense = view.tree.tables(0).filter(|table| is_dense(table));
+    let tombstones = dense.map(|table| table.tombstones).sum();
+    let is_due =
+        tombstones > 0 && Beneath::of(view.tree.tables(0)).is_worth(tombstones, view.options);
+    is_due.then(|| merge_all(view, Reason::Garbage))?
 }
 
 /// Returns the choice to merge all runs because of their age, if the cost is in proportion.

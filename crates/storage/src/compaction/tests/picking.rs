@@ -179,6 +179,62 @@ fn keys_that_are_appended_inside_a_long_table_leave_level_0() {
     }
 }
 
+/// Flushes and compacts; returns the bytes of the largest merge, and of all.
+fn merged(model: &mut Model) -> (u64, u64) {
+    model.flush();
+    let (mut largest, mut all) = (0, 0);
+    for _ in 0..10_000 {
+        let choice = model.pick();
+        if let Choice::Merge(plan) = &choice {
+            (largest, all) = (largest.max(plan.input_bytes()), all + plan.input_bytes());
+        }
+        if !model.apply(&choice) {
+            model.check();
+            return (largest, all);
+        }
+    }
+    panic!("compaction does not come to an end");
+}
+
+/// All tables were rewritten, in one compaction.
+#[test]
+fn two_deletes_far_apart_rewrite_little() {
+    for style in [Style::Leveled, Style::Tiered] {
+        let mut model = model(style);
+        write_all(&mut model, 0..20_000, false);
+        write_all(&mut model, [0, 15_000], true);
+        let (_, all) = merged(&mut model);
+        assert!(all < live_bytes(1000), "{style:?}: {all} {}", model.picture());
+        assert!(model.get(15_000, model.ts).is_none_or(|found| found.is_tombstone));
+    }
+}
+
+#[test]
+fn a_load_between_the_keys_of_a_tiny_table_goes_down_in_steps() {
+    for is_load_newer in [false, true] {
+        let mut model = model(Style::Leveled);
+        let mut runs = [(1..10_000).collect(), vec![0, 5000, 10_000]];
+        runs.rotate_left(is_load_newer.into());
+        for keys in runs {
+            keys.into_iter().for_each(|key| model.write(key, false));
+            model.flush();
+        }
+        let (largest, _) = merged(&mut model);
+        assert!(largest < live_bytes(2000), "{largest} {}", model.picture());
+    }
+}
+
+#[test]
+fn short_flushes_of_rising_keys_leave_few_tables() {
+    let mut model = model(Style::Leveled);
+    for key in 0..300 {
+        model.write(key, false);
+        model.now_ms += options().age_ms;
+        merged(&mut model);
+    }
+    assert!(model.tables.len() < 50, "{}", model.picture());
+}
+
 #[test]
 fn sizes_come_to_rest_near_their_targets() {
     let mut model = model(Style::Leveled);
