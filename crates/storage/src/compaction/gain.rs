@@ -37,20 +37,27 @@ impl Beneath {
         sums
     }
 
-    /// Returns true if so many tombstones are worth a merge.
+    /// Adds the values of deeper tables, which the entries reach only through these.
+    pub(super) fn above<'t>(self, tables: impl Iterator<Item = &'t Arc<TableMeta>>) -> Beneath {
+        let Beneath { values, value_bytes, .. } = Beneath::of(tables);
+        Beneath {
+            values: self.values + values,
+            value_bytes: self.value_bytes + value_bytes,
+            ..self
+        }
+    }
+
+    /// Returns true if so many tombstones are worth a merge. One may hide a very large value.
     pub(super) fn is_worth(&self, tombstones: u64, options: &CompactionOptions) -> bool {
         self.bytes <= CHEAP_TABLES.saturating_mul(options.table_bytes)
             || is_share(tombstones, self.entries, FREED_PERCENT)
-            || is_share(self.value_bytes_of(tombstones), self.bytes, FREED_PERCENT)
+            || is_share(self.value_bytes, self.bytes, FREED_PERCENT)
     }
 
     /// Returns true if so many entries are worth one, because they may replace large values.
     pub(super) fn has_values_for(&self, entries: u64) -> bool {
-        is_share(self.value_bytes_of(entries), self.bytes, 100 * REPLACED_TIMES)
-    }
-
-    fn value_bytes_of(&self, entries: u64) -> u64 {
-        entries.min(self.values) * (self.value_bytes / self.values.max(1))
+        let replaced = entries.min(self.values) * (self.value_bytes / self.values.max(1));
+        is_share(replaced, self.bytes, 100 * REPLACED_TIMES)
     }
 }
 

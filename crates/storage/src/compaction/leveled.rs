@@ -291,7 +291,11 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
     for level in (1..LAST).rev() {
         let found = descend(view, level, Reason::Garbage, |table, lower| {
             // Some piece of a wide one may be worth it.
-            let is_worth_it = || Beneath::of(lower).is_worth(table.tombstones, options);
+            let is_worth_it = || {
+                let keys = (table.first_key().clone(), table.last_key().clone());
+                let deeper = (level + 2..LEVELS).flat_map(|level| tree.overlapped(level, &keys));
+                Beneath::of(lower).above(deeper).is_worth(table.tombstones, options)
+            };
             is_dense(table) && (steps::is_wide(lower, options) || is_worth_it())
         });
         if found.is_some() {

@@ -51,7 +51,7 @@ pub(super) fn cut(
 }
 
 /// Returns the tables of a column that go down next: all, unless a bulk load or a snapshot is among
-/// them. Then some of the oldest run, beneath which level 0 has nothing. They come in key order.
+/// them. Then first the older runs, and then some of its tables. They come in key order.
 pub(super) fn of_column(
     tables: Vec<Arc<TableMeta>>,
     options: &CompactionOptions,
@@ -59,11 +59,11 @@ pub(super) fn of_column(
     let mut runs = BTreeMap::<u64, u64>::new();
     tables.iter().for_each(|table| *runs.entry(table.run).or_default() += table.bytes);
     let most = options.flush_bytes.saturating_mul(LONG_FLUSHES).max(options.base_bytes);
-    if runs.values().all(|bytes| *bytes <= most) {
-        return tables;
+    let Some((&long, _)) = runs.iter().find(|(_, bytes)| **bytes > most) else { return tables };
+    match runs.range(..long).next() {
+        Some(_) => tables.into_iter().filter(|table| table.run < long).collect(),
+        None => tables.into_iter().filter(|table| table.run == long).take(STEP_TABLES).collect(),
     }
-    let oldest = runs.into_keys().next();
-    tables.into_iter().filter(|table| Some(table.run) == oldest).take(STEP_TABLES).collect()
 }
 
 /// Returns a table that overlaps none of the next level, and in a large tree some behind it.

@@ -14,7 +14,7 @@
 //! is slowed a little rather than one of them for long.
 //!
 //! A delay has a bound, and each writer has its own. So many writers, or large commits, can still
-//! outrun a very slow disk: they are stopped once memtables take twice their memory.
+//! outrun a very slow disk: they are stopped once twice as many memtables wait as should.
 //!
 //! # Not here
 //! Waiting: the committing thread does that, outside of all locks.
