@@ -12,7 +12,7 @@
 //!
 //! While the network is behind, bulky messages wait in a line of their own, with all later ones of
 //! their groups. The others overtake them: so a shard with much to replicate keeps no other one
-//! from its commits, and no node from the time.
+//! from small commits, and no node from the time.
 //!
 //! Beyond a limit messages are lost, which the protocols between nodes allow for.
 

@@ -213,9 +213,12 @@ impl Pages {
     async fn widen(&mut self) {
         // It may be refused, or the scan may have to resume.
         self.widens_at = self.bytes + 16 * LONG_BYTES;
-        let (request, limit) = (self.request(), self.remote.options.answer_timeout);
-        if let Some(open) = &mut self.open {
-            let _ = timeout(limit, open.widen(|way| send(way, request))).await;
+        let (request, limit) =
+            (self.request(), self.remote.options.answer_timeout.min(self.remote.options.timeout));
+        if let Some(open) = &mut self.open
+            && timeout(limit, open.widen(|way| send(way, request))).await.is_err()
+        {
+            self.widens_at = u64::MAX;
         }
     }
 

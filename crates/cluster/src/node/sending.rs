@@ -3,10 +3,10 @@
 //! The receiver keeps some chunks of each in memory while its disk is slower than the network. A
 //! node that comes back may need thousands, so they take turns. Short ones take less of the room.
 //!
-//! One snapshot may have to wait for another before it is installed. So if none of them gets any
-//! further for a while, one more begins.
+//! One snapshot may have to wait for another before it is installed. So one that is repeated goes
+//! to the end of the line, and if none gets any further for a while, one more begins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft::{ReplicaId, Ticks};
 
@@ -22,9 +22,21 @@ const TINY_PART: u64 = 16;
 /// Election timeouts without a further chunk after which one more snapshot begins.
 pub(super) const STUCK_TIMEOUTS: u64 = 80;
 
-/// The snapshots that have begun and are not installed, by their groups and receivers.
+/// A group, and the replica that gets its snapshot.
+type Transfer = (u64, ReplicaId);
+
+/// The snapshots for each other node.
 #[derive(Default)]
-pub(super) struct Sending(BTreeMap<(u64, ReplicaId), Sent>);
+pub(super) struct Sending(BTreeMap<ReplicaId, Turns>);
+
+#[derive(Default)]
+struct Turns {
+    /// Those that have begun, and are not installed.
+    begun: BTreeMap<Transfer, Sent>,
+    /// Those that wait, in order and as a set.
+    line: VecDeque<Transfer>,
+    waiting: BTreeSet<Transfer>,
+}
 
 /// How far a snapshot was sent.
 #[derive(Clone, Copy)]
@@ -35,30 +47,66 @@ pub(super) struct Sent {
     pub(super) until: Ticks,
 }
 
-impl Sending {
-    /// Returns true if a snapshot has begun, or there is room for it.
-    pub(super) fn admits(&self, group: u64, to: ReplicaId, chunk_bytes: u64, now: Ticks) -> bool {
+impl Turns {
+    fn has_room(&self, chunk_bytes: u64, now: Ticks) -> bool {
         let most = CHUNKS_EACH * chunk_bytes;
-        let others = self.0.iter().filter(|((_, other), _)| node_of(*other) == node_of(to));
-        let others = others.map(|(_, sent)| sent);
-        let mut ends = others.clone().map(|sent| sent.until);
-        let kept = others.map(|sent| if sent.is_whole { sent.bytes.min(most) } else { most });
-        self.0.contains_key(&(group, to))
-            || kept.sum::<u64>() < CHUNKS_MAX * chunk_bytes
-            || ends.all(|until| until <= now)
+        let kept = |sent: &Sent| if sent.is_whole { sent.bytes.min(most) } else { most };
+        self.begun.values().map(kept).sum::<u64>() < CHUNKS_MAX * chunk_bytes
+            || self.begun.values().all(|sent| sent.until <= now)
+    }
+
+    fn drop_first(&mut self) {
+        self.line.pop_front().inspect(|first| _ = self.waiting.remove(first));
+    }
+}
+
+impl Sending {
+    /// Returns true if the chunk at an offset may be sent. Otherwise its snapshot waits in line.
+    pub(super) fn admit(
+        &mut self,
+        of: Transfer,
+        offset: u64,
+        chunk_bytes: u64,
+        now: Ticks,
+    ) -> bool {
+        let turns = self.0.entry(node_of(of.1)).or_default();
+        if offset > 0 || turns.begun.get(&of).is_some_and(|sent| !sent.is_whole) {
+            return true;
+        }
+        turns.begun.remove(&of);
+        if turns.waiting.insert(of) {
+            turns.line.push_back(of);
+        }
+        let has_turn = turns.line.front() == Some(&of) && turns.has_room(chunk_bytes, now);
+        if has_turn {
+            turns.drop_first();
+        }
+        has_turn
     }
 
     /// Records that a chunk was sent.
-    pub(super) fn add(&mut self, group: u64, to: ReplicaId, sent: Sent, chunk_bytes: u64) {
+    pub(super) fn add(&mut self, of: Transfer, sent: Sent, chunk_bytes: u64) {
+        let begun = &mut self.0.entry(node_of(of.1)).or_default().begun;
         let is_tiny = sent.is_whole && sent.bytes < chunk_bytes / TINY_PART;
-        if !is_tiny && self.0.get(&(group, to)).is_none_or(|known| known.bytes < sent.bytes) {
-            self.0.insert((group, to), sent);
+        if !is_tiny && begun.get(&of).is_none_or(|known| known.bytes < sent.bytes) {
+            begun.insert(of, sent);
         }
     }
 
-    /// Forgets the snapshots that have ended.
-    pub(super) fn retain(&mut self, goes_on: impl Fn(u64, ReplicaId) -> bool) {
-        self.0.retain(|(group, to), _| goes_on(*group, *to));
+    /// Forgets the snapshots that have ended, or wait no more. Returns the groups that are next.
+    pub(super) fn next_groups(
+        &mut self,
+        goes_on: impl Fn(Transfer) -> bool,
+        waits: impl Fn(Transfer) -> bool,
+    ) -> impl Iterator<Item = u64> {
+        self.0.retain(|_, turns| {
+            turns.begun.retain(|of, _| goes_on(*of));
+            while turns.line.front().is_some_and(|of| !waits(*of) || turns.begun.contains_key(of)) {
+                turns.drop_first();
+            }
+            !(turns.begun.is_empty() && turns.line.is_empty())
+        });
+        self.0.values().filter_map(|turns| Some(turns.line.front()?.0))
     }
 }
 
@@ -66,25 +114,26 @@ impl Sending {
 mod tests {
     use super::*;
 
-    /// Returns how many of a thousand groups may send, with chunks of 100 bytes.
-    fn sent(sending: &mut Sending, to: u64, bytes: u64, now: u64) -> usize {
+    /// Returns which of a thousand groups may send their first chunk, of at most 100 bytes.
+    fn sent(sending: &mut Sending, to: u64, bytes: u64, now: u64) -> Vec<u64> {
         let sent = Sent { bytes, is_whole: bytes < 100, until: Ticks(now + 10) };
         let sends = |group: &u64| {
-            let may = sending.admits(*group, ReplicaId(to), 100, Ticks(now));
-            may.then(|| sending.add(*group, ReplicaId(to), sent, 100)).is_some()
+            let of = (*group, ReplicaId(to));
+            sending.admit(of, 0, 100, Ticks(now)).then(|| sending.add(of, sent, 100)).is_some()
         };
-        (0..1000).filter(sends).count()
+        (0..1000).filter(sends).collect()
     }
 
     #[test]
     fn each_node_gets_a_few_long_snapshots_at_once_or_many_short_ones() {
         let sending = &mut Sending::default();
-        let counts = [(1, 100), (2, 50), (3, 5)].map(|(to, bytes)| sent(sending, to, bytes, 0));
-        assert_eq!(counts, [3, 60, 1000]);
-        assert_eq!(sent(sending, 1, 200, 9), 3);
-        assert_eq!(sent(sending, 1, 200, 18), 3, "they have got further");
-        assert_eq!(sent(sending, 1, 200, 19), 4, "a chunk that is repeated does not count");
-        sending.retain(|group, _| group > 1);
-        assert!(sending.admits(999, ReplicaId(1), 100, Ticks(19)));
+        let begun = [(1, 100), (2, 50), (3, 5)].map(|(to, bytes)| sent(sending, to, bytes, 0));
+        assert_eq!(begun.map(|groups| groups.len()), [3, 60, 1000]);
+        assert_eq!(sent(sending, 1, 100, 9), [0, 1, 2]);
+        assert_eq!(sent(sending, 1, 100, 10), [0, 1, 2, 3], "none has got further");
+        assert_eq!(sent(sending, 2, 50, 1), Vec::from_iter(60..120), "repetitions wait");
+        let next = sending.next_groups(|(group, _)| group > 1, |(group, _)| group != 4);
+        assert_eq!(Vec::from_iter(next), [5, 120]);
+        assert_eq!(sent(sending, 1, 100, 11), [2, 3, 5]);
     }
 }

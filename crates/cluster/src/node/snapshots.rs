@@ -19,16 +19,18 @@ impl Node {
             return None;
         }
         self.note_senders();
-        self.sending.retain(|group, to| {
-            let mut others =
-                self.replicas.get(&group).into_iter().flat_map(|it| it.raft().others());
-            others.any(|other| other.id == to && other.gets_snapshot)
-        });
+        let goes_on = |(group, to)| {
+            let gets_it = |other: raft::Other| other.id == to && other.gets_snapshot;
+            self.replicas.get(&group).is_some_and(|it| it.raft().others().any(gets_it))
+        };
+        let waits =
+            |(group, to)| self.replicas.get(&group).is_some_and(|it| it.wants_chunk_for(to));
+        self.agenda.senders.extend(self.sending.next_groups(goes_on, waits));
         let chunk_bytes = self.options.chunk_bytes as u64;
-        // A group that has to wait is among them again after its next heartbeat.
         while let Some(group) = self.agenda.senders.pop_first() {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
-            let may_get = |to| self.sending.admits(group, to, chunk_bytes, self.now);
+            let may_get =
+                |to, offset| self.sending.admit((group, to), offset, chunk_bytes, self.now);
             if let Some(read) = replica.next_chunk(may_get) {
                 // There may be more, for other nodes.
                 self.agenda.senders.insert(group);
@@ -72,7 +74,7 @@ impl Node {
             let (bytes, is_whole) = (read.offset + data.len() as u64, next.is_none());
             let until = self.now.after(STUCK_TIMEOUTS * self.options.raft.election_timeout_ticks);
             let sent = Sent { bytes, is_whole, until };
-            self.sending.add(read.group, read.to, sent, self.options.chunk_bytes as u64);
+            self.sending.add((read.group, read.to), sent, self.options.chunk_bytes as u64);
         }
         if let Some(replica) = self.touch(read.group) {
             replica.was_read(read, chunk, out);

@@ -169,9 +169,7 @@ impl Replica {
     /// Returns true if a snapshot should wait for the end of a large transaction in the state. That
     /// end may need the receiver, so it waits only while entries are applied, and not for ever.
     fn puts_snapshot_off(&mut self) -> bool {
-        let promised: usize = self.state.promises.values().map(|(_, part)| part.bytes()).sum();
-        let is_long = !self.state.pieces.is_empty()
-            || promised > PROMISED_CHUNKS_MAX * self.options.chunk_bytes;
+        let is_long = self.has_long_state();
         let (now, applied) = (self.now, self.state.applied.index);
         let stalled_ticks = STALLED_TIMEOUTS * self.options.raft.election_timeout_ticks;
         let new = || Box::new(PutOff { since: now, asked_at: now, applied, applied_at: now });
@@ -185,6 +183,24 @@ impl Replica {
         let waits = is_long && now < until.min(put_off.applied_at.after(stalled_ticks));
         self.put_off = waits.then_some(put_off);
         waits
+    }
+
+    fn has_long_state(&self) -> bool {
+        let promised: usize = self.state.promises.values().map(|(_, part)| part.bytes()).sum();
+        !self.state.pieces.is_empty() || promised > PROMISED_CHUNKS_MAX * self.options.chunk_bytes
+    }
+
+    /// Takes the newest state for a snapshot that has waited for its turn.
+    fn renew_unread(&mut self, at: usize) {
+        let Outgoing { source, ends, receivers, .. } = &self.outgoing[at];
+        if ends.is_empty()
+            && source.meta.position.index < self.state.applied.index
+            && receivers.iter().all(|to| self.state.config.contains(*to))
+            && !self.has_long_state()
+            && let Some(Outgoing { source, chunks, .. }) = self.begin_snapshot()
+        {
+            (self.outgoing[at].source, self.outgoing[at].chunks) = (source, chunks);
+        }
     }
 
     /// Releases the snapshots that no other replica receives any more, because they hold back
@@ -229,13 +245,22 @@ impl Replica {
         self.outgoing.iter().any(|outgoing| !outgoing.wanted.is_empty())
     }
 
+    /// The same for one replica.
+    pub(crate) fn wants_chunk_for(&self, id: ReplicaId) -> bool {
+        self.outgoing.iter().flat_map(|outgoing| &outgoing.wanted).any(|(to, _)| *to == id)
+    }
+
     /// Returns the next chunk to read for a replica that may get one.
-    pub(crate) fn next_chunk(&mut self, may_get: impl Fn(ReplicaId) -> bool) -> Option<ChunkRead> {
+    pub(crate) fn next_chunk(
+        &mut self,
+        mut may_get: impl FnMut(ReplicaId, u64) -> bool,
+    ) -> Option<ChunkRead> {
         let (at, (to, offset)) =
             self.outgoing.iter_mut().enumerate().find_map(|(at, outgoing)| {
-                let next = outgoing.wanted.iter().position(|(to, _)| may_get(*to))?;
+                let next = outgoing.wanted.iter().position(|(to, offset)| may_get(*to, *offset))?;
                 Some((at, outgoing.wanted.remove(next)?))
             })?;
+        self.renew_unread(at);
         let (is_repair, outgoing) =
             (self.repeats_snapshot(to) || self.lacks_copy(), &self.outgoing[at]);
         let from = outgoing.chunks.get(&offset)?.clone();

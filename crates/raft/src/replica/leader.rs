@@ -275,6 +275,14 @@ impl Raft {
                 self.ask_where(from, out);
             }
             Feeding::Replicate => {}
+            // While the driver has not begun, the replica may get the state in another way.
+            Feeding::Snapshot(transfer) if transfer.meta.is_none() && transfer.awaits_driver => {
+                let (previous, commit) = (self.log.base(), self.commit);
+                if previous.index.0 > 0 && is_due(sent_at, self.options.election_timeout_ticks) {
+                    progress.sent_at = now;
+                    self.send(from, Body::Append { previous, commit, entries: Vec::new() }, out);
+                }
+            }
             Feeding::Snapshot(transfer) => {
                 if !transfer.awaits_driver && is_due(sent_at, snapshot_ticks) {
                     self.ask_driver_again(from, out);
