@@ -213,14 +213,15 @@ fn two_deletes_far_apart_rewrite_little() {
 fn a_load_between_the_keys_of_a_tiny_table_goes_down_in_steps() {
     for is_load_newer in [false, true] {
         let mut model = model(Style::Leveled);
-        let mut runs = [(1..10_000).collect(), vec![0, 5000, 10_000]];
+        let mut runs = [(1..30_000).collect(), vec![0, 5000, 30_000]];
         runs.rotate_left(is_load_newer.into());
         for keys in runs {
             keys.into_iter().for_each(|key| model.write(key, false));
             model.flush();
         }
         let (largest, _) = merged(&mut model);
-        assert!(largest < live_bytes(2000), "{largest} {}", model.picture());
+        // The last 16 flushes of it are no long run, and go down with the base level beneath.
+        assert!(largest < 32 * FLUSH_BYTES, "{largest} {}", model.picture());
     }
 }
 
