@@ -16,7 +16,9 @@ mod clients;
 mod etcd;
 pub(crate) mod faults;
 mod fill;
+mod hardships;
 mod lasting;
+mod line;
 mod native;
 mod network;
 mod shards;
@@ -36,6 +38,7 @@ use tokio::time::sleep;
 
 use self::clients::{Counts, Workload};
 use self::etcd::Addresses;
+use self::hardships::Hardship;
 use self::network::Network;
 use super::Context;
 use crate::exit::{Failure, Result, say};
@@ -72,6 +75,10 @@ pub(crate) struct Args {
     /// Lets the clients use the API of etcd, which every node serves.
     #[arg(long, conflicts_with_all = ["from", "fill"])]
     etcd: bool,
+
+    /// Each round also has slow disks, or a slow or lossy network, at one node or at all.
+    #[arg(long, conflicts_with = "fill")]
+    slow: bool,
 
     /// In place of faults for some time: fill the cluster with at least so much data, as 10GiB,
     /// replace two nodes meanwhile, and read everything back.
@@ -163,6 +170,7 @@ struct Cluster {
     has_faults: bool,
     /// Where the nodes serve the API of etcd, if the clients use that.
     etcd: Option<Addresses>,
+    hardship: Hardship,
 }
 
 async fn start(args: &Args, directory: &Path) -> Result<(Cluster, Database)> {
@@ -178,6 +186,7 @@ async fn start(args: &Args, directory: &Path) -> Result<(Cluster, Database)> {
         directories: vec![0; count],
         from: args.from.clone(),
         has_faults: args.fill.is_none(),
+        hardship: Hardship::default(),
         etcd: args.etcd.then(|| Arc::new(Mutex::new(vec![String::new(); count]))),
     };
     for at in 0..count {
@@ -203,7 +212,7 @@ async fn test(args: &Args, directory: &Path) -> Result<Counts> {
         cluster.upgrade(&db, &mut counts).await?;
     }
     while counts.rounds == 0 || Instant::now() < until {
-        cluster.round(&db, &mut counts).await?;
+        cluster.round(args, &db, &mut counts).await?;
     }
     match counts.has_written {
         true => Ok(counts),
@@ -316,7 +325,7 @@ impl Cluster {
     }
 
     /// Runs clients while faults happen, then checks their histories.
-    async fn round(&mut self, db: &Database, counts: &mut Counts) -> Result {
+    async fn round(&mut self, args: &Args, db: &Database, counts: &mut Counts) -> Result {
         let seed = self.random.next_u64();
         self.make_room().await?;
         let mut workload = match &self.etcd {
@@ -327,13 +336,20 @@ impl Cluster {
         if counts.rounds % 10 >= 2 {
             self.split(counts.rounds, &workload.border).await?;
         }
+        let large = match args.slow {
+            true => Some(self.begin_hardship(db, counts.rounds, args.seed).await?),
+            false => None,
+        };
         for _ in 0..FAULTS_PER_ROUND {
             self.fault(counts.rounds, &mut workload).await?;
+            self.heal_nodes();
             counts.faults += 1;
             sleep(Duration::from_millis(self.random.below(PAUSE_MS_MAX))).await;
         }
         self.network.heal();
-        self.nodes.iter_mut().for_each(|node| node.switch_faults("heal"));
+        if let Some(large) = large {
+            self.end_hardship(&mut workload, large).await?;
+        }
         self.whole().await?;
         workload.end(counts).await?;
         self.look_at_logs()
@@ -382,8 +398,12 @@ impl Cluster {
             // Without its data, the node comes back as a new one. No other node may fail meanwhile.
             6 => {
                 self.network.heal();
+                let paused = self.has_thin_lines().then(|| self.set_hardship(Hardship::default()));
                 self.whole().await?;
                 self.erase(at, WHOLE_TIME).await?;
+                if let Some(hardship) = paused {
+                    self.set_hardship(hardship);
+                }
             }
             7 | 8 => {
                 self.network.isolate(at, self.random.below(3), self.random.chance(500));
@@ -412,7 +432,6 @@ impl Cluster {
                 };
                 self.nodes[at].switch_faults(&fault);
                 sleep(lasting).await;
-                self.nodes[at].switch_faults("heal");
             }
         }
         Ok(())

@@ -93,7 +93,12 @@ impl Cluster {
 ///
 /// # Errors
 /// If that takes longer than a cluster may to become whole.
-async fn write(workload: &mut Workload, nodes: &[usize], key: &str, fault: &str) -> Result {
+pub(super) async fn write(
+    workload: &mut Workload,
+    nodes: &[usize],
+    key: &str,
+    fault: &str,
+) -> Result {
     let written = timeout(WHOLE_TIME, async {
         let (mut writer, mut n) = (workload.visitor(nodes).await?, 0);
         while !writer.append(n, key).await? {

@@ -168,7 +168,7 @@ fn name(lists: &Keyspace, key: &str) -> String {
 
 /// # Errors
 /// One that no fault explains.
-fn outcome(ended: Result<()>) -> Result<Outcome> {
+pub(super) fn outcome(ended: Result<()>) -> Result<Outcome> {
     match ended {
         Ok(()) => Ok(Outcome::Committed),
         Err(error) if error.is_retryable() => Ok(Outcome::Aborted),

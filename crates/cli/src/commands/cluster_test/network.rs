@@ -6,15 +6,21 @@
 //! A connection for Raft begins with an introduction (`node::wire`), which contains the address of
 //! its source. One for forwarded calls looks like a client's, so the system is asked whose it is.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::line::{Lane, Line};
 use super::sockets::Socket;
 
 /// Maximum number of bytes that are forwarded at once.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// Maximum number of chunks that travel on a connection in one direction.
+const TRAVELLING_MAX: usize = 1024;
 
 pub(super) struct Network {
     /// The addresses that the nodes advertise: those of their proxies.
@@ -30,6 +36,8 @@ struct State {
     is_silent: bool,
     /// Delay of everything to a node.
     delays: Vec<Duration>,
+    /// The nodes whose lines hold bytes up: what they send, and what they receive.
+    lanes: BTreeMap<usize, [Lane; 2]>,
     open: Vec<Weak<Connection>>,
 }
 
@@ -126,7 +134,13 @@ impl Network {
         self.lock().delays[node] = delay;
     }
 
-    /// Ends all faults of the network.
+    /// Gives some nodes a line, and all others a perfect one.
+    pub(super) fn set_lines(&self, nodes: &[usize], line: Line, seed: u64) {
+        let lane = |n: usize| Lane::new(line, seed ^ n as u64, Instant::now());
+        self.lock().lanes = nodes.iter().map(|at| (*at, [2 * at, 2 * at + 1].map(lane))).collect();
+    }
+
+    /// Ends all cuts and delays. The lines stay.
     pub(super) fn heal(&self) {
         self.set_cuts(Vec::new(), false);
         self.lock().delays.fill(Duration::ZERO);
@@ -150,24 +164,49 @@ impl Network {
         let _ = (caller.set_nodelay(true), node.set_nodelay(true));
         if node.write_all(&head).is_ok() {
             std::thread::scope(|scope| {
-                scope.spawn(|| self.copy(&connection, node, caller));
-                self.copy(&connection, caller, node);
+                scope.spawn(|| self.copy(&connection, node, caller, true));
+                self.copy(&connection, caller, node, false);
             });
         }
     }
 
-    fn copy(&self, connection: &Connection, mut from: &TcpStream, mut to: &TcpStream) {
-        let mut chunk = vec![0; CHUNK_BYTES];
-        loop {
-            let len = match from.read(&mut chunk) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                read => read.unwrap_or(0),
-            };
+    fn copy(&self, connection: &Connection, mut from: &TcpStream, to: &TcpStream, is_answer: bool) {
+        let deliver = |bytes: &[u8]| {
             // A silent cut holds the end back, too.
-            if !self.passes(connection) || len == 0 || to.write_all(&chunk[..len]).is_err() {
-                return connection.close();
+            self.passes(connection) && !bytes.is_empty() && { to }.write_all(bytes).is_ok()
+        };
+        let deliver_later = |travelling: Receiver<(Instant, Vec<u8>)>| {
+            let mut arrived = travelling.iter().inspect(|(arrives, _)| sleep_until(*arrives));
+            while arrived.next().is_some_and(|(_, bytes)| deliver(&bytes)) {}
+            connection.close();
+        };
+        std::thread::scope(|scope| {
+            // Once some bytes have had to travel, all others follow them.
+            let (mut chunk, mut queue) = (vec![0; CHUNK_BYTES], None);
+            loop {
+                let len = match from.read(&mut chunk) {
+                    Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                    read => read.unwrap_or(0),
+                };
+                let carried = self.lock().carry(connection, is_answer, len);
+                if carried.is_none() && queue.is_none() {
+                    match deliver(&chunk[..len]) {
+                        true => continue,
+                        false => return connection.close(),
+                    }
+                }
+                let queue = queue.get_or_insert_with(|| {
+                    let (queue, travelling) = sync_channel(TRAVELLING_MAX);
+                    scope.spawn(move || deliver_later(travelling));
+                    queue
+                });
+                let [sent, arrives] = carried.unwrap_or([Instant::now(); 2]);
+                sleep_until(sent);
+                if queue.send((arrives, chunk[..len].to_vec())).is_err() || len == 0 {
+                    return;
+                }
             }
-        }
+        });
     }
 
     /// Waits through a silent cut and a delay. Returns false at a loud cut.
@@ -192,10 +231,29 @@ impl Network {
 }
 
 impl State {
+    /// Returns when some bytes are sent and when they arrive, unless that is at once.
+    fn carry(&mut self, on: &Connection, is_answer: bool, bytes: usize) -> Option<[Instant; 2]> {
+        if self.lanes.is_empty() {
+            return None;
+        }
+        let mut ends = [self.source(on), Some(on.target)];
+        ends.rotate_left(is_answer.into());
+        let now = Instant::now();
+        let lanes = ends
+            .into_iter()
+            .enumerate()
+            .filter_map(|(way, node)| Some(self.lanes.get_mut(&node?)?[way].take(bytes, now)));
+        let (sent, travel) = lanes.reduce(|a, b| (a.0.max(b.0), a.1 + b.1))?;
+        Some([sent, sent + travel])
+    }
+
+    fn source(&self, connection: &Connection) -> Option<usize> {
+        *connection.source.get_or_init(|| self.owner(&connection.caller))
+    }
+
     fn is_cut(&self, connection: &Connection) -> bool {
-        let source = || *connection.source.get_or_init(|| self.owner(&connection.caller));
         let cuts = self.cuts.iter().filter(|cut| cut.target == connection.target);
-        cuts.into_iter().any(|cut| cut.source.is_none() || cut.source == source())
+        cuts.into_iter().any(|cut| cut.source.is_none() || cut.source == self.source(connection))
     }
 
     /// Returns the node that has the other end of a connection.
@@ -211,6 +269,10 @@ impl Connection {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
+}
+
+fn sleep_until(moment: Instant) {
+    std::thread::sleep(moment.saturating_duration_since(Instant::now()));
 }
 
 #[cfg(test)]
@@ -246,6 +308,22 @@ mod tests {
         network.cut([(0, 1)].into_iter(), false);
         let _ = near.write_all(b"c");
         assert_eq!(byte(&mut far), None);
+    }
+
+    #[test]
+    fn bytes_keep_their_order_when_a_line_gets_shorter_and_the_end_follows_them() {
+        let (network, mut near, mut far) = connected();
+        let length = Duration::from_millis(30);
+        network.set_lines(&[0], Line { length, ..Line::default() }, 1);
+        let began = Instant::now();
+        near.write_all(b"b").unwrap();
+        assert_eq!(byte(&mut far), Some(b'b'));
+        assert!(began.elapsed() >= length);
+        near.write_all(b"c").unwrap();
+        network.set_lines(&[], Line::default(), 1);
+        near.write_all(b"d").unwrap();
+        drop(near);
+        assert_eq!([(); 3].map(|()| byte(&mut far)), [Some(b'c'), Some(b'd'), None]);
     }
 
     #[test]
