@@ -181,6 +181,8 @@ pub struct Engine {
     /// Held while log segments are created or released, and while all of them are read.
     files: Mutex<()>,
     flushing: Mutex<()>,
+    /// Held while waiting for that: a thread that flushes on and on lets a committer have its turn.
+    flushes_next: Mutex<()>,
     compacting: Mutex<Compactions>,
     /// Stops compactions and prevents new ones while a snapshot is installed.
     holds_compactions: AtomicBool,

@@ -246,18 +246,22 @@ impl Shard {
         if !self.log.is_replicated() {
             self.wait_visible(last)?;
         }
-        self.flush_sealed()
+        self.flush_sealed().map(drop)
     }
 
     /// Writes the sealed memtables to tables, the oldest first, as far as all their commits are
-    /// visible: no table has a commit that a crash could still take back.
+    /// visible: no table has a commit that a crash could still take back. Returns true if there was
+    /// one. Those that are sealed meanwhile stay, or this would not end beside quick writers.
     ///
     /// # Errors
     /// As [`Shard::flush`].
-    pub fn flush_sealed(&self) -> Result<()> {
+    pub fn flush_sealed(&self) -> Result<bool> {
         self.publish();
-        while self.log.flush_next(self.visible()).map_err(|error| self.note(error))? {}
-        Ok(())
+        let (visible, mut has_flushed) = (self.visible(), false);
+        while self.log.flush_next(visible).map_err(|error| self.note(error))? {
+            has_flushed = true;
+        }
+        Ok(has_flushed)
     }
 
     /// Adds the tables of a bulk load, all at once, at the returned timestamp.

@@ -64,7 +64,11 @@ impl Inner {
         if engine.wants_flush() && self.shard.log().failure().is_none() {
             // The error is shown by `stats`. The next run tries again, and the log continues
             // meanwhile.
-            let _ = self.note_flush(self.shard.flush_sealed());
+            let _ = self.note_flush(self.shard.flush_sealed().map(|has_flushed| {
+                if has_flushed && engine.wants_flush() {
+                    self.flush_signal.work();
+                }
+            }));
             self.wake_compaction(0);
         }
         self.reader_work();

@@ -63,7 +63,10 @@ impl Engine {
         if self.is_read_only {
             return Ok(false);
         }
-        let _flushing = lock(&self.flushing);
+        let _flushing = {
+            let _next = lock(&self.flushes_next);
+            lock(&self.flushing)
+        };
         let flushed = self.with_reserve(|| self.flush_oldest(&may)).and_then(|has_flushed| {
             self.tables.remove_obsolete();
             // Apart from the flush: tried again, that would take the next memtable, too.

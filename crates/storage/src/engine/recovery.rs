@@ -323,6 +323,7 @@ pub(super) fn open(
         replayed_pauses: pauses.into(),
         files: Mutex::new(()),
         flushing: Mutex::new(()),
+        flushes_next: Mutex::new(()),
         compacting: Mutex::new(Compactions::default()),
         holds_compactions: AtomicBool::new(false),
         compaction_ended: Condvar::new(),

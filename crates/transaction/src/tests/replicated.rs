@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct ReplicatedLog {
     engine: Arc<Engine>,
     state: Mutex<State>,
-    /// What another thread does while the next commit checks its keys.
+    /// What another thread does while the next commit checks its keys, or the next flush begins.
     meanwhile: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
@@ -141,6 +141,8 @@ impl CommitLog for ReplicatedLog {
     }
 
     fn flush_next(&self, visible: Timestamp) -> Result<bool> {
+        let meanwhile = self.meanwhile.lock().unwrap().take();
+        meanwhile.into_iter().for_each(|work| work());
         self.engine.flush_next(visible)
     }
 
@@ -180,6 +182,21 @@ fn a_commit_is_visible_once_it_is_applied() {
     assert!(pending.is_done());
     assert_eq!(shard.snapshot().get(&key("k")).unwrap(), Some(Bytes::from_static(b"1")));
     assert_eq!(watch.try_next().unwrap().unwrap().ts, pending.ts());
+}
+
+/// Beside quick writers a flush had no end, and no versions were collected meanwhile.
+#[test]
+fn a_flush_leaves_what_is_sealed_meanwhile() {
+    let engine = engine(&SimDisk::new());
+    let (log, shard) = lead(&engine, Timestamp::ZERO);
+    put(&shard, "a", "1");
+    let writer = shard.clone();
+    *log.meanwhile.lock().unwrap() = Some(Box::new(move || {
+        put(&writer, "b", "2");
+        writer.log().seal(writer.visible());
+    }));
+    shard.flush().unwrap();
+    assert_eq!((engine.stats().flushes, engine.sealed_memtables()), (1, 1));
 }
 
 /// The time of the cluster may be far ahead of the clock at a shard's leader.
