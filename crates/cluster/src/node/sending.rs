@@ -3,14 +3,16 @@
 //! The receiver keeps some chunks of each in memory while its disk is slower than the network. A
 //! node that comes back may need thousands, so they take turns. Short ones take less of the room.
 //!
-//! One snapshot may have to wait for another before it is installed. So one that is repeated goes
-//! to the end of the line, and if none gets any further for a while, one more begins.
+//! One snapshot may have to wait for another before it is installed. So one that begins anew goes
+//! to the end of the line, and if none gets any further for a while, one more begins. That of the
+//! first group never waits: all others need that group for the time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft::{ReplicaId, Ticks};
 
 use crate::ids::node_of;
+use crate::options::FIRST_GROUP;
 
 /// Chunks of one snapshot that its receiver may keep, and of all those from one node.
 const CHUNKS_EACH: u64 = 10;
@@ -61,16 +63,17 @@ impl Turns {
 }
 
 impl Sending {
-    /// Returns true if the chunk at an offset may be sent. Otherwise its snapshot waits in line.
+    /// Returns true if a chunk may be sent. The first of a new snapshot may have to wait in line.
     pub(super) fn admit(
         &mut self,
         of: Transfer,
-        offset: u64,
+        is_new: bool,
         chunk_bytes: u64,
         now: Ticks,
     ) -> bool {
         let turns = self.0.entry(node_of(of.1)).or_default();
-        if offset > 0 || turns.begun.get(&of).is_some_and(|sent| !sent.is_whole) {
+        let has_room = !is_new || turns.begun.get(&of).is_some_and(|sent| !sent.is_whole);
+        if has_room || of.0 == FIRST_GROUP {
             return true;
         }
         turns.begun.remove(&of);
@@ -118,8 +121,8 @@ mod tests {
     fn sent(sending: &mut Sending, to: u64, bytes: u64, now: u64) -> Vec<u64> {
         let sent = Sent { bytes, is_whole: bytes < 100, until: Ticks(now + 10) };
         let sends = |group: &u64| {
-            let of = (*group, ReplicaId(to));
-            sending.admit(of, 0, 100, Ticks(now)).then(|| sending.add(of, sent, 100)).is_some()
+            let of = (100 + group, ReplicaId(to));
+            sending.admit(of, true, 100, Ticks(now)).then(|| sending.add(of, sent, 100)).is_some()
         };
         (0..1000).filter(sends).collect()
     }
@@ -132,8 +135,17 @@ mod tests {
         assert_eq!(sent(sending, 1, 100, 9), [0, 1, 2]);
         assert_eq!(sent(sending, 1, 100, 10), [0, 1, 2, 3], "none has got further");
         assert_eq!(sent(sending, 2, 50, 1), Vec::from_iter(60..120), "repetitions wait");
-        let next = sending.next_groups(|(group, _)| group > 1, |(group, _)| group != 4);
-        assert_eq!(Vec::from_iter(next), [5, 120]);
+        let next = sending.next_groups(|(group, _)| group > 101, |(group, _)| group != 104);
+        assert_eq!(Vec::from_iter(next), [105, 220]);
         assert_eq!(sent(sending, 1, 100, 11), [2, 3, 5]);
+    }
+
+    #[test]
+    fn a_chunk_that_is_sent_again_makes_no_room_and_the_first_group_needs_none() {
+        let sending = &mut Sending::default();
+        assert_eq!(sent(sending, 1, 50, 0).len(), 60);
+        let mut admit = |group, is_new| sending.admit((group, ReplicaId(1)), is_new, 100, Ticks(1));
+        assert!(admit(100, false) && !admit(160, true));
+        assert!(admit(FIRST_GROUP, true));
     }
 }

@@ -30,7 +30,7 @@ impl Node {
         while let Some(group) = self.agenda.senders.pop_first() {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
             let may_get =
-                |to, offset| self.sending.admit((group, to), offset, chunk_bytes, self.now);
+                |to, is_new| self.sending.admit((group, to), is_new, chunk_bytes, self.now);
             if let Some(read) = replica.next_chunk(may_get) {
                 // There may be more, for other nodes.
                 self.agenda.senders.insert(group);

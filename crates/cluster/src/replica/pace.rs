@@ -48,8 +48,7 @@ impl Replica {
         (end, is_last): (u64, bool),
         out: &mut Vec<Output>,
     ) {
-        let (now, timeout) = (self.now, self.options.raft.election_timeout_ticks);
-        self.pace.take_if(|pace| pace.sent_at.after(AGAIN_TIMEOUTS * timeout) <= now);
+        let now = self.now;
         let is_for_another = self.pace.as_ref().is_some_and(|it| it.to != to && it.again.is_some());
         if is_last && !is_for_another {
             let pace = Pace { to, index, whole_bytes: end, sent_at: now, again: None };
@@ -62,6 +61,15 @@ impl Replica {
         }
         pace.sent_at = now;
         pace.again.iter_mut().for_each(|again| again.sent_bytes = end);
+    }
+
+    /// Forgets a snapshot of long ago, unless its repetition has been waiting for its turn.
+    pub(super) fn expire_pace(&mut self) {
+        let lasts = AGAIN_TIMEOUTS * self.options.raft.election_timeout_ticks;
+        let counts = |it: &Pace| self.now < it.sent_at.after(lasts) || self.wants_chunk_for(it.to);
+        if !self.pace.as_deref().is_some_and(counts) {
+            self.pace = None;
+        }
     }
 
     /// Forgets the snapshots of a receiver that was given up, so that its next one is no

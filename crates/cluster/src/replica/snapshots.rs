@@ -74,12 +74,20 @@ pub(super) struct Outgoing {
     /// where a chunk ends, another one that is on its way would not begin there.
     ends: BTreeMap<(Bytes, Timestamp), Option<Place>>,
     receivers: BTreeSet<ReplicaId>,
-    /// Chunks that wait to be read, and their receivers.
-    wanted: VecDeque<(ReplicaId, u64)>,
+    /// Chunks that wait to be read.
+    wanted: VecDeque<Wanted>,
     /// When it was last checked whether the receivers are there.
     looked_at: Ticks,
     /// The lowest and the highest offset that was sent before that check, and since.
     sent: [Option<(u64, u64)>; 2],
+}
+
+/// A chunk for a receiver.
+struct Wanted {
+    to: ReplicaId,
+    offset: u64,
+    /// The receiver was sent nothing of this snapshot, or has dropped it.
+    is_new: bool,
 }
 
 impl Outgoing {
@@ -97,7 +105,7 @@ impl Outgoing {
 
     fn forget(&mut self, receiver: ReplicaId) {
         self.receivers.remove(&receiver);
-        self.wanted.retain(|(to, _)| *to != receiver);
+        self.wanted.retain(|wanted| wanted.to != receiver);
     }
 }
 
@@ -136,6 +144,7 @@ pub struct Chunk {
 impl Replica {
     /// Queues a chunk that the protocol wants for another replica.
     pub(super) fn send_snapshot(&mut self, to: ReplicaId, id: Option<u64>, offset: u64) {
+        self.expire_pace();
         self.outgoing.iter_mut().for_each(|outgoing| outgoing.forget(to));
         // A state from before it was a member may lack a merge. Its node has no replica of the
         // absorbed group, and could not apply the entry.
@@ -159,7 +168,7 @@ impl Replica {
         match usable.filter(|outgoing| outgoing.chunks.contains_key(&offset)) {
             Some(outgoing) => {
                 outgoing.receivers.insert(to);
-                outgoing.wanted.push_back((to, offset));
+                outgoing.wanted.push_back(Wanted { to, offset, is_new: id.is_none() });
             }
             None => self.raft_step(raft::Input::SnapshotFailed(to)),
         }
@@ -247,17 +256,18 @@ impl Replica {
 
     /// The same for one replica.
     pub(crate) fn wants_chunk_for(&self, id: ReplicaId) -> bool {
-        self.outgoing.iter().flat_map(|outgoing| &outgoing.wanted).any(|(to, _)| *to == id)
+        self.outgoing.iter().flat_map(|outgoing| &outgoing.wanted).any(|wanted| wanted.to == id)
     }
 
-    /// Returns the next chunk to read for a replica that may get one.
+    /// Returns the next chunk to read for a replica that may get one: the first of a new snapshot
+    /// (true), or another.
     pub(crate) fn next_chunk(
         &mut self,
-        mut may_get: impl FnMut(ReplicaId, u64) -> bool,
+        mut may_get: impl FnMut(ReplicaId, bool) -> bool,
     ) -> Option<ChunkRead> {
-        let (at, (to, offset)) =
+        let (at, Wanted { to, offset, .. }) =
             self.outgoing.iter_mut().enumerate().find_map(|(at, outgoing)| {
-                let next = outgoing.wanted.iter().position(|(to, offset)| may_get(*to, *offset))?;
+                let next = outgoing.wanted.iter().position(|it| may_get(it.to, it.is_new))?;
                 Some((at, outgoing.wanted.remove(next)?))
             })?;
         self.renew_unread(at);
@@ -307,7 +317,7 @@ impl Replica {
                 let from = (read.from.key.clone(), read.from.ts);
                 if *outgoing.ends.entry(from).or_insert_with(|| next.clone()) != next {
                     // Read for two receivers at once, with different ends: once more.
-                    outgoing.wanted.push_back((to, offset));
+                    outgoing.wanted.push_back(Wanted { to, offset, is_new: false });
                     return self.settle(out);
                 }
                 let (lowest, highest) = outgoing.sent[1].unwrap_or((offset, offset));

@@ -456,3 +456,31 @@ fn a_node_votes_in_any_number_of_groups_that_it_does_not_know() {
     }
     assert_eq!(groups.filter(|group| node.replica(*group).is_none()).count(), 0);
 }
+
+/// After a long wait for its turn it counted as a first one, for which no writer is slowed.
+#[test]
+fn a_snapshot_that_has_waited_for_long_is_still_a_repetition() {
+    let (mut group, value) = (Group::with_chunks(1, 40_000), vec![7; 10_000]);
+    let leader = group.elect();
+    (0..20).for_each(|_| group.commit_value(leader, &value));
+    group.late_are_away = false;
+    let applied = |group: &Group| group.nodes[LATE[0]].replica(FIRST_GROUP).unwrap().applied();
+    while applied(&group).index.0 == 0 {
+        group.pass(1);
+        group.settle(&LATE[1..]);
+        if group.read(leader) {
+            group.settle(&LATE[1..]);
+        }
+    }
+    group.late_are_away = true;
+    (0..200).for_each(|_| group.commit_value(leader, &value));
+    group.late_are_away = false;
+    let timeout = ReplicaOptions::small(ReplicaId(1), &REPLICAS, 1).raft.election_timeout_ticks;
+    for _ in 0..1000 {
+        group.pass(timeout / 4);
+        group.settle(&LATE[1..]);
+    }
+    assert_eq!(group.repeated, 0);
+    assert!(group.read(leader));
+    assert_eq!(group.repeated, 1);
+}
