@@ -260,10 +260,10 @@ impl Driver {
     }
 
     fn take(&mut self, event: Event, now: Ticks) {
-        if let Event::Message { from, .. } = &event
+        if let Event::Message { from, bytes, .. } = &event
             && !self.given_up.contains(&NodeId(from.0))
         {
-            self.presence.hear(NodeId(from.0), now);
+            self.presence.hear(NodeId(from.0), bytes, now);
         }
         match event {
             Event::Message { from, .. } if self.given_up.contains(&NodeId(from.0)) => {}
@@ -480,6 +480,7 @@ impl Driver {
         nodes.extend(leaving);
         nodes.retain(|node| !self.given_up.contains(node));
         self.outgoing.keep(&nodes);
+        self.look_at_links(&config, now);
         self.admit(&addresses);
         self.tell_addresses();
         let is_time = self.placer.is_due(now);
@@ -503,6 +504,17 @@ impl Driver {
             self.act(actions);
         }
         self.tell_status(&config, &addresses, now);
+    }
+
+    /// Tells the placement which nodes are unsteady, and how distant this one is.
+    fn look_at_links(&mut self, first: &Config, now: Ticks) {
+        self.presence.set_voters(first.voters.iter().map(|id| NodeId(id.0)).collect(), now);
+        if let Some(unsteady) = self.presence.unsteady(now) {
+            let distance = self.shared.measure_distance(&self.presence.others());
+            let mut placement = self.shared.placement();
+            placement.set_unsteady(unsteady);
+            placement.set_distance_ms(distance);
+        }
     }
 
     /// Sets the newest cluster version that the programs of all members understand, for the first

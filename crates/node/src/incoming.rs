@@ -163,6 +163,7 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         }
         if let Some((group, bytes)) = parts.take(frame)?
             && !(group == TIME && shared.hear_of_time(from, &bytes))
+            && !(group == ANNOUNCED && shared.hear_echo(from, &bytes))
         {
             // A node that was removed connects again, and is told so then.
             let is_forgotten = group == ANNOUNCED && shared.address_of(from).is_none();

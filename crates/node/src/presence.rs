@@ -12,7 +12,8 @@
 //! ```
 //!
 //! Any message counts. A node that is only slow costs some heartbeats and nothing else, because a
-//! leader that is missed answers at once.
+//! leader that is missed answers at once. The voters of the first shard tell each other, too,
+//! although that never falls quiet: so their [lapses](crate::lapses) have witnesses.
 //!
 //! # Format
 //! A message for the group [`placement::ANNOUNCED`]. Its only byte differs from the first
@@ -23,6 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster::FIRST_GROUP;
 use placement::{NodeId, ShardView};
 use raft::Ticks;
+
+use crate::lapses::Lapses;
 
 /// Says that a node is there.
 pub(crate) const HERE: &[u8] = &[3];
@@ -36,6 +39,10 @@ pub(crate) struct Presence {
     own: NodeId,
     /// When each was last heard.
     heard: BTreeMap<NodeId, Ticks>,
+    /// The same nodes: those for other shards than the first, and those for the first.
+    members: BTreeSet<NodeId>,
+    voters: Vec<NodeId>,
+    lapses: Lapses,
     every_ticks: u64,
     patience_ticks: u64,
     /// The number of shards of the cluster.
@@ -48,6 +55,9 @@ impl Presence {
         Presence {
             own,
             heard: BTreeMap::new(),
+            members: BTreeSet::new(),
+            voters: Vec::new(),
+            lapses: Lapses::default(),
             every_ticks: options.heartbeat_ticks.max(1),
             patience_ticks: options.election_timeout_ticks / 2,
             shards: 0,
@@ -70,16 +80,43 @@ impl Presence {
                 members.extend(view.voters.iter().map(|(node, _)| *node));
             }
         }
-        members.remove(&self.own);
-        let known = |node| self.heard.get(&node).copied().unwrap_or(now);
-        self.heard = members.into_iter().map(|node| (node, known(node))).collect();
+        self.members = members;
+        self.list(now);
+    }
+
+    /// Takes the voters of the first shard.
+    pub(crate) fn set_voters(&mut self, voters: Vec<NodeId>, now: Ticks) {
+        let voters = if voters.contains(&self.own) { voters } else { Vec::new() };
+        if voters != self.voters {
+            self.voters = voters;
+            self.list(now);
+        }
+    }
+
+    fn list(&mut self, now: Ticks) {
+        let others = self.members.iter().chain(&self.voters).filter(|node| **node != self.own);
+        let known = |node| self.heard.get(node).copied().unwrap_or(now);
+        self.heard = others.map(|node| (*node, known(node))).collect();
+        self.lapses.retain(|node| self.heard.contains_key(node));
     }
 
     /// Records that a message of a node has arrived.
-    pub(crate) fn hear(&mut self, from: NodeId, now: Ticks) {
-        if let Some(heard) = self.heard.get_mut(&from) {
-            *heard = now;
+    pub(crate) fn hear(&mut self, from: NodeId, bytes: &[u8], now: Ticks) {
+        let Some(heard) = self.heard.get_mut(&from) else { return };
+        let gap = now.0.saturating_sub(std::mem::replace(heard, now).0);
+        let gap = gap.saturating_sub(self.shards / SHARDS_PER_TICK);
+        let late = gap.saturating_sub(self.every_ticks * 3 / 2);
+        if late > 0 {
+            self.lapses.add(from, late, gap >= 2 * self.patience_ticks);
         }
+        if bytes == HERE {
+            self.lapses.expect(from);
+        }
+    }
+
+    /// Returns the nodes that fall silent again and again, if it is time to look.
+    pub(crate) fn unsteady(&mut self, now: Ticks) -> Option<Vec<NodeId>> {
+        self.lapses.look(now)
     }
 
     /// Returns when the other nodes are told again that this one is there.
@@ -93,6 +130,10 @@ impl Presence {
             return Vec::new();
         }
         self.told_at = now;
+        self.others()
+    }
+
+    pub(crate) fn others(&self) -> Vec<NodeId> {
         self.heard.keys().copied().collect()
     }
 
@@ -123,14 +164,52 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_node_tells_those_with_common_shards_and_misses_them() {
+    fn presence() -> Presence {
         let options = raft::Options {
             heartbeat_ticks: 50,
             election_timeout_ticks: 250,
             ..Default::default()
         };
-        let mut presence = Presence::new(NodeId(1), &options);
+        Presence::new(NodeId(1), &options)
+    }
+
+    /// Returns the first and the last second in which node 3 is unsteady. For a minute, some nodes
+    /// are silent for the first ticks of each period.
+    fn unsteady(sick: &[u64], (silent, period): (u64, u64), says: &[u8]) -> Option<[u64; 2]> {
+        let (mut presence, mut seconds) = (presence(), Vec::new());
+        presence.set_voters([1, 2, 3].map(NodeId).into(), Ticks(0));
+        for now in (0..120_000).step_by(50) {
+            let is_silent = (1..60_000).contains(&now) && now % period < silent;
+            for node in [2, 3].into_iter().filter(|node| !(is_silent && sick.contains(node))) {
+                presence.hear(NodeId(node), says, Ticks(now));
+            }
+            for node in presence.unsteady(Ticks(now)).unwrap_or_default() {
+                assert_eq!(node, NodeId(3));
+                seconds.push(now / 1000);
+            }
+        }
+        Some([*seconds.first()?, *seconds.last()?])
+    }
+
+    #[test]
+    fn a_node_that_keeps_falling_silent_is_unsteady_until_half_a_minute_later() {
+        for (lapses, within) in [((900, 1000), 3), ((50, 100), 13), ((1000, 4000), 10)] {
+            let [first, last] = unsteady(&[3], lapses, HERE).unwrap();
+            assert!(first <= within && (80..=90).contains(&last), "{lapses:?}: {first}, {last}");
+        }
+    }
+
+    #[test]
+    fn restarts_and_own_pauses_and_older_programs_make_no_node_unsteady() {
+        assert_eq!(unsteady(&[3], (50_000, 60_000), HERE), None);
+        assert_eq!(unsteady(&[3], (2000, 20_000), HERE), None);
+        assert_eq!(unsteady(&[2, 3], (900, 1000), HERE), None);
+        assert_eq!(unsteady(&[3], (950, 1000), b"an announcement"), None);
+    }
+
+    #[test]
+    fn a_node_tells_those_with_common_shards_and_misses_them() {
+        let mut presence = presence();
         let none = BTreeSet::new;
         presence.set_shards(&[shard(2, [1, 2, 3])], none(), Ticks(100));
         assert_eq!((presence.next_deadline(), presence.take_untold(Ticks(100))), (None, vec![]));
@@ -143,8 +222,8 @@ mod tests {
             (presence.take_untold(Ticks(149)), presence.take_untold(Ticks(150)).len()),
             (vec![], 3)
         );
-        presence.hear(NodeId(3), Ticks(200));
-        presence.hear(NodeId(5), Ticks(200));
+        presence.hear(NodeId(3), HERE, Ticks(200));
+        presence.hear(NodeId(5), HERE, Ticks(200));
         assert_eq!((presence.silent(Ticks(224)), presence.silent(Ticks(225)).len()), (vec![], 2));
         // What was heard is not forgotten with each change of a shard.
         presence.set_shards(&shards, none(), Ticks(230));

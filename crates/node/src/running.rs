@@ -404,7 +404,10 @@ impl Node {
             Some(wanted) => member.node == wanted,
             None => member.node != status.node && member.is_voter && member.failure.is_none(),
         });
-        let Some(heir) = others.min_by_key(|member| (member.behind, member.silent_ms)) else {
+        let handicap = |node| self.shared.placement().handicap(node);
+        let rank =
+            |it: &&crate::MemberStatus| (!it.answers(), handicap(it.node), it.behind, it.silent_ms);
+        let Some(heir) = others.min_by_key(rank) else {
             return refused(match wanted {
                 Some(node) => format!("there is no node {node}: `holm cluster` lists them"),
                 None => "there is no other node that could lead".into(),

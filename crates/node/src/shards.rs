@@ -6,6 +6,7 @@ use std::time::Duration;
 use base::Timestamp;
 use bytes::Bytes;
 use cluster::{FIRST_GROUP, Refusal, Request, Response};
+use placement::NodeId;
 use transaction::Shard;
 
 use crate::error::{Error, Result};
@@ -136,6 +137,18 @@ impl Node {
     /// Has other nodes lead some shards, as far as they are ready.
     pub fn hand_over_shards(&self, shards: Vec<u64>) {
         self.shared.mailbox.put(Event::HandOver { groups: shards });
+    }
+
+    /// As [`Node::hand_over_to`], for an operator: that node also leads on if it is distant.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn choose_leader(&self, wanted: Option<NodeId>) -> Result<()> {
+        let status = self.status();
+        if let Some(node) = wanted.filter(|_| status.leader == Some(status.node)) {
+            self.shared.placement().choose(node, status.term + u64::from(node != status.node));
+        }
+        self.hand_over_to(wanted)
     }
 
     /// Tells the other nodes that this one is about to stop: they give it no shards to lead.

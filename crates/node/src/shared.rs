@@ -24,6 +24,7 @@ use crate::identity::{Identity, Recovery};
 use crate::locks::LockedShards;
 use crate::mailbox::{Event, Mailbox};
 use crate::outgoing::Peers;
+use crate::round_trips::RoundTrips;
 use crate::status::Status;
 use crate::time::Questions;
 use crate::wire::{Frame, Hello};
@@ -45,6 +46,7 @@ pub(crate) struct Shared {
     placement: Mutex<Placement>,
     /// The connections to other nodes.
     pub(crate) peers: Peers,
+    pub(crate) round_trips: Mutex<RoundTrips>,
     /// Tells other nodes the time of the cluster, while this one leads the first shard.
     teller: Mutex<Option<Arc<Teller>>>,
     first_leader: AtomicU64,
@@ -110,6 +112,7 @@ impl Shared {
             identity: Mutex::new(identity),
             placement: Mutex::new(placement),
             peers: Peers::default(),
+            round_trips: Mutex::default(),
             teller: Mutex::default(),
             first_leader: AtomicU64::new(0),
             term: AtomicU64::new(0),

@@ -8,12 +8,14 @@
 //! ```text
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
 //!   | is damaged | hands over | copies | settings | is cut off | is full | write ms
+//!   | unsteady: count | node | … | distance ms | chosen: term, 0 for none | node
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
 //!   copies a byte: how many of each shard the node asks for
 //!   settings  a text with a line for each: its name, a space, its value
 //!   write ms  one more than a write to its disk takes; 0 or nothing: unknown
+//!   distance ms  the same for a round trip
 //! ```
 
 use std::collections::BTreeMap;
@@ -50,6 +52,12 @@ pub(crate) struct Facts {
     pub(crate) is_full: bool,
     /// How long a write to its disk takes; `None` if it has not told.
     pub(crate) write_ms: Option<u64>,
+    /// The nodes that it hears much less steadily than most.
+    pub(crate) unsteady: Vec<NodeId>,
+    /// The round trip to the nodes that its commits wait for.
+    pub(crate) distance_ms: Option<u64>,
+    /// A term of the first shard, and the leader that an operator has chosen for it.
+    pub(crate) chosen: Option<(u64, NodeId)>,
 }
 
 impl Reason {
@@ -91,6 +99,12 @@ impl Facts {
             put_bytes(&mut out, self.settings.as_bytes());
             out.extend([self.is_cut_off, self.is_full].map(u8::from));
             put_varint(&mut out, self.write_ms.map_or(0, |ms| ms + 1));
+            put_varint(&mut out, self.unsteady.len() as u64);
+            self.unsteady.iter().for_each(|node| put_varint(&mut out, node.0));
+            put_varint(&mut out, self.distance_ms.map_or(0, |ms| ms.saturating_add(1)));
+            let (term, node) = self.chosen.unwrap_or((0, NodeId(0)));
+            put_varint(&mut out, term);
+            put_varint(&mut out, node.0);
         }
         Bytes::from(out)
     }
@@ -113,39 +127,35 @@ impl Facts {
         }
         for _ in 0..reader.varint()? {
             let (group, why) = (reader.varint()?, reader.varint()?);
-            let mut nodes = || {
-                let count = reader.varint()?;
-                (0..count).map(|_| reader.varint().map(NodeId)).collect::<Result<Vec<_>, _>>()
-            };
-            let (was, nodes) = (nodes()?, nodes()?);
+            let (was, nodes) = (read_nodes(reader)?, read_nodes(reader)?);
             // A reason of a newer program: the shard moves all the same.
             let why = Reason::ALL.get(why as usize).copied().unwrap_or(Reason::Load);
             plans.insert(group, Plan { was, nodes, why });
         }
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
-        let [is_damaged, hands_over] = [0, 1].map(|at| reader.rest().get(at) == Some(&1));
-        let copies = reader.rest().get(2).copied().unwrap_or_default();
-        let settings = reader.take(3).and_then(|_| reader.bytes());
-        let [is_cut_off, is_full] =
-            [0, 1].map(|at| settings.is_ok() && reader.rest().get(at) == Some(&1));
-        let write_ms = settings.is_ok().then(|| reader.take(2).and_then(|_| reader.varint()));
-        let write_ms = write_ms.and_then(|told| told.ok()?.checked_sub(1));
-        let settings = String::from_utf8_lossy(settings.unwrap_or_default()).into_owned();
-        Ok(Facts {
-            zone,
-            room,
-            drained,
-            plans,
-            usage,
-            is_damaged,
-            hands_over,
-            copies,
-            settings,
-            is_cut_off,
-            is_full,
-            write_ms,
-        })
+        let mut facts = Facts { zone, room, drained, plans, usage, ..Facts::default() };
+        // The message of an older program ends somewhere within.
+        let _ = facts.read_additions(reader);
+        Ok(facts)
     }
+
+    fn read_additions(&mut self, reader: &mut Reader<'_>) -> Result<(), Truncated> {
+        self.is_damaged = reader.u8()? == 1;
+        self.hands_over = reader.u8()? == 1;
+        self.copies = reader.u8()?;
+        self.settings = String::from_utf8_lossy(reader.bytes()?).into_owned();
+        self.is_cut_off = reader.u8()? == 1;
+        self.is_full = reader.u8()? == 1;
+        self.write_ms = reader.varint()?.checked_sub(1);
+        self.unsteady = read_nodes(reader)?;
+        self.distance_ms = reader.varint()?.checked_sub(1);
+        self.chosen = Some((reader.varint()?, NodeId(reader.varint()?))).filter(|it| it.0 > 0);
+        Ok(())
+    }
+}
+
+fn read_nodes(reader: &mut Reader<'_>) -> Result<Vec<NodeId>, Truncated> {
+    (0..reader.varint()?).map(|_| reader.varint().map(NodeId)).collect()
 }
 
 #[cfg(test)]

@@ -18,6 +18,19 @@ pub const LAG_MAX: u64 = 256;
 /// With many shards, a node gives more than [`GIVEN_AT_ONCE`] away at once: one of so many.
 const GIVEN_SHARE: usize = 50;
 
+/// What speaks against a node as a leader. It gives its shards to those with less.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Handicap {
+    /// Nothing.
+    None,
+    /// It is far from the others.
+    Distant,
+    /// Its disk is slow, or it falls silent again and again.
+    Slow,
+    /// It is drained, damaged, stalled or cut off, or turns clients away.
+    Unable,
+}
+
 /// When a replica counts as ready to take over.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ready {
@@ -75,23 +88,26 @@ pub(crate) fn offers<'r>(
     replicas: impl Iterator<Item = (u64, &'r Replica)>,
     ready: Ready,
     layout: &Layout,
-    is_unfit: impl Fn(NodeId) -> bool,
+    handicap: impl Fn(NodeId) -> Handicap,
 ) -> Offers {
     // Another leader would send the snapshot from its beginning, if it can read it at all.
     let sends_snapshot = |replica: &Replica| {
         let (raft, Ready { now, silent_ticks }) = (replica.raft(), ready);
         raft.others().any(|other| other.gets_snapshot && raft.hears(other.id, silent_ticks, now))
     };
-    let (mut offers, must_give) = (Offers::new(), is_unfit(own));
+    let (mut offers, must_give) = (Offers::new(), handicap(own) >= Handicap::Slow);
     for (group, replica) in replicas {
         // The first group stays: its leader issues the time, and all others ask it.
         if group == FIRST_GROUP || !must_give && sends_snapshot(replica) {
             continue;
         }
         let work = layout.shards.get(&group).map_or(0, |shard| shard.processors());
-        for to in heirs(replica, ready) {
+        let heirs: Vec<_> = heirs(replica, ready).map(|to| (handicap(to), to)).collect();
+        let least = heirs.iter().map(|(handicap, _)| *handicap).min();
+        let least = least.filter(|least| *least == Handicap::None || *least < handicap(own));
+        for (_, to) in heirs.into_iter().filter(|(handicap, _)| Some(*handicap) == least) {
             let is_worse = || layout.is_fuller(to, own) || layout.would_overload(group, to);
-            if !is_unfit(to) && (must_give || !is_worse()) {
+            if must_give || !is_worse() {
                 offers.entry(to).or_default().push((work, group));
             }
         }
@@ -212,6 +228,27 @@ mod tests {
     }
 
     #[test]
+    fn a_shard_is_offered_to_those_with_the_least_handicap_if_that_is_a_gain() {
+        use Handicap::{Distant, None, Slow, Unable};
+        let (leader, ready) = leader_of_three();
+        let (own, replica) = (NodeId(leader.id().0), leader.replica(FIRST_GROUP).unwrap());
+        let nodes: Vec<_> = [own].into_iter().chain(heirs(replica, ready)).collect();
+        let at = |node| nodes.iter().position(|it| *it == node).unwrap();
+        let takers = |handicaps: [Handicap; 3]| {
+            let (led, layout) = ([(7, replica)].into_iter(), Layout::default());
+            let offers = offers(own, led, ready, &layout, |node| handicaps[at(node)]);
+            offers.into_keys().map(at).collect::<Vec<_>>()
+        };
+        assert_eq!(takers([None, None, Distant]), [1]);
+        assert_eq!(takers([Slow, Distant, None]), [2]);
+        assert_eq!(takers([Unable, Distant, Slow]), [1]);
+        assert_eq!(takers([Unable, Unable, Slow]), [2]);
+        for stays in [[None, Distant, Slow], [Distant, Distant, Slow], [Unable; 3]] {
+            assert_eq!(takers(stays), [], "{stays:?}");
+        }
+    }
+
+    #[test]
     fn a_full_node_is_offered_shards_only_by_a_leader_that_is_full_or_unfit() {
         let (leader, ready) = leader_of_three();
         let (own, replica) = (NodeId(leader.id().0), leader.replica(FIRST_GROUP).unwrap());
@@ -225,7 +262,9 @@ mod tests {
             let layout = Layout { copies: 3, nodes, ..Layout::default() };
             // Under another number, because the first group is never offered.
             let led = [(7, replica)].into_iter();
-            let offers = offers(own, led, ready, &layout, |node| is_unfit && node == own);
+            let handicap =
+                |node| if is_unfit && node == own { Handicap::Slow } else { Handicap::None };
+            let offers = offers(own, led, ready, &layout, handicap);
             offers.into_keys().collect::<Vec<_>>()
         };
         assert_eq!(takers(&[], false), others);

@@ -38,7 +38,7 @@ mod view;
 pub use addresses::{Addresses, NodeId, Place};
 pub use announced::{ANNOUNCED, decode_addresses, encode_addresses};
 pub use explain::{names, say_needed_zone, say_place};
-pub use leaders::LAG_MAX;
+pub use leaders::{Handicap, LAG_MAX};
 pub use losses::{UNKNOWN_SHARD, Weakest};
 pub use moves::Placement;
 pub use moves::disks::STALLED_MS;

@@ -13,7 +13,9 @@
 //! for longer, so that the load does not move the shard again; after a restart of all nodes it may.
 
 pub(crate) mod disks;
+mod distance;
 mod nodes;
+mod unsteady;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,6 +67,8 @@ pub struct Placement {
     placed: BTreeMap<u64, Plan>,
     heard: BTreeMap<NodeId, Heard>,
     slow: BTreeMap<NodeId, disks::Slow>,
+    unsteady: BTreeSet<NodeId>,
+    distant: BTreeSet<NodeId>,
     layout: Layout,
     /// The moves that even out the load, as they were a moment ago. One is begun only if it still
     /// is among them, because other leaders may have just begun some.
@@ -94,6 +98,8 @@ impl Placement {
             placed: BTreeMap::new(),
             heard: BTreeMap::new(),
             slow: BTreeMap::new(),
+            unsteady: BTreeSet::new(),
+            distant: BTreeSet::new(),
             layout: Layout { copies, ..Layout::default() },
             proposed: Vec::new(),
             planned_at: Ticks(0),
@@ -419,6 +425,22 @@ fn next_members(
 mod tests {
     use super::*;
     use crate::plan::Room;
+    use crate::usage::Usage;
+
+    /// Returns the first of some nodes, once it has heard of the others.
+    pub(super) fn first_of(count: u64, set: impl Fn(&mut Placement)) -> Placement {
+        let ids = Vec::from_iter(1..=count);
+        let mut nodes = ids.iter().map(|id| {
+            let mut node = Placement::new(NodeId(*id), "", 3, 1);
+            node.set_usage(Usage::default(), Ticks(0));
+            set(&mut node);
+            node
+        });
+        let mut first = nodes.next().unwrap();
+        nodes.for_each(|other| first.hear(other.own, &other.encode(), Ticks(0)));
+        first.look_at_nodes(&Config::new(&ids, &[]), &Addresses::default(), Ticks(0));
+        first
+    }
 
     #[test]
     fn a_plan_is_void_once_it_waits_for_a_node_that_is_gone() {

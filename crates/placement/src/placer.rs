@@ -15,7 +15,7 @@ use raft::{Config, ReplicaId, Role, Ticks};
 
 use crate::addresses::{Addresses, NodeId};
 use crate::announced::{self, Announced};
-use crate::leaders::{self, Ready, heirs, leaders_to_move, leads_more, offers};
+use crate::leaders::{self, Handicap, Ready, heirs, leaders_to_move, leads_more, offers};
 use crate::losses::{Unled, Weakest, weakest};
 use crate::moves::Placement;
 use crate::moves::disks::STALLED_MS;
@@ -75,6 +75,8 @@ pub struct Placer {
     cut_off_ticks: [u64; 2],
     /// Since when this node has known no leader of the first shard.
     leaderless_since: Option<Ticks>,
+    /// Since when it has led that shard from afar.
+    far_since: Option<Ticks>,
     /// The shards of this node's replicas, as they were last told; empty while there is one.
     own: Vec<ShardView>,
     announced: Announced,
@@ -95,6 +97,7 @@ impl Placer {
             silent_ticks: 2 * options.election_timeout_ticks,
             cut_off_ticks: CUT_OFF_TIMEOUTS.map(|count| count * options.election_timeout_ticks),
             leaderless_since: None,
+            far_since: None,
             own: Vec::new(),
             announced: Announced::default(),
             all: Arc::default(),
@@ -212,7 +215,7 @@ impl Placer {
         }
         out.extend(requests.into_iter().map(|(group, request)| Action::Ask { group, request }));
         let own = NodeId(node.id().0);
-        let is_slow = placement.slow_disk_ms(own).is_some();
+        let is_slow = placement.is_slow(own);
         if gives_up || is_slow {
             // Also just after a handover.
             self.balanced_at = self.balanced_at.min(now);
@@ -220,10 +223,16 @@ impl Placer {
         if now < self.balanced_at.after(placement.ticks(BALANCE_MS)) {
             return;
         }
-        let is_unfit = |node| placement.is_unfit(node) || node == own && gives_up;
-        if let Some(first) = node.replica(FIRST_GROUP).filter(|it| is_slow && it.is_ready())
+        let is_far = self.is_far_first_leader(node, placement, now);
+        let handicap = |node| match node == own && gives_up {
+            true => Handicap::Unable,
+            false => placement.handicap(node),
+        };
+        let is_better = |to: &NodeId| handicap(*to) < handicap(own) && !placement.is_full(*to);
+        if let Some(first) = node.replica(FIRST_GROUP).filter(|it| it.is_ready())
+            && (is_slow || is_far)
             && let Some(to) =
-                heirs(first, self.ready(now)).find(|to| !is_unfit(*to) && !placement.is_full(*to))
+                heirs(first, self.ready(now)).filter(is_better).min_by_key(|to| handicap(*to))
         {
             self.balanced_at = now;
             let request = Request::Transfer(ReplicaId(to.0));
@@ -231,17 +240,29 @@ impl Placer {
         }
         let counts = leaders::led(&self.all);
         let mut nodes = placement.layout().nodes.keys();
-        if !is_unfit(own) && !nodes.any(|other| leads_more(&counts, own, *other)) {
+        let gives_all = handicap(own) > Handicap::None;
+        let takes = |to: &NodeId| leads_more(&counts, own, *to) && handicap(*to) == Handicap::None;
+        if !gives_all && !nodes.any(takes) {
             return;
         }
         // Without the time, a new leader never gets ready.
         let leads = |it: &Replica| it.is_ready() || gives_up && it.role() == Role::Leader;
         let led = node.replicas().filter(|(_, replica)| leads(replica));
-        let offers = offers(own, led, self.ready(now), placement.layout(), is_unfit);
-        for (group, to) in leaders_to_move(own, counts, offers, is_unfit(own)) {
+        let offers = offers(own, led, self.ready(now), placement.layout(), handicap);
+        for (group, to) in leaders_to_move(own, counts, offers, gives_all) {
             self.balanced_at = now;
             out.push(Action::Ask { group, request: Request::Transfer(ReplicaId(to.0)) });
         }
+    }
+
+    /// Returns true if this node leads the first shard from afar, and no operator wants that. The
+    /// news of a choice may come a little later than the leadership.
+    fn is_far_first_leader(&mut self, node: &Node, placement: &mut Placement, now: Ticks) -> bool {
+        let is_distant = placement.handicap(NodeId(node.id().0)) == Handicap::Distant;
+        let first = node.replica(FIRST_GROUP).filter(|it| it.is_ready());
+        let is_far = first.is_some_and(|it| !placement.is_chosen(it.term().0)) && is_distant;
+        self.far_since = is_far.then(|| self.far_since.unwrap_or(now));
+        self.far_since.is_some_and(|since| now >= since.after(placement.ticks(2 * ANNOUNCE_MS)))
     }
 
     /// Returns whether this node has been without the time for each of [`CUT_OFF_TIMEOUTS`]. If
@@ -272,7 +293,14 @@ impl Placer {
             let Some(replica) = node.replica(group) else { continue };
             let heirs = heirs(replica, self.ready(now)).filter(|to| !placement.cannot_lead(*to));
             let is_full = |to: &NodeId| placement.layout().is_fuller(*to, NodeId(node.id().0));
-            let rank = |to: &NodeId| (placement.is_unfit(*to), is_full(to), led.get(to).copied());
+            let rank = |to: &NodeId| {
+                (
+                    placement.is_unfit(*to),
+                    is_full(to),
+                    placement.handicap(*to),
+                    led.get(to).copied(),
+                )
+            };
             let Some(to) = heirs.min_by_key(rank) else {
                 continue;
             };

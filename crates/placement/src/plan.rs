@@ -105,8 +105,8 @@ pub(crate) struct Candidate {
     pub(crate) is_up: bool,
     pub(crate) is_drained: bool,
     pub(crate) is_damaged: bool,
-    /// It could not serve a shard that it led.
-    pub(crate) is_cut_off: bool,
+    /// Others are to lead its shards, so it is given no work, however calm it is.
+    pub(crate) is_unfit: bool,
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
     pub(crate) capacity_bytes: u64,

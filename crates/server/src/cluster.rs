@@ -208,7 +208,7 @@ impl Cluster for ClusterCalls {
     async fn lead(&self, request: Request<v1::LeadRequest>) -> Answered<v1::LeadResponse> {
         let v1::LeadRequest { node } = self.host.admit(Operation::Lead, request)?;
         let wanted = (node > 0).then_some(NodeId(node));
-        self.with_node(move |node| node.hand_over_to(wanted)).await?;
+        self.with_node(move |node| node.choose_leader(wanted)).await?;
         Ok(Response::new(v1::LeadResponse {}))
     }
 

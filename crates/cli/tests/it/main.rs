@@ -43,6 +43,7 @@ mod sim_disk;
 mod steady;
 mod stopped;
 mod transcript;
+mod unsteady;
 mod users;
 mod watches;
 #[path = "../../../transaction/src/tests/words.rs"]

@@ -57,25 +57,15 @@ impl Placement {
 
 #[cfg(test)]
 mod tests {
-    use raft::Config;
-
     use super::*;
-    use crate::addresses::Addresses;
-    use crate::usage::Usage;
+    use crate::moves::tests::first_of;
 
     /// Returns the nodes that the first one takes for unfit.
     fn unfit(write_ms: [u64; 3]) -> Vec<u64> {
-        let mut nodes = [1, 2, 3].map(|id| Placement::new(NodeId(id), "", 3, 1));
-        for at in 0..3 {
-            nodes[at].set_usage(Usage::default(), Ticks(1));
-            nodes[at].set_write_ms(write_ms[at]);
-            let bytes = nodes[at].encode();
-            nodes[0].hear(NodeId(at as u64 + 1), &bytes, Ticks(1));
-        }
-        nodes[0].look_at_nodes(&Config::new(&[1, 2, 3], &[]), &Addresses::default(), Ticks(1));
-        assert!((1..=3).all(|id| !nodes[0].is_unfit(NodeId(id))), "not at once");
-        nodes[0].look_at_disks(Ticks(1 + LASTING_MS));
-        (1..=3).filter(|id| nodes[0].is_unfit(NodeId(*id))).collect()
+        let mut first = first_of(3, |it| it.set_write_ms(write_ms[it.own.0 as usize - 1]));
+        assert!((1..=3).all(|id| !first.is_unfit(NodeId(id))), "not at once");
+        first.look_at_disks(Ticks(LASTING_MS));
+        (1..=3).filter(|id| first.is_unfit(NodeId(*id))).collect()
     }
 
     #[test]

@@ -11,10 +11,12 @@ use bytes::Bytes;
 use cluster::FIRST_GROUP;
 use raft::{Config, Ticks};
 
+use super::disks::STALLED_MS;
 use super::{Placement, SILENT_MS, sorted};
 use crate::addresses::{Addresses, NodeId};
 use crate::explain::names;
 use crate::facts::Facts;
+use crate::leaders::Handicap;
 use crate::plan::{BUSY, Candidate, Room};
 use crate::usage::{ShardUsage, Usage};
 
@@ -76,9 +78,25 @@ impl Placement {
         said.chain(zones).collect()
     }
 
-    /// Returns true if others are to lead the shards of a node.
+    /// Returns what speaks most against a node as a leader.
+    pub fn handicap(&self, node: NodeId) -> Handicap {
+        match self.slow_disk_ms(node) {
+            _ if self.cannot_lead(node) => Handicap::Unable,
+            Some(STALLED_MS) => Handicap::Unable,
+            _ if self.is_slow(node) => Handicap::Slow,
+            _ if self.distant.contains(&node) => Handicap::Distant,
+            _ => Handicap::None,
+        }
+    }
+
+    /// Returns true if something is wrong with a node, so that others are to lead its shards.
     pub fn is_unfit(&self, node: NodeId) -> bool {
-        self.cannot_lead(node) || self.slow_disk_ms(node).is_some()
+        self.handicap(node) >= Handicap::Slow
+    }
+
+    /// Returns true if a node can lead, but much worse than most.
+    pub(crate) fn is_slow(&self, node: NodeId) -> bool {
+        self.slow_disk_ms(node).is_some() || self.is_unsteady(node)
     }
 
     /// Returns true if a node is not even better than no leader.
@@ -193,7 +211,7 @@ impl Placement {
                 is_up: node == self.own || answers,
                 is_drained: self.is_drained(node),
                 is_damaged: facts.is_some_and(|facts| facts.is_damaged),
-                is_cut_off: facts.is_some_and(|facts| facts.is_cut_off),
+                is_unfit: facts.is_some_and(|facts| facts.is_cut_off),
                 room: facts.map(|facts| facts.room).unwrap_or_default(),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
                 cores: usage.map_or(0, |usage| usage.cores),
@@ -203,6 +221,13 @@ impl Placement {
         });
         self.layout.nodes = nodes.collect();
         self.look_at_disks(now);
+        self.count_witnesses();
+        self.look_at_distances();
+        let unfit =
+            self.layout.nodes.keys().copied().filter(|it| self.handicap(*it) > Handicap::None);
+        for node in Vec::from_iter(unfit) {
+            self.layout.nodes.entry(node).and_modify(|node| node.is_unfit = true);
+        }
         self.heard.retain(|node, _| self.layout.nodes.contains_key(node));
         let asked = self.heard.values().flat_map(|heard| &heard.facts).map(|facts| facts.copies);
         self.layout.copies = asked.fold(self.facts.copies, u8::max).into();

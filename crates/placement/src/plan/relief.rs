@@ -56,7 +56,7 @@ impl Placed {
 impl Layout {
     /// Returns what a node does about its work; `None` if it is not busy, or nothing would help.
     pub(crate) fn relief(&self, own: NodeId) -> Option<Relief> {
-        let usable = self.nodes.iter().filter(|(_, node)| node.is_usable() && !node.is_cut_off);
+        let usable = self.nodes.iter().filter(|(_, node)| node.is_usable() && !node.is_unfit);
         let mut used: BTreeMap<_, _> =
             usable.filter_map(|(node, it)| Some((*node, it.processors?))).collect();
         let is_led = |shard: &Placed| shard.leader == Some(own) && shard.processors() > 0;

@@ -469,7 +469,7 @@ fn a_busy_node_gives_work_to_those_that_stay_below_it() {
     let untold = |it: &mut Layout| it.nodes.get_mut(&NodeId(3)).unwrap().processors = None;
     check(changed(untold), "3 on nodes 1, 3 and 4");
     check(changed(|it| it.nodes.values_mut().skip(2).for_each(|node| node.is_damaged = true)), "");
-    check(changed(|it| it.nodes.values_mut().skip(2).for_each(|node| node.is_cut_off = true)), "");
+    check(changed(|it| it.nodes.values_mut().skip(2).for_each(|node| node.is_unfit = true)), "");
 }
 
 #[test]

@@ -14,6 +14,10 @@ pub(super) fn alone(address: &str) -> v1::MembersResponse {
     v1::MembersResponse { members: vec![member], advice: vec![advice], ..Default::default() }
 }
 
+/// What is said of a node that is unsteady.
+pub(super) const UNSTEADY: &str = "falls silent again and again, so others lead its shards: check \
+    its network, its share of the processors, and whether it keeps crashing";
+
 /// Describes a cluster from the view of one of its nodes.
 pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     let leads = status.leader == Some(status.node);
@@ -54,6 +58,8 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     // With a disk that hangs, a node gives a new leader no answer.
     let linked = status.members.iter().filter(|it| it.failure.is_none());
     advice.extend(linked.clone().filter_map(say_slow_disk));
+    let unsteady = status.members.iter().filter(|it| it.is_unsteady);
+    advice.extend(unsteady.map(|it| format!("node {} {UNSTEADY}", it.node)));
     full.extend(linked.filter(|it| it.is_stalled()).map(|it| it.node));
     advice.extend(lacking.filter(|it| !full.contains(&it.node)).map(
         |MemberStatus { node, .. }| {
@@ -199,7 +205,8 @@ fn advice(
         }
         advice.push(format!(
             "node {node} at {address} does not answer: start it again; if its machine is lost, \
-             start a new node with --join, and then run `holm cluster remove {node}`"
+             start a new node with --join, and then run `holm cluster remove {node}`; if it runs, \
+             check its network"
         ));
     }
     if votes < 3 {
@@ -243,6 +250,7 @@ mod tests {
             is_drained: false,
             is_full: *silent_ms == FULL,
             slow_disk_ms: None,
+            is_unsteady: false,
             zone: String::new(),
             behind: 0,
             has_answered: true,
@@ -301,6 +309,13 @@ mod tests {
             assert_eq!((described.can_lose, described.advice.len()), (can_lose, 1));
             assert!(described.advice[0].contains(said), "{:?}", described.advice);
         }
+    }
+
+    #[test]
+    fn an_unsteady_node_is_named_also_while_it_answers() {
+        let mut status = status(&[0; 3], &[true; 3]);
+        status.members[2].is_unsteady = true;
+        assert_eq!(describe(&status).advice, [format!("node 3 {UNSTEADY}")]);
     }
 
     #[test]

@@ -163,7 +163,8 @@ impl Leader {
         let (address, certs) = (address.to_string(), certs.cloned());
         let connections = Connections::new(&address, certs.as_deref(), &mark)?;
         let connections = ArcSwap::from_pointee(connections);
-        Some(Leader { address, header, certs, connections, mark, reach: Arc::default() })
+        let reach = Reach::new(&address);
+        Some(Leader { address, header, certs, connections, mark, reach })
     }
 
     /// Returns the address for nodes and clients.

@@ -32,6 +32,7 @@ const WANTED_TIME: Duration = Duration::from_secs(60);
 /// What is known of one node.
 #[derive(Default)]
 pub(super) struct Reach {
+    address: String,
     is_asked: AtomicBool,
     is_lost: AtomicBool,
     /// A call has found it lost since the last question.
@@ -39,6 +40,10 @@ pub(super) struct Reach {
 }
 
 impl Reach {
+    pub(super) fn new(address: &str) -> Arc<Reach> {
+        Arc::new(Reach { address: address.into(), ..Reach::default() })
+    }
+
     pub(super) fn is_lost(&self) -> bool {
         let is_lost = self.is_lost.load(Ordering::Relaxed);
         if is_lost {
@@ -66,7 +71,14 @@ impl Reach {
             if timeout(LOST_AFTER, asked).await == Ok(true) {
                 break;
             }
-            self.is_lost.store(since.elapsed() >= LOST_AFTER, Ordering::Relaxed);
+            if since.elapsed() >= LOST_AFTER && !self.is_lost.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    event = "calls_unanswered",
+                    address = self.address,
+                    "a node does not answer calls that are passed on to it: if `holm cluster` \
+                     finds it well, check whether large packets reach it (MTU)"
+                );
+            }
             sleep(PAUSE).await;
             if self.is_wanted.swap(false, Ordering::Relaxed) {
                 wanted = Instant::now();
