@@ -32,16 +32,26 @@ const FADE_PARTS: u64 = 30;
 /// An unsteady node has so many times the usual score.
 const TIMES_USUAL: u64 = 3;
 
+/// A node that is silent for so long has no lapses, and is no example for the others.
+const GONE_TICKS: u64 = 3000;
+
 /// The lapses of the other nodes.
 #[derive(Default)]
 pub(crate) struct Lapses {
     nodes: BTreeMap<NodeId, Score>,
     faded_at: Ticks,
+    late_ticks: u64,
+    long_ticks: u64,
+    /// A clock that stands still while this node is held up, and when it was set.
+    listened: u64,
+    listened_at: Ticks,
 }
 
 #[derive(Default)]
 struct Score {
     points: u64,
+    /// When it was last heard, by [`Lapses::listened`].
+    heard: u64,
     /// It has said that it is there since its last lapse. One that does not know of common shards,
     /// or runs an older program, is silent by rights.
     is_expected: bool,
@@ -49,17 +59,29 @@ struct Score {
 }
 
 impl Lapses {
-    /// Records that a node is to be heard in each heartbeat.
-    pub(crate) fn expect(&mut self, node: NodeId) {
-        self.nodes.entry(node).or_default().is_expected = true;
+    /// Takes the silences that are a lapse, and that may cost an election.
+    pub(crate) fn new(late_ticks: u64, long_ticks: u64) -> Lapses {
+        Lapses { late_ticks, long_ticks, ..Lapses::default() }
     }
 
-    /// Records that a node was heard late.
-    pub(crate) fn add(&mut self, node: NodeId, late_ticks: u64, is_long: bool) {
-        if let Some(score) = self.nodes.get_mut(&node).filter(|score| score.is_expected) {
-            let points = if is_long { LONG_LAPSE } else { late_ticks.min(LONG_LAPSE) };
-            (score.points, score.is_expected) = (SCORE_MAX.min(score.points + points), false);
+    /// Records that this node listens, as it does in each heartbeat unless it is held up itself.
+    pub(crate) fn listen(&mut self, now: Ticks) {
+        let passed = now.0.saturating_sub(std::mem::replace(&mut self.listened_at, now).0);
+        if passed <= self.late_ticks {
+            self.listened += passed;
         }
+    }
+
+    /// Records a message, which may be some ticks late, and may promise one in each heartbeat.
+    pub(crate) fn hear(&mut self, from: NodeId, excused_ticks: u64, promises_more: bool) {
+        let score = self.nodes.entry(from).or_default();
+        let gap = self.listened - std::mem::replace(&mut score.heard, self.listened);
+        let gap = gap.saturating_sub(excused_ticks);
+        if gap > self.late_ticks && std::mem::take(&mut score.is_expected) {
+            let points = if gap >= self.long_ticks { LONG_LAPSE } else { gap - self.late_ticks };
+            score.points = SCORE_MAX.min(score.points + points);
+        }
+        score.is_expected |= promises_more;
     }
 
     /// Forgets the nodes that are not kept.
@@ -73,7 +95,8 @@ impl Lapses {
             return None;
         }
         self.faded_at = now;
-        let mut all: Vec<_> = self.nodes.values().map(|score| score.points).collect();
+        let there = self.nodes.values().filter(|score| self.listened < score.heard + GONE_TICKS);
+        let mut all: Vec<_> = there.map(|score| score.points).collect();
         all.sort_unstable();
         let usual = all.get(all.len().saturating_sub(1) / 2).copied().unwrap_or(0);
         for score in self.nodes.values_mut() {

@@ -57,7 +57,7 @@ impl Presence {
             heard: BTreeMap::new(),
             members: BTreeSet::new(),
             voters: Vec::new(),
-            lapses: Lapses::default(),
+            lapses: Lapses::new(options.heartbeat_ticks * 3 / 2, options.election_timeout_ticks),
             every_ticks: options.heartbeat_ticks.max(1),
             patience_ticks: options.election_timeout_ticks / 2,
             shards: 0,
@@ -102,15 +102,10 @@ impl Presence {
 
     /// Records that a message of a node has arrived.
     pub(crate) fn hear(&mut self, from: NodeId, bytes: &[u8], now: Ticks) {
-        let Some(heard) = self.heard.get_mut(&from) else { return };
-        let gap = now.0.saturating_sub(std::mem::replace(heard, now).0);
-        let gap = gap.saturating_sub(self.shards / SHARDS_PER_TICK);
-        let late = gap.saturating_sub(self.every_ticks * 3 / 2);
-        if late > 0 {
-            self.lapses.add(from, late, gap >= 2 * self.patience_ticks);
-        }
-        if bytes == HERE {
-            self.lapses.expect(from);
+        if let Some(heard) = self.heard.get_mut(&from) {
+            *heard = now;
+            self.lapses.listen(now);
+            self.lapses.hear(from, self.shards / SHARDS_PER_TICK, bytes == HERE);
         }
     }
 
@@ -126,6 +121,7 @@ impl Presence {
 
     /// Returns the nodes to tell that this one is there, if it is time to.
     pub(crate) fn take_untold(&mut self, now: Ticks) -> Vec<NodeId> {
+        self.lapses.listen(now);
         if self.next_deadline().is_none_or(|due| due > now) {
             return Vec::new();
         }
@@ -183,6 +179,7 @@ mod tests {
             for node in [2, 3].into_iter().filter(|node| !(is_silent && sick.contains(node))) {
                 presence.hear(NodeId(node), says, Ticks(now));
             }
+            presence.take_untold(Ticks(now));
             for node in presence.unsteady(Ticks(now)).unwrap_or_default() {
                 assert_eq!(node, NodeId(3));
                 seconds.push(now / 1000);
@@ -200,11 +197,40 @@ mod tests {
     }
 
     #[test]
-    fn restarts_and_own_pauses_and_older_programs_make_no_node_unsteady() {
+    fn restarts_and_a_bad_link_here_and_older_programs_make_no_node_unsteady() {
         assert_eq!(unsteady(&[3], (50_000, 60_000), HERE), None);
         assert_eq!(unsteady(&[3], (2000, 20_000), HERE), None);
         assert_eq!(unsteady(&[2, 3], (900, 1000), HERE), None);
         assert_eq!(unsteady(&[3], (950, 1000), b"an announcement"), None);
+    }
+
+    /// Returns the unsteady nodes after half a minute, in which some are heard at each tick; `None`
+    /// while this node is held up.
+    fn unsteady_after(heard: fn(u64) -> Option<&'static [u64]>) -> Vec<NodeId> {
+        let mut presence = presence();
+        presence.set_voters([1, 2, 3].map(NodeId).into(), Ticks(0));
+        let looks = (0..30_000).step_by(50).map(Ticks).filter_map(|now| {
+            heard(now.0)?.iter().for_each(|node| presence.hear(NodeId(*node), HERE, now));
+            presence.take_untold(now);
+            presence.unsteady(now)
+        });
+        looks.last().unwrap()
+    }
+
+    #[test]
+    fn own_pauses_hide_no_lapses_and_a_dead_node_is_no_example() {
+        let pauses = unsteady_after(|now| match now % 1000 {
+            0..300 => Some(&[2, 3]),
+            300..700 => Some(&[2]),
+            _ => None,
+        });
+        assert_eq!(pauses, [NodeId(3)]);
+        let dead = unsteady_after(|now| match now % 1000 {
+            _ if now == 0 => Some(&[2, 3]),
+            0..300 => Some(&[3]),
+            _ => Some(&[]),
+        });
+        assert_eq!(dead, []);
     }
 
     #[test]

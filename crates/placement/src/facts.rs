@@ -8,7 +8,7 @@
 //! ```text
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
 //!   | is damaged | hands over | copies | settings | is cut off | is full | write ms
-//!   | unsteady: count | node | … | distance ms | chosen: term, 0 for none | node
+//!   | judges links | unsteady: count | node | … | distance ms | chosen: term, 0 for none | node
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
@@ -52,6 +52,8 @@ pub(crate) struct Facts {
     pub(crate) is_full: bool,
     /// How long a write to its disk takes; `None` if it has not told.
     pub(crate) write_ms: Option<u64>,
+    /// Its program knows of unsteady and distant nodes.
+    pub(crate) judges_links: bool,
     /// The nodes that it hears much less steadily than most.
     pub(crate) unsteady: Vec<NodeId>,
     /// The round trip to the nodes that its commits wait for.
@@ -99,6 +101,7 @@ impl Facts {
             put_bytes(&mut out, self.settings.as_bytes());
             out.extend([self.is_cut_off, self.is_full].map(u8::from));
             put_varint(&mut out, self.write_ms.map_or(0, |ms| ms + 1));
+            out.push(self.judges_links.into());
             put_varint(&mut out, self.unsteady.len() as u64);
             self.unsteady.iter().for_each(|node| put_varint(&mut out, node.0));
             put_varint(&mut out, self.distance_ms.map_or(0, |ms| ms.saturating_add(1)));
@@ -147,6 +150,7 @@ impl Facts {
         self.is_cut_off = reader.u8()? == 1;
         self.is_full = reader.u8()? == 1;
         self.write_ms = reader.varint()?.checked_sub(1);
+        self.judges_links = reader.u8()? == 1;
         self.unsteady = read_nodes(reader)?;
         self.distance_ms = reader.varint()?.checked_sub(1);
         self.chosen = Some((reader.varint()?, NodeId(reader.varint()?))).filter(|it| it.0 > 0);

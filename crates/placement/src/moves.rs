@@ -93,7 +93,12 @@ impl Placement {
         Placement {
             own,
             ticks_per_ms,
-            facts: Facts { zone: zone.to_string(), copies: copies as u8, ..Facts::default() },
+            facts: Facts {
+                zone: zone.to_string(),
+                copies: copies as u8,
+                judges_links: true,
+                ..Facts::default()
+            },
             held_until: BTreeMap::new(),
             placed: BTreeMap::new(),
             heard: BTreeMap::new(),

@@ -216,7 +216,7 @@ impl Placer {
         out.extend(requests.into_iter().map(|(group, request)| Action::Ask { group, request }));
         let own = NodeId(node.id().0);
         let is_slow = placement.is_slow(own);
-        if gives_up || is_slow {
+        if gives_up || is_slow || placement.handicap(own) == Handicap::Distant {
             // Also just after a handover.
             self.balanced_at = self.balanced_at.min(now);
         }

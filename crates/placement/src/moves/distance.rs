@@ -49,6 +49,8 @@ impl Placement {
 
 #[cfg(test)]
 mod tests {
+    use raft::{Config, Ticks};
+
     use super::*;
     use crate::leaders::Handicap;
     use crate::moves::tests::first_of;
@@ -66,6 +68,18 @@ mod tests {
         for alike in [&[0, 0, 10][..], &[60, 60, 110], &[1, 80], &[1, 1, 80, 80, 80]] {
             assert_eq!(distant(alike), [], "{alike:?}");
         }
+    }
+
+    #[test]
+    fn a_node_stays_distant_while_it_restarts_but_not_beside_an_older_program() {
+        let mut first = first_of(3, |it| it.set_distance_ms(Some(it.own.0 / 3 * 80)));
+        let handicaps = [true, false].map(|judges_links| {
+            let restarted = first_of(1, |it| it.facts.judges_links = judges_links);
+            first.hear(NodeId(3), &restarted.encode(), Ticks(0));
+            first.look_at_nodes(&Config::new(&[1, 2, 3], &[]), &Default::default(), Ticks(0));
+            first.handicap(NodeId(3))
+        });
+        assert_eq!(handicaps, [Handicap::Distant, Handicap::None]);
     }
 
     #[test]

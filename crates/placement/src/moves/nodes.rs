@@ -175,6 +175,7 @@ impl Placement {
             if facts.usage.is_none() {
                 facts.copies = heard.facts.as_ref().map_or(0, |old| old.copies);
             }
+            facts.distance_ms = facts.distance_ms.or_else(|| heard.facts.as_ref()?.distance_ms);
             // An order may be for a shard that this node leads.
             self.is_stale |= heard.facts.as_ref().is_none_or(|old| old.plans != facts.plans);
             let before = heard.facts.as_ref().and_then(|old| old.usage.as_ref());
@@ -221,8 +222,15 @@ impl Placement {
         });
         self.layout.nodes = nodes.collect();
         self.look_at_disks(now);
-        self.count_witnesses();
-        self.look_at_distances();
+        // An older program would give such nodes their shards back, again and again.
+        let up = self.layout.nodes.iter().filter(|(_, node)| node.is_up);
+        let mut told = up.filter_map(|(node, _)| self.facts_of(*node));
+        if told.all(|facts| facts.judges_links || facts.usage.is_none()) {
+            self.count_witnesses();
+            self.look_at_distances();
+        } else {
+            (self.unsteady, self.distant) = Default::default();
+        }
         let unfit =
             self.layout.nodes.keys().copied().filter(|it| self.handicap(*it) > Handicap::None);
         for node in Vec::from_iter(unfit) {
