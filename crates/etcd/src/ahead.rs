@@ -3,8 +3,12 @@
 //! A deleted key does not say its revision, so that is looked up in the row of its transaction.
 //! One by one that takes four calls, and a node that does not lead would fall behind a steady
 //! stream of deletes. Here the further behind it is, the more rows one read brings.
+//!
+//! Watches that catch up share the rows: each may need few of those that it reads, and after a
+//! restart there are thousands.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use base::Timestamp;
 use holm_client::Result;
@@ -16,12 +20,39 @@ use crate::store::{Store, read, revisions_between};
 const REVISIONS_MAX: i64 = 1024;
 const BYTES_MAX: usize = 4 << 20;
 
+/// Memory for shared rows, and what a row takes beside its bytes.
+const SHARED_BYTES_MAX: usize = 32 << 20;
+const ROW_BYTES: usize = 200;
+
+/// Rows by the timestamps of their commits.
+#[derive(Default)]
+struct Rows {
+    by_commit: BTreeMap<Timestamp, Arc<Revisions>>,
+    bytes: usize,
+    /// The revisions that were read: from the first of each stretch to the one after it.
+    stretches: BTreeMap<i64, i64>,
+}
+
+/// The rows of all watches that catch up, while there is one.
+#[derive(Default)]
+pub(crate) struct SharedRows(Mutex<Weak<tokio::sync::Mutex<Rows>>>);
+
+impl SharedRows {
+    /// As [`Ahead::at`], with these rows.
+    pub(crate) fn ahead(&self, next: i64) -> Ahead {
+        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let rows = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&rows);
+        Ahead { rows, ..Ahead::at(next) }
+    }
+}
+
 /// The rows of the next transactions.
 pub(crate) struct Ahead {
     /// The first revision that the watch has not passed, as far as that is known.
     pub(crate) next: i64,
-    /// By the timestamps of their commits.
-    rows: BTreeMap<Timestamp, Revisions>,
+    /// Locked during a read, since others probably need the same.
+    rows: Arc<tokio::sync::Mutex<Rows>>,
     /// How often the database was asked.
     #[cfg(test)]
     pub(crate) reads: usize,
@@ -31,7 +62,7 @@ impl Ahead {
     pub(crate) fn at(next: i64) -> Ahead {
         Ahead {
             next,
-            rows: BTreeMap::new(),
+            rows: Arc::default(),
             #[cfg(test)]
             reads: 0,
         }
@@ -42,13 +73,19 @@ impl Ahead {
         &mut self,
         store: &Store,
         commit: Timestamp,
-    ) -> Result<Option<Revisions>> {
-        if !self.rows.contains_key(&commit) {
-            self.read(store).await?;
+    ) -> Result<Option<Arc<Revisions>>> {
+        let is_alone = Arc::strong_count(&self.rows) == 1;
+        let mut rows = self.rows.clone().lock_owned().await;
+        if !rows.by_commit.contains_key(&commit) {
+            if is_alone || rows.bytes > SHARED_BYTES_MAX {
+                *rows = Rows::default();
+            }
+            self.read(store, &mut rows).await?;
         }
-        if let Some(found) = self.rows.remove(&commit) {
-            return Ok(Some(found));
+        if let Some(found) = rows.by_commit.get(&commit) {
+            return Ok(Some(found.clone()));
         }
+        drop(rows);
         // The watch is of a part of the keys and has passed over many, or the row is compacted.
         #[cfg(test)]
         {
@@ -57,24 +94,34 @@ impl Ahead {
         let then = store.db.at(commit).await?;
         let last = store.head(&then).await?.revision;
         let found = store.transaction_of(&then, last).await?;
-        Ok(found.filter(|(.., ts)| *ts == commit).map(|(_, revisions, _)| revisions))
+        Ok(found.filter(|(.., ts)| *ts == commit).map(|(_, revisions, _)| revisions.into()))
     }
 
-    async fn read(&mut self, store: &Store) -> Result<()> {
+    async fn read(&mut self, store: &Store, kept: &mut Rows) -> Result<()> {
         #[cfg(test)]
         {
             self.reads += 1;
         }
-        self.rows.clear();
         let now = store.db.snapshot().await?;
-        let range = revisions_between(self.next.max(1), self.next.saturating_add(REVISIONS_MAX));
+        // The row is not among those that were read, so it is further on.
+        let mut first = self.next.max(1);
+        while let Some((_, end)) = kept.stretches.range(..=first).next_back()
+            && *end > first
+        {
+            first = *end;
+        }
+        let range = revisions_between(first, first.saturating_add(REVISIONS_MAX));
         let (mut rows, mut bytes) = (now.changes(&store.revisions, range, None), 0);
         while bytes < BYTES_MAX
             && let Some(row) = rows.try_next().await?
         {
-            bytes += row.value.as_ref().map_or(0, |value| value.len());
-            let revisions = row.value.and_then(|value| read(&value).ok());
-            self.rows.extend(revisions.map(|revisions| (row.timestamp, revisions)));
+            let value = row.value.unwrap_or_default();
+            bytes += value.len();
+            let Ok(revisions) = read::<Revisions>(&value) else { continue };
+            kept.stretches.insert(first, revisions.last.saturating_add(1));
+            if kept.by_commit.insert(row.timestamp, revisions.into()).is_none() {
+                kept.bytes += value.len() + ROW_BYTES;
+            }
         }
         Ok(())
     }

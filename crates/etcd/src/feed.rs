@@ -164,8 +164,8 @@ impl Store {
                 Some(revisions) => {
                     // A watch of a part of the keys gets these alone.
                     let deleted: HashSet<Vec<u8>> = deleted.into_iter().collect();
-                    let known = revisions.deleted.into_iter();
-                    let known = known.filter(|it| deleted.contains(&it.key));
+                    let known = revisions.deleted.iter();
+                    let known = known.filter(|it| deleted.contains(&it.key)).cloned();
                     events.extend(known.map(|it| Event::of_delete(it.key, it.revision, it.order)));
                 }
                 // Another program has deleted them.
@@ -472,11 +472,19 @@ mod tests {
             let delete = DeleteRangeRequest { key: b"k".into(), ..DeleteRangeRequest::default() };
             writer.ask(Caller::Server, Ask::Delete(delete)).await.unwrap();
         }
-        let mut ahead = Ahead::at(2);
+        let (mut ahead, mut others) = (Ahead::at(2), Vec::new());
+        let shared = crate::ahead::SharedRows::default();
         for revision in 2..42 {
             let changes = watch.next_change().await.unwrap();
-            // Rows that are far ahead are found, too.
-            let far = store.commit(changes.clone(), &mut Ahead::at(-5000)).await.unwrap().unwrap();
+            if revision % 2 == 1 {
+                // Each watch that caught up read the same rows again.
+                let mut other = shared.ahead(2);
+                let commit = store.commit(changes.clone(), &mut other).await.unwrap().unwrap();
+                assert_eq!((commit.last, other.reads), (revision, usize::from(revision == 3)));
+                others.push(other);
+            }
+            // Rows that are not among the next ones are found, too.
+            let far = store.commit(changes.clone(), &mut Ahead::at(5000)).await.unwrap().unwrap();
             let commit = store.commit(changes, &mut ahead).await.unwrap().unwrap();
             assert_eq!((commit.last, far.last), (revision, revision));
         }

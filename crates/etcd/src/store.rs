@@ -10,6 +10,7 @@ use typed::value;
 
 use crate::Member;
 use crate::accounts::Accounts;
+use crate::ahead::SharedRows;
 use crate::pages::Pages;
 use crate::recovery::Recoveries;
 use crate::refusal::foreign;
@@ -50,6 +51,7 @@ pub(crate) struct Store {
     /// Held while they are read: after a change, all calls miss them at once.
     reading: Arc<tokio::sync::Mutex<()>>,
     pub(crate) pages: Arc<Pages>,
+    pub(crate) replayed: Arc<SharedRows>,
     pub(crate) rivals: Arc<Rivals>,
     /// A full disk has refused a renewal since the last [probe](crate::contact::probe).
     pub(crate) was_full: Arc<AtomicBool>,
@@ -104,6 +106,7 @@ impl Store {
             known: Arc::default(),
             reading: Arc::default(),
             pages: Arc::default(),
+            replayed: Arc::default(),
             rivals: Arc::default(),
             was_full: Arc::default(),
             recoveries: None,

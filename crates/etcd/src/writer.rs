@@ -359,6 +359,10 @@ async fn decide(
                 if waiting.iter().any(|job| job.request.leaves(store)) {
                     return Ok(Some(Replies::new()));
                 }
+                // Long ranges would be read anew, and take long enough to lose again.
+                if known.scanned > 4 * DELETED_MAX {
+                    break;
+                }
             }
             Err(Stop::Unknown) => rounds += 1,
             Err(Stop::Failed(error)) => return Err(error),
