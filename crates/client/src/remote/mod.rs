@@ -56,17 +56,18 @@ use protocol::lifetimes::{self, LIFETIMES};
 use protocol::shards::Shards;
 use protocol::v1::error::Kind;
 use protocol::{ids, v1};
+use tokio::sync::Semaphore;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 use types::{Error, Result, TxnId};
 
 use self::alive::Alive;
 use self::leader::Heard;
 use self::losses::Losses;
 use self::names::Anchors;
-use self::nodes::{Node, Nodes, Transport};
-use self::stream::{Open, Patience, received};
+use self::nodes::{Node, Nodes};
+use self::stream::{Open, Patience};
 use crate::keyspace::Keyspace;
 use crate::options::Options;
 
@@ -110,6 +111,7 @@ pub(crate) struct Remote {
     heard_ms: AtomicU64,
     began: Instant,
     alive: Arc<Alive>,
+    wide_watches: Arc<Semaphore>,
     anchors: Anchors,
     pub(crate) losses: Losses,
     /// Sends the addresses of leaders, as given by other nodes, to the task that tries them.
@@ -149,6 +151,7 @@ impl Remote {
                 heard_ms: AtomicU64::new(0),
                 began: Instant::now(),
                 alive: Arc::default(),
+                wide_watches: Arc::new(Semaphore::new(watch::WIDE_MAX)),
                 anchors: Anchors::default(),
                 losses: Losses::default(),
                 leaders,
@@ -325,17 +328,11 @@ impl Remote {
             }
             let response = loop {
                 let next = self.next_message(&mut pending, open, Patience::Endless, |way| {
-                    let request = request.clone();
+                    let opened = watch::send(way, request.clone());
                     async move {
-                        let opened = match way {
-                            Transport::Local(server) => {
-                                server.watch(request).await.map(Response::new)
-                            }
-                            Transport::Connection(mut client) => {
-                                received(client.watch(request).await)
-                            }
-                        };
-                        opened.map_err(|status| if is_new { status } else { full_as_busy(status) })
+                        opened
+                            .await
+                            .map_err(|status| if is_new { status } else { full_as_busy(status) })
                     }
                 });
                 match next.await {

@@ -24,7 +24,7 @@ const OPEN_LONG: Duration = Duration::from_secs(1);
 pub(crate) struct Open<M> {
     node: Arc<Node>,
     messages: Messages<M>,
-    window: Window,
+    pub(super) window: Window,
     _lease: Lease,
 }
 

@@ -1,16 +1,70 @@
 //! Following the changes of a remote database.
+//!
+//! A watch begins with a narrow flow control window, since there may be thousands. That is all it
+//! gets in a round trip. So one with much data, whose reader still has to wait, begins again at its
+//! position with a wide window.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
 use protocol::v1;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
 use types::{Change, ChangeSet, Result, WatchFrom};
 
 use super::behind::Place;
-use super::stream::Open;
+use super::nodes::Transport;
+use super::stream::{Answered, Open, received};
 use super::{Boxed, Remote, as_asked};
 use crate::keyspace::Keyspace;
+
+/// Maximum number of a client's watches with a wide window.
+pub(super) const WIDE_MAX: usize = 8;
+
+/// A wide window is asked for if the reader has waited so long for so many bytes: eight narrow
+/// windows, with round trips from some milliseconds to a second.
+const JUDGED_BYTES: usize = 512 << 10;
+const WIDENED_AFTER: std::ops::Range<Duration> = Duration::from_millis(20)..Duration::from_secs(8);
+
+/// The time for that, during which no changes are returned, and the least time until the next try.
+const WIDEN_TIME: Duration = Duration::from_secs(3);
+const WIDEN_EVERY: Duration = Duration::from_secs(30);
+
+/// What a watch has received since its window was last judged.
+#[derive(Default)]
+struct Flow {
+    bytes: usize,
+    waited: Duration,
+    widened_at: Option<Instant>,
+    wide: Option<OwnedSemaphorePermit>,
+}
+
+impl Flow {
+    /// Returns true if a wide window is to be asked for now.
+    fn widens(&mut self, remote: &Remote) -> bool {
+        // The client of a server has a wider window from the beginning.
+        if self.bytes < JUDGED_BYTES || remote.options.local.is_some() {
+            return false;
+        }
+        self.bytes = 0;
+        let is_held_up = WIDENED_AFTER.contains(&std::mem::take(&mut self.waited));
+        if !is_held_up || self.widened_at.is_some_and(|at| at.elapsed() < WIDEN_EVERY) {
+            return false;
+        }
+        self.widened_at = Some(Instant::now());
+        self.wide =
+            self.wide.take().or_else(|| remote.wide_watches.clone().try_acquire_owned().ok());
+        self.wide.is_some()
+    }
+}
+
+pub(super) async fn send(way: Transport, request: v1::WatchRequest) -> Answered<v1::WatchResponse> {
+    match way {
+        Transport::Local(server) => server.watch(request).await.map(tonic::Response::new),
+        Transport::Connection(mut client) => received(client.watch(request).await),
+    }
+}
 
 type Coming = Boxed<'static, (Option<Open<v1::WatchResponse>>, Result<v1::WatchResponse>)>;
 
@@ -31,6 +85,7 @@ pub(crate) struct Watch {
     has_begun: bool,
     /// How often the server tells the position; 0 if it chooses.
     progress_ms: u32,
+    flow: Flow,
 }
 
 impl Watch {
@@ -55,6 +110,7 @@ impl Watch {
             coming: None,
             has_begun: false,
             progress_ms: 0,
+            flow: Flow::default(),
         };
         // The first response has the start of the feed: all later commits will be in it.
         watch.next_response().await?;
@@ -99,7 +155,12 @@ impl Watch {
             progress_ms: self.progress_ms,
         };
         let (remote, mut open, is_new) = (self.remote.clone(), self.open.take(), !self.has_begun);
+        let widens = self.flow.widens(&remote);
         Box::pin(async move {
+            if widens && let Some(open) = &mut open {
+                let widened = Box::pin(open.widen(|way| send(way, request.clone())));
+                let _ = timeout(WIDEN_TIME, widened).await;
+            }
             let response = remote.next_change(&mut open, &request, is_new).await;
             (open, response)
         })
@@ -109,11 +170,16 @@ impl Watch {
     async fn next_response(&mut self) -> Result<Option<ChangeSet>> {
         let coming = self.coming.take().unwrap_or_else(|| Mutex::new(self.ask()));
         let coming = self.coming.insert(coming).get_mut().unwrap_or_else(PoisonError::into_inner);
+        let began = Instant::now();
         let (open, response) = coming.await;
+        self.flow.waited += began.elapsed();
         (self.open, self.coming) = (open, None);
         let response = response?;
         self.has_begun = true;
         let v1::WatchResponse { ts, changes } = response;
+        let bytes =
+            |it: &v1::Write| it.key.len() + it.value.as_ref().map_or(0, |value| value.len());
+        self.flow.bytes = changes.iter().map(bytes).fold(self.flow.bytes, usize::saturating_add);
         let ts = Timestamp::from_raw(ts);
         // Each new stream repeats the position. A watch that fails again and again keeps nothing.
         if ts > self.position {
@@ -123,5 +189,38 @@ impl Watch {
         let changes = changes.into_iter().map(|v1::Write { key, value }| Change { key, value });
         let changes: Vec<Change> = changes.collect();
         Ok((!changes.is_empty()).then_some(ChangeSet { ts, changes }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+    use crate::remote::nodes::Window;
+    use crate::remote::tests::serve;
+
+    #[tokio::test]
+    async fn some_watches_that_wait_for_much_data_get_a_wide_window_and_each_change_once() {
+        let (server, remote) = serve(Options::new()).await;
+        let db = Options::new().open(&format!("holm://{}", server.address())).await.unwrap();
+        let (rows, mut commits) = (db.keyspace("k").await.unwrap(), Vec::new());
+        for _ in 0..4 {
+            commits.push(db.put(&rows, "a", "1").await.unwrap());
+        }
+        let (keys, mut watches) = (remote.keyspace("k", None).await.unwrap(), Vec::new());
+        for waited_ms in [0, 60_000].into_iter().chain([500; WIDE_MAX + 1]) {
+            let from = WatchFrom::After(commits[0]);
+            let watch = Watch::begin(remote.clone(), keys.clone(), KeyRange::all(), from).await;
+            let mut watch = watch.unwrap();
+            for commit in &commits[1..] {
+                assert_eq!(watch.next_change().await.unwrap().ts, *commit);
+                assert_eq!(watch.flow.bytes, 2);
+                watch.flow.bytes = JUDGED_BYTES;
+                watch.flow.waited = Duration::from_millis(waited_ms);
+            }
+            watches.push(watch);
+        }
+        let is_wide = |at: &usize| watches[*at].open.as_ref().unwrap().window == Window::Wide;
+        assert!((0..watches.len()).filter(is_wide).eq(2..2 + WIDE_MAX));
     }
 }
