@@ -44,7 +44,11 @@ pub(crate) fn voters(replica: &Replica, ready: Ready) -> Vec<(NodeId, bool)> {
     let Ready { now, silent_ticks } = ready;
     let enough = replica.raft().caught_up_at(LAG_MAX, now);
     let config = replica.raft().current_config().1;
-    let others = replica.raft().others().filter(|other| config.is_voter(other.id)).map(|other| {
+    // Further voters stand in for none of the others until the change has ended.
+    let joint = if config.is_joint() { config } else { replica.config() };
+    let grows = joint.is_joint() && joint.outgoing.iter().all(|id| joint.voters.contains(id));
+    let counts = |id| config.is_voter(id) && (!grows || joint.outgoing.contains(&id));
+    let others = replica.raft().others().filter(|other| counts(other.id)).map(|other| {
         let answers = replica.raft().hears(other.id, silent_ticks, now);
         let is_ready = other.matched >= enough && answers;
         (NodeId(node_of(other.id).0), is_ready && !other.gets_snapshot)

@@ -32,19 +32,32 @@ pub struct Weakest {
 /// The shards for which no leader has spoken, and since when. That is so for a moment after each
 /// change of leaders, and for good if a shard had lost its majority before this node started.
 #[derive(Default)]
-pub(crate) struct Unled(BTreeMap<u64, Ticks>);
+pub(crate) struct Unled {
+    since: BTreeMap<u64, Ticks>,
+    /// The last known voters for their keys: a shard that lacks a copy still does in an election.
+    voters: BTreeMap<u64, Vec<(NodeId, bool)>>,
+}
 
 impl Unled {
-    /// Takes the shards that are known now, in the order of their keys.
-    pub(crate) fn look_at(&mut self, all: &[ShardView], now: Ticks) {
-        let unled = all.iter().filter(|view| view.voters.is_empty()).map(|view| view.group);
-        let unled = unled.chain(has_gap(all).then_some(UNKNOWN_SHARD));
-        self.0 = unled.map(|shard| (shard, self.0.get(&shard).copied().unwrap_or(now))).collect();
+    /// Takes the shards as they were known and as they are now, in the order of their keys.
+    pub(crate) fn look_at(&mut self, before: &[ShardView], all: &[ShardView], now: Ticks) {
+        let unled = all.iter().filter(|view| view.voters.is_empty());
+        let voters = unled.clone().filter_map(|ShardView { group, keys, .. }| {
+            let was = before[..before.partition_point(|it| it.keys.start <= keys.start)].last()?;
+            was.keys.overlaps(keys).then(|| (*group, self.voters_of(was).to_vec()))
+        });
+        self.voters = voters.collect();
+        let unled = unled.map(|view| view.group).chain(has_gap(all).then_some(UNKNOWN_SHARD));
+        self.since = unled.map(|it| (it, self.since.get(&it).copied().unwrap_or(now))).collect();
+    }
+
+    fn voters_of<'v>(&'v self, view: &'v ShardView) -> &'v [(NodeId, bool)] {
+        self.voters.get(&view.group).unwrap_or(&view.voters)
     }
 
     /// Returns a shard that has been without a leader for so long.
     pub(crate) fn lasting(&self, ticks: u64, now: Ticks) -> Option<Weakest> {
-        let mut lasting = self.0.iter().filter(|(_, since)| since.after(ticks) <= now);
+        let mut lasting = self.since.iter().filter(|(_, since)| since.after(ticks) <= now);
         let (stopped, (&shard, _)) = (lasting.clone().count(), lasting.next_back()?);
         Some(Weakest { shard, can_lose: 0, has_majority: false, missing: Vec::new(), stopped })
     }
@@ -61,23 +74,27 @@ pub(crate) fn has_gap(all: &[ShardView]) -> bool {
 /// Returns the shard that can lose the fewest nodes; `None` if there is one shard only. `is_there`
 /// tells whether a node of the cluster answers: a leader that is gone has not told of its own end.
 /// A node that `is_full` votes, but stands in for no other when commits need its disk.
+/// Whether a shard without a leader has stopped, [`Unled::lasting`] says.
 pub(crate) fn weakest(
     all: &[ShardView],
+    unled: &Unled,
     is_there: impl Fn(NodeId) -> bool,
     is_full: impl Fn(NodeId) -> bool,
 ) -> Option<Weakest> {
-    let known = all.iter().filter(|view| !view.voters.is_empty());
+    let known = all.iter().filter(|view| !unled.voters_of(view).is_empty());
     let mut stopped = 0;
-    let all = known.map(|ShardView { group, voters, .. }| {
+    let all = known.map(|view| {
+        let voters = unled.voters_of(view);
         let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
         let ready = voters.iter().filter(is_ready).count();
         let majority = voters.len() / 2 + 1;
         let full = voters.iter().filter(is_ready).filter(|(node, _)| is_full(*node)).count();
-        let (can_lose, has_majority) = (ready.saturating_sub(majority + full), ready >= majority);
+        let (can_lose, has_majority) =
+            (ready.saturating_sub(majority + full), ready >= majority || view.voters.is_empty());
         let is_missing = |it: &&(NodeId, bool)| !is_ready(it) || has_majority && is_full(it.0);
         let missing = voters.iter().filter(is_missing).map(|(node, _)| *node);
         stopped += usize::from(!has_majority);
-        Weakest { can_lose, has_majority, shard: *group, missing: missing.collect(), stopped }
+        Weakest { can_lose, has_majority, shard: view.group, missing: missing.collect(), stopped }
     });
     let weakest = all.min_by_key(|shard| (shard.has_majority, shard.can_lose, shard.shard))?;
     Some(Weakest { stopped, ..weakest })
@@ -145,7 +162,7 @@ mod tests {
     fn a_shard_or_keys_without_a_leader_count_as_stopped_after_a_while() {
         let mut unled = Unled::default();
         let mut look = |all: &[ShardView], now| {
-            unled.look_at(all, Ticks(now));
+            unled.look_at(&[], all, Ticks(now));
             unled.lasting(100, Ticks(now)).map(|weakest| weakest.shard)
         };
         let first = || view(2, "", Some("h"), true);
@@ -158,12 +175,32 @@ mod tests {
         assert_eq!(look(&[], 900), None);
     }
 
+    /// For that moment the status said that a node could be lost.
+    #[test]
+    fn a_shard_still_lacks_a_copy_while_its_leader_changes_or_it_is_split() {
+        let on = |count, view| ShardView {
+            voters: (1..=count).map(|node| (NodeId(node), true)).collect(),
+            ..view
+        };
+        let (mut unled, mut before) = (Unled::default(), Vec::new());
+        let mut can_lose = |others: &[ShardView]| {
+            let all = [&[on(3, view(2, "", Some("h"), true))], others].concat();
+            unled.look_at(&before, &all, Ticks(0));
+            before = all;
+            weakest(&before, &unled, |_| true, |_| false).unwrap().can_lose
+        };
+        let whole = |count| [on(count, view(7, "h", None, true))];
+        assert_eq!([3, 0, 2, 0, 0].map(|count| can_lose(&whole(count))), [1, 1, 0, 0, 0]);
+        assert_eq!(can_lose(&[on(3, view(7, "h", Some("q"), true)), view(8, "q", None, false)]), 0);
+        assert_eq!(can_lose(&whole(3)), 1);
+    }
+
     #[test]
     fn a_node_with_a_full_disk_is_no_spare_and_stops_no_shard() {
         let voters = [1, 2, 3].map(|node| (NodeId(node), true)).to_vec();
         let all = [ShardView { voters, ..view(7, "", None, true) }];
         let check = |full: u64| {
-            let found = weakest(&all, |_| true, |node| node.0 <= full).unwrap();
+            let found = weakest(&all, &Unled::default(), |_| true, |node| node.0 <= full).unwrap();
             (found.can_lose, found.stopped)
         };
         assert_eq!([0, 1, 3].map(check), [(1, 0), (0, 0), (0, 0)]);

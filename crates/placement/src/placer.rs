@@ -163,8 +163,8 @@ impl Placer {
         if !is_same {
             self.announce(node, placement, now, out);
         }
-        self.all = self.announced.merge(&self.own).into();
-        self.unled.look_at(&self.all, now);
+        let before = std::mem::replace(&mut self.all, self.announced.merge(&self.own).into());
+        self.unled.look_at(&before, &self.all, now);
         for group in announced::left_behind(&self.own, &self.all, NodeId(node.id().0)) {
             if node.leave_absorbed(group) {
                 tracing::info!(event = "absorbed", shard = group, "the shard was merged meanwhile");
@@ -320,7 +320,7 @@ impl Placer {
             |node| placement.is_full(node) || placement.slow_disk_ms(node) == Some(STALLED_MS);
         let full: Vec<_> = nodes.iter().copied().filter(|node| is_full(*node)).collect();
         let is_there = |node| nodes.contains(&node) && !absent.contains(&node);
-        let known = weakest(&self.all, is_there, |node| full.contains(&node));
+        let known = weakest(&self.all, &self.unled, is_there, |node| full.contains(&node));
         let unled = self.unled.lasting(placement.ticks(UNLED_MS), now);
         let stopped = known.iter().chain(&unled).map(|shard| shard.stopped).sum();
         // The known one first, because it names the nodes to start.
