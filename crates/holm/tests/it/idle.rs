@@ -41,10 +41,14 @@ impl World {
     }
 
     fn put(&self, value_bytes: usize, count: u32) {
+        self.put_each(value_bytes, 0..count);
+    }
+
+    fn put_each(&self, value_bytes: usize, numbers: impl IntoIterator<Item = u32>) {
         // The values cannot be compressed.
         let mut random = SeededRandom::new(7);
         let mut txn = self.db.begin();
-        for number in 0..count {
+        for number in numbers {
             let words = (0..value_bytes.div_ceil(8)).map(|_| random.next_u64().to_le_bytes());
             txn.put(&self.rows, number.to_be_bytes(), words.flatten().collect::<Vec<u8>>())
                 .unwrap();
@@ -173,4 +177,69 @@ fn a_database_that_is_written_to_is_not_flushed_early() {
         world.wait(1);
     }
     assert_eq!(flushes(), before);
+}
+
+#[test]
+fn large_values_keep_less_garbage_and_less_reserve_after_half_a_minute() {
+    let world = World::new(0);
+    let reserve = || {
+        let file = env::Disk::open(&world.disk, "db/RESERVE".as_ref(), env::OpenMode::Read);
+        file.unwrap().len().unwrap()
+    };
+    for count in [400, 300] {
+        world.put(64 << 10, count);
+        world.db.flush().unwrap();
+        world.wait(1);
+    }
+    assert!(world.table_bytes() > 700 << 16, "less than half is garbage");
+    world.wait(40);
+    assert!(world.table_bytes() < 500 << 16, "{}", world.table_bytes());
+    let before = reserve();
+    world.db.transact(|txn| txn.delete_range(&world.rows, ..)).unwrap();
+    world.wait(60);
+    assert!(reserve() <= before / 4, "{} of {before}", reserve());
+}
+
+/// Their entries were too few for a merge, and the average of the values too small.
+#[test]
+fn a_few_huge_values_among_small_rows_go_once_they_are_replaced() {
+    for place in ["the same table", "the last level", "level 0"] {
+        let (world, huge) = (World::new(60), [1, 7001, 19_001]);
+        let settle = || world.db.flush().map(|()| world.wait(700)).unwrap();
+        world.put(200, 20_000);
+        if place == "level 0" {
+            settle();
+        }
+        world.put_each(5000, (0..20_000).step_by(200));
+        world.put_each(1 << 20, huge);
+        if place != "the same table" {
+            settle();
+        }
+        world.put_each(20, huge);
+        settle();
+        let bytes = world.db.stats().engine.values.bytes;
+        assert!(bytes < 600_000, "{bytes} with the old values in {place}");
+    }
+}
+
+/// Each merge of tombstones wore further files, and all tables were rewritten for those.
+#[test]
+fn tables_are_not_rewritten_again_and_again_for_deleted_values() {
+    let options = Options::new().retention(Duration::from_secs(10)).memtable_bytes(256 << 10);
+    let world = World::on(SimDisk::new(), options);
+    let numbers: Vec<u32> = (0..10_000).map(|it| it * 7919 % 10_000 * 2).collect();
+    for some in numbers.chunks(10) {
+        world.put_each(4096, some.iter().copied());
+        world.put_each(800, some.iter().map(|it| it + 1));
+    }
+    world.wait(15);
+    for (_, number) in numbers.iter().enumerate().filter(|(at, _)| at % 10 > 0) {
+        world.db.delete(&world.rows, number.to_be_bytes()).unwrap();
+    }
+    world.db.flush().unwrap();
+    let before = world.db.stats().engine;
+    world.wait(25);
+    let after = world.db.stats().engine;
+    let times = (after.compaction_read_bytes - before.compaction_read_bytes) / before.table_bytes();
+    assert!(after.values.bytes < before.values.bytes / 3 && times < 4, "{times} times");
 }

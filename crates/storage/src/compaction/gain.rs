@@ -59,6 +59,11 @@ impl Beneath {
         let replaced = entries.min(self.values) * (self.value_bytes / self.values.max(1));
         is_share(replaced, self.bytes, 100 * REPLACED_TIMES)
     }
+
+    /// Returns true if any entry might be, because a few of the values may have most of the bytes.
+    pub(super) fn has_much_in_values(&self, options: &CompactionOptions) -> bool {
+        is_share(self.value_bytes, self.bytes, options.garbage_percent)
+    }
 }
 
 #[cfg(test)]

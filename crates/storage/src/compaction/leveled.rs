@@ -312,16 +312,24 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
 pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     let View { tree, options, .. } = view;
     let base = sizes(tree, options).base;
+    // In a large tree, each small flush would have all tables rewritten for a mere chance.
+    let is_small = (0..LEVELS).map(|level| tree.bytes(level)).sum::<u64>() <= options.base_bytes;
     let is_worth_it = |bytes, entries, lower: &[Arc<TableMeta>]| {
-        view.is_in_proportion(bytes, bytes_of(lower)) || Beneath::of(lower).has_values_for(entries)
+        let beneath = Beneath::of(lower);
+        view.is_in_proportion(bytes, bytes_of(lower))
+            || beneath.has_values_for(entries)
+            || is_small && beneath.has_much_in_values(options)
     };
-    let aged = columns(tree, base, options).into_iter().filter(|column| {
-        let entries = column.tables.iter().map(|table| table.entries).sum();
-        column.tables.iter().all(|table| view.is_aged(table))
-            && is_worth_it(column.bytes, entries, tree.overlapped(base, &keys_of(&column.tables)))
+    let is_aged = |column: &Column| column.tables.iter().all(|table| view.is_aged(table));
+    let found = columns(tree, base, options).into_iter().filter(is_aged).find_map(|column| {
+        let Column { tables, bytes, apart_bytes, .. } = column;
+        let entries = tables.iter().map(|table| table.entries).sum();
+        if is_worth_it(bytes, entries, tree.overlapped(base, &keys_of(&tables))) {
+            return column_down(view, tables, base, Reason::Age);
+        }
+        // Its runs may replace each other's values.
+        (apart_bytes > bytes).then(|| merge_runs(view, &tables))?
     });
-    let mut aged = aged.map(|column| column.tables);
-    let found = aged.find_map(|tables| column_down(view, tables, base, Reason::Age));
     if found.is_some() {
         return found;
     }

@@ -130,7 +130,8 @@ pub struct CompactionOptions {
     /// they fill one that is not small.
     pub small_values_bytes: u64,
     /// When garbage is this percentage of all value files together, the live values of the worst
-    /// files are copied to new ones, so that the old can be deleted.
+    /// files are copied to new ones, so that the old can be deleted. An idle database allows two
+    /// fifths of it.
     pub values_garbage_percent: u64,
     /// Tables that stay in upper levels longer than this are compacted downwards.
     pub age_ms: u64,
@@ -179,10 +180,14 @@ impl CompactionOptions {
     }
 
     /// Returns the options for a time without writes, which has the disk to spare: level 0 may be
-    /// no larger beside the next level than any other level is.
+    /// no larger beside the next level than any other level is, and value files keep less garbage.
     pub(crate) fn while_idle(&self) -> CompactionOptions {
         let l0_share_percent = self.l0_share_percent.min(100_u64.div_ceil(self.multiplier.max(1)));
-        CompactionOptions { l0_share_percent, ..self.clone() }
+        let values_garbage_percent = match self.values_garbage_percent {
+            any @ 100.. => any,
+            percent => percent * 2 / 5,
+        };
+        CompactionOptions { l0_share_percent, values_garbage_percent, ..self.clone() }
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
+use super::gain::Beneath;
 use super::shape::ValuesShape;
 use super::{
     Choice, CompactionOptions, InProgress, Plan, Reason, Shape, TreeShape, leveled, tiered, values,
@@ -45,9 +46,11 @@ pub fn pick(
         let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
         leveled.find_map(|view| leveled::costly(&view))
     };
+    let is_worth_it = || now_ms == END_OF_TIME_MS || values::is_worth_tables(shape, worn);
     most_overdue(views())
-        .or_else(|| values::rewrite(views()))
         .or_else(|| views().find_map(|view| garbage(&view).or_else(|| aged(&view))))
+        // After those, since each of them wears further files, to which all tables may refer.
+        .or_else(|| is_worth_it().then(|| values::rewrite(views()))?)
         .or_else(costly)
         .unwrap_or(Choice::Nothing)
 }
@@ -103,7 +106,7 @@ pub fn debt_bytes(shape: &Shape, options: &CompactionOptions) -> u64 {
         Style::Leveled => leveled::debt_bytes(tree, options),
         Style::Tiered => tiered::debt_bytes(tree, options),
     };
-    shape.trees.iter().map(debt_of).sum::<u64>() + values::debt_bytes(&shape.values, options)
+    shape.trees.iter().map(debt_of).sum::<u64>() + values::debt_bytes(shape, options)
 }
 
 /// Returns the plan to flush a tree's part of a memtable into a run with a number above all others.
@@ -322,7 +325,10 @@ impl View<'_> {
         // Beside many such values a rewrite costs little, and by hand the cost does not count.
         let is_cheap = table.apart_bytes() >= leveled::APART_SHARE.saturating_mul(table.bytes);
         let is_by_hand = self.now_ms == END_OF_TIME_MS && table.apart_bytes() > 0;
-        let percent = if is_cheap || is_by_hand { 0 } else { percent };
+        // An old table may never be merged again, and is rewritten for this only once.
+        let is_left =
+            reason == Reason::Age && Beneath::of([table]).has_much_in_values(self.options);
+        let percent = if is_cheap || is_by_hand || is_left { 0 } else { percent };
         // This is asked of each table, and a plan looks at all of them.
         if !is_share(table.garbage_entries(), table.entries, percent.min(100)) {
             return None;

@@ -43,10 +43,14 @@ impl Engine {
         lock(&self.balance).is_at_rest() && !self.is_short_of_space()
     }
 
-    /// Gives back the space of the log that only writers need, if the database is idle. Returns
-    /// true if there was any; compactions may have more to do then, too.
+    /// Gives back the space of the log that only writers need, if the database is idle, and fits
+    /// the reserve. Returns true if the log had any; compactions may have more to do then, too.
     pub fn rest(&self) -> bool {
-        self.is_at_rest() && self.remove_spares(0)
+        if self.is_read_only || !self.is_at_rest() {
+            return false;
+        }
+        self.reserve.fit_to(self.tables.live_bytes(), self.apart_bytes());
+        self.remove_spares(0)
     }
 
     /// Has the log of an idle database go on in a short segment. Returns true if it has left a long
