@@ -183,15 +183,23 @@ impl Reserve {
         let mut bytes = lock(&self.bytes);
         if wanted / 2 >= *bytes && self.has_room((wanted - *bytes) * ROOM_FACTOR) {
             self.write(&mut bytes, wanted);
-        } else if wanted <= *bytes / 4 {
-            let file = self.disk.open(&self.path, OpenMode::Write);
-            if file.and_then(|file| file.set_len(wanted)).is_ok() {
-                *bytes = wanted;
-            }
         }
+        self.cut(&mut bytes, wanted);
         if wanted / 2 < *bytes {
             self.is_used.store(false, Ordering::Relaxed);
             self.is_room_wrong.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// As [`Reserve::fit_to`], but only ever shortens it, and concludes nothing about the disk.
+    pub(crate) fn shrink_to(&self, table_bytes: u64, value_bytes: u64) {
+        self.cut(&mut lock(&self.bytes), self.wanted(table_bytes, value_bytes));
+    }
+
+    fn cut(&self, bytes: &mut u64, wanted: u64) {
+        let open = || self.disk.open(&self.path, OpenMode::Write);
+        if wanted <= *bytes / 4 && open().and_then(|file| file.set_len(wanted)).is_ok() {
+            *bytes = wanted;
         }
     }
 

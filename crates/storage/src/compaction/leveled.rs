@@ -308,7 +308,7 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
     dense.find_map(|tables| column_down(view, tables, base, Reason::Garbage))
 }
 
-/// Returns the choice to compact a table because of its age, if the cost is in proportion.
+/// Returns the choice to compact a table because of its age, if the cost is small or in proportion.
 pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     let View { tree, options, .. } = view;
     let base = sizes(tree, options).base;
@@ -328,7 +328,7 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
             return column_down(view, tables, base, Reason::Age);
         }
         // Its runs may replace each other's values.
-        (apart_bytes > bytes).then(|| merge_runs(view, &tables))?
+        (apart_bytes > bytes && bytes <= options.flush_bytes).then(|| merge_runs(view, &tables))?
     });
     if found.is_some() {
         return found;

@@ -1,5 +1,5 @@
-//! Chooses the next compaction: the most overdue first, then garbage, then age, then what costs
-//! readers much time.
+//! Chooses the next compaction: the most overdue first, then garbage, then age, then worn value
+//! files, then what costs readers much time.
 //!
 //! A pure function: the same shape, options, plans in progress, watermark and time give the same
 //! choice. After [`Choice::Nothing`] with nothing in progress, only a flush, a higher watermark, a
@@ -46,11 +46,16 @@ pub fn pick(
         let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
         leveled.find_map(|view| leveled::costly(&view))
     };
-    let is_worth_it = || now_ms == END_OF_TIME_MS || values::is_worth_tables(shape, worn);
+    let rewrite = || {
+        let is_worth_it = now_ms == END_OF_TIME_MS || values::is_worth_tables(shape, worn);
+        is_worth_it.then(|| values::rewrite(views()))?
+    };
+    // Other merges wear further files, to which all tables may refer. But writers wait for debt.
     most_overdue(views())
-        .or_else(|| views().find_map(|view| garbage(&view).or_else(|| aged(&view))))
-        // After those, since each of them wears further files, to which all tables may refer.
-        .or_else(|| is_worth_it().then(|| values::rewrite(views()))?)
+        .or_else(|| views().find_map(|view| garbage(&view)))
+        .or_else(|| (values::debt_bytes(shape, options) > 0).then(rewrite)?)
+        .or_else(|| views().find_map(|view| aged(&view)))
+        .or_else(rewrite)
         .or_else(costly)
         .unwrap_or(Choice::Nothing)
 }

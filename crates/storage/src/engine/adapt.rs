@@ -43,13 +43,13 @@ impl Engine {
         lock(&self.balance).is_at_rest() && !self.is_short_of_space()
     }
 
-    /// Gives back the space of the log that only writers need, if the database is idle, and fits
+    /// Gives back the space of the log that only writers need, if the database is idle, and cuts
     /// the reserve. Returns true if the log had any; compactions may have more to do then, too.
     pub fn rest(&self) -> bool {
         if self.is_read_only || !self.is_at_rest() {
             return false;
         }
-        self.reserve.fit_to(self.tables.live_bytes(), self.apart_bytes());
+        self.reserve.shrink_to(self.tables.live_bytes(), self.apart_bytes());
         self.remove_spares(0)
     }
 
