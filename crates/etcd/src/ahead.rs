@@ -51,6 +51,8 @@ impl SharedRows {
 pub(crate) struct Ahead {
     /// The first revision that the watch has not passed, as far as that is known.
     pub(crate) next: i64,
+    /// Those of its own last read, which no other watch can push out.
+    own: BTreeMap<Timestamp, Arc<Revisions>>,
     /// Locked during a read, since others probably need the same.
     rows: Arc<tokio::sync::Mutex<Rows>>,
     /// How often the database was asked.
@@ -62,6 +64,7 @@ impl Ahead {
     pub(crate) fn at(next: i64) -> Ahead {
         Ahead {
             next,
+            own: BTreeMap::new(),
             rows: Arc::default(),
             #[cfg(test)]
             reads: 0,
@@ -74,6 +77,9 @@ impl Ahead {
         store: &Store,
         commit: Timestamp,
     ) -> Result<Option<Arc<Revisions>>> {
+        if let Some(found) = self.own.remove(&commit) {
+            return Ok(Some(found));
+        }
         let is_alone = Arc::strong_count(&self.rows) == 1;
         let mut rows = self.rows.clone().lock_owned().await;
         if !rows.by_commit.contains_key(&commit) {
@@ -102,6 +108,7 @@ impl Ahead {
         {
             self.reads += 1;
         }
+        self.own.clear();
         let now = store.db.snapshot().await?;
         // The row is not among those that were read, so it is further on.
         let mut first = self.next.max(1);
@@ -117,9 +124,10 @@ impl Ahead {
         {
             let value = row.value.unwrap_or_default();
             bytes += value.len();
-            let Ok(revisions) = read::<Revisions>(&value) else { continue };
+            let Ok(revisions) = read::<Revisions>(&value).map(Arc::new) else { continue };
             kept.stretches.insert(first, revisions.last.saturating_add(1));
-            if kept.by_commit.insert(row.timestamp, revisions.into()).is_none() {
+            self.own.insert(row.timestamp, revisions.clone());
+            if kept.by_commit.insert(row.timestamp, revisions).is_none() {
                 kept.bytes += value.len() + ROW_BYTES;
             }
         }

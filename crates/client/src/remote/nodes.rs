@@ -39,7 +39,7 @@ const STREAM_AHEAD_BYTES: u32 = 64 << 10;
 /// With the smaller one, 20 MB took 315 round trips.
 const OWN_STREAM_AHEAD_BYTES: u32 = 1 << 20;
 
-/// Flow control window of any other answer and of a long scan, in bytes, so that a large value
+/// Flow control window of other answers, long scans and busy watches, in bytes: so a large value
 /// arrives without a pause.
 const ANSWER_AHEAD_BYTES: u32 = 4 << 20;
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use types::{Change, ChangeSet, Result, WatchFrom};
 
 use super::behind::Place;
-use super::nodes::Transport;
+use super::nodes::{Transport, Window};
 use super::stream::{Answered, Open, received};
 use super::{Boxed, Remote, as_asked};
 use crate::keyspace::Keyspace;
@@ -31,11 +31,15 @@ const WIDENED_AFTER: std::ops::Range<Duration> = Duration::from_millis(20)..Dura
 const WIDEN_TIME: Duration = Duration::from_secs(3);
 const WIDEN_EVERY: Duration = Duration::from_secs(30);
 
+/// A watch that waits so long for as many bytes leaves its wide window to others.
+const NARROWED_AFTER: Duration = Duration::from_secs(60);
+
 /// What a watch has received since its window was last judged.
 #[derive(Default)]
 struct Flow {
     bytes: usize,
     waited: Duration,
+    asked_at: Option<Instant>,
     widened_at: Option<Instant>,
     wide: Option<OwnedSemaphorePermit>,
 }
@@ -155,6 +159,10 @@ impl Watch {
             progress_ms: self.progress_ms,
         };
         let (remote, mut open, is_new) = (self.remote.clone(), self.open.take(), !self.has_begun);
+        let is_wide = |open: &Open<_>| open.window == Window::Wide;
+        open.take_if(|open| is_wide(open) && self.flow.waited >= NARROWED_AFTER);
+        self.flow.wide.take_if(|_| !open.as_ref().is_some_and(is_wide));
+        self.flow.asked_at = Some(Instant::now());
         let widens = self.flow.widens(&remote);
         Box::pin(async move {
             if widens && let Some(open) = &mut open {
@@ -170,9 +178,8 @@ impl Watch {
     async fn next_response(&mut self) -> Result<Option<ChangeSet>> {
         let coming = self.coming.take().unwrap_or_else(|| Mutex::new(self.ask()));
         let coming = self.coming.insert(coming).get_mut().unwrap_or_else(PoisonError::into_inner);
-        let began = Instant::now();
         let (open, response) = coming.await;
-        self.flow.waited += began.elapsed();
+        self.flow.waited += self.flow.asked_at.take().map_or(Duration::ZERO, |at| at.elapsed());
         (self.open, self.coming) = (open, None);
         let response = response?;
         self.has_begun = true;
@@ -196,7 +203,6 @@ impl Watch {
 mod tests {
     use super::*;
     use crate::Options;
-    use crate::remote::nodes::Window;
     use crate::remote::tests::serve;
 
     #[tokio::test]
@@ -222,5 +228,9 @@ mod tests {
         }
         let is_wide = |at: &usize| watches[*at].open.as_ref().unwrap().window == Window::Wide;
         assert!((0..watches.len()).filter(is_wide).eq(2..2 + WIDE_MAX));
+        watches[2].flow.waited = NARROWED_AFTER;
+        let last = db.put(&rows, "a", "2").await.unwrap();
+        assert_eq!(watches[2].next_change().await.unwrap().ts, last);
+        assert_eq!(remote.wide_watches.available_permits(), 1);
     }
 }
