@@ -40,18 +40,19 @@ pub(crate) struct Ready {
 }
 
 /// Returns the voters of a group that this node leads, and whether each has the data and answers.
+/// Those that are just being added stand in for no other yet, and are only named if they fail.
 pub(crate) fn voters(replica: &Replica, ready: Ready) -> Vec<(NodeId, bool)> {
     let Ready { now, silent_ticks } = ready;
     let enough = replica.raft().caught_up_at(LAG_MAX, now);
     let config = replica.raft().current_config().1;
-    // Further voters stand in for none of the others until the change has ended.
     let joint = if config.is_joint() { config } else { replica.config() };
     let grows = joint.is_joint() && joint.outgoing.iter().all(|id| joint.voters.contains(id));
-    let counts = |id| config.is_voter(id) && (!grows || joint.outgoing.contains(&id));
-    let others = replica.raft().others().filter(|other| counts(other.id)).map(|other| {
+    let counts = |id| !grows || joint.outgoing.contains(&id);
+    let others = replica.raft().others().filter(|other| config.is_voter(other.id));
+    let others = others.filter_map(|other| {
         let answers = replica.raft().hears(other.id, silent_ticks, now);
-        let is_ready = other.matched >= enough && answers;
-        (NodeId(node_of(other.id).0), is_ready && !other.gets_snapshot)
+        let is_ready = other.matched >= enough && answers && !other.gets_snapshot;
+        (counts(other.id) || !is_ready).then_some((NodeId(node_of(other.id).0), is_ready))
     });
     let own = replica.replica_id();
     let own = config.is_voter(own).then(|| (NodeId(node_of(own).0), true));
