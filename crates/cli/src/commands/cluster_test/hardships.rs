@@ -1,4 +1,4 @@
-//! What lasts for a whole round, beside its faults: slow disks, or long, thin or lossy lines, at one
+//! What lasts for a round, beside its faults: slow disks, or long, thin or lossy lines, at one
 //! node or at all. Before it ends, the cluster has to acknowledge a write.
 
 use std::time::Duration;
