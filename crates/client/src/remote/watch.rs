@@ -27,7 +27,7 @@ pub(super) const WIDE_MAX: usize = 8;
 const JUDGED_BYTES: usize = 512 << 10;
 const WIDENED_AFTER: std::ops::Range<Duration> = Duration::from_millis(20)..Duration::from_secs(8);
 
-/// The time for that, during which no changes are returned, and the least time until the next try.
+/// Time limit for opening the wide stream, and the least time between two attempts.
 const WIDEN_TIME: Duration = Duration::from_secs(3);
 const WIDEN_EVERY: Duration = Duration::from_secs(30);
 

@@ -60,7 +60,7 @@ impl Beneath {
         is_share(replaced, self.bytes, 100 * REPLACED_TIMES)
     }
 
-    /// Returns true if any entry might be, because a few of the values may have most of the bytes.
+    /// Returns true if the values are large beside the tables, so a few entries may free much.
     pub(super) fn has_much_in_values(&self, options: &CompactionOptions) -> bool {
         is_share(self.value_bytes, self.bytes, options.garbage_percent)
     }

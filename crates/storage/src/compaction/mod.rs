@@ -51,8 +51,8 @@
 //! * The share of garbage in all value files together is bounded
 //!   ([`CompactionOptions::values_garbage_percent`]). Beyond it the files with the largest share
 //!   are *worn*: merges copy their live values to new files, and tables that refer to them are
-//!   rewritten for that alone once that frees a quarter of their length. A file without references
-//!   is deleted. Merges also gather small files, which flushes of few large values leave.
+//!   rewritten for that alone if no other merge includes them. A file without references is
+//!   deleted. Merges also gather small files, which flushes of few large values leave.
 //! * Tables that stay in upper levels longer than [`CompactionOptions::age_ms`] are compacted
 //!   downwards, unless the cost is out of proportion to what it may free.
 //!

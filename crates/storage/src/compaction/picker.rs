@@ -46,14 +46,12 @@ pub fn pick(
         let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
         leveled.find_map(|view| leveled::costly(&view))
     };
-    let rewrite = || {
-        let is_worth_it = now_ms == END_OF_TIME_MS || values::is_worth_tables(shape, worn);
-        is_worth_it.then(|| values::rewrite(views()))?
-    };
-    // Other merges wear further files, to which all tables may refer. But writers wait for debt.
+    let rewrite = || values::rewrite(views());
+    // Freeing value files may rewrite all tables, so merges that wear more of them come first.
+    // Merges for age do not while writers are slowed by the garbage in those files.
     most_overdue(views())
         .or_else(|| views().find_map(|view| garbage(&view)))
-        .or_else(|| (values::debt_bytes(shape, options) > 0).then(rewrite)?)
+        .or_else(|| (values::debt_bytes(values, options) > 0).then(rewrite)?)
         .or_else(|| views().find_map(|view| aged(&view)))
         .or_else(rewrite)
         .or_else(costly)
@@ -111,7 +109,7 @@ pub fn debt_bytes(shape: &Shape, options: &CompactionOptions) -> u64 {
         Style::Leveled => leveled::debt_bytes(tree, options),
         Style::Tiered => tiered::debt_bytes(tree, options),
     };
-    shape.trees.iter().map(debt_of).sum::<u64>() + values::debt_bytes(shape, options)
+    shape.trees.iter().map(debt_of).sum::<u64>() + values::debt_bytes(&shape.values, options)
 }
 
 /// Returns the plan to flush a tree's part of a memtable into a run with a number above all others.

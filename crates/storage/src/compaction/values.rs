@@ -21,16 +21,13 @@ use std::sync::Arc;
 
 use super::picker::{END_OF_TIME_MS, Target, View};
 use super::shape::ValuesShape;
-use super::{Choice, CompactionOptions, Reason, Shape};
+use super::{Choice, CompactionOptions, Reason};
 use crate::manifest::TableMeta;
 use crate::values::ValueUse;
 use crate::version::uses_of;
 
 /// A file with a smaller share of garbage than this, in percent, is not worth copying the rest.
 const WORN_PERCENT_MIN: u64 = 10;
-
-/// So many bytes of tables are rewritten, at most, to free one in worn files.
-const REWRITTEN_MAX: u64 = 4;
 
 /// Fewer small files than this are not gathered, because they cost little.
 const GATHERED_FILES_MIN: usize = 4;
@@ -75,21 +72,6 @@ fn worst_first(a: &&ValuesShape, b: &&ValuesShape) -> Ordering {
 
 fn is_worth_copying(file: &ValuesShape) -> bool {
     u128::from(file.garbage_bytes()) * 100 >= u128::from(file.bytes * WORN_PERCENT_MIN)
-}
-
-/// Returns true if the worn files have enough garbage to rewrite the tables that refer to them.
-/// With random keys, those are all tables, for a single file as for a hundred.
-pub(super) fn is_worth_tables(shape: &Shape, worn: &[u64]) -> bool {
-    let is_worn = |file: u64| worn.binary_search(&file).is_ok();
-    let files = shape.values.iter().filter(|file| is_worn(file.number));
-    let garbage: u64 = files.map(ValuesShape::garbage_bytes).sum();
-    garbage > 0 && garbage >= referring_bytes(shape, is_worn) / REWRITTEN_MAX
-}
-
-/// Returns the length of the tables that refer to some files.
-fn referring_bytes(shape: &Shape, is_one: impl Fn(u64) -> bool) -> u64 {
-    let tables = shape.trees.iter().flat_map(|tree| tree.levels.iter().flatten().flatten());
-    tables.filter(|it| it.values.iter().any(|of| is_one(of.file))).map(|it| it.bytes).sum()
 }
 
 /// Returns the choice to rewrite the table that refers to most bytes in worn files.
@@ -139,12 +121,10 @@ pub(super) fn gather(
 }
 
 /// Returns by how many bytes the garbage exceeds the limit.
-pub(super) fn debt_bytes(shape: &Shape, options: &CompactionOptions) -> u64 {
-    let values = &shape.values;
+pub(super) fn debt_bytes(values: &[ValuesShape], options: &CompactionOptions) -> u64 {
     let bytes: u64 = values.iter().map(|file| file.bytes).sum();
     let garbage: u64 = values.iter().map(ValuesShape::garbage_bytes).sum();
     let allowed = u128::from(bytes) * u128::from(options.values_garbage_percent) / 100;
-    // Files that have just become worn are not debt yet, and nor are those that wait for more.
-    let waiting = referring_bytes(shape, |_| true) / REWRITTEN_MAX;
-    garbage.saturating_sub(allowed as u64 + 2 * options.flush_bytes + waiting)
+    // Files that have just become worn are not debt yet.
+    garbage.saturating_sub(allowed as u64 + 2 * options.flush_bytes)
 }

@@ -133,13 +133,10 @@ proptest! {
             }
             let live = fixture.version.tables().count() + fixture.version.values().iter().count();
             prop_assert_eq!(fixture.disk.files().len(), live);
-            // At most half of the bytes in value files are garbage, beside what waits for more.
+            // At most half of the bytes in value files are garbage.
             let values = Shape::from(&fixture.version).values;
             let bytes: u64 = values.iter().map(|file| file.bytes).sum();
             let garbage: u64 = values.iter().map(ValuesShape::garbage_bytes).sum();
-            let shape = Shape::from(&fixture.version);
-            let tables = shape.trees.iter().flat_map(|tree| tree.levels.iter().flatten().flatten());
-            let garbage = garbage.saturating_sub(tables.map(|it| it.bytes).sum::<u64>() / 4);
             prop_assert!(2 * garbage <= bytes, "{} of {} bytes are garbage", garbage, bytes);
         }
     }
