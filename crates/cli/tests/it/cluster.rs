@@ -207,7 +207,12 @@ fn the_console_of_each_node_shows_the_whole_cluster() {
     bed.ok(&["--db", &url, "holds", "set", "backup.b1"]);
     for node in &nodes {
         let shown = wait_for(|| {
-            let shown: Value = serde_json::from_str(&node.page("/console.json").1).unwrap();
+            let shown: Value = match node.page("/console.json") {
+                (200, text) => serde_json::from_str(&text).unwrap(),
+                // It has only just joined.
+                (503, text) => return Err(text.into()),
+                other => panic!("{other:?}"),
+            };
             let count = |part: &str| shown[part].as_array().map_or(0, Vec::len);
             let is_whole = [count("nodes"), count("shards"), count("backups")] == [3, 3, 1];
             if is_whole && shown["keyspaces"].is_object() { Ok(shown) } else { Err(shown) }

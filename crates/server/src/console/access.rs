@@ -2,6 +2,7 @@
 //!
 //! | the server has | the caller | sees it |
 //! |---|---|---|
+//! | no data yet, so perhaps users | any | later |
 //! | no users, no certificates | any | yes, as everything else |
 //! | no users, but certificates | is on this machine | yes |
 //! | no users, but certificates | comes from elsewhere | no: its clients need a certificate, too |
@@ -44,6 +45,10 @@ const ASK: &[(&str, &str)] = &[
     ("cache-control", "no-store"),
 ];
 
+/// Makes scripts and browsers ask again.
+const LATER: &[(&str, &str)] =
+    &[("retry-after", "1"), ("refresh", "1"), ("cache-control", "no-store")];
+
 /// Decides who may see the console.
 pub(super) struct Access {
     users: Arc<Users>,
@@ -66,7 +71,7 @@ impl Access {
     /// Lets a visit pass, or returns the page that refuses it.
     pub(super) async fn check(&self, visit: &Visit<'_>) -> Result<(), Page> {
         let origin = visit.origin;
-        self.users.check_are_known().map_err(|status| refuse(status.message()))?;
+        self.users.check_are_known().map_err(|status| put_off(status.message()))?;
         if !self.users.are_there() {
             if self.has_certs && !origin.is_local {
                 return Err(refuse(
@@ -171,6 +176,10 @@ fn refuse(why: &str) -> Page {
     Page::text(StatusCode::FORBIDDEN, format!("{why}\n"))
 }
 
+fn put_off(why: &str) -> Page {
+    Page { headers: LATER, ..Page::text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")) }
+}
+
 fn ask(why: &str) -> Page {
     Page { headers: ASK, ..Page::text(StatusCode::UNAUTHORIZED, format!("{why}\n")) }
 }
@@ -221,6 +230,17 @@ mod tests {
         assert_eq!(status(&access, HERE, &[]).await, 200);
         assert_eq!(status(&access, AWAY, &[]).await, 403);
         assert_eq!(status(&access, AWAY_TLS, &[]).await, 403);
+    }
+
+    /// An open page gives up at 403.
+    #[tokio::test]
+    async fn a_node_that_waits_for_its_data_is_asked_again() {
+        let users = Arc::<Users>::default();
+        let access = Access::new(users.clone(), false);
+        users.wait_for_data();
+        assert_eq!(status(&access, HERE, &[]).await, 503);
+        users.learn(&Accounts::new());
+        assert_eq!(status(&access, HERE, &[]).await, 200);
     }
 
     #[tokio::test]
