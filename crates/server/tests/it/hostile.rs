@@ -296,11 +296,13 @@ async fn transactions_that_wait_are_counted_with_all_they_remember() {
     // Commits that wait for those locks, with their writes.
     let value = "x".repeat(300_000);
     let mut waiting = Vec::new();
-    for _ in 0..3 {
+    for number in 1..=3 {
         let (mut client, put) = (client.clone(), world.put("a", &value));
         waiting.push(tokio::spawn(async move { client.commit(put).await }));
+        // Its bytes are also counted while it arrives.
+        until(|| world.server.holding().lock_waits == number).await;
     }
-    until(|| world.server.holding().request_bytes > held + 900_000).await;
+    assert!(world.server.holding().request_bytes > held + 900_000);
     assert!(matches!(kind(client.commit(world.put("a", &value)).await), Kind::Busy(_)));
     // A transaction keeps its locks if there is no memory for more.
     let more = LockKeysRequest { keys: keys("b"), number: 1, ..lock };
