@@ -351,6 +351,7 @@ impl Admin {
     pub async fn drain_node_with(&self, node: u64, mut progress: impl FnMut(&[u64])) -> Result<()> {
         let leads = || async { self.cluster().await.map(|cluster| cluster.leader == node) };
         let (request, mut elections) = (v1::DrainRequest { node }, 0..ELECTIONS_MAX);
+        let led = format!("node {node} leads:");
         loop {
             if leads().await? {
                 self.lead(None).await?;
@@ -358,8 +359,8 @@ impl Admin {
             match self.repeat(|| async { self.node().await.drain(request).await }).await {
                 Ok(drained) if drained.shards.is_empty() => return Ok(()),
                 Ok(drained) => progress(&drained.shards),
-                // The node has become the leader again.
-                Err(Error::Invalid(_)) if elections.next().is_some() && leads().await? => {}
+                // The node has become the leader again, perhaps only for a moment.
+                Err(Error::Invalid(what)) if what.contains(&led) && elections.next().is_some() => {}
                 Err(error) => return Err(error),
             }
         }
