@@ -102,12 +102,15 @@ async fn check(directory: &Path) {
     let progress = Arc::new(Progress::default());
     let recorder = Arc::new(Recorder::new());
     let total = (KILLS + 1) * COMMITS_A_LIFE;
-    let clients = (0..CLIENTS).map(|number| {
-        let (keys, url) = (keys.clone(), url.clone());
+    // Each client has its own connections, like separate programs. Opening needs a server.
+    let mut opened = Vec::new();
+    for number in 0..CLIENTS {
+        opened.push((number, Database::open(&url).await.unwrap()));
+    }
+    let clients = opened.into_iter().map(|(number, db)| {
+        let keys = keys.clone();
         let (progress, recorder) = (progress.clone(), recorder.clone());
         tokio::spawn(async move {
-            // Each client has its own connections, like separate programs.
-            let db = Database::open(&url).await.unwrap();
             let mut added = 0;
             let mut random = SeededRandom::new(number + 1);
             for n in 0.. {

@@ -24,7 +24,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use crate::world::{Target, World};
+use crate::world::{StoppedClock, Target, World};
 
 /// Records the spans and events of our own crates, one line each.
 #[derive(Clone, Default)]
@@ -79,6 +79,7 @@ async fn each_call_has_a_span_and_no_key_or_value_is_told() {
     let recorder = Recorder::default();
     let _recording = tracing::subscriber::set_default(recorder.clone());
     let world = World::new(Target::Server).await;
+    let clock = StoppedClock::new();
     recorder.take();
     let db = &world.client;
     let keys = db.keyspace("k").await.unwrap();
@@ -90,9 +91,8 @@ async fn each_call_has_a_span_and_no_key_or_value_is_told() {
     txn.scan(&keys, "secret".."secret z").collect().await.unwrap();
     txn.get_for_update(&keys, "secret key").await.unwrap();
     txn.rollback().await;
-    let mut told = recorder.take();
-    // This call depends on the time.
-    told.retain(|line| line != r#"holm call="keep_alive""#);
+    let told = recorder.take();
+    drop(clock);
     let calls = ["open_keyspace", "commit", "get", "begin", "execute", "scan", "lock_keys"];
     let calls = calls.iter().chain(&["rollback"]);
     assert_eq!(told, calls.map(|call| format!("holm call={call:?}")).collect::<Vec<_>>());

@@ -510,10 +510,18 @@ fn a_leader_that_cannot_open_the_database_lets_another_node_lead() {
         let table = std::fs::File::options().write(true).open(table.unwrap().path()).unwrap();
         table.set_len(0).unwrap();
     }
-    try_to_lead(&bed, &nodes[0], "2");
+    let [first, second, _] = &mut nodes;
+    let failed = thread::scope(|threads| {
+        let failed = threads.spawn(|| second.log_to("not_opened"));
+        // A handover is given up if the node stalls.
+        while !failed.is_finished() {
+            try_to_lead(&bed, first, "2");
+            thread::sleep(LOOK_EVERY);
+        }
+        failed.join().unwrap()
+    });
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
     // The status is a moment old.
     until(&bed, &nodes[0], |status| status["leader"] != 2);
-    let failed = nodes[1].log_to("not_opened");
     assert!(failed["error"].is_string(), "{failed}");
 }

@@ -8,6 +8,7 @@ use crate::bed::Bed;
 use crate::cluster::{can_lose, five, lead, node, spoil_tables, three, until, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
+use crate::sharded::split;
 
 fn until_ready(node: &Served, is_ready: bool) {
     wait_for(|| match node.page("/readyz") {
@@ -194,8 +195,7 @@ fn a_node_stays_if_damage_keeps_it_from_erasing_a_shard() {
     until(&bed, &nodes[0], |status| status["members"][3]["is_there"] == true);
     spoil_tables(&bed, "n3", &nodes[2]);
     lead(&bed, &nodes[0], "1");
-    bed.ok(&["--db", &nodes[0].url(), "cluster", "split", "m"]);
-    put_on(&bed, &nodes[0], 3, [1, 2, 4]);
+    put_on(&bed, &nodes[0], split(&bed, &nodes[0], "m"), [1, 2, 4]);
     let trouble = nodes[2].log_to("disk_trouble");
     assert!(trouble["what"].as_str().unwrap().contains("has to stay"), "{trouble}");
     until(&bed, &nodes[0], |it| {

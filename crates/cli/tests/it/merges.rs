@@ -27,10 +27,13 @@ fn shards_are_merged_while_clients_write() {
     }
     run(0, &["cluster", "split", "h", "q"]);
     // Another node may have made the second split, and tells of it a moment later.
-    let all = wait_for(|| {
-        let all = shards(&bed, &nodes[0]);
-        if all.len() == 3 { Ok(all) } else { Err(all.into()) }
-    });
+    let listed = |at: usize, count| {
+        wait_for(|| {
+            let all = shards(&bed, &nodes[at]);
+            if all.len() == count { Ok(all) } else { Err(all.into()) }
+        })
+    };
+    let all = listed(1, 3);
     let is_merged = AtomicBool::new(false);
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -45,6 +48,7 @@ fn shards_are_merged_while_clients_write() {
             // The last two, and then all.
             let said = run(1, &["cluster", "merge", &all[1].to_string()]);
             assert_eq!(said, format!("shard {} has the keys of shard {}, too\n", all[1], all[2]));
+            assert_eq!(listed(2, 2), all[..2]);
             run(2, &["cluster", "merge", &all[0].to_string()]);
         });
         // The writer has to end after a failure, too.
@@ -53,11 +57,8 @@ fn shards_are_merged_while_clients_write() {
         merged.expect("both merges succeed");
         writer.join().expect("all writes succeed")
     });
-    wait_for(|| match shards(&bed, &nodes[2]) {
-        left if left == [all[0]] => Ok(()),
-        left => Err(left.into()),
-    });
     for at in 0..3 {
+        assert_eq!(listed(at, 1), all[..1]);
         assert_eq!(run(at, &["get", "r"]), format!("{written}\n"));
         assert_eq!(run(at, &["get", "k"]), "1\n");
     }

@@ -6,6 +6,7 @@ use serde_json::Value;
 use crate::bed::Bed;
 use crate::cluster::{can_lose, node, three, until, wait_for};
 use crate::served::Served;
+use crate::sharded::split;
 
 /// Returns the number, the leader and the nodes of each shard but the first.
 pub(crate) fn shards(bed: &Bed, of: &Served) -> Vec<(u64, u64, Vec<u64>)> {
@@ -73,11 +74,9 @@ fn shards_go_to_a_new_node_by_themselves_and_by_hand_and_leave_a_drained_one() {
     for key in ["a", "k", "r"] {
         run(&["put", key, "1"]);
     }
-    for key in ["h", "q"] {
-        run(&["cluster", "split", key]);
-    }
+    let [second, _] = ["h", "q"].map(|key| split(&bed, &nodes[0], key).to_string());
     until_shards(&bed, &nodes[0], |all| all.iter().all(|(.., nodes)| *nodes == [1, 2, 3]));
-    until_explained(&bed, &nodes[0], "3", "each node has it");
+    until_explained(&bed, &nodes[0], &second, "each node has it");
 
     // One of the two is its share.
     nodes.push(node(&bed, "n4", &["--join", &nodes[0].address]));
@@ -120,11 +119,10 @@ fn copies_and_votes_are_in_all_zones_there_are() {
     let _others = [start("n2", "a"), start("n3", "b")];
     until(&bed, &first, can_lose(1));
     bed.ok(&["--db", &first.url(), "put", "a", "1"]);
-    let split = |key| bed.ok(&["--db", &first.url(), "cluster", "split", key]);
-    split("h");
+    let second = split(&bed, &first, "h").to_string();
     let _fourth = start("n4", "c");
     until(&bed, &first, |status| status["members"][3]["is_there"] == true);
-    split("q");
+    split(&bed, &first, "q");
     let is_spread = |(.., nodes): &(u64, u64, Vec<u64>)| {
         nodes.len() == 3 && nodes.contains(&3) && nodes.contains(&4)
     };
@@ -133,7 +131,7 @@ fn copies_and_votes_are_in_all_zones_there_are() {
         let votes = |at: usize| status["members"][at]["votes"] == true;
         votes(0) != votes(1) && votes(2) && votes(3)
     });
-    until_explained(&bed, &first, "3", "its copies are in the zones a, b and c");
+    until_explained(&bed, &first, &second, "its copies are in the zones a, b and c");
     // The only node of its zone got its vote back.
     bed.ok(&["--db", &first.url(), "cluster", "drain", "4"]);
     until(&bed, &first, |status| status["members"][3]["votes"] == false);

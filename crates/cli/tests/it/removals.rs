@@ -135,7 +135,9 @@ fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
     let bed = Bed::new();
     let (mut nodes, left) = five_with_a_shard_on_the_last(&bed);
     nodes[3..].iter_mut().for_each(kill);
-    until(&bed, &nodes[0], can_lose(0));
+    until(&bed, &nodes[0], |status| {
+        can_lose(0)(status) && (0..5).all(|at| status["members"][at]["is_there"] == (at < 3))
+    });
     for gone in [left, 4] {
         let said = refused(&bed, &nodes[0], &["remove", &gone.to_string()]);
         assert!(said.contains("cannot leave now") && said.contains("shard 3"), "{said}");

@@ -7,6 +7,15 @@ use crate::bed::Bed;
 use crate::cluster::{three_in, wait_for};
 use crate::served::Served;
 
+/// Returns the number of a new shard that begins at a key. A change of the leader during a split
+/// costs a number.
+pub(crate) fn split(bed: &Bed, of: &Served, key: &str) -> u64 {
+    let said = bed.ok(&["--db", &of.url(), "cluster", "split", key]);
+    let end = format!(" begins with default/{key}\n");
+    let number = said.strip_prefix("shard ").and_then(|it| it.strip_suffix(&end)?.parse().ok());
+    number.unwrap_or_else(|| panic!("{said}"))
+}
+
 /// Waits until each shard has a leader, and returns the leaders.
 pub(crate) fn leaders(bed: &Bed, of: &Served, shards: usize) -> Vec<u64> {
     wait_for(|| {

@@ -7,6 +7,7 @@ use holm_client::{Batch, Options, WatchFrom};
 use crate::bed::Bed;
 use crate::cluster::{five, node, wait_for};
 use crate::moves::put_on;
+use crate::sharded::split;
 
 #[test]
 fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
@@ -15,12 +16,11 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
     let url = nodes[0].url();
     bed.ok(&["--db", &url, "put", "r", "1"]);
     // The rows of lifetimes come to the last shard.
-    for key in ["h", "x", "e"] {
-        bed.ok(&["--db", &url, "cluster", "split", key]);
-    }
-    put_on(&bed, &nodes[0], 4, [1, 2, 3]);
-    put_on(&bed, &nodes[0], 5, [1, 2, 3]);
-    put_on(&bed, &nodes[0], 3, [3, 4, 5]);
+    let [stopped, after, before] = ["h", "x", "e"].map(|key| split(&bed, &nodes[0], key));
+    put_on(&bed, &nodes[0], after, [1, 2, 3]);
+    put_on(&bed, &nodes[0], before, [1, 2, 3]);
+    put_on(&bed, &nodes[0], stopped, [3, 4, 5]);
+    let stopped = format!("shard {stopped}");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let db = Options::new().open(&url).await.unwrap();
         let keys = db.keyspace("default").await.unwrap();
@@ -85,7 +85,7 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
 
         // An attempt that runs out of time cannot know what it has waited for.
         let named = tokio::time::timeout(Duration::from_secs(60), async {
-            while !db.get(&keys, "r").await.unwrap_err().to_string().contains("shard 3") {}
+            while !db.get(&keys, "r").await.unwrap_err().to_string().contains(&stopped) {}
         });
         named.await.expect("the error names the shard");
 

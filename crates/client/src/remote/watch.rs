@@ -214,6 +214,10 @@ mod tests {
             commits.push(db.put(&rows, "a", "1").await.unwrap());
         }
         let (keys, mut watches) = (remote.keyspace("k", None).await.unwrap(), Vec::new());
+        // A window stays narrow if widening takes long. A running thread keeps the clock still.
+        tokio::time::pause();
+        let (_running, ended) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || ended.recv());
         for waited_ms in [0, 60_000].into_iter().chain([500; WIDE_MAX + 1]) {
             let from = WatchFrom::After(commits[0]);
             let watch = Watch::begin(remote.clone(), keys.clone(), KeyRange::all(), from).await;

@@ -11,7 +11,7 @@ use holm_client::{
 use tokio::sync::oneshot;
 
 use crate::runner::without_timestamps;
-use crate::world::{ALL, Target, World, everywhere};
+use crate::world::{ALL, StoppedClock, Target, World, everywhere};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keyspaces_are_created_found_and_listed() {
@@ -545,13 +545,15 @@ impl Observe for Counted {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_transaction_costs_no_more_round_trips_than_it_must() {
     let counted = Arc::new(Counted::default());
     let options = Options::new().observer(counted.clone());
     let world = World::with(Target::Server, holm::Options::new(), options).await;
     let (db, keys) = (world.client.clone(), world.client.keyspace("k").await.unwrap());
     let calls = || counted.calls.swap(0, Ordering::Relaxed);
+    // A transaction that lasts is kept alive by more calls.
+    let clock = StoppedClock::new();
     calls();
     let mut txn = db.begin();
     txn.put(&keys, "a", "1").unwrap();
@@ -568,6 +570,7 @@ async fn a_transaction_costs_no_more_round_trips_than_it_must() {
     assert_eq!(calls(), 2, "a read and a write");
     db.execute(Batch::new().add(&keys, "n", 1).get(&keys, "a")).await.unwrap();
     assert_eq!(calls(), 1, "a batch");
+    drop(clock);
     world.end().await;
 }
 

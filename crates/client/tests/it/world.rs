@@ -142,3 +142,24 @@ pub(crate) async fn everywhere<F: Future<Output = ()>>(scenario: impl Fn(Databas
         world.end().await;
     }
 }
+
+/// While this lives, no time passes for the client and the server.
+pub(crate) struct StoppedClock {
+    _thread: std::sync::mpsc::Sender<()>,
+}
+
+impl StoppedClock {
+    pub(crate) fn new() -> StoppedClock {
+        tokio::time::pause();
+        // A paused clock jumps when all tasks wait for sockets, but not while a thread runs.
+        let (_thread, dropped) = std::sync::mpsc::channel();
+        tokio::task::spawn_blocking(move || dropped.recv());
+        StoppedClock { _thread }
+    }
+}
+
+impl Drop for StoppedClock {
+    fn drop(&mut self) {
+        tokio::time::resume();
+    }
+}

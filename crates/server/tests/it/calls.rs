@@ -64,7 +64,7 @@ async fn each_call_has_its_own_answer() {
 
 #[tokio::test]
 async fn a_call_that_is_taken_back_does_not_happen() {
-    let world = World::new().await;
+    let world = World::with_endless_leases().await;
     let mut client = world.client.clone();
     let calls = open(client.clone()).await;
     let holder = world.id();

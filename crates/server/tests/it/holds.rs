@@ -48,7 +48,7 @@ async fn a_hold_is_changed_once_however_often_that_arrives() {
 
 #[tokio::test]
 async fn what_is_meant_for_another_shard_does_nothing_here() {
-    let world = World::new().await;
+    let world = World::with_endless_leases().await;
     let mut client = world.client.clone();
     let (id, route) = (world.id(), Some(Route { shard: 7, epoch: 1 }));
     let keys = vec![Keys { keyspace: "k".into(), keys: vec![bytes("a")] }];

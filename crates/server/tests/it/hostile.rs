@@ -281,7 +281,11 @@ async fn who_asks_for_much_and_reads_nothing_holds_little() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_that_wait_are_counted_with_all_they_remember() {
-    let world = World::with(|options| options.limits.request_bytes = 1_200_000).await;
+    let world = World::with(|options| {
+        options.limits.request_bytes = 1_200_000;
+        options.limits.lease = Duration::MAX;
+    })
+    .await;
     let (mut client, holder) = (world.client.clone(), world.id());
     let keys = |key| vec![Keys { keyspace: "k".into(), keys: vec![bytes(key)] }];
     // A transaction that holds locks, with its read set.

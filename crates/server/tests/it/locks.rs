@@ -161,7 +161,7 @@ async fn limits_may_be_as_large_as_their_types() {
 /// A lock call that was delayed or sent twice would block others for a lease.
 #[tokio::test]
 async fn a_call_that_arrives_when_its_client_has_gone_on_locks_nothing() {
-    let world = World::new().await;
+    let world = World::with_endless_leases().await;
     let mut client = world.client.clone();
     let numbered = |id, number| LockKeysRequest { number, ..lock(id, &["a"]) };
     let is_late = async |late| {
@@ -192,7 +192,7 @@ async fn a_call_that_arrives_when_its_client_has_gone_on_locks_nothing() {
 
 #[tokio::test]
 async fn whoever_lost_a_reply_begins_anew_under_the_same_name() {
-    let world = World::new().await;
+    let world = World::with_endless_leases().await;
     let (mut client, mut other) = (world.client.clone(), world.client.clone());
     let (holder, id) = (world.id(), world.id());
     client.lock_keys(lock(holder, &["b"])).await.unwrap();
@@ -209,7 +209,7 @@ async fn whoever_lost_a_reply_begins_anew_under_the_same_name() {
 
 #[tokio::test]
 async fn whoever_is_not_waited_for_any_more_leaves_the_line_and_lets_go() {
-    let world = World::new().await;
+    let world = World::with_endless_leases().await;
     let mut client = world.client.clone();
     let holder = world.id();
     client.lock_keys(lock(holder, &["b"])).await.unwrap();
@@ -250,7 +250,7 @@ async fn whoever_is_not_waited_for_any_more_leaves_the_line_and_lets_go() {
 
 #[tokio::test]
 async fn two_that_wait_for_each_other_are_told_apart() {
-    let world = World::new().await;
+    let world = World::with_endless_leases().await;
     let mut client = world.client.clone();
     let (one, two) = (world.id(), world.id());
     let named = |label: &str, request| LockKeysRequest { label: label.into(), ..request };
@@ -281,7 +281,7 @@ async fn two_that_wait_for_each_other_are_told_apart() {
 
 #[tokio::test]
 async fn a_locked_transaction_moves_on_if_what_it_read_has_not_changed() {
-    let world = World::new().await;
+    let world = World::with_endless_leases().await;
     let mut client = world.client.clone();
     let read_ts = world.db.now().raw();
     client.commit(world.put("a", "1")).await.unwrap();
@@ -300,6 +300,7 @@ async fn a_locked_transaction_moves_on_if_what_it_read_has_not_changed() {
 #[tokio::test]
 async fn those_who_wait_for_a_lock_take_no_place_that_its_holder_needs() {
     let world = World::with(|options| {
+        options.limits.lease = Duration::MAX;
         options.limits.lock_waits = 3;
         options.limits.waiting_threads = 1;
     })

@@ -47,6 +47,11 @@ impl World {
         World::with(|_| {}).await
     }
 
+    /// As [`World::new`], for tests that hold locks while the real clock runs.
+    pub(crate) async fn with_endless_leases() -> World {
+        World::with(|options| options.limits.lease = std::time::Duration::MAX).await
+    }
+
     pub(crate) async fn with(change: impl FnOnce(&mut ServerOptions)) -> World {
         World::on(Options::new(), change).await
     }

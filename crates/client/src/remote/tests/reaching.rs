@@ -39,8 +39,13 @@ async fn a_server_that_does_not_answer_is_told_as_such() {
         std::future::pending::<()>().await;
         drop(stream);
     });
+    let began = tokio::time::Instant::now();
     let said = said.await;
-    assert!(said.contains("takes connections and has not answered within 1"), "{said}");
+    let (_, rest) = said.split_once("takes connections and has not answered within ").unwrap();
+    let (number, unit) = rest.split_at(rest.find(['m', 's']).unwrap());
+    let unit = Duration::from_millis(if unit.starts_with("ms") { 1 } else { 1000 });
+    let told = unit.mul_f64(number.parse().unwrap());
+    assert!((Duration::from_millis(100)..began.elapsed() + unit).contains(&told), "{said}");
 }
 
 /// Answers each call over HTTP/2 with a status and no message, as a proxy does.
