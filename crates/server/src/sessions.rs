@@ -325,7 +325,10 @@ impl Sessions {
             Entry::Vacant(vacant) => {
                 let pass = self.semaphore.enter(1)?;
                 let Ok(past) = pin() else { return Ok(false) };
-                vacant.insert(Session::new(Kept::Pinned, self.lease, pass)).past = Some(past);
+                let session = vacant.insert(Session::new(Kept::Pinned, self.lease, pass));
+                session.past = Some(past);
+                // It may have ended while this message was on its way.
+                session.call = self.ended().calls.get(&id).copied().unwrap_or(0);
                 Ok(true)
             }
         }

@@ -186,6 +186,12 @@ async fn a_call_that_arrives_when_its_client_has_gone_on_locks_nothing() {
         assert!(is_late(numbered(id, 1)).await && is_late(numbered(id, 0)).await);
     }
     assert_eq!(world.server.holding().sessions, 0);
+    // A KeepAlive that is late, too, made the server forget the end.
+    for id in [committed, rolled_back, never_locked] {
+        let transactions = vec![LiveTransaction { id, read_ts: locked.read_ts }];
+        client.keep_alive(KeepAliveRequest { transactions, ..Default::default() }).await.unwrap();
+        assert!(is_late(numbered(id, 2)).await);
+    }
     // The key is free.
     client.lock_keys(lock(world.id(), &["a"])).await.unwrap();
 }
