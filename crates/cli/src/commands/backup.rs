@@ -31,7 +31,7 @@ use crate::when;
 /// AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT.
 #[derive(Debug, clap::Args)]
 #[command(args = super::unused(&["keyspace"]))]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(subcommand_negates_reqs = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     task: Option<Task>,
@@ -66,8 +66,8 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct KeyArgs {
-    /// Encrypts the backups with the key in a file: 64 hexadecimal digits, as `openssl rand -hex
-    /// 32` makes them. Without the key, they are lost.
+    /// The file with the key that encrypts the backups: 64 hexadecimal digits, as `openssl rand
+    /// -hex 32` makes them. Without the key, they are lost.
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     key_file: Option<PathBuf>,
 }
@@ -117,7 +117,18 @@ impl From<holm_backup::Error> for Failure {
     }
 }
 
-pub(crate) fn run(context: &mut Context, args: Args) -> Result {
+pub(crate) fn run(context: &mut Context, mut args: Args) -> Result {
+    if let Some(Task::List(place) | Task::Verify(place) | Task::Prune { place, .. }) =
+        &mut args.task
+    {
+        if args.target.is_some() || args.full || args.follow || args.rate.is_some() {
+            return Err(Failure::usage(
+                "list, verify and prune make no backup: write the target after them, and leave \
+                 out --full, --follow and --rate",
+            ));
+        }
+        place.key.key_file = place.key.key_file.take().or(args.key.key_file.take());
+    }
     match args.task {
         None => save(context, args),
         Some(Task::List(place)) => list(context, &place),

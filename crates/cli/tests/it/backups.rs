@@ -331,3 +331,19 @@ fn list(files: &std::collections::BTreeMap<String, Vec<u8>>, query: &str) -> Vec
     text += &format!("<IsTruncated>{}</IsTruncated></ListBucketResult>", names.len() > page.len());
     text.into_bytes()
 }
+
+/// It made a backup in a directory with the name of the task.
+#[test]
+fn options_may_stand_before_a_task() {
+    let bed = Bed::new();
+    bed.write("key", "7".repeat(64));
+    bed.ok(&["put", "a", "1"]);
+    let backup = |rest: &[&str]| bed.holm(&[&["backup", "--key-file", "key"], rest].concat(), b"");
+    assert_eq!(backup(&["saved"]).code, 0);
+    for task in ["list", "verify"] {
+        assert_eq!(backup(&[task, "saved"]).code, 0);
+        assert_eq!(backup(&["--full", task, "saved"]).code, 2);
+        assert_eq!(backup(&[task]).code, 2);
+        assert!(!bed.path.join(task).exists());
+    }
+}
