@@ -142,7 +142,12 @@ impl Backups {
         check_format(&place.full(ABOUT), about.format)?;
         let name = place.name();
         match (about.sealed, &key) {
-            (true, None) => return invalid(format!("{name}: a key is needed to read the backups")),
+            (true, None) => {
+                return invalid(format!(
+                    "{name}: a key is needed to read the backups: name its file with --key-file, \
+                     for a server with --backup-key"
+                ));
+            }
             (false, Some(_)) => {
                 return invalid(format!(
                     "{name}: these backups are not encrypted: leave the key out"

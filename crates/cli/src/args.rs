@@ -25,7 +25,8 @@ const DEFAULT_MEMORY: Size = Size(256 << 20);
 /// backslash escapes: `\\`, `\n`, `\t`, `\xNN`.
 ///
 /// Exit codes: 0 done, 1 failed (or no such key), 2 wrong usage, 3 open in another process,
-/// 4 damaged, 5 written by a newer version, 6 disk full, 7 not connected.
+/// 4 damaged, 5 written by a newer version, 6 disk full, 7 not connected, 8 no longer a node of
+/// its cluster.
 #[derive(Debug, Parser)]
 #[command(name = "holm", version, max_term_width = 100)]
 pub(crate) struct Cli {

@@ -24,6 +24,7 @@ use crate::remote::connector::Connector;
 use crate::remote::failure::{Meaning, meaning};
 use crate::remote::http::Checked;
 use crate::remote::nodes::channel;
+use crate::remote::socket::foreign_at;
 use crate::url::{self, Place};
 
 /// How long to wait whether a server responds before the next address is tried.
@@ -32,6 +33,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// For how long a call is repeated while the leadership changes, and the pause between attempts.
 const LEADER_TIME: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_millis(50);
+
+/// A connection that breaks later than this was silent, and a look at its port would wait again.
+const HANG_UP_TIME: Duration = Duration::from_secs(5);
 
 /// How often a node that is to be drained may be elected again.
 const ELECTIONS_MAX: usize = 3;
@@ -62,6 +66,7 @@ pub struct Admin {
 struct Server {
     address: String,
     connection: Checked,
+    is_encrypted: bool,
 }
 
 impl Admin {
@@ -93,7 +98,7 @@ impl Admin {
             let connector = Connector { address: address.clone(), timeout, is_known };
             let channel = channel(connector, certs, |endpoint| endpoint)?;
             let connection = Checked::new(channel, options);
-            Ok(Server { address, connection })
+            Ok(Server { address, connection, is_encrypted: certs.is_some() })
         });
         Ok(Admin { servers: servers.collect::<Result<_>>()?, in_use: Arc::default() })
     }
@@ -308,7 +313,7 @@ impl Admin {
     /// Network errors.
     pub async fn found_cluster(&self) -> Result<()> {
         // Always the first address: another server might found a second cluster.
-        let Server { address, connection } = &self.servers[0];
+        let Server { address, connection, .. } = &self.servers[0];
         let founded = ClusterClient::new(connection.clone()).found(v1::FoundRequest {}).await;
         founded.map(drop).map_err(|status| meaning(&status, address).into_error())
     }
@@ -585,11 +590,22 @@ impl Admin {
     ) -> Result<A> {
         let began = Instant::now();
         loop {
+            let sent = Instant::now();
             let failure = match call().await {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) => meaning(&status, self.address()),
             };
-            if !again(&failure, began.elapsed()) {
+            let (goes_on, server) = (again(&failure, began.elapsed()), self.in_use());
+            // Another service hangs up at once. Of several servers the next may still answer.
+            if matches!(failure, Meaning::Lost(_))
+                && sent.elapsed() < HANG_UP_TIME
+                && (!goes_on || self.servers.len() == 1)
+                && !server.is_encrypted
+                && let Some(what) = foreign_at(&server.address).await
+            {
+                return Err(Error::Unreachable { address: server.address.clone(), what });
+            }
+            if !goes_on {
                 return Err(failure.into_error());
             }
             sleep(AGAIN).await;

@@ -398,8 +398,8 @@ pub(crate) fn not_local() -> Status {
 /// Returns the refusal of a caller that has shown nothing.
 pub(crate) fn unknown() -> Status {
     denied(
-        "the server has users: log in, with a password, a token or a certificate that names one \
-         (`holm user add NAME --by-certificate`)"
+        "the server has users: log in, with a password (--user, HOLM_USER), a token (HOLM_TOKEN) \
+         or a certificate that names one (`holm user add NAME --by-certificate`)"
             .into(),
     )
 }

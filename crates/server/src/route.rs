@@ -217,7 +217,8 @@ impl Route {
                 Err(no_leader("another node leads the cluster now: ask again".into()))
             }
             Err(_) => {
-                let what = "no node leads the cluster: most of those that vote have to be there";
+                let what = "no node leads the cluster: most of those that vote have to be there; \
+                            `holm cluster` says what is missing";
                 Err(no_leader(what.into()))
             }
         }

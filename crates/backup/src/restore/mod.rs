@@ -245,6 +245,10 @@ impl Backups {
                 && has_rows(db, into).await?
             {
                 return invalid(match begun {
+                    None if options.only.is_none() && *into == "etcd-members" => format!(
+                        "the keyspace {into:?} has rows, because the server has run with --etcd: \
+                         restore into a new directory, or into a server that never has"
+                    ),
                     None => format!(
                         "the keyspace {into:?} has rows: restore into a new one (--only {} \
                          --into NAME), or into a new directory",

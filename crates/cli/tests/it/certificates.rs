@@ -28,8 +28,10 @@ fn with_certificates_everything_is_encrypted_and_clients_need_one() {
     until_true("a whole cluster", || whole(&ask(&["--certs", "certs", "cluster"])));
     assert_eq!(ask(&["--certs", "certs", "put", "a", "1"]).code, 0);
     assert_eq!(ask(&["--certs", "certs", "get", "a"]).out, b"1\n");
-    let said = ask(&["get", "a"]);
-    assert!(said.code == 7 && said.err.contains("it speaks TLS"), "{said:?}");
+    for command in [&["get", "a"][..], &["status"], &["cluster"], &["cluster", "shards"]] {
+        let said = ask(command);
+        assert!(said.code == 7 && said.err.contains("it speaks TLS"), "{said:?}");
+    }
     // Certificates of another authority.
     bed.ok(&["cert", "--certs", "other", "ca"]);
     bed.ok(&["cert", "--certs", "other", "client"]);

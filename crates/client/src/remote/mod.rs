@@ -36,7 +36,7 @@ mod overlay;
 pub(crate) mod pages;
 pub(crate) mod scan;
 pub(crate) mod session;
-mod socket;
+pub(crate) mod socket;
 mod stream;
 pub(crate) mod transaction;
 pub(crate) mod watch;

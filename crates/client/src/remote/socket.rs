@@ -110,6 +110,11 @@ pub(super) async fn takes_connections(address: &str) -> bool {
     timeout(PATIENCE, connect(address)).await.is_ok_and(|connected| connected.is_ok())
 }
 
+/// Says what a port speaks, if a client without certificates can never use it.
+pub(crate) async fn foreign_at(address: &str) -> Option<String> {
+    spoken_at(address).await.filter(Spoken::is_foreign).map(|spoken| spoken.to_string())
+}
+
 /// Returns the protocol of a port; `None` if it accepts no connection.
 pub(super) async fn spoken_at(address: &str) -> Option<Spoken> {
     match answer_to(GREETING, address).await? {
