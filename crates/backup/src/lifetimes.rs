@@ -5,9 +5,10 @@
 //! has ended early if the key was written again.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 
 use base::{KeyRange, Timestamp, key};
-use holm_client::{Bytes, ChangedRow, Database, Keyspace};
+use holm_client::{ChangedRow, Database, Keyspace};
 
 use crate::part::Contents;
 
@@ -47,29 +48,36 @@ pub(crate) fn read<'r>(
     Some((names.get(&id.number())?, key, until_ms))
 }
 
-/// The lifetimes of keys while a database is restored.
+/// The lifetimes of one set, in which they come before the rows.
+///
+/// There may be as many as rows, so each takes 24 bytes: a digest stands for its key and timestamp.
+/// That has 128 bits and a random seed, so no two meet by chance or by design.
 #[derive(Default)]
-pub(crate) struct Lifetimes(HashMap<(String, Bytes), (Timestamp, u64)>);
+pub(crate) struct Lifetimes {
+    ends: Vec<([u64; 2], u64)>,
+    is_sorted: bool,
+    seed: RandomState,
+}
 
 impl Lifetimes {
-    pub(crate) fn note(&mut self, keyspace: &str, key: Bytes, until_ms: u64, ts: Timestamp) {
-        let known = self.0.entry((keyspace.to_string(), key)).or_default();
-        if ts >= known.0 {
-            *known = (ts, until_ms);
-        }
+    pub(crate) fn note(&mut self, keyspace: &str, key: &[u8], ts: Timestamp, until_ms: u64) {
+        self.ends.push((self.digest(keyspace, key, ts), until_ms));
+        self.is_sorted = false;
     }
 
-    /// Ends the lifetime of a key that was written again later.
-    pub(crate) fn written(&mut self, keyspace: &str, key: &Bytes, ts: Timestamp) {
-        if !self.0.is_empty() {
-            let place = (keyspace.to_string(), key.clone());
-            if self.0.get(&place).is_some_and(|(given, _)| ts > *given) {
-                self.0.remove(&place);
-            }
+    /// Returns when the lifetime of a version ends, if it has one.
+    pub(crate) fn end_of(&mut self, keyspace: &str, key: &[u8], ts: Timestamp) -> Option<u64> {
+        if self.ends.is_empty() {
+            return None;
         }
+        if !std::mem::replace(&mut self.is_sorted, true) {
+            self.ends.sort_unstable();
+        }
+        let found = self.ends.binary_search_by_key(&self.digest(keyspace, key, ts), |it| it.0);
+        Some(self.ends[found.ok()?].1)
     }
 
-    pub(crate) fn into_all(self) -> impl Iterator<Item = (String, Bytes, u64)> {
-        self.0.into_iter().map(|((keyspace, key), (_, until_ms))| (keyspace, key, until_ms))
+    fn digest(&self, keyspace: &str, key: &[u8], ts: Timestamp) -> [u64; 2] {
+        [0_u8, 1].map(|half| self.seed.hash_one((half, keyspace, key, ts.raw())))
     }
 }

@@ -1,55 +1,61 @@
 //! Writes the rows and lifetimes of a restore to the database, several transactions at once.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::Utc;
-use futures_util::future::try_join_all;
 use holm_client::{Bytes, Database, Durability, Keyspace};
 use tokio::task::JoinSet;
 
 use super::Target;
 use super::notes::{self, Claim};
 use crate::error::{Error, Result};
-use crate::lifetimes::Lifetimes;
 
 /// Size of a transaction in bytes and rows.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ROWS: usize = 1024;
 
 // Each row may lie in another shard.
-const _: () = assert!(BATCH_ROWS < base::limits::TRANSACTION_SHARDS_MAX);
+const _: () = assert!(BATCH_ROWS + LIFETIME_ROWS < base::limits::TRANSACTION_SHARDS_MAX);
 
 /// How often a transaction is tried.
 const ATTEMPTS: u32 = 100;
 
-/// Lifetimes that are set in one transaction. Each writes the value again.
-const LIFETIMES_AT_ONCE: usize = 500;
+/// Rows that the database writes or deletes for a lifetime.
+const LIFETIME_ROWS: usize = 3;
 
-/// Values of those that are read at the same time.
-const READ_AT_ONCE: usize = 16;
+/// What is to become of a key.
+#[derive(Clone)]
+pub(super) struct Row {
+    pub(super) key: Bytes,
+    pub(super) value: Option<Bytes>,
+    /// The end of its lifetime.
+    pub(super) until_ms: Option<u64>,
+}
 
 /// Rows for one transaction.
 #[derive(Default, Clone)]
 pub(super) struct Batch {
-    rows: Vec<(Keyspace, Bytes, Option<Bytes>)>,
+    rows: Vec<(Keyspace, Row)>,
+    /// With the rows of their lifetimes.
+    count: usize,
     bytes: usize,
     /// Those of the keyspaces of the rows.
     claims: Vec<Arc<Claim>>,
 }
 
 impl Batch {
-    pub(super) fn add(&mut self, target: &Target, key: Bytes, value: Option<Bytes>) {
+    pub(super) fn add(&mut self, target: &Target, row: Row) {
         let is_new = |claim: &&Arc<Claim>| !self.claims.iter().any(|it| Arc::ptr_eq(it, claim));
         let claim = target.claim.as_ref().filter(is_new).cloned();
         self.claims.extend(claim);
-        self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-        self.rows.push((target.keyspace.clone(), key, value));
+        self.count += 1 + row.until_ms.map_or(0, |_| LIFETIME_ROWS);
+        self.bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        self.rows.push((target.keyspace.clone(), row));
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= BATCH_BYTES || self.rows.len() >= BATCH_ROWS
+        self.bytes >= BATCH_BYTES || self.count >= BATCH_ROWS
     }
 }
 
@@ -57,10 +63,15 @@ async fn commit(db: &Database, durability: Durability, batch: &Batch) -> holm_cl
     let mut txn = db.transaction().durability(durability).label("restore").begin();
     let claims: Vec<&Claim> = batch.claims.iter().map(Arc::as_ref).collect();
     notes::check(&txn, &claims).await?;
-    for (keyspace, key, value) in &batch.rows {
-        match value {
-            Some(value) => txn.put(keyspace, key, value)?,
-            None => txn.delete(keyspace, key)?,
+    let now_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
+    for (keyspace, Row { key, value, until_ms }) in &batch.rows {
+        match (value, until_ms.map(|until_ms| until_ms.saturating_sub(now_ms))) {
+            (None, _) | (_, Some(0)) => txn.delete(keyspace, key)?,
+            (Some(value), None) => txn.put(keyspace, key, value)?,
+            (Some(value), Some(left_ms)) => {
+                txn.put(keyspace, key, value)?;
+                txn.set_lifetime(keyspace, key, Duration::from_millis(left_ms)).await?;
+            }
         }
     }
     txn.commit().await.map(drop)
@@ -118,50 +129,6 @@ impl<'r> Filler<'r> {
             && let Some(ended) = self.running.join_next().await
         {
             ended.map_err(|error| Error::Invalid(error.to_string()))??;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn set_lifetimes(
-        &mut self,
-        targets: &BTreeMap<String, Target>,
-        lifetimes: Lifetimes,
-    ) -> Result<()> {
-        let now_ms = || u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
-        let all: Vec<_> = lifetimes.into_all().collect();
-        let mut left: Vec<&[(String, Bytes, u64)]> = all.chunks(LIFETIMES_AT_ONCE).rev().collect();
-        while let Some(some) = left.pop() {
-            let names: BTreeSet<&String> = some.iter().map(|(name, ..)| name).collect();
-            let claims = names.into_iter().filter_map(|name| targets.get(name)?.claim.as_deref());
-            let claims: Vec<&Claim> = claims.collect();
-            let txn = self.db.transaction().durability(self.durability).label("restore");
-            let set = txn.run(async |txn| {
-                notes::check(txn, &claims).await?;
-                for few in some.chunks(READ_AT_ONCE) {
-                    let mut reads = Vec::new();
-                    for (name, key, _) in few {
-                        reads.extend(targets.get(name).map(|it| txn.get(&it.keyspace, key)));
-                    }
-                    let mut values = try_join_all(reads).await?.into_iter();
-                    for (name, key, until_ms) in few {
-                        let Some(Target { keyspace, .. }) = targets.get(name) else { continue };
-                        let Some(value) = values.next().flatten() else { continue };
-                        let left = Duration::from_millis(until_ms.saturating_sub(now_ms()));
-                        // Then the lifetime needs no read of its own.
-                        txn.put(keyspace, key, value)?;
-                        txn.set_lifetime(keyspace, key, left).await?;
-                    }
-                }
-                Ok(())
-            });
-            match set.await {
-                // The values are large.
-                Err(holm_client::Error::TooLarge { .. }) if some.len() > 1 => {
-                    let (some, others) = some.split_at(some.len() / 2);
-                    left.extend([others, some]);
-                }
-                ended => ended?,
-            }
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   the sets that lead there, in order ──► their rows up to the moment ──► the database
-//!                                          the lifetimes that still hold ──┘
+//!                                          each with its lifetime
 //! ```
 //!
 //! Rows are written as they come, so the database is whole only at the end. Until then a note in it
@@ -19,7 +19,7 @@ use base::{KeyRange, Timestamp};
 use futures_util::{StreamExt, stream};
 use holm_client::{Database, Durability, Keyspace, KeyspaceOptions};
 
-use self::filler::{Batch, Filler};
+use self::filler::{Batch, Filler, Row};
 pub use self::notes::half_restored;
 use self::notes::{Claim, Note, has_rows, noted};
 pub(crate) use self::notes::{NOTES, in_part_at};
@@ -118,11 +118,9 @@ impl Backups {
         }
         let durability = if options.is_new { Durability::None } else { Durability::Sync };
         let mut filler = Filler::new(db, durability, options.progress);
-        let mut lifetimes = Lifetimes::default();
         let mut at = None;
         let span = (base, timestamp);
-        while !self.apply_all(span, &mut at, &targets, &mut lifetimes, &mut filler).await? {}
-        filler.set_lifetimes(&targets, lifetimes).await?;
+        while !self.apply_all(span, &mut at, &targets, &mut filler).await? {}
         db.sync().await?;
         let claims: Vec<_> = targets.values().filter_map(|it| it.claim.as_deref()).collect();
         notes::release(db, &claims).await?;
@@ -141,7 +139,6 @@ impl Backups {
         (base, to): (Timestamp, Timestamp),
         at: &mut Option<Timestamp>,
         targets: &BTreeMap<String, Target>,
-        lifetimes: &mut Lifetimes,
         filler: &mut Filler<'_>,
     ) -> Result<bool> {
         let sets = based_on(self.sets().await?, at.map_or(base, |at| at.max(base)));
@@ -150,7 +147,7 @@ impl Backups {
             if at.is_some_and(|at| reach <= at) {
                 continue;
             }
-            match self.apply(set, to, targets, lifetimes, filler).await {
+            match self.apply(set, to, targets, filler).await {
                 Ok(()) => *at = Some(reach),
                 Err(Error::Damaged { .. }) if self.is_gone(&set.id).await? => {
                     filler.wait(0).await?;
@@ -288,7 +285,6 @@ impl Backups {
         set: &Set,
         to: Timestamp,
         targets: &BTreeMap<String, Target>,
-        lifetimes: &mut Lifetimes,
         filler: &mut Filler<'_>,
     ) -> Result<()> {
         // In a log a key may come several times, so its order matters.
@@ -297,7 +293,7 @@ impl Backups {
             .map(|part| async move { self.records(&part).await })
             .buffered(PARTS_AHEAD);
         let mut parts = std::pin::pin!(parts);
-        let mut batch = Batch::default();
+        let (mut batch, mut lifetimes) = (Batch::default(), Lifetimes::default());
         let mut at: Option<(String, &Target)> = None;
         while let Some(records) = parts.next().await {
             for record in records? {
@@ -310,8 +306,8 @@ impl Backups {
                         if ts > to || !target.range.contains(&key) {
                             continue;
                         }
-                        lifetimes.written(name, &key, ts);
-                        batch.add(target, key, value);
+                        let until_ms = lifetimes.end_of(name, &key, ts);
+                        batch.add(target, Row { key, value, until_ms });
                         if batch.is_full() {
                             filler.write(std::mem::take(&mut batch), at_once).await?;
                         }
@@ -321,7 +317,7 @@ impl Backups {
                             && ts <= to
                             && target.range.contains(&key)
                         {
-                            lifetimes.note(name, key, until_ms, ts);
+                            lifetimes.note(name, &key, ts, until_ms);
                         }
                     }
                 }

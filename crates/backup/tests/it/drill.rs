@@ -234,6 +234,41 @@ async fn lifetimes_come_back_with_their_keys() {
     }
 }
 
+/// One transaction of the restore has several versions of a key.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_moment_of_a_log_has_the_lifetimes_of_its_versions() {
+    let world = World::new(4).await;
+    let (db, sessions) = (&world.db, &world.keyspaces[1]);
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    let (begun, mut moments) = (tokio::sync::Notify::new(), Vec::new());
+    let write = async {
+        begun.notified().await;
+        for days in [Some(3), None, Some(2), Some(1), None, Some(0)] {
+            let mut txn = db.begin();
+            txn.put(sessions, "k", "1").unwrap();
+            if let Some(days) = days {
+                txn.set_lifetime(sessions, "k", Duration::from_secs(days * 86_400)).await.unwrap();
+            }
+            moments.push((txn.commit().await.unwrap(), days));
+        }
+    };
+    let (every, options) = (Duration::from_secs(3600), SaveOptions::default());
+    backups.follow(db, every, &options, write, |_| begun.notify_one()).await.unwrap();
+    assert_eq!(moments.len(), 6);
+    for (to, days) in moments {
+        let folder = TempDir::new().unwrap();
+        let db = Database::open(folder.path().join("db").to_str().unwrap()).await.unwrap();
+        let options = RestoreOptions { to: Some(to), is_new: true, ..RestoreOptions::default() };
+        backups.restore(&db, &options).await.unwrap();
+        let sessions = db.find_keyspace("hashed").await.unwrap().unwrap();
+        let left = db.lifetime(&sessions, "k").await.unwrap();
+        let left = left.map(|left| (left.as_secs() + 43_200) / 86_400);
+        assert_eq!(left, days.filter(|days| *days > 0));
+        assert_eq!(db.get(&sessions, "k").await.unwrap().is_none(), days == Some(0));
+        db.close().await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_damaged_or_missing_is_named() {
     let mut world = World::new(5).await;

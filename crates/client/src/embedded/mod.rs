@@ -46,6 +46,7 @@ pub(crate) struct Transaction {
     settings: Settings,
     /// What it gives way to, before its first lock or else its commit.
     precedence: Option<Precedence>,
+    has_lifetimes: bool,
 }
 
 /// Also used by threads that may block, until its commit takes it.
@@ -83,6 +84,7 @@ impl Transaction {
             txn: Arc::new(Mutex::new(Some(builder.begin()))),
             settings,
             precedence: Some(precedence),
+            has_lifetimes: false,
         }
     }
 
@@ -161,8 +163,15 @@ impl Transaction {
         key: &[u8],
         lifetime: Duration,
     ) -> Result<bool> {
-        let (keyspace, key) = (keyspace.embedded()?.clone(), Bytes::copy_from_slice(key));
-        self.with_blocking(move |txn| txn.set_lifetime(&keyspace, &key, lifetime)).await
+        let keyspace = keyspace.embedded()?;
+        if self.has_lifetimes {
+            return self.with(|txn| txn.set_lifetime(keyspace, key, lifetime));
+        }
+        // The first one may have to create the keyspace of lifetimes.
+        let (keyspace, key) = (keyspace.clone(), Bytes::copy_from_slice(key));
+        let set = self.with_blocking(move |txn| txn.set_lifetime(&keyspace, &key, lifetime));
+        self.has_lifetimes = set.await?;
+        Ok(self.has_lifetimes)
     }
 
     pub(crate) fn put(&mut self, keyspace: &Keyspace, key: &[u8], value: &[u8]) -> Result<()> {
