@@ -4,7 +4,8 @@
 //!   the head says so ── the client has its answer ──► the hold moves ──► the old rows are deleted
 //! ```
 //!
-//! The later steps take place whether the client waits or not, and again after a restart.
+//! The later steps take place whether the client waits or not, and again after a restart. Other
+//! nodes repeat them once, because the one that has answered may be gone.
 //!
 //! The hold keeps the past of all keyspaces, and each renewal of a lease. So while the newest
 //! revision is the only one that is kept, the hold follows the time. That revision is then read at
@@ -36,10 +37,11 @@ const HOLD_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// Gives up the past that is not needed, for ever: also revisions that were replaced `keep` ago.
 pub(crate) async fn go_on(store: Store, writer: Writer, keep: Option<Duration>) {
-    let mut has_failed = false;
+    let (mut has_failed, mut seen) = (false, Seen::default());
     loop {
         let pause = keep.map_or(PAUSE_MAX, |keep| (keep / 10).clamp(PAUSE_MIN, PAUSE_MAX));
         tokio::time::sleep(pause).await;
+        seen.finish(&store).await;
         let done = look(&store, &writer, keep).await;
         if let (false, Err(error)) = (has_failed, &done) {
             let what = "old revisions stay for now, and this is tried again; if the database \
@@ -47,6 +49,26 @@ pub(crate) async fn go_on(store: Store, writer: Writer, keep: Option<Duration>) 
             tracing::warn!(event = "etcd_not_compacted", error, "{what}");
         }
         has_failed = done.is_err();
+    }
+}
+
+/// The compacted revision at the last look, and the last one whose steps this node has repeated.
+#[derive(Default)]
+struct Seen {
+    compacted: i64,
+    finished: i64,
+}
+
+impl Seen {
+    /// Finishes a compaction that no other has followed since the last look.
+    async fn finish(&mut self, store: &Store) {
+        let Some(compacted) = last(store).await else { return };
+        if std::mem::replace(&mut self.compacted, compacted) == compacted
+            && self.finished != compacted
+            && store.forget_before(compacted).await.is_ok()
+        {
+            self.finished = compacted;
+        }
     }
 }
 
@@ -143,12 +165,15 @@ pub(crate) async fn compact(
 
 /// Finishes the last compaction, which the end of a process may have interrupted.
 pub(crate) async fn resume(store: Store) {
-    let head = async { store.head(&store.db.snapshot().await?).await };
-    if let Ok(head) = head.await
-        && head.compacted > head.imported.max(head.restored)
-    {
-        forget(&store, head.compacted).await;
+    if let Some(compacted) = last(&store).await {
+        forget(&store, compacted).await;
     }
+}
+
+/// Returns the revision of the last compaction; `None` if there was none, or it cannot be read now.
+async fn last(store: &Store) -> Option<i64> {
+    let head = store.head(&store.db.snapshot().await.ok()?).await.ok()?;
+    (head.compacted > head.imported.max(head.restored)).then_some(head.compacted)
 }
 
 /// Gives up the past before a compacted revision. Should that never succeed, the next compaction

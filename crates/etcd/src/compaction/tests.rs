@@ -56,6 +56,18 @@ async fn a_compaction_is_finished_after_a_restart() {
     assert!(held().await > before);
 }
 
+#[tokio::test]
+async fn a_compaction_is_finished_by_another_node() {
+    let (_directory, store, writer) = filled().await;
+    writer.ask(Caller::Server, Ask::Compact(5)).await.unwrap();
+    let held = async || store.db.holds().await.unwrap()[0].from;
+    let (before, mut seen) = (held().await, Seen::default());
+    seen.finish(&store).await;
+    assert_eq!(held().await, before, "its own node may still be at it");
+    seen.finish(&store).await;
+    assert!(held().await > before);
+}
+
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// A server whose time the test sets.
