@@ -30,6 +30,7 @@ use crate::proto::etcdserverpb::watch_server::WatchServer;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::services::Api;
+use crate::watch::body;
 
 /// How long a client may take to say who it is.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
@@ -159,6 +160,9 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 pub(crate) async fn call(api: &Api, request: Request<Body>) -> Response<Body> {
     if let Err(status) = api.contact.admit(request.headers()) {
         return status.into_http();
+    }
+    if body::is_wanted(&request) {
+        return body::serve(api, request).await;
     }
     let service = request.uri().path().split('/').nth(1).unwrap_or_default().to_string();
     macro_rules! serve {

@@ -67,7 +67,7 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 2 << 20;
 /// Bytes before each message of a gRPC stream: whether it is compressed, and its length.
 pub(crate) const FRAME_BYTES: usize = 5;
 
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -233,6 +233,15 @@ async fn receive<M: Message + Default>(
     Ok((tonic::Request::from_parts(metadata, head.extensions, message), room))
 }
 
+/// Appends a message as gRPC sends it.
+pub(crate) fn put_frame(frames: &mut BytesMut, message: &impl Message) {
+    let len = message.encoded_len();
+    frames.reserve(FRAME_BYTES + len);
+    frames.put_u8(0);
+    frames.put_u32(len as u32);
+    message.encode_raw(frames);
+}
+
 fn send_answer<M: Message>(
     mut reply: SendResponse<Bytes>,
     answer: Result<tonic::Response<M>, Status>,
@@ -241,13 +250,8 @@ fn send_answer<M: Message>(
         Ok(answer) => answer.into_inner(),
         Err(status) => return refuse(reply, status),
     };
-    let len = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(FRAME_BYTES + len);
-    frame.put_u8(0);
-    frame.put_u32(len as u32);
-    if let Err(error) = message.encode(&mut frame) {
-        return refuse(reply, Status::internal(error.to_string()));
-    }
+    let mut frame = BytesMut::new();
+    put_frame(&mut frame, &message);
     let mut response = Response::new(());
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC);
     // Errors are those of clients that have left.

@@ -14,6 +14,7 @@
 //!   that revision or an earlier one. So nothing is said while one of them catches up.
 
 mod behind;
+pub(crate) mod body;
 mod current;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
