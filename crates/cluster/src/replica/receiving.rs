@@ -31,6 +31,9 @@ use crate::state::{ReplicaState, state_key};
 /// in which a table is synced. The leader sends two more.
 const WAITING_MAX: usize = 8;
 
+/// The same in bytes: a chunk with a large value is several times as long as others.
+const WAITING_BYTES_MAX: usize = WAITING_MAX << 20;
+
 /// Election timeouts without any message after which the part of a snapshot is deleted that has
 /// arrived. The group may have been merged, and then no other one replaces it.
 const ABANDONED_TIMEOUTS: u64 = 240;
@@ -198,7 +201,10 @@ impl Replica {
     /// if it can be sent.
     pub(super) fn keeps_reply(&mut self, message: &Message) -> bool {
         let is_reply = matches!(message.body, Body::SnapshotReply { .. });
-        let is_behind = |it: &&mut Box<Incoming>| is_reply && it.waiting.len() >= WAITING_MAX;
+        let is_behind = |it: &&mut Box<Incoming>| {
+            let bytes = || it.waiting.iter().map(Bytes::len).sum::<usize>();
+            is_reply && (it.waiting.len() >= WAITING_MAX || bytes() >= WAITING_BYTES_MAX)
+        };
         let incoming = self.incoming.as_mut().filter(is_behind);
         incoming.map(|incoming| incoming.reply = Some(message.clone())).is_some()
     }
