@@ -33,6 +33,9 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a split that failed, for that shard.
 const AGAIN: Duration = Duration::from_secs(60);
 
+/// The keyspace in which the API of etcd counts its revisions.
+const ETCD_REVISIONS: &str = "etcd-revisions";
+
 /// What a shard may have before it is split.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
@@ -86,7 +89,8 @@ pub(crate) async fn split_the_large(
         if nodes < 2 {
             continue;
         }
-        let large = largest(&led, &refused).filter(|(.., bytes)| *bytes > limits.bytes(nodes));
+        let most = limits.bytes(if is_one_shard_with_etcd(&route) { 1 } else { nodes });
+        let large = largest(&led, &refused).filter(|(.., bytes)| *bytes > most);
         let done = led.into_iter().map(|shard| shard.done).collect();
         if let Some((done, at)) = busy.look(done, limits.calls_per_s.unwrap_or(u64::MAX)) {
             let Done { shard, calls_per_s, .. } = done;
@@ -117,6 +121,12 @@ pub(crate) async fn split_the_large(
             }
         }
     }
+}
+
+/// Returns true if the database is not split yet and has the revisions of etcd. Each write of that
+/// API changes one common row, so a split would spread none of them, and double their cost.
+fn is_one_shard_with_etcd(route: &Route) -> bool {
+    matches!(&**route.now(), Served::Here(here) if here.service.db.id_of(ETCD_REVISIONS).is_some())
 }
 
 /// Has another node lead the new shard that begins with a key.
