@@ -71,6 +71,11 @@ impl Ahead {
         }
     }
 
+    /// Keeps only the shared rows, which have a limit, while the watch waits for its client.
+    pub(crate) fn drop_own(&mut self) {
+        self.own.clear();
+    }
+
     /// Returns the revisions of a commit; `None` if another program has made it.
     pub(crate) async fn revisions_at(
         &mut self,

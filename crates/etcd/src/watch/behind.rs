@@ -12,6 +12,7 @@ use holm_client::{Error, WatchFrom};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Caught, Gone, Out, PREVIOUS_AT_ONCE, Watcher, weight};
+use crate::ahead::Ahead;
 use crate::feed::is_over;
 use crate::refusal::failed;
 use crate::services::Api;
@@ -47,12 +48,12 @@ pub(super) async fn catch_up(
     is_cancelled: &AtomicBool,
 ) -> Option<Caught> {
     // Before its turn, so that what others read until then is kept.
-    let _kept = api.store.replayed.ahead(watcher.next);
+    let mut ahead = api.store.replayed.ahead(watcher.next);
     let _place = out.catching_up.acquire().await.ok()?;
     let is_wanted = || !is_cancelled.load(Ordering::Relaxed) && !out.sender.is_closed();
     let mut refusals = 0;
     while is_wanted() {
-        let replayed = match replay(api, out, &mut watcher, &is_wanted).await {
+        let replayed = match replay(api, out, &mut watcher, &mut ahead, &is_wanted).await {
             Err(Error::TooOld { .. }) => tell_oldest(api, out, &mut watcher).await,
             replayed => replayed,
         };
@@ -92,6 +93,7 @@ async fn replay(
     api: &Api,
     out: &Out,
     watcher: &mut Watcher,
+    ahead: &mut Ahead,
     is_wanted: &(dyn Fn() -> bool + Sync),
 ) -> holm_client::Result<Replayed> {
     let place = api.replays.acquire().await;
@@ -113,7 +115,8 @@ async fn replay(
         // It would keep the past of the whole database for a client that has stopped reading.
         drop(now);
         let mut watch = store.db.watch(&store.rows, range, WatchFrom::After(from)).await?;
-        let (mut ahead, mut has_more) = (store.replayed.ahead(watcher.next), true);
+        ahead.next = watcher.next;
+        let mut has_more = true;
         while has_more && is_wanted() {
             // Several are gathered only for their previous rows. Few, since no limit counts those.
             let (mut commits, mut room) = (Vec::new(), PREVIOUS_AT_ONCE / 4);
@@ -122,7 +125,7 @@ async fn replay(
                     has_more = false;
                     break;
                 };
-                let commit = store.commit(changes, &mut ahead).await?;
+                let commit = store.commit(changes, ahead).await?;
                 let taken = commit.as_ref().filter(|_| watcher.wants_previous).map(weight);
                 room = room.saturating_sub(taken.unwrap_or(room));
                 commits.extend(commit.map(Arc::new));
@@ -139,6 +142,7 @@ async fn replay(
                     }
                     Err(_) => {
                         drop((watch, place));
+                        ahead.drop_own();
                         return Ok(told.await.map_or(Replayed::ClientGone, |()| Replayed::Part));
                     }
                 }
