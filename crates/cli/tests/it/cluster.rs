@@ -511,11 +511,16 @@ fn a_leader_that_cannot_open_the_database_lets_another_node_lead() {
         table.set_len(0).unwrap();
     }
     let [first, second, _] = &mut nodes;
+    let (signal, began) = (second.signals(), Instant::now());
     let failed = thread::scope(|threads| {
         let failed = threads.spawn(|| second.log_to("not_opened"));
         // A handover is given up if the node stalls.
         while !failed.is_finished() {
             try_to_lead(&bed, first, "2");
+            if began.elapsed() > PATIENCE {
+                // The reader fails at the end of the log.
+                signal("-KILL");
+            }
             thread::sleep(LOOK_EVERY);
         }
         failed.join().unwrap()

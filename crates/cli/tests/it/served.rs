@@ -69,8 +69,13 @@ impl Served {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let status = Command::new("kill").args([name, &self.child.id().to_string()]).status();
-        assert!(status.unwrap().success());
+        self.signals()(name);
+    }
+
+    /// Returns what sends signals while another thread reads the log.
+    pub(crate) fn signals(&self) -> impl Fn(&str) + use<> {
+        let id = self.child.id().to_string();
+        move |name| assert!(Command::new("kill").args([name, &id]).status().unwrap().success())
     }
 
     /// Begins or ends a fault of a server that was started with `--faults`.
