@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A timestamp is the difference to the one before, as 2n, or 2n - 1 below zero; the first is that
-//! to 0.
+//! to 0. In the files of a set all lifetimes come before the rows, with the timestamps of those.
 
 use base::Timestamp;
 use base::codec::{Reader, put_bytes, put_varint};
