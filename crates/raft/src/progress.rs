@@ -66,6 +66,10 @@ pub(crate) enum Feeding {
 /// Election timeouts that a distant replica gets more for an answer, at most.
 const DELAY_TIMEOUTS_MAX: u64 = 4;
 
+/// The same for the first answer after a quiet time. The last one before it may only have been late
+/// because the leader was suspended, and no other has corrected that.
+const WOKEN_DELAY_TIMEOUTS_MAX: u64 = 2;
+
 /// One chunk is read and sent while the replica writes the one before.
 const CHUNKS_MAX: usize = 2;
 
@@ -131,6 +135,13 @@ impl Progress {
         let most = options.election_timeout_ticks.saturating_mul(DELAY_TIMEOUTS_MAX);
         let delay = if ticks >= options.heartbeat_ticks { ticks.min(most) } else { 0 };
         self.delay = u32::try_from(delay).unwrap_or(u32::MAX);
+    }
+
+    /// Expects answers again, after a quiet time.
+    pub(crate) fn wake(&mut self, now: Ticks, options: &Options) {
+        let most = options.election_timeout_ticks.saturating_mul(WOKEN_DELAY_TIMEOUTS_MAX);
+        self.heard_at = now;
+        self.delay = self.delay.min(u32::try_from(most).unwrap_or(u32::MAX));
     }
 
     /// Returns true if it is too far away ever to have answered the newest heartbeat, and has

@@ -260,7 +260,10 @@ impl Raft {
         let is_answer = round <= self.leading.round;
         let Some(progress) = self.leading.find(from).filter(|_| is_answer) else { return };
         progress.heard_at = now;
-        progress.answered_in(now.0.saturating_sub(sent.0), &self.options);
+        // An answer that a newer one has overtaken says nothing of the distance.
+        if progress.acked_sent < Some(sent) {
+            progress.answered_in(now.0.saturating_sub(sent.0), &self.options);
+        }
         progress.acked_round = progress.acked_round.max(round);
         progress.acked_sent = progress.acked_sent.max(Some(sent));
         let (is_behind, sent_at) = (progress.next.previous() > progress.matched, progress.sent_at);
@@ -540,7 +543,7 @@ impl Raft {
     pub(super) fn rouse(&mut self) {
         if std::mem::take(&mut self.is_quiet) {
             for progress in self.leading.progress.iter_mut().filter(|it| !it.is_gone) {
-                progress.heard_at = self.now;
+                progress.wake(self.now, &self.options);
             }
             self.leading.busy_at = self.now;
             self.leading.heartbeat_due = self.now.after(self.options.heartbeat_ticks);

@@ -73,7 +73,7 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 12] = [
+const FOUND_AT_REPLICAS: [&str; 13] = [
     // A log failed while it waited for space. Its node took it for full, and never voted again.
     "10093406",
     // A snapshot was refused for ever, because one absorbed group waited for the next one.
@@ -106,6 +106,10 @@ const FOUND_AT_REPLICAS: [&str; 12] = [
      faults=reorder+slow-link+partition+kill+bad-write+membership+transfer",
     // A bug of the judge: it took a write that waited for space for a durable one.
     "30001246:clients=1,workload=register,ms=5069,faults=loss+power+blackout+full-disk",
+    // A leader read an old answer after a pause, took its sender for distant, and led on for
+    // seconds without a quorum.
+    "387960993892:workload=list-append,ms=29001,\
+     faults=loss+reorder+partition+blackout+pause+full-disk+transfer",
 ];
 
 #[test]
