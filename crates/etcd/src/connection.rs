@@ -26,7 +26,6 @@ use crate::proto::etcdserverpb::cluster_server::ClusterServer;
 use crate::proto::etcdserverpb::kv_server::KvServer;
 use crate::proto::etcdserverpb::lease_server::LeaseServer;
 use crate::proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use crate::proto::etcdserverpb::watch_server::WatchServer;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::services::Api;
@@ -161,9 +160,6 @@ pub(crate) async fn call(api: &Api, request: Request<Body>) -> Response<Body> {
     if let Err(status) = api.contact.admit(request.headers()) {
         return status.into_http();
     }
-    if body::is_wanted(&request) {
-        return body::serve(api, request).await;
-    }
     let service = request.uri().path().split('/').nth(1).unwrap_or_default().to_string();
     macro_rules! serve {
         ($server:ident) => {{
@@ -174,7 +170,7 @@ pub(crate) async fn call(api: &Api, request: Request<Body>) -> Response<Body> {
     }
     match &service[..] {
         "etcdserverpb.KV" => serve!(KvServer),
-        "etcdserverpb.Watch" => serve!(WatchServer),
+        "etcdserverpb.Watch" => body::serve(api, request),
         "etcdserverpb.Lease" => serve!(LeaseServer),
         "etcdserverpb.Cluster" => serve!(ClusterServer),
         "etcdserverpb.Maintenance" => serve!(MaintenanceServer),

@@ -82,6 +82,11 @@ impl Event {
         self.row.version != 1 && !self.previous.initialized()
     }
 
+    /// Returns the row before, if there was one and it has been read.
+    pub(crate) fn known_previous(&self) -> Option<&KeyValue> {
+        self.previous.get()?.as_ref()
+    }
+
     /// Returns a put of a key.
     #[cfg(test)]
     pub(crate) fn put(key: &str) -> Event {
@@ -101,6 +106,11 @@ pub(crate) struct Commit {
 }
 
 impl Commit {
+    /// Returns the memory that it takes, with the previous rows that were read.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.bytes + self.previous_bytes.load(Ordering::Relaxed)
+    }
+
     /// Returns the row that a key had before; `None` if there was none, or it is not kept. The feed
     /// counts it, because the commit may be one of those that it keeps.
     pub(crate) async fn previous<'e>(

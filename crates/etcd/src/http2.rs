@@ -69,6 +69,8 @@ pub(crate) const FRAME_BYTES: usize = 5;
 
 pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
+pub(crate) const NO_COMPRESSION: &str = "turn compression off: requests with it are not read here";
+
 type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Serves a connection until it ends.
@@ -200,9 +202,7 @@ async fn receive<M: Message + Default>(
                 )));
             }
             if head[0] != 0 {
-                return Err(Status::unimplemented(
-                    "turn compression off: requests with it are not read here",
-                ));
+                return Err(Status::unimplemented(NO_COMPRESSION));
             }
             if room.is_none() {
                 // If it waited, what has come of it would fill the window of its connection, and
@@ -234,7 +234,7 @@ async fn receive<M: Message + Default>(
 }
 
 /// Appends a message as gRPC sends it.
-pub(crate) fn put_frame(frames: &mut BytesMut, message: &impl Message) {
+fn put_frame(frames: &mut BytesMut, message: &impl Message) {
     let len = message.encoded_len();
     frames.reserve(FRAME_BYTES + len);
     frames.put_u8(0);

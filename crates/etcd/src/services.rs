@@ -33,7 +33,7 @@ use crate::turn::admission::each_need_of_txn;
 use crate::turn::{Ask, Reply};
 use crate::validate;
 use crate::view::only_reads;
-use crate::watch::Watchers;
+use crate::watch::{self, Watchers};
 use crate::writer::Writer;
 use crate::{Member, Server};
 
@@ -322,14 +322,12 @@ impl pb::kv_server::Kv for Api {
     }
 }
 
-#[tonic::async_trait]
-impl pb::watch_server::Watch for Api {
-    type WatchStream = Stream<pb::WatchResponse>;
-
-    async fn watch(
+impl Api {
+    /// Begins a stream of watches, and returns its answers.
+    pub(crate) fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Answer<Self::WatchStream> {
+    ) -> mpsc::Receiver<std::result::Result<watch::Answer, Status>> {
         let (out, stream) = mpsc::channel(STREAM_BUFFER);
         let (api, caller, sender) = (self.clone(), Caller::of(&request), out.clone());
         let lost = self.contact.lost_for(&request);
@@ -337,7 +335,7 @@ impl pb::watch_server::Watch for Api {
             let _listener = api.feed.listen().await;
             Watchers::new(api, caller, sender).run(request.into_inner()).await;
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        stream
     }
 }
 

@@ -13,6 +13,7 @@
 //! * What is said about progress is true for all watches of the stream: nothing comes later with
 //!   that revision or an earlier one. So nothing is said while one of them catches up.
 
+mod answer;
 mod behind;
 pub(crate) mod body;
 mod current;
@@ -24,11 +25,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use prost::Message;
 use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
+pub(crate) use self::answer::Answer;
+use self::answer::event_len;
 pub(crate) use self::behind::REPLAYS_MAX;
 use self::behind::catch_up;
 use self::current::Current;
@@ -39,7 +41,6 @@ use crate::login::Caller;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::proto::mvccpb;
 use crate::row::Head;
 use crate::services::Api;
 use crate::span::Span;
@@ -70,7 +71,7 @@ const HEAD_TIME: Duration = Duration::from_millis(500);
 /// The id in answers that are for no single watch.
 const NO_WATCH: i64 = -1;
 
-type Sender = mpsc::Sender<Result<WatchResponse, Status>>;
+type Sender = mpsc::Sender<Result<Answer, Status>>;
 
 /// Watches of one stream that catch up at once. Each holds some events, also while the client does
 /// not read.
@@ -95,11 +96,11 @@ impl Out {
 
     /// Queues an answer. The longer it is, the fewer may be before it. An answer behind n others
     /// has at most [`QUEUED_BYTES`] / n, so all but the first take less than five times that.
-    async fn queue(&self, response: WatchResponse) -> Result<(), Gone> {
-        let before = QUEUED_BYTES / response.encoded_len().max(1);
+    async fn queue(&self, answer: Answer) -> Result<(), Gone> {
+        let before = QUEUED_BYTES / answer.held_bytes;
         let free = self.sender.max_capacity().saturating_sub(before).max(1);
         let mut places = self.sender.reserve_many(free).await.map_err(|_| Gone)?;
-        places.next().ok_or(Gone)?.send(Ok(response));
+        places.next().ok_or(Gone)?.send(Ok(answer));
         Ok(())
     }
 }
@@ -144,36 +145,36 @@ impl Watcher {
         Ok(())
     }
 
-    /// Sends what a transaction has changed; returns whether there was anything.
-    async fn tell(&mut self, api: &Api, out: &Out, commit: &Commit) -> Result<bool, Gone> {
-        let mut events = Vec::new();
-        for event in commit.events.in_order(&self.span).filter(|event| self.wants(event)) {
-            let prev_kv = match self.wants_previous {
-                true => commit.previous(&api.store, &api.feed, event).await.cloned(),
-                false => None,
-            };
-            events.push(mvccpb::Event {
-                r#type: i32::from(event.is_delete),
-                kv: Some(event.row.clone()),
-                prev_kv,
-            });
+    /// Sends what a transaction has changed.
+    async fn tell(&mut self, api: &Api, out: &Out, commit: &Arc<Commit>) -> Result<(), Gone> {
+        let event = |number: &u32| &commit.events[*number as usize];
+        let within = commit.events.within(&self.span).iter().map(|number| *number as u32);
+        let mut numbers: Vec<_> = within.filter(|number| self.wants(event(number))).collect();
+        numbers.sort_unstable();
+        if self.wants_previous {
+            for number in &numbers {
+                commit.previous(&api.store, &api.feed, event(number)).await;
+            }
         }
         self.next = self.next.max(commit.last + 1);
-        let any = !events.is_empty();
-        let _turn = if any { Some(out.turn.lock().await) } else { None };
-        while !events.is_empty() {
-            let rest = events.split_off(fitting(&events, self.wants_fragments));
-            let last = events.last().map_or(0, revision_of);
+        if numbers.is_empty() {
+            return Ok(());
+        }
+        let _turn = out.turn.lock().await;
+        let revision_of = |number: &u32| event(number).row.mod_revision;
+        let mut rest = &numbers[..];
+        while !rest.is_empty() {
+            let size = |it: &u32| (revision_of(it), event_len(event(it), self.wants_previous));
+            let told;
+            (told, rest) = rest.split_at(fitting(rest.iter().map(size), self.wants_fragments));
+            let last = told.last().map_or(0, revision_of);
             // Clients may go on behind the revision of a header.
             let header = Some(api.header(if rest.is_empty() { commit.last } else { last }));
-            let is_same = |next: &mvccpb::Event| revision_of(next) == last;
-            let (watch_id, fragment) = (self.id, rest.first().is_some_and(is_same));
-            let response =
-                WatchResponse { header, watch_id, fragment, events, ..WatchResponse::default() };
-            out.queue(response).await?;
-            events = rest;
+            let (watch_id, fragment) = (self.id, rest.first().map(revision_of) == Some(last));
+            let head = WatchResponse { header, watch_id, fragment, ..WatchResponse::default() };
+            out.queue(Answer::with_events(&head, commit, told.into(), self.wants_previous)).await?;
         }
-        Ok(any)
+        Ok(())
     }
 }
 
@@ -226,28 +227,26 @@ fn text_of(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
-fn revision_of(event: &mvccpb::Event) -> i64 {
-    event.kv.as_ref().map_or(0, |row| row.mod_revision)
-}
-
 /// Returns how many events the next answer has: whole revisions, or a fragment of the first one.
-fn fitting(events: &[mvccpb::Event], wants_fragments: bool) -> usize {
-    let (mut bytes, mut whole) = (0, 0);
-    for (number, event) in events.iter().enumerate().skip(1) {
-        bytes += events[number - 1].encoded_len();
-        if revision_of(&events[number - 1]) != revision_of(event) {
-            whole = number;
+/// Each event is a revision and a length.
+fn fitting(events: impl Iterator<Item = (i64, usize)>, wants_fragments: bool) -> usize {
+    let (mut count, mut bytes, mut whole, mut last) = (0, 0, 0, None);
+    for (revision, len) in events {
+        bytes += len;
+        if last.replace(revision) != Some(revision) {
+            whole = count;
         }
-        if bytes + event.encoded_len() > ANSWER_BYTES && (whole > 0 || wants_fragments) {
-            return if whole > 0 { whole } else { number };
+        if count > 0 && bytes > ANSWER_BYTES && (whole > 0 || wants_fragments) {
+            return if whole > 0 { whole } else { count };
         }
+        count += 1;
     }
-    events.len()
+    count
 }
 
 async fn send(out: &Out, response: WatchResponse) -> Result<(), Gone> {
     let _turn = out.turn.lock().await;
-    out.queue(response).await
+    out.queue(response.into()).await
 }
 
 /// The watches of one stream.
@@ -552,7 +551,7 @@ impl Watchers {
         Ok(())
     }
 
-    async fn tell_all(&mut self, ids: &BTreeSet<i64>, commit: &Commit) -> Result<(), Gone> {
+    async fn tell_all(&mut self, ids: &BTreeSet<i64>, commit: &Arc<Commit>) -> Result<(), Gone> {
         for id in ids {
             let Some(watcher) = self.watchers.get_mut(*id) else { continue };
             watcher.tell(&self.api, &self.out, commit).await?;

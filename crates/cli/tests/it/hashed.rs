@@ -50,11 +50,9 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
     // A shard that begins in the middle of a bucket.
     let said = events(&urls[0], &["cluster", "split", &key(200)]);
     assert!(said.contains(&format!("begins with events/{}", key(200))), "{said}");
-    let begins = ["events/ in bucket 56".to_string(), format!("events/{} in bucket", key(200))];
-    wait_for(|| match bed.ok(&["--db", &urls[0], "cluster", "shards"]) {
-        listed if begins.iter().all(|it| listed.contains(it)) => Ok(()),
-        listed => Err(listed.into()),
-    });
+    let listed = bed.ok(&["--db", &urls[0], "cluster", "shards"]);
+    assert!(listed.contains("events/ in bucket 56"), "{listed}");
+    assert!(listed.contains(&format!("events/{} in bucket", key(200))), "{listed}");
     assert_eq!(events(&urls[2], &["scan"]), rows);
     assert_eq!(events(&urls[1], &["export", "-"]).lines().count(), 400);
     let copy = bed.path.join("copy").display().to_string();

@@ -84,8 +84,8 @@ async fn tell_oldest(api: &Api, out: &Out, watcher: &mut Watcher) -> holm_client
     let place = api.replays.acquire().await;
     let found = api.store.oldest_commit(&watcher.span, watcher.next).await?;
     drop(place);
-    let Some(commit) = found else { return Ok(Replayed::Compacted) };
-    Ok(watcher.tell(api, out, &commit).await.map_or(Replayed::ClientGone, |_| Replayed::Part))
+    let Some(commit) = found.map(Arc::new) else { return Ok(Replayed::Compacted) };
+    Ok(watcher.tell(api, out, &commit).await.map_or(Replayed::ClientGone, |()| Replayed::Part))
 }
 
 /// Sends everything up to now, as long as it is wanted.

@@ -3,6 +3,7 @@
 //! The gRPC library keeps the longest buffer that a stream has needed for as long as the stream
 //! lasts. Watches last for days, and one deletion can give each of them megabytes.
 
+use std::iter::Peekable;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -15,38 +16,53 @@ use tonic::codec::Codec;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::http2::{GRPC, REQUEST_BYTES_MAX, put_frame};
-use crate::proto::etcdserverpb::watch_server::Watch;
+use super::answer::{Answer, PIECE_BYTES};
+use crate::http2::{GRPC, NO_COMPRESSION, REQUEST_BYTES_MAX};
 use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use crate::services::Api;
 
-/// Answers that wait are sent together, until they have this length.
-const JOINED_BYTES: usize = 32 << 10;
-
-/// Returns true for a watch stream. One with compression is left to the library, which refuses it.
-pub(crate) fn is_wanted(request: &Request<Body>) -> bool {
-    request.uri().path() == "/etcdserverpb.Watch/Watch"
-        && request.headers().get("grpc-encoding").is_none_or(|it| it == "identity")
-}
-
 /// Begins a watch stream.
-pub(crate) async fn serve(api: &Api, request: Request<Body>) -> Response<Body> {
+pub(crate) fn serve(api: &Api, request: Request<Body>) -> Response<Body> {
+    let path = request.uri().path();
+    if path != "/etcdserverpb.Watch/Watch" {
+        return Status::unimplemented(format!("unknown method {path}")).into_http();
+    }
+    if request.headers().get("grpc-encoding").is_some_and(|it| it != "identity") {
+        return Status::unimplemented(NO_COMPRESSION).into_http();
+    }
     let decoder = ProstCodec::<WatchResponse, WatchRequest>::default().decoder();
     let decode = |body| Streaming::new_request(decoder, body, None, Some(REQUEST_BYTES_MAX));
-    let queue = match api.watch(tonic::Request::from_http(request.map(decode))).await {
-        Ok(answers) => answers.into_inner().into_inner(),
-        Err(status) => return status.into_http(),
-    };
-    let mut response = Response::new(Body::new(Answers { queue: Some(queue), end: None }));
+    let queue = api.watch(tonic::Request::from_http(request.map(decode)));
+    let mut response = Response::new(Body::new(Answers::new(queue)));
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC);
     response
 }
 
 struct Answers {
+    /// The one that is being sent.
+    begun: Option<Peekable<Answer>>,
     /// `None` once it has ended.
-    queue: Option<Receiver<Result<WatchResponse, Status>>>,
+    queue: Option<Receiver<Result<Answer, Status>>>,
     /// How it has, until that is sent.
     end: Option<Status>,
+}
+
+impl Answers {
+    fn new(queue: Receiver<Result<Answer, Status>>) -> Answers {
+        Answers { begun: None, queue: Some(queue), end: None }
+    }
+
+    /// Returns the next piece if it is there and has at most so many bytes.
+    fn piece(&mut self, cx: &mut Context<'_>, room: usize) -> Option<Bytes> {
+        while self.begun.as_mut().is_none_or(|begun| begun.peek().is_none()) {
+            let Poll::Ready(next) = self.queue.as_mut()?.poll_recv(cx) else { return None };
+            match next.unwrap_or_else(|| Err(Status::ok(""))) {
+                Ok(answer) => self.begun = Some(answer.peekable()),
+                Err(end) => (self.queue, self.end) = (None, Some(end)),
+            }
+        }
+        self.begun.as_mut()?.next_if(|piece| piece.len() <= room)
+    }
 }
 
 impl http_body::Body for Answers {
@@ -57,17 +73,17 @@ impl http_body::Body for Answers {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut frames = BytesMut::new();
-        while let Some(queue) = self.queue.as_mut().filter(|_| frames.len() < JOINED_BYTES) {
-            match queue.poll_recv(cx).map(|next| next.unwrap_or_else(|| Err(Status::ok("")))) {
-                Poll::Ready(Ok(answer)) => put_frame(&mut frames, &answer),
-                Poll::Ready(Err(end)) => (self.queue, self.end) = (None, Some(end)),
-                Poll::Pending if frames.is_empty() => return Poll::Pending,
-                Poll::Pending => break,
+        if let Some(mut data) = self.piece(cx, usize::MAX) {
+            // Short ones that wait are sent together.
+            while let Some(next) = self.piece(cx, PIECE_BYTES.saturating_sub(data.len())) {
+                let mut joined = BytesMut::from(data);
+                joined.extend_from_slice(&next);
+                data = joined.freeze();
             }
+            return Poll::Ready(Some(Ok(Frame::data(data))));
         }
-        if !frames.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(frames.freeze()))));
+        if self.queue.is_some() {
+            return Poll::Pending;
         }
         Poll::Ready(self.end.take().map(|end| {
             let mut trailers = HeaderMap::new();
@@ -85,10 +101,10 @@ mod tests {
     #[tokio::test]
     async fn a_stream_keeps_nothing_of_its_answers_and_sends_all_before_its_end() {
         let (sender, queue) = tokio::sync::mpsc::channel(8);
-        let mut body = Answers { queue: Some(queue), end: None };
+        let mut body = Answers::new(queue);
         for len in [100_000, 1, 1] {
             let answer = WatchResponse { cancel_reason: "x".repeat(len), ..Default::default() };
-            sender.send(Ok(answer)).await.unwrap();
+            sender.send(Ok(answer.into())).await.unwrap();
         }
         sender.send(Err(Status::unavailable("gone"))).await.unwrap();
         for len in [100_009, 16] {

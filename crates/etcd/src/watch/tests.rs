@@ -1,16 +1,23 @@
 //! Tests of the answers of a stream.
 
 mod oldest;
+mod pieces;
 
 use futures_util::FutureExt;
 use holm_client::Database;
+use prost::Message;
 use tokio::task::unconstrained;
 
 use super::*;
 use crate::Member;
 use crate::locks::operation;
 use crate::proto::etcdserverpb::{PutRequest, TxnRequest, request_op};
+use crate::proto::mvccpb;
 use crate::turn::Ask;
+
+fn revision_of(event: &mvccpb::Event) -> i64 {
+    event.kv.as_ref().unwrap().mod_revision
+}
 
 async fn api() -> (tempfile::TempDir, Api) {
     let directory = tempfile::tempdir().unwrap();
@@ -41,13 +48,8 @@ fn watcher(api: &Api, id: i64) -> Watcher {
 fn only_fragments_have_a_part_of_a_revision() {
     /// Each event is a revision, and a length in quarters of an answer.
     fn check(events: &[(i64, usize)], whole: usize, fragment: usize) {
-        let event = |(mod_revision, quarters): &(i64, usize)| {
-            let value = vec![0; quarters * (ANSWER_BYTES / 4 - 100)];
-            let row = mvccpb::KeyValue { mod_revision: *mod_revision, value, ..Default::default() };
-            mvccpb::Event { kv: Some(row), ..Default::default() }
-        };
-        let all: Vec<_> = events.iter().map(event).collect();
-        assert_eq!((fitting(&all, false), fitting(&all, true)), (whole, fragment), "{events:?}");
+        let all = || events.iter().map(|(at, quarters)| (*at, quarters * (ANSWER_BYTES / 4 - 100)));
+        assert_eq!((fitting(all(), false), fitting(all(), true)), (whole, fragment), "{events:?}");
     }
     check(&[(1, 1)], 1, 1);
     check(&[(1, 9)], 1, 1);
@@ -79,6 +81,7 @@ async fn a_transaction_with_many_revisions_has_several_answers() {
     });
     let mut keys = Vec::new();
     while let Some(Ok(answer)) = answers.recv().await {
+        let answer = answer.decoded();
         assert!(answer.encoded_len() < 4 << 20 && !answer.fragment);
         let rows = answer.events.into_iter().filter_map(|event| event.kv);
         let rows: Vec<_> = rows.map(|row| (row.key[0], row.mod_revision)).collect();
@@ -108,7 +111,7 @@ async fn nothing_comes_between_the_fragments_of_a_revision() {
         while ids.len() < 12 {
             // Time for both to get as far as they can.
             api.writer.ask(Caller::Server, Ask::Renew(7)).await.unwrap();
-            ids.push(answers.recv().await.unwrap().unwrap().watch_id);
+            ids.push(answers.recv().await.unwrap().unwrap().decoded().watch_id);
         }
         ids.dedup();
         ids
@@ -131,7 +134,7 @@ async fn progress_is_not_older_than_a_write_that_was_acknowledged() {
     let _listener = api.feed.listen().await;
     api.feed.news().wait_for(|last| *last == 2).await.unwrap();
     assert!(stream.answer_questions().await.is_ok());
-    assert_eq!(answers.try_recv().unwrap().unwrap().header.unwrap().revision, 2);
+    assert_eq!(answers.try_recv().unwrap().unwrap().decoded().header.unwrap().revision, 2);
 }
 
 async fn put(api: &Api, key: &str) {
@@ -168,7 +171,8 @@ async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing
     let (out, mut answers) = mpsc::channel(1);
     let (out, is_cancelled) = (Out::new(out), AtomicBool::new(false));
     let read = async {
-        let mut next = async || revision_of(&answers.recv().await.unwrap().unwrap().events[0]);
+        let mut next =
+            async || revision_of(&answers.recv().await.unwrap().unwrap().decoded().events[0]);
         assert_eq!((next().await, api.replays.available_permits()), (2, 0));
         tokio::time::pause();
         drop(api.replays.acquire().await);
@@ -225,6 +229,7 @@ async fn watches_that_begin_anywhere_get_all_their_events_however_late_the_strea
         }
         let mut told = vec![Vec::new(); watches.len()];
         while let Ok(Ok(answer)) = answers.try_recv() {
+            let answer = answer.decoded();
             told[answer.watch_id as usize].extend(answer.events.iter().map(revision_of));
         }
         for ((key, from), told) in watches.into_iter().zip(told) {

@@ -17,6 +17,7 @@ async fn events_from(api: &Api, next: i64) -> Result<Vec<String>, i64> {
     assert!(stream.take_over(caught).await.is_ok());
     let mut events = Vec::new();
     while let Ok(Ok(answer)) = answers.try_recv() {
+        let answer = answer.decoded();
         if answer.canceled {
             return Err(answer.compact_revision);
         }
