@@ -37,9 +37,6 @@ const AGAIN: Duration = Duration::from_millis(50);
 /// A connection that breaks later than this was silent, and a look at its port would wait again.
 const HANG_UP_TIME: Duration = Duration::from_secs(5);
 
-/// How often a node that is to be drained may be elected again.
-const ELECTIONS_MAX: usize = 3;
-
 /// Administers one server: the first that a URL names, or the next one that responds. Calls that
 /// need the leader of a cluster go on to a node that knows it.
 ///
@@ -111,7 +108,7 @@ impl Admin {
     /// Returns an `Admin` for the server that has responded last, which goes on to no other.
     #[must_use]
     pub fn only_this_server(&self) -> Admin {
-        Admin { servers: Arc::new([self.in_use().clone()]), in_use: Arc::default() }
+        self.in_use().alone()
     }
 
     fn in_use(&self) -> &Server {
@@ -313,9 +310,9 @@ impl Admin {
     /// Network errors.
     pub async fn found_cluster(&self) -> Result<()> {
         // Always the first address: another server might found a second cluster.
-        let Server { address, connection, .. } = &self.servers[0];
-        let founded = ClusterClient::new(connection.clone()).found(v1::FoundRequest {}).await;
-        founded.map(drop).map_err(|status| meaning(&status, address).into_error())
+        let first = self.servers[0].alone();
+        let call = || async { first.any_node().await.found(v1::FoundRequest {}).await };
+        first.ask(call, |_, _| false).await.map(drop)
     }
 
     /// Transfers the leadership of the cluster to a node, or to any other node if none is given.
@@ -354,20 +351,13 @@ impl Admin {
     /// # Errors
     /// As [`Admin::drain_node`].
     pub async fn drain_node_with(&self, node: u64, mut progress: impl FnMut(&[u64])) -> Result<()> {
-        let leads = || async { self.cluster().await.map(|cluster| cluster.leader == node) };
-        let (request, mut elections) = (v1::DrainRequest { node }, 0..ELECTIONS_MAX);
-        let led = format!("node {node} leads:");
+        let request = v1::DrainRequest { node };
         loop {
-            if leads().await? {
-                self.lead(None).await?;
+            let left = self.repeat(|| async { self.node().await.drain(request).await }).await?;
+            if left.shards.is_empty() {
+                return Ok(());
             }
-            match self.repeat(|| async { self.node().await.drain(request).await }).await {
-                Ok(drained) if drained.shards.is_empty() => return Ok(()),
-                Ok(drained) => progress(&drained.shards),
-                // The node has become the leader again, perhaps only for a moment.
-                Err(Error::Invalid(what)) if what.contains(&led) && elections.next().is_some() => {}
-                Err(error) => return Err(error),
-            }
+            progress(&left.shards);
         }
     }
 
@@ -640,6 +630,10 @@ enum Found {
 }
 
 impl Server {
+    fn alone(&self) -> Admin {
+        Admin { servers: Arc::new([self.clone()]), in_use: Arc::default() }
+    }
+
     async fn probe(&self) -> Found {
         let mut cluster = ClusterClient::new(self.connection.clone());
         // A node that knows no leader answers this by itself.

@@ -103,8 +103,8 @@ impl Node {
     /// cluster survives as many failures as before. Returns once that is decided.
     ///
     /// # Errors
-    /// `Refused` if the other node leads, or no learner can vote instead; `Unsettled` if this node
-    /// does not lead.
+    /// `Refused` if no learner can vote instead; `Unsettled` if this node does not lead, or has
+    /// just handed the leadership over because it is the one to be drained.
     pub fn drain(&self, node: NodeId, at_most: Duration) -> Result<()> {
         // Or this node could be given the vote of another one that is drained at the same time.
         let _alone = self.draining.lock().unwrap_or_else(PoisonError::into_inner);
@@ -115,10 +115,10 @@ impl Node {
             self.shared.placement().drain(node, &self.shared.addresses());
             return Ok(());
         }
+        if node == self.id() {
+            return self.hand_over_to(None).and(Err(Error::not_leading()));
+        }
         let exchanged = |status: &Status| {
-            if status.leader == Some(node) {
-                return Err(format!("node {node} leads: have another one lead first"));
-            }
             let spares = status.members.iter().filter(|member| {
                 !member.is_voter
                     && !self.shared.placement().is_drained(member.node)

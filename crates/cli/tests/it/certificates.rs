@@ -28,8 +28,8 @@ fn with_certificates_everything_is_encrypted_and_clients_need_one() {
     until_true("a whole cluster", || whole(&ask(&["--certs", "certs", "cluster"])));
     assert_eq!(ask(&["--certs", "certs", "put", "a", "1"]).code, 0);
     assert_eq!(ask(&["--certs", "certs", "get", "a"]).out, b"1\n");
-    for command in [&["get", "a"][..], &["status"], &["cluster"], &["cluster", "shards"]] {
-        let said = ask(command);
+    for command in ["get a", "status", "cluster", "cluster shards", "cluster init"] {
+        let said = ask(&Vec::from_iter(command.split(' ')));
         assert!(said.code == 7 && said.err.contains("it speaks TLS"), "{said:?}");
     }
     // Certificates of another authority.
