@@ -166,7 +166,8 @@ pub(super) async fn split(
             Err(refusal) if request.may_merge => return Err(refusal),
             Err(refusal) => {
                 // Another call may just have split there.
-                let shard = await_news(|| beginning_at(route, &at)).await.ok_or(refusal)?;
+                let shard = await_news(NEWS_TIME, || beginning_at(route, &at)).await;
+                let shard = shard.ok_or(refusal)?;
                 let db = first_shard(route, node, until).await.unwrap_or(db);
                 return blocking(move || keep_apart(&db, shard)).await?.map(|()| shard);
             }
@@ -177,14 +178,16 @@ pub(super) async fn split(
         }
         tokio::time::sleep(AGAIN).await;
     }
-    // The caller may list the shards next. The new one can also be merged before it is seen.
-    await_news(|| has(route, shard).then_some(())).await;
+    // The caller may list the shards next. One that may be merged can be gone before it is seen.
+    let left = until.saturating_duration_since(Instant::now());
+    let at_most = if request.may_merge { NEWS_TIME } else { left.max(NEWS_TIME) };
+    await_news(at_most, || has(route, shard).then_some(())).await;
     Ok(shard)
 }
 
 /// Looks for something until this node would have heard of it.
-async fn await_news<T>(look: impl Fn() -> Option<T>) -> Option<T> {
-    let until = Instant::now() + NEWS_TIME;
+async fn await_news<T>(at_most: Duration, look: impl Fn() -> Option<T>) -> Option<T> {
+    let until = Instant::now() + at_most;
     while look().is_none() && Instant::now() < until {
         tokio::time::sleep(NEWS_AGAIN).await;
     }
