@@ -19,6 +19,9 @@ use crate::store::runtime;
 use crate::table::{self, bytes, count};
 use crate::when;
 
+const EVERY_DEFAULT: Duration = Duration::from_secs(5);
+const KEEP_FOR_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
+
 /// Makes a backup in a directory or an object store, while the database is in use.
 ///
 /// The first backup has all rows; later ones have what has changed since. `holm restore` brings
@@ -48,17 +51,17 @@ pub(crate) struct Args {
     #[arg(long)]
     follow: bool,
 
-    /// With --follow: how long a change may be missing from the backup.
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = when::length)]
-    every: Duration,
+    /// With --follow: how long a change may be missing from the backup [default: 5s]
+    #[arg(long, value_name = "TIME", value_parser = when::length)]
+    every: Option<Duration>,
 
     /// Reads no more than this in a second, to leave disk and network to others.
     #[arg(long, value_name = "SIZE")]
     rate: Option<Size>,
 
-    /// How long the database keeps what the next backup needs, if none comes.
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = when::length)]
-    keep_for: Duration,
+    /// How long the database keeps what the next backup needs, if none comes [default: 7d]
+    #[arg(long, value_name = "TIME", value_parser = when::length)]
+    keep_for: Option<Duration>,
 
     #[command(flatten)]
     key: KeyArgs,
@@ -121,10 +124,11 @@ pub(crate) fn run(context: &mut Context, mut args: Args) -> Result {
     if let Some(Task::List(place) | Task::Verify(place) | Task::Prune { place, .. }) =
         &mut args.task
     {
-        if args.target.is_some() || args.full || args.follow || args.rate.is_some() {
+        let has_limits = args.rate.is_some() || args.every.or(args.keep_for).is_some();
+        if args.target.is_some() || args.full || args.follow || has_limits {
             return Err(Failure::usage(
                 "list, verify and prune make no backup: write the target after them, and leave \
-                 out --full, --follow and --rate",
+                 out --full, --follow, --every, --rate and --keep-for",
             ));
         }
         place.key.key_file = place.key.key_file.take().or(args.key.key_file.take());
@@ -138,6 +142,9 @@ pub(crate) fn run(context: &mut Context, mut args: Args) -> Result {
 }
 
 fn save(context: &mut Context, args: Args) -> Result {
+    if args.every.is_some() && !args.follow {
+        say("one backup is made: --every has no effect without --follow");
+    }
     let key = args.key.read()?;
     let target = args.target.unwrap_or_default();
     let db = context.target.open()?.asynchronous()?;
@@ -146,13 +153,13 @@ fn save(context: &mut Context, args: Args) -> Result {
     let options = SaveOptions {
         is_full: args.full,
         rate: args.rate.map(|rate| rate.0 as u64),
-        kept_for: args.keep_for,
+        kept_for: args.keep_for.unwrap_or(KEEP_FOR_DEFAULT),
         progress: Arc::new(move |_, bytes| shown.set_position(bytes)),
     };
     let backups = db.wait(Backups::open_or_create(&target, key))?;
     db.wait(super::restore::warn_if_half_restored(&db));
     if args.follow {
-        return follow(context, &db, &backups, args.every, &options);
+        return follow(context, &db, &backups, args.every.unwrap_or(EVERY_DEFAULT), &options);
     }
     let set = db.wait(backups.save(&db, &options))?;
     bar.finish_and_clear();

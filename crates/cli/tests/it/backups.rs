@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use holm_client::Database;
 use serde_json::Value;
 
 use crate::bed::{Bed, Said};
 use crate::cluster::{three, wait_for};
 use crate::served::Served;
-use crate::sharded::leaders;
+use crate::sharded::{leaders, three_with_shards};
 
 /// Writes rows of a kilobyte that do not compress.
 fn fill(bed: &Bed, db: &str, rows: u64) {
@@ -186,6 +187,43 @@ fn every_moment_of_a_cluster_can_be_restored() {
     assert!(export(&bed, "newest", "default") == export(&bed, &url, "default"));
 }
 
+/// A row and its lifetime are in different shards, and a restore joins them by their timestamp.
+#[test]
+fn lifetimes_are_saved_from_shards_and_restored_into_them() {
+    let bed = Bed::new();
+    let nodes = three_with_shards(&bed, &["h", "q"]);
+    let url = nodes[0].url();
+    let holm = |db: &str, line: &str| {
+        bed.ok(&Vec::from_iter(["--db", db].into_iter().chain(line.split(' '))))
+    };
+    holm(&url, "keyspaces create events --hash 4");
+    let full = ["a 1 --lifetime 1d", "k 1 --lifetime 2d", "m 1 --lifetime 3d", "r 1"];
+    let changes = ["k 2", "m 2 --lifetime 4d", "r 2 --lifetime 5d", "z 2"];
+    for puts in [full, changes] {
+        for put in puts {
+            holm(&url, &format!("put {put}"));
+            holm(&url, &format!("--keyspace events put {put}"));
+        }
+        holm(&url, "backup b");
+    }
+    let directory = bed.path.join("restored").display().to_string();
+    holm(&directory, "restore b");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for (name, copy) in [("default", "copy"), ("events", "hashed-copy")] {
+        holm(&url, &format!("restore b --only {name} --into {copy}"));
+        for (target, name) in [(&directory, name), (&url, copy)] {
+            let db = runtime.block_on(Database::open(target)).unwrap();
+            let keys = runtime.block_on(db.keyspace(name)).unwrap();
+            let days = ["a", "k", "m", "r", "z"].map(|key| {
+                let left = runtime.block_on(db.lifetime(&keys, key)).unwrap();
+                left.map(|left| (left.as_secs_f64() / 86_400.0).round() as u8)
+            });
+            assert_eq!(days, [Some(1), None, Some(4), Some(5), None], "{name}");
+            runtime.block_on(db.close()).unwrap();
+        }
+    }
+}
+
 #[test]
 fn an_object_store_may_be_slow_and_fail() {
     let bed = Bed::new();
@@ -342,7 +380,9 @@ fn options_may_stand_before_a_task() {
     assert_eq!(backup(&["saved"]).code, 0);
     for task in ["list", "verify"] {
         assert_eq!(backup(&[task, "saved"]).code, 0);
-        assert_eq!(backup(&["--full", task, "saved"]).code, 2);
+        for option in ["--full", "--every=5s", "--keep-for=1d"] {
+            assert_eq!(backup(&[option, task, "saved"]).code, 2);
+        }
         assert_eq!(backup(&[task]).code, 2);
         assert!(!bed.path.join(task).exists());
     }
