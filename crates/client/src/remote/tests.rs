@@ -17,6 +17,14 @@ use types::storage::Error as StorageError;
 use super::failure::Whom;
 use super::*;
 
+/// Pauses the clock. While the result lives a thread runs, which keeps the clock from jumping.
+pub(super) fn stop_clock() -> std::sync::mpsc::Sender<()> {
+    tokio::time::pause();
+    let (running, ended) = std::sync::mpsc::channel();
+    tokio::task::spawn_blocking(move || ended.recv());
+    running
+}
+
 /// Serves a new database, with a keyspace `k`.
 pub(super) async fn serve(options: Options) -> (server::Running, Arc<Remote>) {
     serve_with(ServerOptions::new(), options).await

@@ -203,7 +203,7 @@ impl Watch {
 mod tests {
     use super::*;
     use crate::Options;
-    use crate::remote::tests::serve;
+    use crate::remote::tests::{serve, stop_clock};
 
     #[tokio::test]
     async fn some_watches_that_wait_for_much_data_get_a_wide_window_and_each_change_once() {
@@ -214,10 +214,8 @@ mod tests {
             commits.push(db.put(&rows, "a", "1").await.unwrap());
         }
         let (keys, mut watches) = (remote.keyspace("k", None).await.unwrap(), Vec::new());
-        // A window stays narrow if widening takes long. A running thread keeps the clock still.
-        tokio::time::pause();
-        let (_running, ended) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || ended.recv());
+        // A window stays narrow if widening takes long.
+        let _still = stop_clock();
         for waited_ms in [0, 60_000].into_iter().chain([500; WIDE_MAX + 1]) {
             let from = WatchFrom::After(commits[0]);
             let watch = Watch::begin(remote.clone(), keys.clone(), KeyRange::all(), from).await;

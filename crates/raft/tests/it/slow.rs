@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raft::{Config, Input, Options, Output, Raft, Recovered, ReplicaId, Role, Ticks};
+use raft::{
+    Body, Config, Input, Message, Options, Output, Raft, Recovered, ReplicaId, Role, Ticks,
+};
 
 const TIMEOUT: u64 = 50;
 
@@ -86,4 +88,38 @@ fn a_leader_lasts_although_a_round_trip_takes_more_than_a_timeout() {
     for writes in [&[1; 2][..], &[1; 4]] {
         assert_a_leader_lasts(writes, 40);
     }
+}
+
+/// Returns for how many timeouts a leader lasts alone, after answers that took so many.
+fn lasts_after_answers(timeouts: &[u64], is_quiet: bool) -> u64 {
+    let mut group = Group::new(&[1; 2], 1, 0);
+    let (at, _) = group.run(200).unwrap();
+    assert!(group.replicas[at].is_quiet());
+    group.way = 1 << 40;
+    let (from, to) = (group.replicas[1 - at].id(), group.replicas[at].id());
+    let term = group.replicas[at].term();
+    if !is_quiet {
+        group.step(at, Input::Wake);
+    }
+    for timeouts in timeouts {
+        let body = Body::HeartbeatReply { round: 0, sent: Ticks(group.now - timeouts * TIMEOUT) };
+        group.step(at, Input::Message(Message { from, to, term, body }));
+    }
+    group.step(at, Input::Wake);
+    group.step(at, Input::Propose { commands: vec!["x".into()], expected_term: term });
+    let has_ended = |_: &u64| {
+        group.run(1);
+        group.replicas[at].role() != Role::Leader
+    };
+    (1..20).find(has_ended).unwrap()
+}
+
+#[test]
+fn an_answer_that_was_overtaken_shows_no_distance() {
+    assert_eq!([&[9][..], &[0, 9]].map(|answers| lasts_after_answers(answers, false)), [5, 1]);
+}
+
+#[test]
+fn a_late_answer_counts_for_less_after_a_quiet_time() {
+    assert_eq!(lasts_after_answers(&[9], true), 3);
 }

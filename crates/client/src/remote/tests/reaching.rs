@@ -34,18 +34,20 @@ async fn another_service_is_told_from_a_server_that_is_away() {
 
 #[tokio::test]
 async fn a_server_that_does_not_answer_is_told_as_such() {
-    let options = Options::new().timeout(Duration::from_millis(100));
-    let said = refused_at(options, async |stream| {
-        std::future::pending::<()>().await;
-        drop(stream);
+    const TIMEOUT: Duration = Duration::from_millis(100);
+    let _still = stop_clock();
+    let first = Arc::new(tokio::sync::OnceCell::new());
+    let said = refused_at(Options::new().timeout(TIMEOUT), move |stream| {
+        let first = first.clone();
+        async move {
+            // Timers are rounded up to a millisecond. No more time passes than this.
+            first.get_or_init(|| tokio::time::advance(TIMEOUT + Duration::from_millis(1))).await;
+            std::future::pending::<()>().await;
+            drop(stream);
+        }
     });
-    let began = tokio::time::Instant::now();
     let said = said.await;
-    let (_, rest) = said.split_once("takes connections and has not answered within ").unwrap();
-    let (number, unit) = rest.split_at(rest.find(['m', 's']).unwrap());
-    let unit = Duration::from_millis(if unit.starts_with("ms") { 1 } else { 1000 });
-    let told = unit.mul_f64(number.parse().unwrap());
-    assert!((Duration::from_millis(100)..began.elapsed() + unit).contains(&told), "{said}");
+    assert!(said.contains("takes connections and has not answered within 101ms"), "{said}");
 }
 
 /// Answers each call over HTTP/2 with a status and no message, as a proxy does.
