@@ -38,6 +38,9 @@ pub const LIFETIME_BY_KEY: u8 = b'k';
 /// The first byte of its rows that are in order of time. A `u64` and an engine key follow.
 pub const LIFETIME_BY_TIME: u8 = b't';
 
+/// The name of the keyspace in which the API of etcd counts its revisions.
+pub const ETCD_REVISIONS: &str = "etcd-revisions";
+
 /// The beginning of the rows of the catalogue that are accounts of users.
 pub const ACCOUNTS: &[u8] = b"/hold//user/";
 

@@ -98,7 +98,7 @@ impl Store {
     pub(crate) async fn of(db: Database) -> Result<Store> {
         Ok(Store {
             rows: db.keyspace("etcd").await?,
-            revisions: db.keyspace("etcd-revisions").await?,
+            revisions: db.keyspace(base::key::ETCD_REVISIONS).await?,
             leases: db.keyspace("etcd-leases").await?,
             attached: db.keyspace("etcd-attached").await?,
             members: db.keyspace("etcd-members").await?,

@@ -15,6 +15,7 @@ mod notes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::key::ETCD_REVISIONS;
 use base::{KeyRange, Timestamp};
 use futures_util::{StreamExt, stream};
 use holm_client::{Database, Durability, Keyspace, KeyspaceOptions};
@@ -30,9 +31,7 @@ use crate::part::Record;
 use crate::save::new_id;
 use crate::set::{Kind, Set, lead};
 
-/// The keyspace with the revisions of the API of etcd, and the hold whose presence tells that API
-/// that the database has their past.
-const ETCD_REVISIONS: &str = "etcd-revisions";
+/// The hold whose presence tells the API of etcd that the database has the past of its revisions.
 const ETCD_HOLD: &str = "etcd";
 
 /// Transactions at once, where no key is written twice.

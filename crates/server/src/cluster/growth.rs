@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use base::buckets::bucket_in;
+use base::key::ETCD_REVISIONS;
 use base::{KeyRange, KeyspaceId, key};
 use bytes::Bytes;
 use node::Node;
@@ -32,9 +33,6 @@ const GIVEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Pause after a split that failed, for that shard.
 const AGAIN: Duration = Duration::from_secs(60);
-
-/// The keyspace in which the API of etcd counts its revisions.
-const ETCD_REVISIONS: &str = "etcd-revisions";
 
 /// What a shard may have before it is split.
 #[derive(Debug, Clone, Copy)]
