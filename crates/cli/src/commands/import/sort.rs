@@ -178,7 +178,7 @@ impl Run {
         let mut file = flushed.map_err(Failure::io(&path, "write"))?;
         file.rewind().map_err(Failure::io(&path, "read"))?;
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let mut reader = Reader { file, path, key: Vec::new(), value: Vec::new(), is_done: false };
+        let mut reader = Reader { file, path, head: [[0; 4]; 3], key: Vec::new(), is_done: false };
         reader.advance()?;
         Ok(reader)
     }
@@ -196,37 +196,38 @@ fn crc_of(lengths: &[u8], key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, value)
 }
 
-/// A run that is being read, positioned on a record.
+/// A run that is being read, positioned between a key and its value: values may be too long for
+/// each run to have one in memory.
 struct Reader {
     file: BufReader<File>,
     path: PathBuf,
+    /// The checksum and the lengths of the record.
+    head: [[u8; 4]; 3],
     key: Vec<u8>,
-    value: Vec<u8>,
     is_done: bool,
 }
 
+/// Reads a key or a value. A wrong length is found by the checksum.
+fn read_part(file: impl Read, length: [u8; 4], part: &mut Vec<u8>) -> io::Result<()> {
+    part.clear();
+    file.take(u32::from_le_bytes(length).into()).read_to_end(part).map(drop)
+}
+
 impl Reader {
+    /// Reads the next key.
     fn advance(&mut self) -> Result {
-        let mut head = [0; 12];
-        let ended = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
-        match self.file.read_exact(&mut head) {
-            Err(error) if ended(&error) => {
-                self.is_done = true;
-                return Ok(());
-            }
+        let read = self.file.read_exact(self.head.as_flattened_mut());
+        match read.and_then(|()| read_part(&mut self.file, self.head[1], &mut self.key)) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => self.is_done = true,
             read => read.map_err(Failure::io(&self.path, "read"))?,
         }
-        let number = |at: usize| {
-            let bytes = head.get(at..at + 4).and_then(|it| it.first_chunk()).copied();
-            u32::from_le_bytes(bytes.unwrap_or_default())
-        };
-        let lengths = (number(4) as usize, number(8) as usize);
-        for (part, length) in [(&mut self.key, lengths.0), (&mut self.value, lengths.1)] {
-            part.clear();
-            let read = Read::by_ref(&mut self.file).take(length as u64).read_to_end(part);
-            read.map_err(Failure::io(&self.path, "read"))?;
-        }
-        if crc_of(&head[4..], &self.key, &self.value) != number(0) {
+        Ok(())
+    }
+
+    /// Reads the value of the key, and checks both.
+    fn read_value(&mut self, value: &mut Vec<u8>) -> Result {
+        read_part(&mut self.file, self.head[2], value).map_err(Failure::io(&self.path, "read"))?;
+        if crc_of(self.head[1..].as_flattened(), &self.key, value).to_le_bytes() != self.head[0] {
             return Err(Failure::with_code(
                 Code::Damaged,
                 format!(
@@ -257,19 +258,13 @@ fn merge(runs: Vec<Run>, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result) -> Resul
     let mut last: Option<Record> = None;
     while let Some(&at) = heap.first() {
         let reader = &mut readers[at];
-        match &mut last {
-            // Records with equal keys come in the order of the input.
-            Some((key, value)) if *key == reader.key => std::mem::swap(value, &mut reader.value),
-            Some((key, value)) => {
-                visit(key, value)?;
-                std::mem::swap(key, &mut reader.key);
-                std::mem::swap(value, &mut reader.value);
-            }
-            None => {
-                let (key, value) = (&mut reader.key, &mut reader.value);
-                last = Some((std::mem::take(key), std::mem::take(value)));
-            }
+        // Records with equal keys come in the order of the input.
+        if let Some((key, value)) = last.as_ref().filter(|(key, _)| *key != reader.key) {
+            visit(key, value)?;
         }
+        let (key, value) = last.get_or_insert_default();
+        reader.read_value(value)?;
+        std::mem::swap(key, &mut reader.key);
         reader.advance()?;
         if reader.is_done {
             heap.swap_remove(0);
