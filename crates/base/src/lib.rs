@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod gap;
+mod portion;
 mod range_index;
 mod timestamp;
 
@@ -27,6 +28,7 @@ pub mod text;
 
 pub use gap::Gap;
 pub use key::KeyspaceId;
+pub use portion::Portion;
 pub use range::KeyRange;
 pub use range_index::RangeIndex;
 pub use timestamp::Timestamp;

@@ -21,7 +21,9 @@ mod server;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
+use std::time::Instant;
 
+use base::Portion;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holm_client::limits::KEY_BYTES_MAX;
@@ -36,9 +38,8 @@ use crate::span::{Span, row_key};
 use crate::store::{HEAD, IMPORTS, ORIGIN, Store, read, revisions_between, write, wrong};
 use crate::turn::LEASE_MIN;
 
-/// Rows that are written in one call, and their bytes, at most.
+/// Rows that are written in one call, at most.
 const ROWS_TOGETHER: usize = 1000;
-const BYTES_TOGETHER: usize = 1 << 20;
 
 /// Calls at once.
 const CALLS: usize = 8;
@@ -173,6 +174,7 @@ pub async fn import(
         number,
         keys: 0,
         deleted: 0,
+        portion: Portion::default(),
         progress,
         is_continued: false,
         attached: HashMap::new(),
@@ -201,6 +203,7 @@ struct Target<'p> {
     number: Option<Bytes>,
     keys: u64,
     deleted: u64,
+    portion: Portion,
     progress: &'p mut (dyn FnMut(u64) + Send),
     is_continued: bool,
     /// The leases of the keys that are here, also from an earlier import, whole or not.
@@ -322,29 +325,31 @@ impl Target<'_> {
         if !changes.is_empty() {
             self.begin().await?;
         }
-        let (mut parts, mut bytes) = (vec![Vec::new()], 0);
-        for change in changes {
-            self.note_newest(&change);
-            let len = change.0.len() + change.1.as_ref().map_or(0, |row| row.value.len());
-            let is_full =
-                |part: &Vec<Change>| part.len() == ROWS_TOGETHER || bytes > BYTES_TOGETHER;
-            if parts.last().is_some_and(is_full) {
-                parts.push(Vec::new());
-                bytes = 0;
+        changes.iter().for_each(|change| self.note_newest(change));
+        let mut changes = changes.into_iter();
+        while changes.len() > 0 {
+            let (mut some, mut bytes) = (Vec::new(), 0);
+            while some.len() < CALLS && changes.len() > 0 {
+                let (mut part, full) = (Vec::new(), bytes + self.portion.bytes());
+                while part.len() < ROWS_TOGETHER
+                    && bytes < full
+                    && let Some(change) = changes.next()
+                {
+                    bytes += change.0.len() + change.1.as_ref().map_or(0, |row| row.value.len());
+                    part.push(change);
+                }
+                some.push(part);
             }
-            bytes += len;
-            parts.last_mut().expect("there is one").push(change);
-        }
-        while !parts.is_empty() {
-            let some = parts.split_off(parts.len().saturating_sub(CALLS));
             for (_, row) in some.iter().flatten() {
                 *(if row.is_some() { &mut self.keys } else { &mut self.deleted }) += 1;
             }
             let batches = some.into_iter().map(|part| self.batch_of(part));
             let batches: Vec<Batch> = batches.collect::<Result<_>>()?;
+            let began = Instant::now();
             for written in join_all(batches.into_iter().map(|it| self.commit(it))).await {
                 written?;
             }
+            self.portion.took(bytes / CALLS, began.elapsed());
             (self.progress)(self.keys + self.deleted);
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! Writes the rows and lifetimes of a restore to the database, several transactions at once.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use base::Portion;
 use chrono::Utc;
 use holm_client::{Bytes, Database, Durability, Keyspace};
 use tokio::task::JoinSet;
@@ -11,8 +12,7 @@ use super::Target;
 use super::notes::{self, Claim};
 use crate::error::{Error, Result};
 
-/// Size of a transaction in bytes and rows.
-const BATCH_BYTES: usize = 1 << 20;
+/// Size of a transaction in rows.
 const BATCH_ROWS: usize = 1024;
 
 // Each row may lie in another shard.
@@ -53,10 +53,6 @@ impl Batch {
         self.bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
         self.rows.push((target.keyspace.clone(), row));
     }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes >= BATCH_BYTES || self.count >= BATCH_ROWS
-    }
 }
 
 async fn commit(db: &Database, durability: Durability, batch: &Batch) -> holm_client::Result<()> {
@@ -84,7 +80,9 @@ pub(super) struct Filler<'r> {
     durability: Durability,
     rows: u64,
     progress: Option<&'r (dyn Fn(u64) + Send + Sync)>,
-    running: JoinSet<holm_client::Result<()>>,
+    portion: Portion,
+    /// Each returns its bytes, and the time that it took.
+    running: JoinSet<holm_client::Result<(usize, Duration)>>,
 }
 
 impl<'r> Filler<'r> {
@@ -93,7 +91,12 @@ impl<'r> Filler<'r> {
         durability: Durability,
         progress: Option<&'r (dyn Fn(u64) + Send + Sync)>,
     ) -> Filler<'r> {
-        Filler { db, durability, rows: 0, progress, running: JoinSet::new() }
+        let portion = Portion::default();
+        Filler { db, durability, rows: 0, progress, portion, running: JoinSet::new() }
+    }
+
+    pub(super) fn is_full(&self, batch: &Batch) -> bool {
+        batch.bytes >= self.portion.bytes() || batch.count >= BATCH_ROWS
     }
 
     /// Returns the number of rows so far.
@@ -112,11 +115,11 @@ impl<'r> Filler<'r> {
         self.wait(at_once - 1).await?;
         let (db, durability) = (self.db.clone(), self.durability);
         self.running.spawn(async move {
-            let mut attempt = 1;
+            let (mut attempt, began) = (1, Instant::now());
             loop {
                 match commit(&db, durability, &batch).await {
                     Err(error) if error.is_retryable() && attempt < ATTEMPTS => attempt += 1,
-                    ended => return ended,
+                    ended => return ended.map(|()| (batch.bytes, began.elapsed())),
                 }
             }
         });
@@ -128,7 +131,8 @@ impl<'r> Filler<'r> {
         while self.running.len() > left
             && let Some(ended) = self.running.join_next().await
         {
-            ended.map_err(|error| Error::Invalid(error.to_string()))??;
+            let (bytes, time) = ended.map_err(|error| Error::Invalid(error.to_string()))??;
+            self.portion.took(bytes, time);
         }
         Ok(())
     }

@@ -307,7 +307,7 @@ impl Backups {
                         }
                         let until_ms = lifetimes.end_of(name, &key, ts);
                         batch.add(target, Row { key, value, until_ms });
-                        if batch.is_full() {
+                        if filler.is_full(&batch) {
                             filler.write(std::mem::take(&mut batch), at_once).await?;
                         }
                     }

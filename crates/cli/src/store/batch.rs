@@ -1,5 +1,8 @@
 //! Records that are committed together.
 
+use std::time::Instant;
+
+use base::Portion;
 use holm::{Durability, Error};
 use transaction::Retry;
 
@@ -8,9 +11,6 @@ use crate::exit::Result;
 
 /// Maximum number of records in a batch: enough that the cost of a commit hardly matters.
 const RECORDS_MAX: usize = 1000;
-
-/// Size in bytes at which a batch is full, because a crash can lose a few batches.
-const BYTES_MAX: usize = 1 << 20;
 
 /// A key and its value; none deletes the key.
 type Record = (Vec<u8>, Option<Vec<u8>>);
@@ -22,11 +22,13 @@ pub(crate) struct Batch<'a> {
     label: &'static str,
     records: Vec<Record>,
     bytes: usize,
+    portion: Portion,
 }
 
 impl<'a> Batch<'a> {
     pub(crate) fn new(db: &'a Store, keyspace: Keyspace, label: &'static str) -> Batch<'a> {
-        Batch { db, keyspace, label, records: Vec::with_capacity(RECORDS_MAX), bytes: 0 }
+        let records = Vec::with_capacity(RECORDS_MAX);
+        Batch { db, keyspace, label, records, bytes: 0, portion: Portion::default() }
     }
 
     pub(crate) fn push(&mut self, key: Vec<u8>, value: Vec<u8>) {
@@ -44,7 +46,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.records.len() >= RECORDS_MAX || self.bytes >= BYTES_MAX
+        self.records.len() >= RECORDS_MAX || self.bytes >= self.portion.bytes()
     }
 
     /// Commits the records, together with what `with` writes. If they are in several shards, each
@@ -59,13 +61,14 @@ impl<'a> Batch<'a> {
         with: impl Fn(&mut Transaction) -> Result,
     ) -> Result {
         let mut records = std::mem::take(&mut self.records);
-        self.bytes = 0;
+        let (bytes, began) = (std::mem::take(&mut self.bytes), Instant::now());
         if !self.write(&records, durability, &with)? {
             // Records with the same key stay in their order.
             records.sort_by(|(a, _), (b, _)| a.cmp(b));
             self.write_parts(&records, durability)?;
             self.write(&[], durability, &with)?;
         }
+        self.portion.took(bytes, began.elapsed());
         records.clear();
         self.records = records;
         Ok(())
