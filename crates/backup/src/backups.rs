@@ -21,6 +21,7 @@ use crate::description::{decode, encode};
 use crate::error::{Error, Result, invalid};
 use crate::hex::to_digits;
 use crate::key::Key;
+use crate::listing::Listings;
 use crate::part::{Record, Records, unpack};
 use crate::place::Place;
 use crate::save::new_id;
@@ -36,7 +37,7 @@ pub(crate) const UNFINISHED: &str = "unfinished";
 const AT_ONCE: usize = 8;
 
 /// How often sets are listed again that change meanwhile.
-const ATTEMPTS: u32 = 10;
+const ATTEMPTS: u32 = 100;
 
 /// How long files without a set are kept: a backup may be running that will name them.
 const STRAY_AFTER: Duration = Duration::from_secs(86_400);
@@ -210,24 +211,7 @@ impl Backups {
     /// # Errors
     /// `Damaged`, `Invalid` for a set of a newer program; errors of the place.
     pub async fn sets(&self) -> Result<Vec<Set>> {
-        let mut attempt = 1;
-        let named: Vec<(String, Set)> = loop {
-            let found = self.place.descriptions(SETS).await?;
-            let read = found.into_iter().map(|file| async move {
-                let name = format!("{SETS}/{}", file.name);
-                let set: Option<Set> = self.read(&name).await?;
-                if let Some(set) = &set {
-                    check_format(&self.place.full(&name), set.format)?;
-                }
-                Ok::<_, Error>(set.map(|set| (file.name, set)))
-            });
-            let read: Vec<Option<_>> = stream::iter(read).buffered(AT_ONCE).try_collect().await?;
-            // The newest log is written anew every few seconds, so it may have been replaced.
-            if read.iter().all(Option::is_some) || attempt == ATTEMPTS {
-                break read.into_iter().flatten().collect();
-            }
-            attempt += 1;
-        };
+        let named = self.named_sets().await?;
         // Two databases that begin on an empty place at the same time do not notice each other.
         let others = named.iter().filter(|(_, set)| set.database != named[0].1.database);
         let others: Vec<&str> = others.map(|(name, _)| &name[..]).collect();
@@ -242,6 +226,33 @@ impl Backups {
         let mut sets: Vec<Set> = named.into_iter().map(|(_, set)| set).collect();
         sets.sort_by(|one, next| (one.through, &one.id).cmp(&(next.through, &next.id)));
         Ok(sets)
+    }
+
+    /// Returns all sets, with the names of their files.
+    async fn named_sets(&self) -> Result<Vec<(String, Set)>> {
+        let mut known = Listings::default();
+        for _ in 0..ATTEMPTS {
+            let found = self.place.descriptions(SETS).await?;
+            let names: BTreeSet<_> = found.into_iter().map(|file| file.name).collect();
+            // The newest log first, before it is replaced.
+            let new = names.iter().rev().filter(|it| !known.sets.contains_key(*it));
+            let read = Vec::from_iter(new.cloned()).into_iter().map(|file| async move {
+                let name = format!("{SETS}/{file}");
+                let set: Option<Set> = self.read(&name).await?;
+                if let Some(set) = &set {
+                    check_format(&self.place.full(&name), set.format)?;
+                }
+                Ok::<_, Error>(set.map(|set| (file, set)))
+            });
+            let read: Vec<_> = stream::iter(read).buffered(AT_ONCE).try_collect().await?;
+            known.sets.extend(read.into_iter().flatten());
+            if known.confirm(&names) {
+                return Ok(known.sets.into_iter().collect());
+            }
+        }
+        let what = "files that are listed are gone each time they are read: try again when no \
+                    pruning runs, or give the backup that follows a longer --every";
+        Err(Error::Place { place: self.place.full(SETS), what: what.into() })
     }
 
     /// Reads the records of a file.

@@ -23,19 +23,16 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use holm_client::{Bytes, Database, Keyspace, Watch, WatchFrom};
 
-use crate::backups::{Backups, PARTS, SETS};
+use crate::backups::{Backups, SETS};
 use crate::chain::is_recovered_since;
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes;
-use crate::part::Contents;
+use crate::log::Log;
 use crate::restore::in_part_at;
 use crate::save::{SaveOptions, changed_bytes, is_worth_full, new_set, spaces};
 use crate::seen::Seen;
 use crate::set::{Kind, Set};
 use crate::time;
-
-/// Bytes of rows after which another log begins.
-const LOG_BYTES: usize = 8 << 20;
 
 /// How often the log is written if nothing has changed.
 const QUIET: Duration = Duration::from_secs(60);
@@ -71,25 +68,6 @@ const COPY_ATTEMPTS: u32 = 60;
 /// minute.
 const WATCHED_MAX: usize = 500;
 
-/// The changes since the last full log.
-struct Log {
-    from: Timestamp,
-    rows: Contents,
-    /// Apart, because they stand before the rows.
-    lifetimes: Contents,
-    written: Option<Set>,
-}
-
-impl Log {
-    fn new(from: Timestamp) -> Log {
-        Log { from, rows: Contents::default(), lifetimes: Contents::default(), written: None }
-    }
-
-    fn bytes(&self) -> usize {
-        self.rows.bytes.len() + self.lifetimes.bytes.len()
-    }
-}
-
 /// A full backup that is made beside the log.
 type Full<'f> = Option<BoxFuture<'f, Result<Set>>>;
 
@@ -109,6 +87,8 @@ impl Backups {
         stop: impl Future<Output = ()>,
         mut told: impl FnMut(std::result::Result<&Set, &Error>),
     ) -> Result<()> {
+        let place = self.place.without_patience();
+        let backups = Backups { place, key: self.key.clone(), id: self.id.clone() };
         let mut stop = pin!(stop.fuse());
         let (mut is_stopping, mut can_watch) = (false, true);
         let mut begin = options.clone();
@@ -118,7 +98,7 @@ impl Backups {
         loop {
             let run = async {
                 let stop = &mut stop;
-                let begun = self.begin(
+                let begun = backups.begin(
                     db,
                     &mut begin,
                     &mut can_watch,
@@ -294,14 +274,14 @@ impl Follower<'_> {
         let mut before = self.log.bytes();
         let mut quiet_since = self.at;
         while self.at < until {
-            // After an interruption there may be more than fits into memory.
+            // After an interruption there may be enough for many logs.
             let (next, bytes) = (step_end(quiet_since, self.at, until), self.log.bytes());
             self.gather(&keyspaces, next).await?;
             if self.log.bytes() > bytes {
                 quiet_since = next;
             }
             self.at = next;
-            if self.log.bytes() >= LOG_BYTES {
+            if self.log.is_full() {
                 self.write(&keyspaces, told).await?;
                 self.log = Log::new(self.at);
                 before = 0;
@@ -353,11 +333,13 @@ impl Follower<'_> {
                 for change in &set.changes {
                     let value = change.value.as_deref();
                     if !name.is_empty() {
-                        self.log.rows.row(name, &change.key, value, set.ts);
+                        self.log.rows.rest.row(name, &change.key, value, set.ts);
+                        self.log.rows.write_if_full(self.backups).await?;
                     } else if let Some((keyspace, key, until_ms)) =
                         lifetimes::read(&names, &change.key, value)
                     {
-                        self.log.lifetimes.lifetime(keyspace, key, until_ms, set.ts);
+                        self.log.lifetimes.rest.lifetime(keyspace, key, until_ms, set.ts);
+                        self.log.lifetimes.write_if_full(self.backups).await?;
                     }
                 }
             }
@@ -383,12 +365,7 @@ impl Follower<'_> {
         set.end(*at);
         set.in_part = in_part_at(db, *at).await?;
         set.held = backups.held(db).await?.map_or(Timestamp::ZERO, |hold| hold.from);
-        for contents in [&log.lifetimes, &log.rows] {
-            if !contents.bytes.is_empty() {
-                let name = format!("{PARTS}/{}-{:06}", set.id, set.parts.len());
-                set.parts.push(backups.write_part(name, contents.clone()).await?);
-            }
-        }
+        log.fill(backups, &mut set).await?;
         backups.write(&format!("{SETS}/{}.json", set.id), &set).await?;
         // At once: a program that ends in between has to begin with all rows.
         backups.let_go(db, *at, self.kept_for).await?;

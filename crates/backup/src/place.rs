@@ -10,19 +10,33 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use rustls::crypto::ring;
 use url::Url;
 
 use crate::error::{Error, Result, invalid};
+use crate::patience::Patience;
 
 /// Beginnings of the environment variables with the settings of object stores.
 const SETTINGS: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
+
+/// Time for one request: three files at once take seven minutes at 1 Mbit/s.
+const REQUEST_TIME: (&str, &str) = ("timeout", "10m");
+
+/// Time for which a store may send nothing.
+const SILENT_TIME: (&str, &str) = ("read_timeout", "30s");
+
+/// Length of a file from which its upload may take longer than [`SILENT_TIME`].
+const LONG_BYTES: usize = 64 << 10;
 
 /// A directory or an object store.
 #[derive(Clone)]
 pub(crate) struct Place {
     store: Arc<dyn ObjectStore>,
+    /// The same without [`SILENT_TIME`]: a store is silent while it receives a file.
+    uploads: Arc<dyn ObjectStore>,
+    /// `None` if each failure is told at once.
+    patience: Option<Patience>,
     within: Path,
     /// As the user wrote it.
     name: String,
@@ -66,7 +80,8 @@ impl Place {
         let path = std::fs::canonicalize(path).map_err(failed)?;
         let store = LocalFileSystem::new_with_prefix(&path);
         let store = store.map_err(|error| told(&name, &error))?.with_fsync(true);
-        Ok(Place { store: Arc::new(store), within: Path::default(), name, directory: Some(path) })
+        let (store, within, directory) = (Arc::new(store), Path::default(), Some(path));
+        Ok(Place { uploads: store.clone(), store, patience: None, within, name, directory })
     }
 
     /// Fails if no place can have this name.
@@ -106,13 +121,31 @@ impl Place {
             let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
             SETTINGS.iter().any(|begin| name.starts_with(begin)).then_some((name, value))
         });
-        // Not every server that speaks S3 can delete several files with one request.
-        let settings =
-            [("AWS_DISABLE_BULK_DELETE".into(), "true".into())].into_iter().chain(settings);
-        let name = target.trim_end_matches('/').to_string();
-        let (store, within) =
-            object_store::parse_url_opts(&url, settings).map_err(|error| told(&name, &error))?;
-        Ok(Place { store: store.into(), within, name, directory: None })
+        let (settings, name) = (Vec::from_iter(settings), target.trim_end_matches('/').to_string());
+        let open = |times: &[(&str, &str)]| {
+            // Not every server that speaks S3 can delete several files with one request.
+            let ours = times.iter().copied().chain([("AWS_DISABLE_BULK_DELETE", "true")]);
+            let all = ours.chain(settings.iter().map(|(name, value)| (&**name, &**value)));
+            object_store::parse_url_opts(&url, all).map_err(|error| told(&name, &error))
+        };
+        let (store, within) = open(&[REQUEST_TIME, SILENT_TIME])?;
+        let (uploads, patience) = (open(&[REQUEST_TIME])?.0.into(), Some(Patience::default()));
+        Ok(Place { store: store.into(), uploads, patience, within, name, directory: None })
+    }
+
+    /// Returns the same place, for a caller that tells each failure and tries again by itself.
+    pub(crate) fn without_patience(&self) -> Place {
+        Place { patience: None, ..self.clone() }
+    }
+
+    async fn ask<T, F>(&self, request: impl Fn() -> F) -> object_store::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        match &self.patience {
+            Some(patience) => patience.ask(request).await,
+            None => request().await,
+        }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -130,29 +163,30 @@ impl Place {
 
     /// Writes a file, durably. It is there as a whole or not at all.
     pub(crate) async fn put(&self, file: &str, contents: Vec<u8>) -> Result<()> {
-        let put = self.store.put(&self.path(file), contents.into()).await;
+        let store = if contents.len() < LONG_BYTES { &self.store } else { &self.uploads };
+        let (path, contents) = (self.path(file), PutPayload::from(contents));
+        let put = self.ask(|| store.put(&path, contents.clone())).await;
         put.map(drop).map_err(|error| told(&self.full(file), &error))
     }
 
     /// Reads a file; `None` if there is none.
     pub(crate) async fn get(&self, file: &str) -> Result<Option<Bytes>> {
-        let failed = |error| told(&self.full(file), &error);
-        match self.store.get(&self.path(file)).await {
-            Ok(found) => found.bytes().await.map(Some).map_err(failed),
+        match self.ask(|| async { self.store.get(&self.path(file)).await?.bytes().await }).await {
+            Ok(found) => Ok(Some(found)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(told(&self.full(file), &error)),
         }
     }
 
     /// Returns the files of a folder.
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Found>> {
-        let listed = self.store.list(Some(&self.path(folder)));
-        let found = listed.map_ok(|file| Found {
+        let found = |file: ObjectMeta| Found {
             name: file.location.filename().unwrap_or_default().to_string(),
             bytes: file.size,
             changed: file.last_modified,
-        });
-        found.try_collect().await.map_err(|error| told(&self.full(folder), &error))
+        };
+        let list = || self.store.list(Some(&self.path(folder))).map_ok(found).try_collect();
+        self.ask(list).await.map_err(|error| told(&self.full(folder), &error))
     }
 
     /// As [`Place::list`], without what file managers and editors leave beside descriptions.
@@ -164,8 +198,9 @@ impl Place {
 
     /// Writes a file, unless it is there.
     pub(crate) async fn create(&self, file: &str, contents: Vec<u8>) -> Result<bool> {
-        let path = self.path(file);
-        match self.store.put_opts(&path, contents.into(), PutMode::Create.into()).await {
+        let (path, contents) = (self.path(file), PutPayload::from(contents));
+        let create = || self.store.put_opts(&path, contents.clone(), PutMode::Create.into());
+        match self.ask(create).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             Err(error) => Err(told(&self.full(file), &error)),
@@ -174,7 +209,7 @@ impl Place {
 
     /// Returns true if there are no files, except for what a new file system has.
     pub(crate) async fn is_empty(&self) -> Result<bool> {
-        let found = self.store.list_with_delimiter(Some(&self.within)).await;
+        let found = self.ask(|| self.store.list_with_delimiter(Some(&self.within))).await;
         let found = found.map_err(|error| told(&self.name, &error))?;
         let is_usual = |path: &Path| path.filename() == Some("lost+found");
         Ok(found.objects.is_empty() && found.common_prefixes.iter().all(is_usual))
@@ -197,7 +232,8 @@ impl Place {
 
     /// Deletes a file, if it is there.
     pub(crate) async fn delete(&self, file: &str) -> Result<()> {
-        match self.store.delete(&self.path(file)).await {
+        let path = self.path(file);
+        match self.ask(|| self.store.delete(&path)).await {
             Err(object_store::Error::NotFound { .. }) | Ok(()) => Ok(()),
             Err(error) => Err(told(&self.full(file), &error)),
         }

@@ -187,10 +187,10 @@ fn told(ts: Timestamp) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn set(kind: Kind, from: u64, through: u64) -> Set {
+    pub(crate) fn set(kind: Kind, from: u64, through: u64) -> Set {
         let mut set = Set {
             format: FORMAT,
             id: format!("{from}-{through}"),

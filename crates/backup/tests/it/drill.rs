@@ -269,6 +269,42 @@ async fn each_moment_of_a_log_has_the_lifetimes_of_its_versions() {
     }
 }
 
+/// All changes of ten seconds were one file, which backup and restore had in memory.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_has_short_files_however_much_changes_at_once() {
+    let world = World::new(4).await;
+    let (db, keys, target) = (&world.db, &world.keyspaces[0], world.target("b"));
+    let backups = Backups::open_or_create(&target, None).await.unwrap();
+    let (begun, mut moments) = (tokio::sync::Notify::new(), Vec::new());
+    let write = async {
+        begun.notified().await;
+        for round in 0..26 {
+            let mut txn = db.begin();
+            txn.put(keys, [round % 3], vec![round; 1 << 20]).unwrap();
+            txn.set_lifetime(keys, [round % 3], Duration::from_secs(86_400)).await.unwrap();
+            moments.push(txn.commit().await.unwrap());
+        }
+    };
+    let (every, options) = (Duration::from_secs(3600), SaveOptions::default());
+    backups.follow(db, every, &options, write, |_| begun.notify_one()).await.unwrap();
+    let sets = backups.sets().await.unwrap();
+    assert!(sets.is_sorted_by_key(|set| &set.id));
+    for set in serde_json::to_value(sets).unwrap().as_array().unwrap() {
+        let mut parts = set["parts"].as_array().unwrap().iter();
+        assert!(parts.all(|part| part["unpacked"].as_u64().unwrap() < 10 << 20), "{set}");
+    }
+    for round in [2, 9, 25] {
+        let copy = Database::open(&world.target(&round.to_string())).await.unwrap();
+        let to = Some(moments[round]);
+        let options = RestoreOptions { to, is_new: true, ..RestoreOptions::default() };
+        backups.restore(&copy, &options).await.unwrap();
+        assert!(rows(&copy, None).await == rows(db, to).await, "round {round}");
+        let keys = copy.keyspace("ordered").await.unwrap();
+        assert!(copy.lifetime(&keys, [0]).await.unwrap().is_some(), "round {round}");
+        copy.close().await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_damaged_or_missing_is_named() {
     let mut world = World::new(5).await;

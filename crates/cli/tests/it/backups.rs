@@ -259,7 +259,8 @@ fn an_object_store_may_be_slow_and_fail() {
 }
 
 /// An object store that speaks as much of S3 as backups need. It lists in short pages, answers some
-/// requests late, some with an error after it has carried them out, and some not at all.
+/// requests late, some with an error after it has carried them out, and some in part or not at
+/// all.
 struct Store {
     address: String,
     files: Arc<Mutex<std::collections::BTreeMap<String, Vec<u8>>>>,
@@ -331,7 +332,9 @@ fn answer(
     if number % 4 == 1 {
         thread::sleep(Duration::from_millis(20));
     }
-    let status = if number % 9 == 4 { "503 Slow Down" } else { status };
+    // The library of the stores gives up after eleven attempts.
+    let is_busy = number % 9 == 4 || (20..33).contains(&number);
+    let status = if is_busy { "503 Slow Down" } else { status };
     let head = format!(
         "HTTP/1.1 {status}\r\nconnection: close\r\netag: \"1\"\r\n\
          last-modified: Fri, 18 Dec 2026 09:30:00 GMT\r\n"
@@ -342,7 +345,8 @@ fn answer(
         format!("content-length: {}\r\n", found.len())
     };
     _ = stream.write_all(format!("{head}{len}\r\n").as_bytes());
-    _ = stream.write_all(&found);
+    let is_cut = !query.is_empty() && number % 13 == 7;
+    _ = stream.write_all(&found[..if is_cut { found.len() / 2 } else { found.len() }]);
 }
 
 /// Returns a page of two names.

@@ -1,0 +1,75 @@
+//! The log that a backup which goes on is gathering.
+//!
+//! A log can only end at a timestamp up to which all keyspaces are read, and any number of bytes
+//! may have changed until then. So files are written as they fill, before their set names them.
+
+use base::Timestamp;
+
+use crate::backups::{Backups, PARTS};
+use crate::error::Result;
+use crate::part::Contents;
+use crate::save::new_id;
+use crate::set::{Part, Set};
+
+/// Bytes of records after which a file is written, and another log begins.
+const LOG_BYTES: usize = 8 << 20;
+
+/// The changes since the last full log.
+pub(crate) struct Log {
+    pub(crate) from: Timestamp,
+    pub(crate) rows: Section,
+    /// Apart, because they stand before the rows.
+    pub(crate) lifetimes: Section,
+    pub(crate) written: Option<Set>,
+}
+
+/// The records of one kind.
+#[derive(Default)]
+pub(crate) struct Section {
+    /// Files that were full. A log with one is full, too, so only one set ever names it.
+    parts: Vec<Part>,
+    pub(crate) rest: Contents,
+}
+
+impl Section {
+    /// Writes a file if there are enough records.
+    pub(crate) async fn write_if_full(&mut self, backups: &Backups) -> Result<()> {
+        if self.rest.bytes.len() >= LOG_BYTES {
+            let name = format!("{PARTS}/{}-{:06}", new_id()?, self.parts.len());
+            self.parts.push(backups.write_part(name, std::mem::take(&mut self.rest)).await?);
+        }
+        Ok(())
+    }
+
+    fn bytes(&self) -> usize {
+        self.parts.iter().map(|part| part.unpacked as usize).sum::<usize>() + self.rest.bytes.len()
+    }
+}
+
+impl Log {
+    pub(crate) fn new(from: Timestamp) -> Log {
+        Log { from, rows: Section::default(), lifetimes: Section::default(), written: None }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.rows.bytes() + self.lifetimes.bytes()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes() >= LOG_BYTES
+    }
+
+    /// Writes the rest of its files, and gives a new set those and its name.
+    pub(crate) async fn fill(&self, backups: &Backups, set: &mut Set) -> Result<()> {
+        // It is listed after all earlier ones (`listing`).
+        set.id = format!("log{:016x}{}", set.through.raw(), set.id);
+        for Section { parts, rest } in [&self.lifetimes, &self.rows] {
+            set.parts.extend_from_slice(parts);
+            if !rest.bytes.is_empty() {
+                let name = format!("{PARTS}/{}-{:06}", set.id, set.parts.len());
+                set.parts.push(backups.write_part(name, rest.clone()).await?);
+            }
+        }
+        Ok(())
+    }
+}
