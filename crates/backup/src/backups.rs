@@ -232,8 +232,7 @@ impl Backups {
     async fn named_sets(&self) -> Result<Vec<(String, Set)>> {
         let mut known = Listings::default();
         for _ in 0..ATTEMPTS {
-            let found = self.place.descriptions(SETS).await?;
-            let names: BTreeSet<_> = found.into_iter().map(|file| file.name).collect();
+            let names = self.place.description_names(SETS).await?;
             // The newest log first, before it is replaced.
             let new = names.iter().rev().filter(|it| !known.sets.contains_key(*it));
             let read = Vec::from_iter(new.cloned()).into_iter().map(|file| async move {
@@ -265,7 +264,11 @@ impl Backups {
     async fn file_of(&self, part: &Part) -> Result<Bytes> {
         let place = self.place.full(&part.name);
         let damaged = |what: &str| Error::Damaged { place: place.clone(), what: what.into() };
-        let file = self.place.get(&part.name).await?.ok_or_else(|| damaged("it is missing"))?;
+        // In a task of its own: a download that is read ahead and not polled runs out of time.
+        let (from, name) = (self.place.clone(), part.name.clone());
+        let file = tokio::spawn(async move { from.get(&name).await }).await;
+        let file = file.map_err(|error| Error::Invalid(error.to_string()))??;
+        let file = file.ok_or_else(|| damaged("it is missing"))?;
         if sha256(&file) != part.sha256 {
             return Err(damaged("its digest is not the one that was noted"));
         }

@@ -73,3 +73,21 @@ impl Log {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::set::Kind;
+
+    #[tokio::test]
+    async fn a_later_log_has_a_later_name() {
+        let folder = tempfile::tempdir().unwrap();
+        let backups = Backups::open_or_create(folder.path().to_str().unwrap(), None).await.unwrap();
+        let mut last = "f".repeat(16);
+        for through in [9, 10, 16, 100, 256, 1 << 60] {
+            let mut set = crate::set::tests::set(Kind::Log, 0, through);
+            Log::new(set.from).fill(&backups, &mut set).await.unwrap();
+            assert!(std::mem::replace(&mut last, set.id) < last, "{last}");
+        }
+    }
+}

@@ -15,6 +15,9 @@ use tokio::time::{Instant, sleep};
 /// For how long after its first failure a request is made again.
 const REPEATED_FOR: Duration = Duration::from_secs(180);
 
+/// How often it is made at least: one attempt may take as long.
+const ATTEMPTS_MIN: u32 = 3;
+
 /// The pause before that, which doubles.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -34,8 +37,9 @@ impl Patience {
         &self,
         request: impl Fn() -> F,
     ) -> Result<T> {
-        let (mut failed_at, mut pause) = (None, PAUSE_FIRST);
+        let (mut failed_at, mut pause, mut attempts) = (None, PAUSE_FIRST, 0);
         loop {
+            attempts += 1;
             match request().await {
                 answer @ (Ok(_) | Err(object_store::Error::NotFound { .. })) => {
                     self.has_answered.store(true, Ordering::Relaxed);
@@ -43,7 +47,9 @@ impl Patience {
                 }
                 Err(error) => {
                     let passed = failed_at.get_or_insert_with(Instant::now).elapsed();
-                    if !self.may_pass(&error) || passed >= REPEATED_FOR {
+                    if !self.may_pass(&error)
+                        || (passed >= REPEATED_FOR && attempts >= ATTEMPTS_MIN)
+                    {
                         return Err(error);
                     }
                 }

@@ -1,16 +1,18 @@
 //! Where backups are: a directory, or a part of an object store.
 
+use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Once};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, PutResult};
 use rustls::crypto::ring;
 use url::Url;
 
@@ -29,12 +31,18 @@ const SILENT_TIME: (&str, &str) = ("read_timeout", "30s");
 /// Length of a file from which its upload may take longer than [`SILENT_TIME`].
 const LONG_BYTES: usize = 64 << 10;
 
+/// Such an upload is given up after this time, and a second more for so many bytes.
+const UPLOAD_TIME: Duration = Duration::from_secs(30);
+const UPLOAD_BYTES_PER_S: usize = 40_000;
+
 /// A directory or an object store.
 #[derive(Clone)]
 pub(crate) struct Place {
     store: Arc<dyn ObjectStore>,
     /// The same without [`SILENT_TIME`]: a store is silent while it receives a file.
     uploads: Arc<dyn ObjectStore>,
+    /// False for a directory, and if the user has set the time of requests.
+    limits_uploads: bool,
     /// `None` if each failure is told at once.
     patience: Option<Patience>,
     within: Path,
@@ -81,7 +89,15 @@ impl Place {
         let store = LocalFileSystem::new_with_prefix(&path);
         let store = store.map_err(|error| told(&name, &error))?.with_fsync(true);
         let (store, within, directory) = (Arc::new(store), Path::default(), Some(path));
-        Ok(Place { uploads: store.clone(), store, patience: None, within, name, directory })
+        Ok(Place {
+            uploads: store.clone(),
+            store,
+            limits_uploads: false,
+            patience: None,
+            within,
+            name,
+            directory,
+        })
     }
 
     /// Fails if no place can have this name.
@@ -130,7 +146,18 @@ impl Place {
         };
         let (store, within) = open(&[REQUEST_TIME, SILENT_TIME])?;
         let (uploads, patience) = (open(&[REQUEST_TIME])?.0.into(), Some(Patience::default()));
-        Ok(Place { store: store.into(), uploads, patience, within, name, directory: None })
+        let is_time =
+            |name: &str| SETTINGS.iter().any(|it| name.strip_prefix(it) == Some("TIMEOUT"));
+        let limits_uploads = !settings.iter().any(|(name, _)| is_time(name));
+        Ok(Place {
+            store: store.into(),
+            uploads,
+            limits_uploads,
+            patience,
+            within,
+            name,
+            directory: None,
+        })
     }
 
     /// Returns the same place, for a caller that tells each failure and tries again by itself.
@@ -163,10 +190,26 @@ impl Place {
 
     /// Writes a file, durably. It is there as a whole or not at all.
     pub(crate) async fn put(&self, file: &str, contents: Vec<u8>) -> Result<()> {
-        let store = if contents.len() < LONG_BYTES { &self.store } else { &self.uploads };
         let (path, contents) = (self.path(file), PutPayload::from(contents));
-        let put = self.ask(|| store.put(&path, contents.clone())).await;
+        let put = self.ask(|| self.put_once(&path, contents.clone())).await;
         put.map(drop).map_err(|error| told(&self.full(file), &error))
+    }
+
+    async fn put_once(&self, path: &Path, contents: PutPayload) -> object_store::Result<PutResult> {
+        let len = contents.content_length();
+        if len < LONG_BYTES {
+            return self.store.put(path, contents).await;
+        }
+        let put = self.uploads.put(path, contents);
+        if !self.limits_uploads {
+            return put.await;
+        }
+        let time = UPLOAD_TIME + Duration::from_secs((len / UPLOAD_BYTES_PER_S) as u64);
+        tokio::time::timeout(time, put).await.map_err(|_| {
+            let late = std::io::Error::other(format!("{len} bytes were not taken within {time:?}"));
+            let source = HttpError::new(HttpErrorKind::Timeout, late).into();
+            object_store::Error::Generic { store: "upload", source }
+        })?
     }
 
     /// Reads a file; `None` if there is none.
@@ -192,8 +235,25 @@ impl Place {
     /// As [`Place::list`], without what file managers and editors leave beside descriptions.
     pub(crate) async fn descriptions(&self, folder: &str) -> Result<Vec<Found>> {
         let mut found = self.list(folder).await?;
-        found.retain(|file| file.name.ends_with(".json") && !file.name.starts_with('.'));
+        found.retain(|file| is_description(&file.name));
         Ok(found)
+    }
+
+    /// Returns only their names. For a directory that takes a moment, where the library goes on to
+    /// look at each file, and leaves out one that is replaced meanwhile.
+    pub(crate) async fn description_names(&self, folder: &str) -> Result<BTreeSet<String>> {
+        let Some(path) = self.directory.as_ref().map(|directory| directory.join(folder)) else {
+            return Ok(self.descriptions(folder).await?.into_iter().map(|it| it.name).collect());
+        };
+        let list = move || -> std::io::Result<Vec<String>> {
+            let files = std::fs::read_dir(path)?;
+            files.map(|file| Ok(file?.file_name().to_string_lossy().into_owned())).collect()
+        };
+        match tokio::task::spawn_blocking(list).await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(names) => Ok(names.into_iter().filter(|name| is_description(name)).collect()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+            Err(error) => Err(Error::Place { place: self.full(folder), what: error.to_string() }),
+        }
     }
 
     /// Writes a file, unless it is there.
@@ -240,6 +300,10 @@ impl Place {
     }
 }
 
+fn is_description(name: &str) -> bool {
+    name.ends_with(".json") && !name.starts_with('.')
+}
+
 /// Returns an error with all its causes, of which the last one often says the most.
 fn told(place: &str, error: &object_store::Error) -> Error {
     let mut what = error.to_string();
@@ -265,6 +329,17 @@ mod tests {
             let url = format!("{scheme}{}/%2e", temporary.display());
             assert_eq!(Place::open(&url, false).unwrap().directory.as_ref(), Some(&temporary));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_has_time_by_its_length() {
+        use object_store::throttle::{ThrottleConfig, ThrottledStore};
+        let slow = ThrottleConfig { wait_put_per_call: 2 * UPLOAD_TIME, ..Default::default() };
+        let uploads = Arc::new(ThrottledStore::new(object_store::memory::InMemory::new(), slow));
+        let place = Place { uploads, limits_uploads: true, ..Place::open("/", false).unwrap() };
+        place.put("long", vec![0; 2_000_000]).await.unwrap();
+        let error = place.put("short", vec![0; 80_000]).await.unwrap_err().to_string();
+        assert!(error.contains("not taken within 32s"), "{error}");
     }
 
     #[test]

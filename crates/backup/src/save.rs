@@ -469,7 +469,7 @@ impl<'s> Writer<'s> {
             self.write(keyspace, last);
         }
         while self.writing.len() >= PARTS_AT_ONCE {
-            let next = self.writing.next().await;
+            let next = self.next_written().await?;
             self.add_written(next)?;
         }
         while let Some(next @ Some(_)) = self.writing.next().now_or_never() {
@@ -495,6 +495,16 @@ impl<'s> Writer<'s> {
         self.writing.push_back(tokio::spawn(written.map(|part| (part, place))));
     }
 
+    /// Waits for the oldest file, which may take longer than the hold lasts.
+    async fn next_written(&mut self) -> Result<Option<std::result::Result<Written, JoinError>>> {
+        loop {
+            match tokio::time::timeout(UNNOTED_FOR / 4, self.writing.next()).await {
+                Ok(next) => return Ok(next),
+                Err(_) => self.keep.renew(self.is_noted).await?,
+            }
+        }
+    }
+
     /// Adds the oldest file to the set once it is written.
     fn add_written(&mut self, next: Option<std::result::Result<Written, JoinError>>) -> Result<()> {
         let Some(written) = next else { return Ok(()) };
@@ -518,7 +528,7 @@ impl<'s> Writer<'s> {
         if !self.contents.bytes.is_empty() {
             self.write("", None);
         }
-        while let Some(written) = self.writing.next().await {
+        while let Some(written) = self.next_written().await? {
             let (part, _) = written.map_err(|error| Error::Invalid(error.to_string()))?;
             self.set.parts.push(part?);
         }

@@ -1,7 +1,7 @@
 //! What a backup that goes on knows of its place. It runs for months, and meanwhile files may be
 //! deleted, or a copy of the database may begin to write there, too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use holm_client::Database;
 
@@ -61,8 +61,7 @@ impl Seen {
     }
 
     async fn finds_copy(&mut self, backups: &Backups, db: &Database) -> Result<bool> {
-        let files = backups.place.descriptions(SETS).await?.into_iter();
-        let names: BTreeSet<String> = files.map(|file| file.name).collect();
+        let names = backups.place.description_names(SETS).await?;
         if names.iter().eq(self.sets.keys()) {
             return Ok(false);
         }

@@ -288,7 +288,6 @@ async fn a_log_has_short_files_however_much_changes_at_once() {
     let (every, options) = (Duration::from_secs(3600), SaveOptions::default());
     backups.follow(db, every, &options, write, |_| begun.notify_one()).await.unwrap();
     let sets = backups.sets().await.unwrap();
-    assert!(sets.is_sorted_by_key(|set| &set.id));
     for set in serde_json::to_value(sets).unwrap().as_array().unwrap() {
         let mut parts = set["parts"].as_array().unwrap().iter();
         assert!(parts.all(|part| part["unpacked"].as_u64().unwrap() < 10 << 20), "{set}");
