@@ -345,11 +345,11 @@ impl Target<'_> {
             }
             let batches = some.into_iter().map(|part| self.batch_of(part));
             let batches: Vec<Batch> = batches.collect::<Result<_>>()?;
-            let began = Instant::now();
+            let (each, began) = (bytes / batches.len(), Instant::now());
             for written in join_all(batches.into_iter().map(|it| self.commit(it))).await {
                 written?;
             }
-            self.portion.took(bytes / CALLS, began.elapsed());
+            self.portion.took(each, began.elapsed());
             (self.progress)(self.keys + self.deleted);
         }
         Ok(())
