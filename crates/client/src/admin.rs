@@ -351,13 +351,18 @@ impl Admin {
     /// # Errors
     /// As [`Admin::drain_node`].
     pub async fn drain_node_with(&self, node: u64, mut progress: impl FnMut(&[u64])) -> Result<()> {
-        let request = v1::DrainRequest { node };
+        let (request, mut may_hand_over) = (v1::DrainRequest { node }, true);
         loop {
-            let left = self.repeat(|| async { self.node().await.drain(request).await }).await?;
-            if left.shards.is_empty() {
-                return Ok(());
+            match self.repeat(|| async { self.node().await.drain(request).await }).await {
+                Ok(drained) if drained.shards.is_empty() => return Ok(()),
+                Ok(drained) => progress(&drained.shards),
+                // A leader with an older program does not hand over by itself.
+                Err(Error::Invalid(_)) if may_hand_over && self.cluster().await?.leader == node => {
+                    may_hand_over = false;
+                    self.lead(None).await?;
+                }
+                Err(error) => return Err(error),
             }
-            progress(&left.shards);
         }
     }
 

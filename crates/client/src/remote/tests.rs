@@ -21,7 +21,8 @@ use super::*;
 pub(super) fn stop_clock() -> std::sync::mpsc::Sender<()> {
     tokio::time::pause();
     let (running, ended) = std::sync::mpsc::channel();
-    tokio::task::spawn_blocking(move || ended.recv());
+    // A test that hangs goes on in the end, and fails.
+    tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(300)));
     running
 }
 
