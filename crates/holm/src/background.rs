@@ -108,7 +108,8 @@ impl Background {
             // Commits in a full memtable may not be on disk yet, and their committers may never
             // wait for them.
             if db.owns_engine && db.shard.engine().wants_flush() {
-                let _ = db.shard.sync();
+                let _ =
+                    if db.options.is_log_cached { db.shard.show_sealed() } else { db.shard.sync() };
             }
             db.flush_work();
         })?;

@@ -86,6 +86,9 @@ impl Db {
         let engine = options.engine(&environment);
         let open = if options.is_read_only { Engine::open_read_only } else { Engine::open };
         let (mut engine, recovery) = open(environment.disk.clone(), path, engine)?;
+        if options.is_log_cached {
+            engine.allow_cached_log();
+        }
         engine.take_up_history(Timestamp::from_parts(environment.clock.wall_ms(), 0))?;
         options.share_retention(engine.directory())?;
         let shard = Shard::new(Arc::new(engine));

@@ -84,6 +84,7 @@ pub struct Options {
     pub(crate) buffered_interval: Duration,
     pub(crate) buffered_bytes: u64,
     pub(crate) log_bytes: u64,
+    pub(crate) is_log_cached: bool,
     pub(crate) compaction: Option<CompactionOptions>,
     pub(crate) create: bool,
     pub(crate) is_read_only: bool,
@@ -109,6 +110,7 @@ impl Options {
             buffered_interval: BUFFERED_INTERVAL_DEFAULT,
             buffered_bytes: BUFFERED_BYTES_DEFAULT,
             log_bytes: LOG_BYTES_DEFAULT,
+            is_log_cached: false,
             compaction: None,
             create: true,
             is_read_only: false,
@@ -208,6 +210,16 @@ impl Options {
     /// about this much.
     pub fn log_bytes(mut self, bytes: u64) -> Options {
         self.log_bytes = bytes;
+        self
+    }
+
+    /// Sets whether commits with [`Durability::None`] may stay in the system's cache until they are
+    /// in tables. Off by default. It saves a disk under load nearly half of its writes, and a loss
+    /// of power can take all of them that are in no table yet, instead of the last 4 MiB.
+    ///
+    /// Other commits, and what the end of the process can take, are the same either way.
+    pub fn cached_log(mut self, is_cached: bool) -> Options {
+        self.is_log_cached = is_cached;
         self
     }
 

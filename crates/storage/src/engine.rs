@@ -373,6 +373,24 @@ impl Engine {
         self.wal.sync_to_then(position, on_durable)
     }
 
+    /// Lets the log stay in the system's cache unless a sync is asked for.
+    pub fn allow_cached_log(&mut self) {
+        self.wal.allow_cache();
+    }
+
+    /// Blocks until the log up to a position survives the end of the process.
+    ///
+    /// # Errors
+    /// As [`Wal::sync_to`].
+    pub fn write_log_to(&self, position: Lsn) -> Result<()> {
+        self.wal.write_to(position)
+    }
+
+    /// Returns the position up to which it does.
+    pub fn log_written(&self) -> Lsn {
+        self.wal.written()
+    }
+
     /// Returns the position up to which the log is durable.
     pub fn log_durable(&self) -> Lsn {
         self.wal.durable()

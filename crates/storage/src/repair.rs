@@ -219,7 +219,7 @@ impl Salvage {
             Some((state, _)) => {
                 plan.last_ts = state.last_ts;
                 let (start, index) = (Lsn(state.log_start), state.log_index);
-                doubt_manifest(&**disk, path, &state, &mut plan)?;
+                doubt_manifest(&**disk, path, id, &state, &mut plan)?;
                 let named = state.values.iter().map(|(&number, &meta)| (number, Some(meta)));
                 let values = Values::read(disk, &folder, named, &mut plan)?;
                 let tables = Tables::named(&**disk, &folder, state, &values, &mut plan)?;
@@ -234,7 +234,14 @@ impl Salvage {
                 (tables, values, log)
             }
             None => {
-                let start = wal::oldest_position(&**disk, &wal_folder)?;
+                let oldest = wal::oldest_position(&**disk, &wal_folder)?;
+                let start = wal::behind_holes(&**disk, &wal_folder, id.0, oldest)?;
+                if start > oldest {
+                    plan.doubts.push(format!(
+                        "whether the tables have all of the log before position {start}: it has \
+                         holes there, as a cached log has after a loss of power, and is left out"
+                    ));
+                }
                 let there = tables::numbers(&**disk, &folder, FileKind::Values)?;
                 let there = there.into_iter().map(|number| (number, None));
                 let values = Values::read(disk, &folder, there, &mut plan)?;
@@ -327,12 +334,14 @@ impl Salvage {
 fn doubt_manifest(
     disk: &dyn Disk,
     path: &Path,
+    id: DatabaseId,
     state: &ManifestState,
     plan: &mut RepairPlan,
 ) -> Result<()> {
     let there = tables::numbers(disk, &path.join(TABLES_FOLDER), FileKind::Table)?;
     let later = there.iter().filter(|number| **number >= state.next_file_number).count();
-    let log_start = wal::oldest_position(disk, &path.join(WAL_FOLDER))?;
+    let log = path.join(WAL_FOLDER);
+    let log_start = wal::behind_holes(disk, &log, id.0, wal::oldest_position(disk, &log)?)?;
     let lacks_some = state.tables.keys().any(|number| there.binary_search(number).is_err())
         || state.log_start < log_start.0;
     if later > 0 && lacks_some {

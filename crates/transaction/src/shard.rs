@@ -368,6 +368,22 @@ impl Shard {
         self.sync_up_to(self.log.end())
     }
 
+    /// Has the engine's log up to a position survive the end of the process.
+    ///
+    /// # Errors
+    /// `LogFailed`.
+    pub fn write_log_to(&self, end: Lsn) -> Result<()> {
+        self.engine.write_log_to(end).map_err(|error| self.note(error))
+    }
+
+    /// Makes the commits in sealed memtables visible, with a sync only if one has asked for it.
+    ///
+    /// # Errors
+    /// `LogFailed`.
+    pub fn show_sealed(&self) -> Result<()> {
+        self.engine.newest_seal().map_or(Ok(()), |ts| self.wait_visible(ts))
+    }
+
     /// As [`Shard::sync`], for the commits that end at or before a position of the log.
     ///
     /// # Errors

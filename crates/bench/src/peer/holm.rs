@@ -5,9 +5,8 @@
 //! transactions; each get and each scan has its own snapshot; read-modify-write uses `transact`,
 //! whose closure counts its attempts.
 //!
-//! `holm` keeps no old versions and uses no compression, because the peers do not either. Variants
-//! run only when they are named: `holm-defaults` has default settings except for the memory,
-//! `holm-norow` answers hot reads without the row cache.
+//! As the peers do, `holm` keeps no old versions, uses no compression, and leaves the log of
+//! commits without a sync in the system's cache. Variants run only when they are named.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -19,17 +18,17 @@ use crate::lane::Lane;
 use crate::peer::{Peer, Role};
 use crate::store::{Change, Durability, Reader, Result, Row, Session, Setup, Store};
 
-pub(crate) const PEERS: [Peer; 3] = [
+pub(crate) const PEERS: [Peer; 4] = [
     Peer {
         name: "holm",
         role: Role::Ours,
-        settings: "serializable transactions, no past kept, no compression",
+        settings: "serializable transactions, no past kept, no compression, a cached log",
         open: |setup| open(setup, plain(setup)),
     },
     Peer {
         name: "holm-defaults",
         role: Role::Variant,
-        settings: "as holm, with the defaults: ten minutes of the past, compression",
+        settings: "as holm, with the defaults: ten minutes of the past, compression, no cached log",
         open: |setup| open(setup, defaults(setup)),
     },
     Peer {
@@ -37,6 +36,12 @@ pub(crate) const PEERS: [Peer; 3] = [
         role: Role::Variant,
         settings: "as holm, without the cache of rows",
         open: |setup| open(setup, without_row_cache(setup)),
+    },
+    Peer {
+        name: "holm-uncached",
+        role: Role::Variant,
+        settings: "as holm, with commits that need no sync on the disk within 4 MiB",
+        open: |setup| open(setup, plain(setup).cached_log(false)),
     },
 ];
 
@@ -49,7 +54,7 @@ fn defaults(setup: &Setup<'_>) -> Options {
 }
 
 fn plain(setup: &Setup<'_>) -> Options {
-    defaults(setup).retention(Duration::ZERO).compression(Compression::None)
+    defaults(setup).retention(Duration::ZERO).compression(Compression::None).cached_log(true)
 }
 
 fn without_row_cache(setup: &Setup<'_>) -> Options {

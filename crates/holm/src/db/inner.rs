@@ -68,6 +68,8 @@ pub(crate) struct Inner {
     pub(super) pending: AtomicBool,
     /// True while there are acknowledged commits that are not on disk.
     pub(super) unsynced: AtomicBool,
+    /// True while a cached log has enough for a write.
+    pub(super) unwritten: AtomicBool,
     /// The errors of the last flush and of the last compaction, if they failed.
     pub(super) flush_error: RwLock<Option<String>>,
     pub(super) compaction_error: RwLock<Option<String>>,
@@ -126,6 +128,7 @@ impl Inner {
             clock: DatabaseClock::new(environment.clock.clone()),
             pending: AtomicBool::new(false),
             unsynced: AtomicBool::new(false),
+            unwritten: AtomicBool::new(false),
             flush_error: RwLock::default(),
             compaction_error: RwLock::default(),
             damage: RwLock::default(),

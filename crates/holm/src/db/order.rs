@@ -24,6 +24,9 @@ const UNSYNCED_OF_BUDGET: u64 = 64;
 /// committers rarely have to.
 const UNSYNCED_SHARE: u64 = 4;
 
+/// Share of a short cached log that may be only in the process, as a divisor: writing it is cheap.
+const UNWRITTEN_OF_LOG: u64 = 32;
+
 /// Retry delay after a commit for which the disk of a cluster's leader has no space. Another node
 /// leads soon.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
@@ -93,10 +96,11 @@ impl Inner {
         let Some(end) = pending(&ordered).and_then(PendingCommit::log_end) else {
             return Ok((ordered, Duration::ZERO));
         };
-        if durability != Durability::Sync {
+        if durability == Durability::None && self.options.is_log_cached && self.owns_engine {
+            self.write_to_cache(end);
+        } else if durability != Durability::Sync {
             let unsynced = end.0.saturating_sub(self.shard.log().confirmed().0);
-            let share = engine.memory().budget_bytes as u64 / UNSYNCED_OF_BUDGET;
-            let most = share.clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX);
+            let most = self.unsynced_bytes_max();
             let bound = match durability {
                 Durability::Buffered => self.options.buffered_bytes.min(most),
                 _ => most,
@@ -129,6 +133,27 @@ impl Inner {
             false => Duration::ZERO,
         };
         Ok((ordered, pause))
+    }
+
+    fn unsynced_bytes_max(&self) -> u64 {
+        let share = self.shard.engine().memory().budget_bytes as u64 / UNSYNCED_OF_BUDGET;
+        share.clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX)
+    }
+
+    /// Sees to it that little of a cached log before a position is only in this process.
+    fn write_to_cache(&self, end: Lsn) {
+        let (engine, has_background) = (self.shard.engine(), self.environment.has_background);
+        let unwritten = end.0.saturating_sub(engine.log_written().0);
+        let bound = self.unsynced_bytes_max().min(self.options.log_bytes / UNWRITTEN_OF_LOG);
+        if unwritten > bound {
+            // If the log fails here, the next commit reports it.
+            let _ = self.shard.write_log_to(Lsn(end.0 - bound));
+        } else if has_background
+            && unwritten > bound / UNSYNCED_SHARE
+            && !self.unwritten.swap(true, Ordering::AcqRel)
+        {
+            self.log_signal.work();
+        }
     }
 
     /// Flushes the memtables that are ready for it: in the background, or at once if there is none.

@@ -35,7 +35,7 @@ impl Inner {
         let wants_segment = || engine.wants_segment(engine.log_next());
         if self.environment.has_background && !self.wants_interval() && wants_segment() {
             // A fast writer fills the segment during one write, so another thread does that.
-            if self.has_pending() {
+            if self.has_pending() || self.unwritten.load(Ordering::Acquire) {
                 self.log_signal.work();
             }
             prepare();
@@ -44,6 +44,9 @@ impl Inner {
         {
             // A failure ends the log; the next commit reports it.
             let _ = self.shard.sync();
+        }
+        if self.unwritten.swap(false, Ordering::AcqRel) {
+            let _ = self.shard.write_log_to(engine.log_next());
         }
         if wants_segment() {
             prepare();

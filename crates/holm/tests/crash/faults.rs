@@ -9,8 +9,8 @@ use std::path::Path;
 use env::{CrashMode, Disk, ManualClock, SeededRandom, SimDisk};
 use holm::{Db, Durability, Error, StorageError, WatchFrom};
 
-use crate::stops::{recover, seeds_factor};
-use crate::workload::{Step, workload};
+use crate::stops::{recover, seeds, seeds_factor, stride};
+use crate::workload::{Step, options_of, workload};
 use crate::world::{Seen, Tally, World, check_error, check_files, open, tiny};
 
 const STEPS: usize = 90;
@@ -72,17 +72,17 @@ fn live_on(world: &mut World) {
 }
 
 /// Runs the workload of a seed with a fault at every operation.
-fn fail_everywhere(seed: u64, every: usize, plan: impl Fn(&SimDisk, u64)) -> (u64, Met) {
+fn fail_everywhere(seed: u64, every: u64, plan: impl Fn(&SimDisk, u64)) -> (u64, Met) {
     let steps = workload(seed, STEPS);
     let operations = {
-        let mut world = World::new(tiny());
+        let mut world = World::new(options_of(seed));
         world.run(&steps).unwrap();
         world.disk.operations()
     };
     let mut met = Met::default();
     let mut tally = Tally::default();
-    for number in (0..operations).step_by(every) {
-        let mut world = World::new(tiny());
+    for number in (0..operations).step_by(stride(seed, every) as usize) {
+        let mut world = World::new(options_of(seed));
         world.context = format!("seed {seed}, fault at {number}");
         plan(&world.disk, number);
         run_through(&mut world, &steps, Some(1 + number % 5), &mut met);
@@ -105,7 +105,7 @@ fn fail_everywhere(seed: u64, every: usize, plan: impl Fn(&SimDisk, u64)) -> (u6
 
 #[test]
 fn any_call_may_fail_once() {
-    for seed in 300..300 + seeds_factor() {
+    for seed in seeds(300, 1) {
         let (calls, met) =
             fail_everywhere(seed, 1, |disk, number| disk.fail_at(number, ErrorKind::Other));
         println!("seed {seed}: {calls} calls failed once, {met:?}");
@@ -115,7 +115,7 @@ fn any_call_may_fail_once() {
 
 #[test]
 fn any_call_may_find_the_disk_full_once() {
-    for seed in 310..310 + seeds_factor() {
+    for seed in seeds(310, 1) {
         let (calls, met) =
             fail_everywhere(seed, 1, |disk, number| disk.fail_at(number, ErrorKind::StorageFull));
         println!("seed {seed}: {calls} calls found the disk full, {met:?}");
@@ -125,7 +125,7 @@ fn any_call_may_find_the_disk_full_once() {
 
 #[test]
 fn all_calls_may_fail_until_the_disk_is_healed() {
-    for seed in 320..320 + seeds_factor() {
+    for seed in seeds(320, 1) {
         let plan = |disk: &SimDisk, number| disk.fail_from(number, ErrorKind::Other);
         let (calls, met) = fail_everywhere(seed, 2, plan);
         println!("seed {seed}: {calls} calls failed for good, {met:?}");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use env::{CrashMode, ManualClock, SeededRandom, SimDisk};
 
 use crate::history::History;
-use crate::workload::{Step, workload};
+use crate::workload::{CACHED, Step, options_of, workload};
 use crate::world::{Seen, Tally, World, tiny};
 
 /// Steps of a workload: enough for several checkpoints, reopenings and reused segments.
@@ -17,6 +17,17 @@ pub(crate) fn seeds_factor() -> u64 {
     std::env::var("HOLM_CRASH_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
+/// Returns some seeds, and then others for a cached log.
+pub(crate) fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
+    let cached = CACHED + first;
+    (first..first + count * seeds_factor()).chain(cached..cached + seeds_factor())
+}
+
+/// Returns every how many operations a seed is stopped: a cached log less often in a short run.
+pub(crate) fn stride(seed: u64, every: u64) -> u64 {
+    if seed > CACHED && seeds_factor() == 1 { 3 * every } else { every }
+}
+
 fn modes(torn: u64) -> impl Iterator<Item = CrashMode> {
     [CrashMode::LoseUnsynced, CrashMode::KeepUnsynced]
         .into_iter()
@@ -24,8 +35,8 @@ fn modes(torn: u64) -> impl Iterator<Item = CrashMode> {
 }
 
 /// Runs a workload on a new disk that stops at an operation.
-fn run_until_stop(steps: &[Step], stop: u64) -> World {
-    let mut world = World::new(tiny());
+fn run_until_stop(seed: u64, steps: &[Step], stop: u64) -> World {
+    let mut world = World::new(options_of(seed));
     world.context = format!("before the stop at {stop}");
     world.disk.stop_at(stop);
     let outcome = world.run(steps);
@@ -70,7 +81,7 @@ fn stop_everywhere(
     let mut figures = Figures::default();
     let mut stop = 0;
     loop {
-        let world = run_until_stop(&steps, stop);
+        let world = run_until_stop(seed, &steps, stop);
         for mode in modes(torn) {
             let context = format!("seed {seed}, stop {stop}, {mode:?}");
             let crashed = world.disk.crash(mode);
@@ -85,7 +96,7 @@ fn stop_everywhere(
             figures.stops = stop;
             return figures;
         }
-        stop += every;
+        stop += stride(seed, every);
     }
 }
 
@@ -140,7 +151,7 @@ fn kind_of(line: &str) -> String {
 
 #[test]
 fn whatever_operation_the_machine_stops_at_a_prefix_with_all_that_was_promised_is_there() {
-    for seed in 0..2 * seeds_factor() {
+    for seed in seeds(0, 2) {
         let figures = stop_everywhere(seed, 4, 1, Some(Seen::default()), |_, _, recovered| {
             // The recovered database takes writes, and they survive the next loss of power.
             recovered.run(&[Step::Checkpoint]).unwrap();
@@ -156,14 +167,14 @@ fn whatever_operation_the_machine_stops_at_a_prefix_with_all_that_was_promised_i
 
 #[test]
 fn a_second_stop_anywhere_in_the_second_life_loses_nothing_either() {
-    for seed in 100..100 + seeds_factor() {
+    for seed in seeds(100, 1) {
         let mut random = SeededRandom::new(seed);
         let figures = stop_everywhere(seed, 2, 3, None, |world, mode, _| {
             let again = world.disk.crash(mode);
             again.stop_at(random.below(30));
             let context = format!("seed {seed}, {mode:?}, second life");
             let clock = world.clock.clone();
-            let mut second = World::resume(again, clock, tiny(), world.history.clone());
+            let mut second = World::resume(again, clock, options_of(seed), world.history.clone());
             second.context = context.clone();
             let _ = second.run(&workload(random.next_u64(), 12));
             for mode in [CrashMode::LoseUnsynced, CrashMode::Torn(random.next_u64())] {
@@ -178,7 +189,7 @@ fn a_second_stop_anywhere_in_the_second_life_loses_nothing_either() {
 
 #[test]
 fn a_recovery_that_is_stopped_anywhere_and_again_and_again_changes_nothing() {
-    for seed in 200..200 + seeds_factor() {
+    for seed in seeds(200, 1) {
         let mut random = SeededRandom::new(seed);
         let (mut stops, mut chains) = (0, 0);
         stop_everywhere(seed, 2, 5, None, |world, mode, recovered| {

@@ -18,14 +18,14 @@ fn options() -> Options {
         .buffered(Duration::from_millis(1), 4 << 10)
 }
 
-fn open(disk: &SimDisk, clock: &ManualClock, has_background: bool) -> Db {
+fn open(disk: &SimDisk, clock: &ManualClock, has_background: bool, is_cached: bool) -> Db {
     let environment = Environment {
         disk: Arc::new(disk.clone()),
         clock: Arc::new(clock.clone()),
         seed: 7,
         has_background,
     };
-    options().open_in(environment, "db").unwrap()
+    options().cached_log(is_cached).open_in(environment, "db").unwrap()
 }
 
 /// What a thread has tried and what must survive: the number of its last commit of each kind.
@@ -35,10 +35,9 @@ struct Told {
     promised: AtomicU64,
 }
 
-/// Writes the same number under two keys; every third commit need not be durable.
-fn commit(db: &Db, keyspace: &Keyspace, thread: u64, number: u64, told: &Told) {
+/// Writes the same number under two keys.
+fn commit(db: &Db, keyspace: &Keyspace, thread: u64, number: u64, is_sync: bool, told: &Told) {
     told.tried.store(number, Ordering::SeqCst);
-    let is_sync = !number.is_multiple_of(3);
     let durability = if is_sync { Durability::Sync } else { Durability::None };
     let mut txn = db.transaction().durability(durability).begin();
     let value = format!("{number:08}{}", "x".repeat((number * 37 % 900) as usize));
@@ -57,7 +56,7 @@ fn commit(db: &Db, keyspace: &Keyspace, thread: u64, number: u64, told: &Told) {
 }
 
 fn check(disk: SimDisk, clock: &ManualClock, promised: &[u64], tried: &[Told], context: &str) {
-    let db = open(&disk, clock, false);
+    let db = open(&disk, clock, false, false);
     db.verify().unwrap();
     let keyspace = db.find_keyspace("k").expect(context);
     for (thread, promised) in promised.iter().enumerate() {
@@ -92,9 +91,18 @@ impl Drop for Ends<'_> {
 
 #[test]
 fn power_lost_while_threads_commit_takes_nothing_that_they_were_told() {
+    lose_power(false, |number| !number.is_multiple_of(3));
+}
+
+#[test]
+fn nor_does_it_with_a_cached_log() {
+    lose_power(true, |number| number.is_multiple_of(29));
+}
+
+fn lose_power(is_cached: bool, is_sync: fn(u64) -> bool) {
     let rounds = 120 * crate::stops::seeds_factor();
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));
-    let db = open(&disk, &clock, true);
+    let db = open(&disk, &clock, true, is_cached);
     let keyspace = db.keyspace("k").unwrap();
     let told: Vec<Told> = (0..THREADS).map(|_| Told::default()).collect();
     let done = AtomicBool::new(false);
@@ -106,7 +114,7 @@ fn power_lost_while_threads_commit_takes_nothing_that_they_were_told() {
                 let mut number = 0;
                 while !done.load(Ordering::SeqCst) {
                     number += 1;
-                    commit(db, keyspace, thread, number, &told[thread as usize]);
+                    commit(db, keyspace, thread, number, is_sync(number), &told[thread as usize]);
                 }
             });
         }
@@ -115,7 +123,10 @@ fn power_lost_while_threads_commit_takes_nothing_that_they_were_told() {
         scope.spawn(move || {
             let _ends = Ends(is_done);
             while !is_done.load(Ordering::SeqCst) {
-                other.flush().unwrap();
+                // That would sync the log.
+                if !is_cached {
+                    other.flush().unwrap();
+                }
                 other.maintain();
                 other.verify().unwrap();
             }
@@ -152,4 +163,19 @@ fn power_lost_while_threads_commit_takes_nothing_that_they_were_told() {
     println!("{rounds} crashes beside {commits} commits and {checkpoints} checkpoints");
     assert!(checkpoints > 5 && commits > 500, "{checkpoints} checkpoints, {commits} commits");
     db.close().unwrap();
+}
+
+#[test]
+fn a_cached_log_is_not_synced_for_flushes_and_a_killed_process_loses_little() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));
+    let db = open(&disk, &clock, true, true);
+    let (keyspace, told) = (db.keyspace("k").unwrap(), [Told::default()]);
+    let (syncs, mut number) = (db.stats().engine.wal.syncs, 0);
+    while db.stats().engine.flushes < 10 {
+        number += 1;
+        commit(&db, &keyspace, 0, number, false, &told[0]);
+    }
+    assert_eq!(db.stats().engine.wal.syncs, syncs);
+    check(disk.crash(CrashMode::KeepUnsynced), &clock, &[number - 3], &told, "killed");
+    check(disk.crash(CrashMode::LoseUnsynced), &clock, &[10], &told, "without power");
 }

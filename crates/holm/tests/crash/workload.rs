@@ -47,6 +47,18 @@ pub(crate) const KEYS: u64 = 12;
 /// Number of keyspaces.
 pub(crate) const KEYSPACES: u64 = 3;
 
+/// Seeds from here on have a cached log, and few commits that ask for a sync.
+pub(crate) const CACHED: u64 = 1 << 20;
+
+/// Returns the options for the workload of a seed.
+pub(crate) fn options_of(seed: u64) -> holm::Options {
+    crate::world::tiny().cached_log(is_cached(seed))
+}
+
+fn is_cached(seed: u64) -> bool {
+    seed / CACHED == 1
+}
+
 /// Returns the steps of a workload.
 pub(crate) fn workload(seed: u64, len: usize) -> Vec<Step> {
     let mut random = SeededRandom::new(seed);
@@ -56,6 +68,13 @@ pub(crate) fn workload(seed: u64, len: usize) -> Vec<Step> {
             burst(&mut random, &mut steps);
         } else {
             steps.push(step(&mut random));
+        }
+    }
+    for step in steps.iter_mut().filter(|_| is_cached(seed) && random.chance(800)) {
+        match step {
+            Step::Commit { durability, .. } => *durability = Durability::None,
+            Step::Checkpoint => *step = Step::Maintain,
+            _ => {}
         }
     }
     steps

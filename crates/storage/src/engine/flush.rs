@@ -1,7 +1,7 @@
 //! A flush: the oldest sealed memtable becomes tables of level 0.
 //!
 //! ```text
-//!   1  the log is durable up to the end of the memtable's records
+//!   1  the log is written up to the end of the memtable's records
 //!   2  its versions are written to new tables,          ── synced, and their names
 //!      large values to value files
 //!   3  the manifest names them, and begins replay after the memtable's records
@@ -50,6 +50,11 @@ impl Engine {
         self.flush_if(|oldest| oldest.seal_ts <= visible)
     }
 
+    /// Returns the timestamp that has to be visible for all sealed memtables to be flushed.
+    pub fn newest_seal(&self) -> Option<Timestamp> {
+        self.view.load().sealed.first().map(|newest| newest.seal_ts)
+    }
+
     /// Waits for the flush that is under way, and does the next one if writes are still stopped.
     ///
     /// # Errors
@@ -85,9 +90,9 @@ impl Engine {
         let Some(oldest) = view.sealed.last().filter(|oldest| may(oldest)) else {
             return Ok(false);
         };
-        // Otherwise a crash could leave a log that ends before the position at which replay begins.
+        // Otherwise a crash could leave a log without the position at which replay begins.
         self.wal.sync_recovered()?;
-        self.wal.sync_to(oldest.log_end)?;
+        self.wal.write_to(oldest.log_end)?;
         let watermark = self.pins.watermark();
         let written = write_memtable(
             &self.tables,
@@ -137,6 +142,7 @@ impl Engine {
             return Err(error);
         }
         self.log_start.store(oldest.log_end.0, Ordering::Relaxed);
+        self.wal.cover(oldest.log_end);
         let tables: u64 = edit.added.iter().map(|meta| meta.bytes).sum();
         let bytes = tables + edit.added_values.iter().map(|meta| meta.bytes).sum::<u64>();
         self.counters.flushes.fetch_add(1, Ordering::Relaxed);

@@ -55,12 +55,16 @@ fn key(number: u64) -> Vec<u8> {
 }
 
 fn commit(engine: &Engine, number: u64) {
+    engine.sync_to_then(append(engine, number), &|| ()).unwrap();
+}
+
+fn append(engine: &Engine, number: u64) -> wal::Lsn {
     let (ts, key, value) = (Timestamp::from_raw(number), key(number), vec![number as u8; 100]);
     let payload = encode_batch([(&key[..], Value::Put(&value))].into_iter(), 0);
     let crc = checksum::of(&[&payload]);
     let (_, end, memtable) = engine.append(ts.prev(), ts, &payload, crc).unwrap();
     memtable.pin_writer().insert(&key, ts, Value::Put(&value));
-    engine.sync_to_then(end, &|| ()).unwrap();
+    end
 }
 
 /// Keys 1 to 400 in a table, 401 to 600 in the log.
@@ -110,6 +114,28 @@ fn repair(disk: &SimDisk, file: &Path, offset: u64) -> RepairPlan {
     assert_eq!(apply(&shared, &path(), "a test").unwrap(), planned);
     assert!(disk.exists(&planned.copies.join("FORMAT")).unwrap());
     planned
+}
+
+#[test]
+fn the_holes_of_a_cached_log_cost_nothing_if_the_manifest_is_lost_or_an_earlier_one() {
+    let (disk, manifest, mut options) = (SimDisk::new(), path().join("MANIFEST"), options());
+    options.wal.spares_max = 9;
+    let (mut engine, _) = Engine::open(Arc::new(disk.clone()), &path(), options).unwrap();
+    engine.allow_cached_log();
+    let earlier = disk.read_file(&manifest).unwrap();
+    (1..=400).for_each(|number| engine.write_log_to(append(&engine, number)).unwrap());
+    engine.seal(Timestamp::from_raw(400));
+    assert!(engine.flush_next(Timestamp::from_raw(400)).unwrap());
+    (401..=410).for_each(|number| commit(&engine, number));
+    for seed in 0..5 {
+        let disk = disk.crash(env::CrashMode::Torn(seed));
+        disk.write_file(&manifest, &earlier).unwrap();
+        assert!(matches!(open(&disk), Err(Error::Damaged { .. })), "seed {seed}");
+        disk.remove(&manifest).unwrap();
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        apply(&shared, &path(), "a test").unwrap();
+        assert_eq!(keys_in(&disk).len(), 410, "seed {seed}");
+    }
 }
 
 #[test]

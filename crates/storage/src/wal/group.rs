@@ -14,7 +14,7 @@
 //! their last block, and share none.
 //!
 //! Writes that fail on a full disk are handled in [`space`], and records without a place in
-//! [`held`]; [`segments`] has the files come and go.
+//! [`held`]; [`segments`] has the files come and go. [`cached`] has writes without a sync.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use base::{Timestamp, checksum};
 use env::Disk;
 
-use super::reader::Recovered;
+use super::reader::{Recovered, remove_torn_segments};
 use super::record::{self, EMBEDDED_GROUP, RecordKind};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::{Lsn, segment_name};
@@ -34,6 +34,7 @@ use crate::sync::{
 use crate::{Error, Result};
 
 mod batch;
+mod cached;
 mod gate;
 mod gather;
 mod held;
@@ -42,6 +43,7 @@ mod segments;
 mod space;
 
 use batch::Batch;
+use cached::Manner;
 use gather::Losses;
 use queue::{Queue, WRITES_MAX};
 use space::Unwritten;
@@ -92,6 +94,11 @@ pub struct Wal {
     preparation: Condvar,
     /// Everything in the stream below this position is on disk.
     durable: AtomicU64,
+    /// Whether records may stay in the system's cache, and the end of the last ones that did.
+    may_cache: bool,
+    cached: AtomicU64,
+    /// Held by the thread that writes them. It is taken before the queue.
+    caching: Mutex<()>,
     /// The position from which the next segment is wanted; `u64::MAX` once it is being prepared.
     prepare_at: AtomicU64,
     /// Space that is given up when the disk is full.
@@ -119,6 +126,7 @@ enum Space {
 pub(super) struct Taken {
     until: Lsn,
     batch: Batch,
+    manner: Manner,
 }
 
 /// The position where the stream begins. Not zero, because that stands for a log that was never
@@ -145,6 +153,8 @@ impl Wal {
         recovered: &Recovered,
         last_index: u64,
     ) -> Result<Wal> {
+        remove_torn_segments(&*disk, &folder, recovered)?;
+        cached::sync_recovered(&*disk, recovered)?;
         let unwritten = match space::tidy_up(&*disk, recovered) {
             // The log can be read as it is. Nothing is appended until the cleanup has succeeded.
             Err(Error::DiskFull { .. }) => Unwritten::with_end(recovered.clone()),
@@ -199,6 +209,7 @@ impl Wal {
             leading: false,
             writes: VecDeque::new(),
             alone: None,
+            cached: Vec::new(),
             crowded: 0,
             commits: 0,
             commits_taken: 0,
@@ -215,7 +226,7 @@ impl Wal {
             spare_buffers: Vec::new(),
             stats,
         };
-        Ok(Wal {
+        let wal = Wal {
             disk,
             folder,
             database_id,
@@ -223,9 +234,16 @@ impl Wal {
             queue: Mutex::new(queue),
             preparation: Condvar::new(),
             durable: AtomicU64::new(next.0),
+            may_cache: false,
+            cached: AtomicU64::new(0),
+            caching: Mutex::new(()),
             prepare_at,
             reserve: None,
-        })
+        };
+        if recovered.cached().next().is_some() {
+            wal.vouch(&|| ());
+        }
+        Ok(wal)
     }
 
     /// Appends one entry and returns the position where it ends. The caller appends in the order of
@@ -408,8 +426,12 @@ impl Wal {
         if cfg!(mutant = "reports_before_the_write") {
             self.durable.store(taken.until.0, Ordering::Release);
         }
-        let written = self.write_batch(&mut taken.batch);
+        let written = self.write_batch(&mut taken);
+        let was_long = matches!(&taken.manner, Manner::Synced(segments) if segments.len() > 1);
         self.finish(taken, written, on_durable);
+        if was_long {
+            self.vouch(on_durable);
+        }
     }
 
     /// Records the result of a write, and wakes the threads that waited for it.
@@ -417,12 +439,13 @@ impl Wal {
         let mut queue = lock(&self.queue);
         match written {
             Ok(bytes) => {
-                let durable = queue.wrote(taken.until);
+                let is_synced = !matches!(taken.manner, Manner::Cached);
+                let reached = if is_synced { &self.durable } else { &self.cached };
                 // After a failure nothing is reported durable, even if it is.
-                if let Some(durable) = durable.filter(|_| queue.failed.is_none()) {
-                    self.durable.store(durable.0, Ordering::Release);
+                if let Some(end) = queue.wrote(taken.until).filter(|_| queue.failed.is_none()) {
+                    reached.store(end.0, Ordering::Release);
                 }
-                queue.stats.syncs += 1;
+                queue.stats.syncs += u64::from(is_synced);
                 queue.stats.bytes_written += bytes;
                 if queue.spare_buffers.len() < WRITES_MAX {
                     queue.spare_buffers.extend(taken.batch.into_spare_buffer());
@@ -430,6 +453,7 @@ impl Wal {
             }
             Err(Error::DiskFull { .. }) => queue.unwritten.add(taken),
             Err(_) if cfg!(mutant = "tries_a_failed_write_again") => queue.unwritten.add(taken),
+            Err(Error::LogFailed { cause }) => queue.failed = Some(cause),
             Err(error) => queue.failed = Some(error.to_string()),
         }
         let ends = queue.failed.is_some() || !queue.unwritten.is_empty();
@@ -458,7 +482,7 @@ impl Wal {
 
     #[cfg(test)]
     pub(super) fn write(&self, mut taken: Taken) {
-        let written = taken.batch.write();
+        let written = taken.write();
         self.finish(taken, written, &|| ());
     }
 
@@ -478,6 +502,8 @@ impl Wal {
         if is_marked {
             return self.sync_to(self.next());
         }
+        // The mark vouches only for what is durable before it.
+        self.sync_to(self.written())?;
         let what = Appended::Embedded { kind: RecordKind::Close, timestamp: Timestamp::ZERO };
         let end = match self.append_record(what, &[], checksum::of(&[]), Space::Reserve) {
             Err(Error::DiskFull { .. }) => self.next(),

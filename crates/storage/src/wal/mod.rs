@@ -64,6 +64,10 @@
 //! vouch for them, cannot be told from a torn tail; so a clean close appends a record that vouches
 //! for all before it.
 //!
+//! # A cached log
+//! On request, records that no commit waits for stay in the system's cache, and a segment may begin
+//! before the last is durable: see `group/cached.rs`.
+//!
 //! # Not here
 //! The encoding of payloads ([`crate::batch`]). There is no compression and no background thread.
 
@@ -79,7 +83,7 @@ mod tests;
 
 pub use group::{Wal, WalOptions, WalStats};
 pub use reader::{LogEnd, Recovered, SegmentSummary, read_log, readable_segments};
-pub(crate) use reader::{check_headers, oldest_position, read_log_through_damage};
+pub(crate) use reader::{behind_holes, check_headers, oldest_position, read_log_through_damage};
 pub(crate) use record::record_bytes;
 pub use record::{EMBEDDED_GROUP, Record, RecordKind};
 pub(crate) use segment::{begin_at, list_segment_files};

@@ -16,6 +16,9 @@
 //! its full length. So a newest segment that is missing completely is detected as well. If it is
 //! there without a header, all of it lies beyond X.
 //!
+//! In a cached log X may lie in an earlier segment, if all later ones were begun early. They lie
+//! beyond X then, and are removed.
+//!
 //! Files below the segment with the start are not needed, whatever is in them. From there on, the
 //! first segment that is missing or has a damaged header ends the log like a damaged record.
 
@@ -45,10 +48,20 @@ pub struct Recovered {
     /// Numbers of the files that can be removed: those that were prepared and are empty, and those
     /// below the start whose header is damaged.
     pub unused: Vec<u64>,
+    /// Segments that were begun and lie beyond the end, in order.
+    torn_segments: Vec<PathBuf>,
     /// Bytes of torn records beyond the end.
     pub torn_bytes: u64,
     /// True if the log ends with the mark of a clean close.
     pub closed: bool,
+}
+
+impl Recovered {
+    /// Returns the segments before the last that may be only in the system's cache.
+    pub(super) fn cached(&self) -> impl Iterator<Item = &SegmentSummary> {
+        let earlier = &self.segments[..self.segments.len().saturating_sub(1)];
+        earlier.iter().filter(|segment| segment.end > self.end.vouched)
+    }
 }
 
 /// The end of the log.
@@ -131,6 +144,10 @@ pub(crate) fn check_headers(
     let recovered = &mut Recovered::default();
     let (mut used, damaged) = list_used(disk, folder, database_id, recovered)?;
     let damage = cut_at_damage(&mut used, damaged, folder, start, recovered);
+    if damage.is_none() && used.iter().any(|segment| segment.is_early) {
+        // In a cached log, a header says nothing of the records.
+        return read_log(disk, folder, database_id, start, |_| Ok(())).map(drop);
+    }
     damage.map_or(Ok(()), |damage| Err(damage.into_error()))
 }
 
@@ -178,9 +195,13 @@ pub(crate) fn read_log_through_damage(
         if next_base.is_some_and(|next| next <= start) {
             continue;
         }
-        let damage = read_segment(segment, next_base, start, &mut recovered, &mut visit)?;
+        let later = &used[position + 1..];
+        let damage = read_segment(segment, later, start, &mut recovered, &mut visit)?;
         if damage.is_some() {
             return Ok((recovered, damage));
+        }
+        if !recovered.torn_segments.is_empty() {
+            break;
         }
     }
     let damage = match unreadable {
@@ -206,7 +227,7 @@ fn check_next(
             let bytes = file.read_all().map_err(Error::io(&path, "read"))?;
             let base = recovered.end.next;
             let rest = bytes.get(SEGMENT_HEADER_BYTES as usize..).unwrap_or_default();
-            let Beyond { voucher, end } = find_beyond(base, rest);
+            let Beyond { voucher, end } = find_beyond(base, base, rest);
             let Some(voucher) = voucher else {
                 if end > base {
                     recovered.torn_bytes += end.0 - base.0;
@@ -233,6 +254,8 @@ struct Used {
     file_bytes: u64,
     /// The length of the file when the segment was begun, in bytes.
     made_bytes: u64,
+    /// True if it was begun before those before it were durable.
+    is_early: bool,
 }
 
 /// The number of a segment with a damaged header, and the damage.
@@ -252,8 +275,8 @@ fn list_used(
         let file_bytes = file.len().map_err(Error::io(&path, "read the length of"))?;
         match read_segment_header(&*file, &path, number, database_id) {
             Ok(HeaderState::Unused) => recovered.unused.push(number),
-            Ok(HeaderState::Used { base, file_bytes: made_bytes }) => {
-                used.push(Used { number, base, path, file, file_bytes, made_bytes })
+            Ok(HeaderState::Used { base, file_bytes: made_bytes, is_early }) => {
+                used.push(Used { number, base, path, file, file_bytes, made_bytes, is_early })
             }
             Err(Error::Damaged { path, offset, what }) => {
                 damaged.push((number, DamagedSpan { lsn: Lsn(0), path, offset, what }));
@@ -314,10 +337,10 @@ fn find_gap(used: &[Used]) -> Option<(usize, String)> {
     })
 }
 
-/// Reads one segment's records from `start` on. `next_base` is where the next one begins.
+/// Reads one segment's records from `start` on. `later` has those after it.
 fn read_segment(
     segment: &Used,
-    next_base: Option<Lsn>,
+    later: &[Used],
     start: Lsn,
     recovered: &mut Recovered,
     visit: &mut impl FnMut(Record<'_>) -> Result<()>,
@@ -332,6 +355,10 @@ fn read_segment(
 
     // This segment was begun, even if a crash has left no record in it.
     recovered.end.goes_on_in = None;
+    if !segment.is_early {
+        recovered.end.vouched = recovered.end.vouched.max(segment.base);
+    }
+    let next_base = later.first().map(|next| next.base);
     let mut lsn = start.max(segment.base);
     while next_base.is_none_or(|next| lsn < next) {
         let Some((record, taken)) = record::decode(lsn, rest_of(lsn)) else { break };
@@ -363,14 +390,22 @@ fn read_segment(
         summary.end = lsn;
     }
 
-    if let Some(next) = next_base {
-        // The next segment was begun only after all of this one was durable.
-        return Ok((lsn != next)
-            .then(|| damage(lsn, "a record that the next segment vouches for is not whole".into()))
-            .flatten());
+    if next_base == Some(lsn) {
+        return Ok(None);
     }
-    let beyond = find_beyond(lsn, rest_of(lsn));
-    if let Some(voucher) = beyond.voucher {
+    if later.iter().any(|it| !it.is_early) {
+        // That one was begun only after all of this one was durable.
+        return Ok(damage(lsn, "a record that the next segment vouches for is not whole".into()));
+    }
+    let beyond = find_beyond(lsn, lsn, rest_of(lsn));
+    let mut all = beyond;
+    for Used { file, path, base, .. } in later {
+        let bytes = file.read_all().map_err(Error::io(path, "read"))?;
+        let rest = bytes.get(SEGMENT_HEADER_BYTES as usize..).unwrap_or_default();
+        let more = find_beyond(lsn, *base, rest);
+        all = Beyond { voucher: all.voucher.or(more.voucher), end: all.end.max(more.end) };
+    }
+    if let Some(voucher) = all.voucher {
         return Ok(damage(
             lsn,
             format!("a record is not whole, and one at position {voucher} says it was synced"),
@@ -382,12 +417,14 @@ fn read_segment(
         let (left, made) = (segment.file_bytes, segment.made_bytes);
         return Ok(damage(lsn, format!("the file was cut: {left} of {made} bytes are left")));
     }
-    recovered.torn_bytes = beyond.end.0 - lsn.0;
+    recovered.torn_segments = later.iter().map(|it| it.path.clone()).collect();
+    recovered.torn_bytes = all.end.0 - lsn.0;
     recovered.end.remains_end = if beyond.end > lsn { offset_of(beyond.end) as u64 } else { 0 };
     Ok(None)
 }
 
 /// The remains beyond the end of the log.
+#[derive(Clone, Copy)]
 struct Beyond {
     /// A later record that vouches for the position, if there is one.
     voucher: Option<Lsn>,
@@ -395,19 +432,30 @@ struct Beyond {
     end: Lsn,
 }
 
-/// Searches for records after the incomplete one at `end`. `rest` begins there.
-fn find_beyond(end: Lsn, rest: &[u8]) -> Beyond {
+/// Searches for records after the incomplete one at `end`. `rest` begins at `from`.
+fn find_beyond(end: Lsn, from: Lsn, rest: &[u8]) -> Beyond {
     let mut beyond = Beyond { voucher: None, end };
     for offset in (0..rest.len()).step_by(record::ALIGN as usize) {
-        let lsn = Lsn(end.0 + offset as u64);
+        let lsn = Lsn(from.0 + offset as u64);
         let Some(header) = record::decode_header(lsn, &rest[offset..]) else { continue };
         if header.synced > end {
             beyond.voucher.get_or_insert(lsn);
         }
         let until = offset as u64 + record::record_bytes(header.payload_len);
-        beyond.end = beyond.end.max(Lsn(end.0 + until.min(rest.len() as u64)));
+        beyond.end = beyond.end.max(Lsn(from.0 + until.min(rest.len() as u64)));
     }
     beyond
+}
+
+/// Removes the segments beyond the end of the log, durably. The last goes first: a gap is damage.
+pub(super) fn remove_torn_segments(disk: &dyn Disk, folder: &Path, log: &Recovered) -> Result<()> {
+    let sync = || disk.sync_dir(folder).map_err(Error::io(folder, "sync"));
+    // Also without any: a process may have died between a removal and its sync.
+    sync()?;
+    log.torn_segments.iter().rev().try_for_each(|path| {
+        disk.remove(path).map_err(Error::io(path, "remove"))?;
+        sync()
+    })
 }
 
 /// Overwrites the remains of torn writes beyond the end of the log with zeros.
@@ -445,26 +493,31 @@ fn wipe(disk: &dyn Disk, path: &Path, remains: Range<u64>, file_bytes: u64) -> R
 /// # Durability
 /// Everything that was read is durable when this returns.
 pub(super) fn make_durable(disk: &dyn Disk, recovered: &Recovered) -> Result<()> {
-    let Some(last) = recovered.segments.last() else { return Ok(()) };
-    let offset_of = |lsn: Lsn| lsn.0 - last.base.0 + SEGMENT_HEADER_BYTES;
+    let mut segments = recovered.cached().chain(recovered.segments.last());
+    segments.try_for_each(|segment| write_again(disk, segment, recovered.end.vouched))
+}
+
+fn write_again(disk: &dyn Disk, segment: &SegmentSummary, vouched: Lsn) -> Result<()> {
+    let offset_of = |lsn: Lsn| lsn.0 - segment.base.0 + SEGMENT_HEADER_BYTES;
     let align = WRITE_ALIGN as u64;
     // If no record vouches for this segment, its header may not be durable either.
-    let from = match recovered.end.vouched > last.base {
-        true => offset_of(recovered.end.vouched) / align * align,
+    let from = match vouched > segment.base {
+        true => offset_of(vouched) / align * align,
         false => 0,
     };
-    let until = offset_of(recovered.end.next).next_multiple_of(align);
+    let until = offset_of(segment.end).next_multiple_of(align);
     if from >= until {
         return Ok(());
     }
-    let file =
-        disk.open(&last.path, OpenMode::WriteDurable).map_err(Error::io(&last.path, "open"))?;
+    let file = disk
+        .open(&segment.path, OpenMode::WriteDurable)
+        .map_err(Error::io(&segment.path, "open"))?;
     let mut bytes = vec![0; (until - from) as usize];
-    let read = file.read_at(&mut bytes, from).map_err(Error::io(&last.path, "read"))?;
+    let read = file.read_at(&mut bytes, from).map_err(Error::io(&segment.path, "read"))?;
     let mut buffer = AlignedBuffer::with_capacity(bytes.len());
     buffer.extend_from_slice(&bytes[..read]);
     buffer.pad_to(bytes.len());
-    file.write_durable(&buffer, from).map_err(Error::io(&last.path, "write"))
+    file.write_durable(&buffer, from).map_err(Error::io(&segment.path, "write"))
 }
 
 /// Returns the position where the newest contiguous sequence of segments begins; zero if there is
@@ -483,4 +536,35 @@ pub(crate) fn oldest_position(disk: &dyn Disk, folder: &Path) -> Result<Lsn> {
         }
     }
     Ok(oldest)
+}
+
+/// Returns where to begin instead of the oldest position if the log was cached, and has holes where
+/// tables have its records: at the first of those that lead without a gap to the last durable one.
+pub(crate) fn behind_holes(
+    disk: &dyn Disk,
+    folder: &Path,
+    id: [u8; 16],
+    oldest: Lsn,
+) -> Result<Lsn> {
+    let (mut used, _) = list_used(disk, folder, id, &mut Recovered::default())?;
+    used.retain(|segment| segment.base >= oldest);
+    if !used.iter().any(|segment| segment.is_early) {
+        return Ok(oldest);
+    }
+    let (mut stretches, mut durable) = (Vec::<Range<Lsn>>::new(), oldest);
+    for Used { file, path, base, .. } in &used {
+        let (bytes, mut lsn) = (file.read_all().map_err(Error::io(path, "read"))?, *base);
+        while let Some(rest) = bytes.get((lsn.0 - base.0 + SEGMENT_HEADER_BYTES) as usize..) {
+            let Some((record, taken)) = record::decode(lsn, rest) else {
+                lsn.0 += record::ALIGN;
+                continue;
+            };
+            durable = durable.max(record.synced);
+            let start = stretches.pop_if(|last| last.end == lsn).map_or(lsn, |last| last.start);
+            lsn.0 += taken;
+            stretches.push(start..lsn);
+        }
+    }
+    let last = stretches.iter().find(|it| it.start <= durable && durable <= it.end);
+    Ok(last.map_or(durable, |last| last.start))
 }

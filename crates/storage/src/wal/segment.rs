@@ -13,6 +13,10 @@
 //! is written together with the first records, so a segment that was prepared and not used has
 //! none: its first block has zeros, or the header of the segment that the file was before. The
 //! header fits one sector, so it is written completely or not at all.
+//!
+//! A header is written once all earlier segments are durable. If a cached log writes it sooner, it
+//! has "unsynced" in bytes 56 to 64. A program that does not know this reads such a log, too, but
+//! takes what a loss of power has torn for damage.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,6 +34,7 @@ pub(super) const SEGMENT_HEADER_BYTES: u64 = WRITE_ALIGN as u64;
 const MAGIC: &[u8; 8] = b"holm wal";
 const FORMAT: u32 = 1;
 const FIELDS_END: usize = 56;
+const EARLY: &[u8; 8] = b"unsynced";
 
 /// Zeros are written in pieces of this size, in bytes: large enough for the disk's full speed.
 const ZERO_CHUNK_BYTES: usize = 256 << 10;
@@ -59,7 +64,8 @@ pub(super) struct Segment {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HeaderState {
     /// The segment holds the stream from `base` on; its file was created with `file_bytes` bytes.
-    Used { base: Lsn, file_bytes: u64 },
+    /// If it was begun early, those before it may not be durable.
+    Used { base: Lsn, file_bytes: u64, is_early: bool },
     /// The segment was prepared and never used.
     Unused,
 }
@@ -140,6 +146,11 @@ pub(super) fn encode_segment_header(
     block
 }
 
+/// Notes in a header block that earlier segments may not be durable.
+pub(super) fn mark_early(block: &mut [u8]) {
+    block[FIELDS_END..][..EARLY.len()].copy_from_slice(EARLY);
+}
+
 /// Reads the header of the segment called `number`.
 ///
 /// # Errors
@@ -151,9 +162,9 @@ pub(super) fn read_segment_header(
     number: u64,
     database_id: [u8; 16],
 ) -> Result<HeaderState> {
-    let mut bytes = [0; FIELDS_END];
+    let mut bytes = [0; FIELDS_END + EARLY.len()];
     let read = file.read_at(&mut bytes, 0).map_err(Error::io(path, "read"))?;
-    if bytes[..read].iter().all(|&byte| byte == 0) {
+    if bytes[..FIELDS_END].iter().all(|&byte| byte == 0) {
         return Ok(HeaderState::Unused);
     }
     decode_segment_header(&bytes[..read], number, database_id)
@@ -173,7 +184,7 @@ fn decode_segment_header(
     };
     let (magic, crc, form, found, base, id, file_bytes) =
         fields(bytes).map_err(|_| "the segment's header is cut short".to_string())?;
-    if magic != MAGIC || crc != checksum::of(&[&bytes[12..]]) {
+    if magic != MAGIC || crc != checksum::of(&[&bytes[12..FIELDS_END]]) {
         return Err("the segment's header has a bad checksum".into());
     }
     if form != FORMAT {
@@ -182,8 +193,11 @@ fn decode_segment_header(
     if id != database_id {
         return Err("the segment belongs to another database".into());
     }
+    let is_early = bytes[FIELDS_END..] == *EARLY;
     match found.cmp(&number) {
-        std::cmp::Ordering::Equal => Ok(HeaderState::Used { base: Lsn(base), file_bytes }),
+        std::cmp::Ordering::Equal => {
+            Ok(HeaderState::Used { base: Lsn(base), file_bytes, is_early })
+        }
         // The file was segment `found`, was renamed to become this one, and has not been used
         // since.
         std::cmp::Ordering::Less => Ok(HeaderState::Unused),

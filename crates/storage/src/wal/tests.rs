@@ -1,6 +1,7 @@
 //! Tests of the log on a simulated disk: stopped at every operation, torn, with flipped bits, full,
 //! and shared by threads.
 
+mod cached;
 mod threads;
 
 use std::io::ErrorKind;

@@ -8,6 +8,7 @@ use base::{Timestamp, checksum};
 use env::{AlignedBuffer, WRITE_ALIGN};
 
 use super::batch::Batch;
+use super::cached::Manner;
 use super::gate::Gate;
 use super::space::Unwritten;
 use super::{Appended, NEXT_RECORD_BYTES, Taken, WalStats};
@@ -47,6 +48,8 @@ pub(super) struct Queue {
     pub(super) writes: VecDeque<(Lsn, bool)>,
     /// The end of a write that must run alone, because the next batch repeats its last block.
     pub(super) alone: Option<Lsn>,
+    /// Segments with records that are only in the system's cache, and where those end at most.
+    pub(super) cached: Vec<(Arc<Segment>, Lsn)>,
     /// Number of coming batches to be padded to a full block, so that others can be written in
     /// parallel.
     pub(super) crowded: u32,
@@ -81,7 +84,7 @@ pub(super) struct Queue {
 impl Queue {
     /// Returns true if the calling thread should write the filling batch now.
     pub(super) fn takes_leader(&mut self) -> bool {
-        if self.leading || !self.filling.dirty {
+        if self.leading || (!self.filling.dirty && self.cached.is_empty()) {
             return false;
         }
         let under_way = self.writes.iter().filter(|(_, is_done)| !is_done).count();
@@ -99,8 +102,8 @@ impl Queue {
         self.writes.back().map_or(Lsn(0), |(end, _)| *end)
     }
 
-    /// Takes the filling batch, to be written.
-    pub(super) fn take(&mut self, durable: Lsn) -> Taken {
+    /// Takes the filling batch, to be written durably by itself.
+    pub(super) fn take_direct(&mut self, durable: Lsn) -> Taken {
         if cfg!(any(debug_assertions, shuttle)) && self.filling.begins_segment() {
             assert!(self.writes.iter().all(|(_, is_done)| *is_done), "a segment is begun alone");
         }
@@ -111,7 +114,8 @@ impl Queue {
         self.commits_taken = self.commits;
         let spare = self.spare_buffers.pop();
         let successor = self.filling.successor(spare);
-        Taken { until, batch: std::mem::replace(&mut self.filling, successor) }
+        let batch = std::mem::replace(&mut self.filling, successor);
+        Taken { until, batch, manner: Manner::Direct }
     }
 
     /// Removes a thread from the list whose record is in the filling batch, if that can be written

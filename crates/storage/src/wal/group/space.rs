@@ -24,7 +24,7 @@
 use std::sync::Arc;
 
 use super::held::Held;
-use super::{Batch, Queue, Taken, Wal};
+use super::{Queue, Taken, Wal};
 use crate::reserve::Reserve;
 use crate::sync::{MutexGuard, lock};
 use crate::wal::reader::{Recovered, make_durable, wipe_remains};
@@ -135,8 +135,8 @@ impl Wal {
         self.reserve.as_ref().is_some_and(|reserve| reserve.is_given_up())
     }
 
-    pub(super) fn write_batch(&self, batch: &mut Batch) -> Result<u64> {
-        self.or_with_reserve(|| batch.write())
+    pub(super) fn write_batch(&self, taken: &mut Taken) -> Result<u64> {
+        self.or_with_reserve(|| taken.write())
     }
 
     /// Runs `f`, and if the disk is full once more with the space of the reserve.
@@ -158,7 +158,7 @@ impl Wal {
         let batches = std::mem::take(&mut queue.unwritten.batches);
         drop(queue);
         for mut taken in batches {
-            let written = self.write_batch(&mut taken.batch);
+            let written = self.write_batch(&mut taken);
             self.finish(taken, written, on_durable);
         }
     }

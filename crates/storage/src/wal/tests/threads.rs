@@ -106,3 +106,35 @@ fn shuttle_finds_no_schedule_that_begins_a_segment_too_early() {
     };
     shuttle::check_random(explore, 3_000);
 }
+
+/// Threads sync, write to the cache, and flush.
+#[test]
+#[cfg(shuttle)]
+fn shuttle_finds_no_schedule_that_takes_the_cache_for_the_disk() {
+    use crate::sync::{Mutex, lock};
+    let explore = || {
+        let (disk, start) = (new_disk(), Arc::new(Mutex::new(Lsn(0))));
+        let wal = Arc::new(cached::open_cached(&disk));
+        let threads = ["sync", "sync", "sync", "write", "flush"].map(|job| {
+            let (wal, disk, start) = (wal.clone(), disk.clone(), start.clone());
+            spawn(move || {
+                let end = append_bytes(&wal, &[1; 1500]);
+                let (done, mode) = match job {
+                    "sync" => (wal.sync_to(end), CrashMode::LoseUnsynced),
+                    _ => (wal.write_to(end), CrashMode::KeepUnsynced),
+                };
+                done.unwrap();
+                if job == "flush" {
+                    *lock(&start) = end;
+                    wal.cover(end);
+                }
+                let start = lock(&start);
+                let found = read_log(&disk.crash(mode), &folder(), ID, *start, |_| Ok(()));
+                assert!(found.unwrap().end.next >= end, "{job}");
+            })
+        });
+        threads.into_iter().for_each(|thread| thread.join().unwrap());
+    };
+    shuttle::check_random(explore, 10_000);
+    shuttle::check_pct(explore, 10_000, 4);
+}
