@@ -16,6 +16,9 @@ use crate::status::{MemberStatus, Status};
 /// Time within which the shards have leaders after a failure, and those have told of them.
 const TOLD_TIME: Duration = Duration::from_secs(3);
 
+/// Time within which the last message of a node that has died is usually read.
+const UNDER_WAY_MS: u64 = 100;
+
 /// Pause before a change of the members is tried again, while another one is under way.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -30,6 +33,7 @@ impl Node {
     /// `Refused` if there is no such node, or a shard would have no majority without it;
     /// `Unsettled` if this node does not lead.
     pub fn remove(&self, node: NodeId, gives_shards_up: bool, at_most: Duration) -> Result<()> {
+        self.await_answers();
         let is_gone = || self.status().members.iter().all(|it| it.node != node);
         let needs_if = |status: &Status, gives_up: bool| {
             let is_lost = |it| is_lost(status, it, gives_up);
@@ -86,6 +90,14 @@ impl Node {
         removed.map_err(|error| if stands_by { half_way(node, error) } else { error })
     }
 
+    /// Waits until each member has answered anew, or counts as silent. One that has just died
+    /// would still count as a copy that stays.
+    fn await_answers(&self) {
+        let since = self.shared.now().0 + UNDER_WAY_MS;
+        let is_known = |member: &MemberStatus| member.heard_at_ms > since || !member.answers();
+        self.wait_until(TOLD_TIME, || self.status().members.iter().all(is_known));
+    }
+
     /// Takes the votes of a node away while it still answers, and gives them to no other.
     fn stand_by(&self, node: NodeId, at_most: Duration) -> Result<()> {
         let standing_by = |status: &Status| {
@@ -118,6 +130,7 @@ impl Node {
         if node == self.id() {
             return self.hand_over_to(None).and(Err(Error::not_leading()));
         }
+        self.await_answers();
         let exchanged = |status: &Status| {
             let spares = status.members.iter().filter(|member| {
                 !member.is_voter

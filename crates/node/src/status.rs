@@ -76,6 +76,8 @@ pub struct MemberStatus {
     pub has_answered: bool,
     /// Time since the leader last heard from it, in milliseconds.
     pub silent_ms: u64,
+    /// When that was, by the ticks of this node.
+    pub heard_at_ms: u64,
     /// True while it gets a snapshot of all the data.
     pub gets_snapshot: bool,
     /// Why there is no connection to it, if there is none.

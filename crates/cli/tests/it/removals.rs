@@ -28,6 +28,21 @@ fn until_on(bed: &Bed, of: &Served, is_so: impl Fn(&[u64]) -> bool) -> Vec<u64> 
     })
 }
 
+/// The removal was begun, and the cluster stood still.
+#[test]
+fn a_node_that_has_just_fallen_silent_is_not_counted_on() {
+    let bed = Bed::new();
+    let nodes = three(&bed);
+    lead(&bed, &nodes[0], "1");
+    let status = until(&bed, &nodes[0], can_lose(1));
+    let mut members = status["members"].as_array().unwrap().iter();
+    let second = members.find(|it| it["address"] == nodes[1].address).unwrap()["node"].to_string();
+    nodes[2].signal("-STOP");
+    let said = refused(&bed, &nodes[0], &["remove", &second]);
+    assert!(said.contains("the cluster would stop"), "{said}");
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
+}
+
 /// A drain of the leader hands the leadership over, and so goes on during an election.
 #[test]
 fn commands_go_on_through_changes_of_the_leader() {

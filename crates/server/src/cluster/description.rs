@@ -255,6 +255,7 @@ mod tests {
             behind: 0,
             has_answered: true,
             silent_ms: *silent_ms,
+            heard_at_ms: 0,
             gets_snapshot: *silent_ms == GETS_DATA,
             failure: None,
         };
