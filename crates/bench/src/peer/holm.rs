@@ -5,8 +5,10 @@
 //! transactions; each get and each scan has its own snapshot; read-modify-write uses `transact`,
 //! whose closure counts its attempts.
 //!
-//! As the peers do, `holm` keeps no old versions, uses no compression, and leaves the log of
-//! commits without a sync in the system's cache. Variants run only when they are named.
+//! `holm` keeps no old versions and uses no compression, because the peers do not either. Variants
+//! run only when they are named: `holm-defaults` has default settings except for the memory,
+//! `holm-norow` answers hot reads without the row cache, and `holm-cached` does not sync the log
+//! unless a commit asks for it, as the peers.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -22,13 +24,13 @@ pub(crate) const PEERS: [Peer; 4] = [
     Peer {
         name: "holm",
         role: Role::Ours,
-        settings: "serializable transactions, no past kept, no compression, a cached log",
+        settings: "serializable transactions, no past kept, no compression",
         open: |setup| open(setup, plain(setup)),
     },
     Peer {
         name: "holm-defaults",
         role: Role::Variant,
-        settings: "as holm, with the defaults: ten minutes of the past, compression, no cached log",
+        settings: "as holm, with the defaults: ten minutes of the past, compression",
         open: |setup| open(setup, defaults(setup)),
     },
     Peer {
@@ -38,10 +40,10 @@ pub(crate) const PEERS: [Peer; 4] = [
         open: |setup| open(setup, without_row_cache(setup)),
     },
     Peer {
-        name: "holm-uncached",
+        name: "holm-cached",
         role: Role::Variant,
-        settings: "as holm, with commits that need no sync on the disk within 4 MiB",
-        open: |setup| open(setup, plain(setup).cached_log(false)),
+        settings: "as holm, with the log of unsynced commits in the system's cache",
+        open: |setup| open(setup, plain(setup).cached_log(true)),
     },
 ];
 
@@ -54,7 +56,7 @@ fn defaults(setup: &Setup<'_>) -> Options {
 }
 
 fn plain(setup: &Setup<'_>) -> Options {
-    defaults(setup).retention(Duration::ZERO).compression(Compression::None).cached_log(true)
+    defaults(setup).retention(Duration::ZERO).compression(Compression::None)
 }
 
 fn without_row_cache(setup: &Setup<'_>) -> Options {
