@@ -99,7 +99,8 @@ impl Wal {
 /// Syncs what a killed process has left in the cache. It is also written again, but a full disk
 /// may put that off, and the log counts as durable meanwhile.
 pub(super) fn sync_recovered(disk: &dyn Disk, recovered: &Recovered) -> Result<()> {
-    recovered.cached().try_for_each(|segment| {
+    let last = recovered.cached().next().and(recovered.segments.last());
+    recovered.cached().chain(last).try_for_each(|segment| {
         let file = disk.open(&segment.path, OpenMode::Write);
         file.and_then(|file| file.sync()).map_err(Error::io(&segment.path, "sync"))
     })

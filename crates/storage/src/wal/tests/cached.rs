@@ -58,6 +58,19 @@ fn a_sync_that_finds_the_disk_full_is_not_tried_again() {
     let (wal, _) = cached(&disk);
     disk.fail_at(disk.operations() + 2, ErrorKind::StorageFull);
     assert!(matches!(wal.sync_to(wal.next()), Err(Error::LogFailed { .. })));
+    let (_, shown) = open(&disk, Lsn(0)).unwrap();
+    assert!(shown.len() == 30 && without_power(&disk, Lsn(0)) == shown);
+}
+
+#[test]
+fn an_opening_without_space_to_write_again_has_synced() {
+    let disk = new_disk();
+    let _killed = cached(&disk);
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    assert!(open(&disk, Lsn(0)).unwrap().0.waits_for_space());
+    disk.set_capacity_bytes(u64::MAX);
+    expect_prefix(&without_power(&disk, Lsn(0)), 30, 30, "after");
 }
 
 /// The first opening ends anywhere, but leaves the system's cache to the second.
