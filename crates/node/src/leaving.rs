@@ -34,6 +34,16 @@ impl Node {
     /// `Unsettled` if this node does not lead.
     pub fn remove(&self, node: NodeId, gives_shards_up: bool, at_most: Duration) -> Result<()> {
         self.await_answers();
+        self.remove_now(node, gives_shards_up, at_most)
+    }
+
+    /// As [`Node::remove`], by what is known of the other nodes now.
+    pub(crate) fn remove_now(
+        &self,
+        node: NodeId,
+        gives_shards_up: bool,
+        at_most: Duration,
+    ) -> Result<()> {
         let is_gone = || self.status().members.iter().all(|it| it.node != node);
         let needs_if = |status: &Status, gives_up: bool| {
             let is_lost = |it| is_lost(status, it, gives_up);

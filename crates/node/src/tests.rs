@@ -304,7 +304,8 @@ fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {
         go_on
     };
     let _stopped: Vec<_> = nodes[1..].iter().map(stop).collect();
-    assert!(nodes[0].remove(learner, false, Duration::from_millis(300)).is_err());
+    // As if they had stopped right after the answers that a removal waits for.
+    assert!(nodes[0].remove_now(learner, false, Duration::from_millis(300)).is_err());
     // It took no connection of that node any more, even if the others made that their leader.
     until(&nodes[0], |status| status.leaving == [learner]);
     assert!(nodes[0].address_of(learner).is_some());
