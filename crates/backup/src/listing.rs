@@ -1,9 +1,9 @@
 //! Finds the sets of a place while the newest log is replaced every few seconds.
 //!
 //! A listing is not of one moment. It can pass the name of the new log before that is written, and
-//! reach the old one after it is deleted: then nothing shows that a log is missing. Object stores
-//! list in order, and each log has a later name than the last, so this cannot happen there. For
-//! directories, and the random names of older programs, a second listing has to confirm the first.
+//! reach the old one after it is deleted: then nothing shows that a log is missing. Each log has a
+//! later name than the last, so this cannot happen in a store that lists in order. Directories do
+//! not, and older programs chose random names. So a second listing always has to confirm the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

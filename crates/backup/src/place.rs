@@ -206,7 +206,10 @@ impl Place {
         }
         let time = UPLOAD_TIME + Duration::from_secs((len / UPLOAD_BYTES_PER_S) as u64);
         tokio::time::timeout(time, put).await.map_err(|_| {
-            let late = std::io::Error::other(format!("{len} bytes were not taken within {time:?}"));
+            let late = std::io::Error::other(format!(
+                "{len} bytes were not taken within {time:?}: check the store; on a link below \
+                 1 Mbit/s set AWS_TIMEOUT=1h (or GOOGLE_TIMEOUT, AZURE_TIMEOUT)"
+            ));
             let source = HttpError::new(HttpErrorKind::Timeout, late).into();
             object_store::Error::Generic { store: "upload", source }
         })?
@@ -239,8 +242,8 @@ impl Place {
         Ok(found)
     }
 
-    /// Returns only their names. For a directory that takes a moment, where the library goes on to
-    /// look at each file, and leaves out one that is replaced meanwhile.
+    /// Returns only their names. A directory is read directly: the library also looks at each file,
+    /// which takes long, and leaves out one that is replaced meanwhile.
     pub(crate) async fn description_names(&self, folder: &str) -> Result<BTreeSet<String>> {
         let Some(path) = self.directory.as_ref().map(|directory| directory.join(folder)) else {
             return Ok(self.descriptions(folder).await?.into_iter().map(|it| it.name).collect());

@@ -214,7 +214,7 @@ impl Options {
     }
 
     /// Sets whether commits with [`Durability::None`] may stay in the system's cache until they are
-    /// in tables. Off by default. It saves a disk under load nearly half of its writes, and a loss
+    /// in tables. Off by default. It saves a busy disk about a third of its writes, and a loss
     /// of power can take all of them that are in no table yet, instead of the last 4 MiB.
     ///
     /// Other commits, and what the end of the process can take, are the same either way.
