@@ -179,3 +179,19 @@ fn a_cached_log_is_not_synced_for_flushes_and_a_killed_process_loses_little() {
     check(disk.crash(CrashMode::KeepUnsynced), &clock, &[number - 3], &told, "killed");
     check(disk.crash(CrashMode::LoseUnsynced), &clock, &[10], &told, "without power");
 }
+
+/// A flush takes only visible commits, and this one is not visible until it is synced.
+#[test]
+fn a_durable_commit_that_is_not_awaited_does_not_stop_the_flushes_of_a_cached_log() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));
+    let db = open(&disk, &clock, true, true);
+    let keyspace = db.keyspace("k").unwrap();
+    let mut pending = Vec::new();
+    while db.stats().engine.flushes < 3 {
+        let mut txn = db.transaction().durability(Durability::Sync).begin();
+        txn.put(&keyspace, pending.len().to_string(), [7; 900]).unwrap();
+        pending.push(txn.try_order().unwrap());
+    }
+    let db = open(&disk.crash(CrashMode::LoseUnsynced), &clock, false, false);
+    assert!(db.get(&db.find_keyspace("k").unwrap(), "0").unwrap().is_some());
+}

@@ -23,7 +23,8 @@ use std::sync::Arc;
 use base::{Timestamp, checksum};
 use env::Disk;
 
-use super::reader::{Recovered, remove_torn_segments};
+use super::reader::Recovered;
+use super::reader::tail::remove_torn_segments;
 use super::record::{self, EMBEDDED_GROUP, RecordKind};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::{Lsn, segment_name};
@@ -447,9 +448,8 @@ impl Wal {
                 }
                 queue.stats.syncs += u64::from(is_synced);
                 queue.stats.bytes_written += bytes;
-                if queue.spare_buffers.len() < WRITES_MAX {
-                    queue.spare_buffers.extend(taken.batch.into_spare_buffer());
-                }
+                let room = WRITES_MAX - queue.spare_buffers.len();
+                queue.spare_buffers.extend(taken.batch.into_spare_buffers().take(room));
             }
             Err(Error::DiskFull { .. }) => queue.unwritten.add(taken),
             Err(_) if cfg!(mutant = "tries_a_failed_write_again") => queue.unwritten.add(taken),

@@ -8,9 +8,7 @@
 //!
 //! Records are read in order until one at X is incomplete. If `S > X` for any valid record beyond
 //! X, the bytes at X were durable once: damage. A file shorter than its header says is damage, too.
-//! Otherwise X is the end: beyond it are the remains of writes that were never synced. They are
-//! overwritten with zeros before the log is used again: otherwise new records could end just where
-//! an old one begins, which would then be read as part of the log.
+//! Otherwise X is the end: beyond it are the remains of writes that were never synced.
 //!
 //! A full segment ends with a record that names the next one, whose file was durable by then, at
 //! its full length. So a newest segment that is missing completely is detected as well. If it is
@@ -18,22 +16,20 @@
 //!
 //! In a cached log X may lie in an earlier segment, if all later ones were begun early. They lie
 //! beyond X then, and are removed.
-//!
-//! Files below the segment with the start are not needed, whatever is in them. From there on, the
-//! first segment that is missing or has a damaged header ends the log like a damaged record.
 
-use std::ops::Range;
+mod files;
+pub(super) mod salvage;
+pub(super) mod tail;
+
 use std::path::{Path, PathBuf};
 
 use base::Timestamp;
-use env::{AlignedBuffer, Disk, File, OpenMode, WRITE_ALIGN};
+use env::{Disk, OpenMode};
 
+use self::files::{Used, cut_at_damage, list_used};
 use super::Lsn;
 use super::record::{self, EMBEDDED_GROUP, NextSegment, Record, RecordKind};
-use super::segment::{
-    HeaderState, SEGMENT_HEADER_BYTES, list_segment_files, list_segments, read_segment_header,
-    segment_name, sound_base,
-};
+use super::segment::{SEGMENT_HEADER_BYTES, list_segment_files, segment_name};
 use crate::{Error, Result};
 
 /// The result of reading the log.
@@ -245,98 +241,6 @@ fn check_next(
     Ok(Some(DamagedSpan { lsn: recovered.end.next, path, offset: 0, what }))
 }
 
-/// A segment in use, before its records are read.
-struct Used {
-    number: u64,
-    base: Lsn,
-    path: PathBuf,
-    file: Box<dyn File>,
-    file_bytes: u64,
-    /// The length of the file when the segment was begun, in bytes.
-    made_bytes: u64,
-    /// True if it was begun before those before it were durable.
-    is_early: bool,
-}
-
-/// The number of a segment with a damaged header, and the damage.
-type DamagedHeader = (u64, DamagedSpan);
-
-/// Divides the files of the log into used ones, those with a damaged header, and prepared ones.
-fn list_used(
-    disk: &dyn Disk,
-    folder: &Path,
-    database_id: [u8; 16],
-    recovered: &mut Recovered,
-) -> Result<(Vec<Used>, Vec<DamagedHeader>)> {
-    let (mut used, mut damaged) = (Vec::new(), Vec::new());
-    for number in list_segments(disk, folder)? {
-        let path = folder.join(segment_name(number));
-        let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
-        let file_bytes = file.len().map_err(Error::io(&path, "read the length of"))?;
-        match read_segment_header(&*file, &path, number, database_id) {
-            Ok(HeaderState::Unused) => recovered.unused.push(number),
-            Ok(HeaderState::Used { base, file_bytes: made_bytes, is_early }) => {
-                used.push(Used { number, base, path, file, file_bytes, made_bytes, is_early })
-            }
-            Err(Error::Damaged { path, offset, what }) => {
-                damaged.push((number, DamagedSpan { lsn: Lsn(0), path, offset, what }));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok((used, damaged))
-}
-
-/// Removes from the list the first segment that cannot be read although it is needed, and all after
-/// it. Returns what is wrong with it.
-fn cut_at_damage(
-    used: &mut Vec<Used>,
-    damaged: Vec<DamagedHeader>,
-    folder: &Path,
-    start: Lsn,
-    recovered: &mut Recovered,
-) -> Option<DamagedSpan> {
-    // Segments before this one end at or below the start.
-    let first = used.iter().rposition(|segment| segment.base <= start);
-    let first_number = first.map_or(0, |first| used[first].number);
-    let (needed, unneeded): (Vec<_>, Vec<_>) =
-        damaged.into_iter().partition(|(number, _)| *number > first_number);
-    recovered.unused.extend(unneeded.into_iter().map(|(number, _)| number));
-    let header = needed.into_iter().next().map(|(number, damage)| {
-        used.retain(|segment| segment.number < number);
-        damage
-    });
-    // The log may have been created, and the manifest not updated yet.
-    let is_new = start == Lsn(0) && used.first().is_none_or(|first| first.number == 1);
-    if first.is_none() && !is_new {
-        let what = format!("the segment with position {start} is missing");
-        let missing = DamagedSpan { lsn: Lsn(0), path: folder.to_path_buf(), offset: 0, what };
-        let header = header.filter(|_| used.is_empty());
-        used.clear();
-        return Some(header.unwrap_or(missing));
-    }
-    let from = first.unwrap_or(0);
-    let Some((at, what)) = find_gap(&used[from..]) else { return header };
-    let path = used[from + at].path.clone();
-    used.truncate(from + at);
-    Some(DamagedSpan { lsn: Lsn(0), path, offset: 0, what })
-}
-
-/// Returns the first segment that does not continue the one before it, and why.
-fn find_gap(used: &[Used]) -> Option<(usize, String)> {
-    used.windows(2).enumerate().find_map(|(at, pair)| {
-        let [before, after] = pair else { return None };
-        let what = if after.number != before.number + 1 {
-            format!("segment {} is missing before it", after.number - 1)
-        } else if after.base < before.base || after.base.0 - before.base.0 > before.file_bytes {
-            format!("it does not follow segment {}", before.number)
-        } else {
-            return None;
-        };
-        Some((at + 1, what))
-    })
-}
-
 /// Reads one segment's records from `start` on. `later` has those after it.
 fn read_segment(
     segment: &Used,
@@ -445,126 +349,4 @@ fn find_beyond(end: Lsn, from: Lsn, rest: &[u8]) -> Beyond {
         beyond.end = beyond.end.max(Lsn(from.0 + until.min(rest.len() as u64)));
     }
     beyond
-}
-
-/// Removes the segments beyond the end of the log, durably. The last goes first: a gap is damage.
-pub(super) fn remove_torn_segments(disk: &dyn Disk, folder: &Path, log: &Recovered) -> Result<()> {
-    let sync = || disk.sync_dir(folder).map_err(Error::io(folder, "sync"));
-    // Also without any: a process may have died between a removal and its sync.
-    sync()?;
-    log.torn_segments.iter().rev().try_for_each(|path| {
-        disk.remove(path).map_err(Error::io(path, "remove"))?;
-        sync()
-    })
-}
-
-/// Overwrites the remains of torn writes beyond the end of the log with zeros.
-///
-/// # Durability
-/// The zeros are durable when this returns.
-pub(super) fn wipe_remains(disk: &dyn Disk, recovered: &Recovered) -> Result<()> {
-    let Some(last) = recovered.segments.last() else { return Ok(()) };
-    let from = recovered.end.next.0 - last.base.0 + SEGMENT_HEADER_BYTES;
-    wipe(disk, &last.path, from..recovered.end.remains_end, last.file_bytes)?;
-    let Some(next) = recovered.end.goes_on_in else { return Ok(()) };
-    let path = last.path.with_file_name(segment_name(next.number));
-    wipe(disk, &path, SEGMENT_HEADER_BYTES..recovered.end.next_remains_end, next.file_bytes)
-}
-
-/// Overwrites some bytes of a file with zeros, durably, up to the end of their block.
-fn wipe(disk: &dyn Disk, path: &Path, remains: Range<u64>, file_bytes: u64) -> Result<()> {
-    let until = remains.end.next_multiple_of(WRITE_ALIGN as u64).min(file_bytes);
-    let file = disk.open(path, OpenMode::Write).map_err(Error::io(path, "open"))?;
-    if until > remains.start {
-        let zeros = vec![0; (until - remains.start) as usize];
-        file.write_at(&zeros, remains.start).map_err(Error::io(path, "write"))?;
-    }
-    // Also without remains: a process may have died between its zeros and their sync.
-    file.sync().map_err(Error::io(path, "sync"))
-}
-
-/// Writes the end of the log again, from the position above which no later record vouches for it.
-///
-/// These bytes were read, but may not be on the disk: a process that died, or whose write failed,
-/// can leave them only in the system's memory. The next record will vouch for them. A sync is not
-/// enough, because after a failed sync a system no longer knows that the page is unwritten. Writing
-/// the same bytes in place is safe.
-///
-/// # Durability
-/// Everything that was read is durable when this returns.
-pub(super) fn make_durable(disk: &dyn Disk, recovered: &Recovered) -> Result<()> {
-    let mut segments = recovered.cached().chain(recovered.segments.last());
-    segments.try_for_each(|segment| write_again(disk, segment, recovered.end.vouched))
-}
-
-fn write_again(disk: &dyn Disk, segment: &SegmentSummary, vouched: Lsn) -> Result<()> {
-    let offset_of = |lsn: Lsn| lsn.0 - segment.base.0 + SEGMENT_HEADER_BYTES;
-    let align = WRITE_ALIGN as u64;
-    // If no record vouches for this segment, its header may not be durable either.
-    let from = match vouched > segment.base {
-        true => offset_of(vouched) / align * align,
-        false => 0,
-    };
-    let until = offset_of(segment.end).next_multiple_of(align);
-    if from >= until {
-        return Ok(());
-    }
-    let file = disk
-        .open(&segment.path, OpenMode::WriteDurable)
-        .map_err(Error::io(&segment.path, "open"))?;
-    let mut bytes = vec![0; (until - from) as usize];
-    let read = file.read_at(&mut bytes, from).map_err(Error::io(&segment.path, "read"))?;
-    let mut buffer = AlignedBuffer::with_capacity(bytes.len());
-    buffer.extend_from_slice(&bytes[..read]);
-    buffer.pad_to(bytes.len());
-    file.write_durable(&buffer, from).map_err(Error::io(&segment.path, "write"))
-}
-
-/// Returns the position where the newest contiguous sequence of segments begins; zero if there is
-/// none. Used when the manifest is lost: segments before a gap must have been released.
-pub(crate) fn oldest_position(disk: &dyn Disk, folder: &Path) -> Result<Lsn> {
-    let mut oldest = Lsn(0);
-    let mut follows = None;
-    for number in list_segments(disk, folder)? {
-        let path = folder.join(segment_name(number));
-        let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
-        if let Some(base) = sound_base(&*file, number).map_err(Error::io(&path, "read"))? {
-            if follows != Some(number) {
-                oldest = base;
-            }
-            follows = Some(number + 1);
-        }
-    }
-    Ok(oldest)
-}
-
-/// Returns where to begin instead of the oldest position if the log was cached, and has holes where
-/// tables have its records: at the first of those that lead without a gap to the last durable one.
-pub(crate) fn behind_holes(
-    disk: &dyn Disk,
-    folder: &Path,
-    id: [u8; 16],
-    oldest: Lsn,
-) -> Result<Lsn> {
-    let (mut used, _) = list_used(disk, folder, id, &mut Recovered::default())?;
-    used.retain(|segment| segment.base >= oldest);
-    if !used.iter().any(|segment| segment.is_early) {
-        return Ok(oldest);
-    }
-    let (mut stretches, mut durable) = (Vec::<Range<Lsn>>::new(), oldest);
-    for Used { file, path, base, .. } in &used {
-        let (bytes, mut lsn) = (file.read_all().map_err(Error::io(path, "read"))?, *base);
-        while let Some(rest) = bytes.get((lsn.0 - base.0 + SEGMENT_HEADER_BYTES) as usize..) {
-            let Some((record, taken)) = record::decode(lsn, rest) else {
-                lsn.0 += record::ALIGN;
-                continue;
-            };
-            durable = durable.max(record.synced);
-            let start = stretches.pop_if(|last| last.end == lsn).map_or(lsn, |last| last.start);
-            lsn.0 += taken;
-            stretches.push(start..lsn);
-        }
-    }
-    let last = stretches.iter().find(|it| it.start <= durable && durable <= it.end);
-    Ok(last.map_or(durable, |last| last.start))
 }

@@ -27,7 +27,8 @@ use super::held::Held;
 use super::{Queue, Taken, Wal};
 use crate::reserve::Reserve;
 use crate::sync::{MutexGuard, lock};
-use crate::wal::reader::{Recovered, make_durable, wipe_remains};
+use crate::wal::reader::Recovered;
+use crate::wal::reader::tail::{make_durable, wipe_remains};
 use crate::{Error, Result};
 
 /// Batches that could not be written for lack of space.

@@ -1,0 +1,61 @@
+//! Finding where replay can begin, for a repair that has no manifest to say so.
+
+use std::ops::Range;
+use std::path::Path;
+
+use env::{Disk, OpenMode};
+
+use super::Recovered;
+use super::files::{Used, list_used};
+use crate::wal::segment::{SEGMENT_HEADER_BYTES, list_segments, segment_name, sound_base};
+use crate::wal::{Lsn, record};
+use crate::{Error, Result};
+
+/// Returns the position where the newest contiguous sequence of segments begins; zero if there is
+/// none. Used when the manifest is lost: segments before a gap must have been released.
+pub(crate) fn oldest_position(disk: &dyn Disk, folder: &Path) -> Result<Lsn> {
+    let mut oldest = Lsn(0);
+    let mut follows = None;
+    for number in list_segments(disk, folder)? {
+        let path = folder.join(segment_name(number));
+        let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
+        if let Some(base) = sound_base(&*file, number).map_err(Error::io(&path, "read"))? {
+            if follows != Some(number) {
+                oldest = base;
+            }
+            follows = Some(number + 1);
+        }
+    }
+    Ok(oldest)
+}
+
+/// Returns where to begin instead of the oldest position if the log was cached, and has holes where
+/// tables have its records: at the first of those that lead without a gap to the last durable one.
+pub(crate) fn behind_holes(
+    disk: &dyn Disk,
+    folder: &Path,
+    id: [u8; 16],
+    oldest: Lsn,
+) -> Result<Lsn> {
+    let (mut used, _) = list_used(disk, folder, id, &mut Recovered::default())?;
+    used.retain(|segment| segment.base >= oldest);
+    if !used.iter().any(|segment| segment.is_early) {
+        return Ok(oldest);
+    }
+    let (mut stretches, mut durable) = (Vec::<Range<Lsn>>::new(), oldest);
+    for Used { file, path, base, .. } in &used {
+        let (bytes, mut lsn) = (file.read_all().map_err(Error::io(path, "read"))?, *base);
+        while let Some(rest) = bytes.get((lsn.0 - base.0 + SEGMENT_HEADER_BYTES) as usize..) {
+            let Some((record, taken)) = record::decode(lsn, rest) else {
+                lsn.0 += record::ALIGN;
+                continue;
+            };
+            durable = durable.max(record.synced);
+            let start = stretches.pop_if(|last| last.end == lsn).map_or(lsn, |last| last.start);
+            lsn.0 += taken;
+            stretches.push(start..lsn);
+        }
+    }
+    let last = stretches.iter().find(|it| it.start <= durable && durable <= it.end);
+    Ok(last.map_or(durable, |last| last.start))
+}
