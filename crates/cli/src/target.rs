@@ -176,6 +176,11 @@ impl Target {
         }
     }
 
+    /// Creates a local database that is of no use until it is filled and closed.
+    pub(crate) fn create_to_fill(&self) -> Result<Store> {
+        self.open_with(Options::new().cached_log(true)).map(Store::Directory)
+    }
+
     /// Opens an existing local database, for commands that do not work with a server.
     pub(crate) fn open_directory(&self) -> Result<Db> {
         self.open_with(Options::new().create_if_missing(false))

@@ -8,7 +8,8 @@ use base::Timestamp;
 use base::quantity::{self, Size};
 use holm_backup::{Backups, Key, Kind, SaveOptions, Set, time};
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
+use server::Signals;
+use tokio::sync::oneshot;
 
 use super::Context;
 use crate::exit::{Code, Failure, Result, say};
@@ -21,6 +22,9 @@ use crate::when;
 
 const EVERY_DEFAULT: Duration = Duration::from_secs(5);
 const KEEP_FOR_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Time after a signal until the user is told what the program waits for.
+const SLOW_STOP: Duration = Duration::from_secs(2);
 
 /// Makes a backup in a directory or an object store, while the database is in use.
 ///
@@ -174,16 +178,11 @@ fn follow(
     every: Duration,
     options: &SaveOptions,
 ) -> Result {
-    let stopped = async {
-        let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
-        let (Ok(mut interrupt), Ok(mut terminate)) = signals else {
-            return std::future::pending().await;
-        };
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    };
+    let (stop, stopped) = oneshot::channel();
+    // A task, because the backup may hang in a call of the system.
+    db.wait(async { Signals::new().map(|signals| drop(tokio::spawn(stop_at(signals, stop)))) })
+        .map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
+    let stopped = async { _ = stopped.await };
     let mut written = Ok(());
     let told = |set: std::result::Result<&Set, &holm_backup::Error>| match set {
         // One every few seconds would say nothing.
@@ -196,6 +195,18 @@ fn follow(
     };
     db.wait(backups.follow(db, every, options, stopped, told))?;
     written
+}
+
+/// Has the backup stop at the first signal, and ends the program at the second.
+async fn stop_at(mut signals: Signals, stop: oneshot::Sender<()>) {
+    signals.next().await;
+    _ = stop.send(());
+    if tokio::time::timeout(SLOW_STOP, signals.next()).await.is_err() {
+        say("the last changes are still being saved; another signal ends this without them");
+        signals.next().await;
+    }
+    say("ended before the last changes were saved: run the backup again for them");
+    std::process::exit(Code::Failed as i32);
 }
 
 fn tell(context: &mut Context, set: &Set) -> Result {

@@ -167,7 +167,7 @@ fn restore_new(
     // First, so that a wrong target leaves no directory.
     let runtime = crate::store::runtime()?;
     let backups = runtime.block_on(backups)?;
-    let db = other.open_or_create()?.asynchronous()?;
+    let db = other.create_to_fill()?.asynchronous()?;
     let restored = db.wait(backups.restore(&db, options));
     let filled = db.wait(db.now());
     let closed = db.close();

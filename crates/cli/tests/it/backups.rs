@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use holm_client::Database;
 use serde_json::Value;
 
-use crate::bed::{Bed, Said};
+use crate::bed::{Bed, HOLM, Said};
 use crate::cluster::{three, wait_for};
 use crate::served::Served;
 use crate::sharded::{leaders, three_with_shards};
@@ -229,12 +229,7 @@ fn an_object_store_may_be_slow_and_fail() {
     let bed = Bed::new();
     let store = Store::start();
     let holm = |command: &str| {
-        let settings = format!(
-            "export AWS_ENDPOINT=http://{} AWS_ALLOW_HTTP=true AWS_REGION=here \
-             AWS_ACCESS_KEY_ID=me AWS_SECRET_ACCESS_KEY=secret",
-            store.address
-        );
-        let said = Said::from(bed.sh(&format!("{settings}\nholm {command}")));
+        let said = Said::from(bed.sh(&format!("{}\nholm {command}", store.settings())));
         (said.code, String::from_utf8(said.out).unwrap())
     };
     for round in 0..7 {
@@ -258,6 +253,27 @@ fn an_object_store_may_be_slow_and_fail() {
     assert!(!said.contains("secret"));
 }
 
+#[test]
+fn a_second_signal_ends_a_backup_whose_store_hangs() {
+    let (bed, store) = (Bed::new(), Store::start());
+    let served = Served::start(&bed, &[]);
+    bed.ok(&["--db", &served.url(), "put", "a", "1"]);
+    let mut command = bed.command("sh");
+    let follow = format!("exec {HOLM} --db {} backup s3://bucket --follow", served.url());
+    command.args(["-c", &format!("{}\n{follow}", store.settings())]);
+    let mut following = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let first = BufReader::new(following.stdout.as_mut().unwrap()).lines().next();
+    assert!(first.unwrap().unwrap().contains("all rows"));
+    let _hangs = store.files.lock().unwrap();
+    bed.ok(&["--db", &served.url(), "put", "a", "2"]);
+    let mut said = BufReader::new(following.stderr.take().unwrap()).lines();
+    for expected in ["another signal ends this", "run the backup again"] {
+        bed.sh(&format!("kill {}", following.id()));
+        assert!(said.any(|line| line.unwrap().contains(expected)), "{expected}");
+    }
+    assert_eq!(following.wait().unwrap().code(), Some(1));
+}
+
 /// An object store that speaks as much of S3 as backups need. It lists in short pages, answers some
 /// requests late, some with an error after it has carried them out, and some in part or not at
 /// all.
@@ -279,6 +295,15 @@ impl Store {
             }
         });
         store
+    }
+
+    /// Returns the line with which a shell finds it.
+    fn settings(&self) -> String {
+        format!(
+            "export AWS_ENDPOINT=http://{} AWS_ALLOW_HTTP=true AWS_REGION=here \
+             AWS_ACCESS_KEY_ID=me AWS_SECRET_ACCESS_KEY=secret",
+            self.address
+        )
     }
 }
 

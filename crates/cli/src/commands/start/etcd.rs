@@ -15,7 +15,6 @@ use holm_client::{Admin, Database, Error};
 use server::LocalCalls;
 use server::config::Config;
 use tls::NodeCerts;
-use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use super::own;
@@ -97,13 +96,9 @@ async fn serve_on(
 
 /// Waits until the process is told to end.
 async fn stopped() {
-    let told = async |kind| match signal(kind) {
-        Ok(mut signal) => _ = signal.recv().await,
+    match server::Signals::new() {
+        Ok(mut signals) => _ = signals.next().await,
         Err(_) => std::future::pending().await,
-    };
-    tokio::select! {
-        () = told(SignalKind::terminate()) => {}
-        () = told(SignalKind::interrupt()) => {}
     }
 }
 
