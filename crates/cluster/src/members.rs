@@ -11,11 +11,15 @@
 //! # Invariants
 //! * The number of voters stays odd, unless an operator has removed one.
 //! * A node becomes a voter only when it has all committed entries.
+//! * The voters change only while the new ones answer: a change is in force once it is begun, so
+//!   without them the group could neither finish it nor take it back.
 //!
 //! # Not here
 //! How the change takes place, through a joint configuration: [`raft`] does it.
 
 use raft::{Config, ReplicaId};
+
+use crate::ids::node_of;
 
 /// The leader's view of another replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,12 +81,33 @@ pub fn next_members(
     (voters != config.voters || learners != config.learners).then_some((voters, learners))
 }
 
+/// Returns true if a group can make these nodes its voters: most of them answer, and each that has
+/// no vote yet.
+pub fn may_vote(config: &Config, nodes: &[ReplicaId], answers: impl Fn(ReplicaId) -> bool) -> bool {
+    let votes = |node: &ReplicaId| config.voters.iter().any(|id| node_of(*id) == *node);
+    let silent: Vec<_> = nodes.iter().copied().filter(|node| !answers(*node)).collect();
+    let is_same = nodes.len() == config.voters.len() && nodes.iter().all(votes);
+    is_same || 2 * silent.len() < nodes.len() && silent.iter().all(votes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn member(id: u64, is_ready: bool) -> Member {
         Member { id: ReplicaId(id), is_ready, is_gone: false, is_needed: false }
+    }
+
+    #[test]
+    fn voters_change_only_if_most_of_them_answer_and_all_new_ones() {
+        let may = |nodes: &[u64], silent: &[u64]| {
+            let nodes: Vec<_> = nodes.iter().copied().map(ReplicaId).collect();
+            may_vote(&Config::new(&[1, 2, 3, 4], &[5]), &nodes, |it| !silent.contains(&it.0))
+        };
+        assert!(may(&[1, 2, 3], &[3, 4, 5]) && may(&[1, 2, 5], &[2]));
+        assert!(!may(&[1, 2, 3], &[2, 3]) && !may(&[1, 2], &[2]));
+        assert!(!may(&[1, 2, 5], &[5]));
+        assert!(may(&[1, 2, 3, 4], &[2, 3, 4]), "only the learners change");
     }
 
     #[test]

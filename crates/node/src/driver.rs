@@ -446,6 +446,7 @@ impl Driver {
         for action in actions {
             match action {
                 Action::Send { to, bytes } => self.outgoing.send(to, ANNOUNCED, bytes),
+                Action::Wake { group } => self.inputs.push(Input::Wake { group }),
                 Action::Ask { group, request } => {
                     let id = self.next_request();
                     self.ask(group, id, request);

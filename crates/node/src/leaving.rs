@@ -16,9 +16,6 @@ use crate::status::{MemberStatus, Status};
 /// Time within which the shards have leaders after a failure, and those have told of them.
 const TOLD_TIME: Duration = Duration::from_secs(3);
 
-/// Time within which the last message of a node that has died is usually read.
-const UNDER_WAY_MS: u64 = 100;
-
 /// Pause before a change of the members is tried again, while another one is under way.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -101,10 +98,10 @@ impl Node {
     }
 
     /// Waits until each member has answered anew, or counts as silent. One that has just died
-    /// would still count as a copy that stays.
+    /// would still count as a copy that stays, and its last answers may be under way for long.
     fn await_answers(&self) {
-        let since = self.shared.now().0 + UNDER_WAY_MS;
-        let is_known = |member: &MemberStatus| member.heard_at_ms > since || !member.answers();
+        let since = self.shared.now().0;
+        let is_known = |member: &MemberStatus| member.alive_at_ms > since || !member.answers();
         self.wait_until(TOLD_TIME, || self.status().members.iter().all(is_known));
     }
 

@@ -434,7 +434,10 @@ impl Node {
                 false => Err(Error::Unsettled(format!("node {node} has not won the election"))),
             };
         }
-        let what = format!("node {node} has not taken the leadership over in time");
+        let what = format!(
+            "node {node} has not taken the leadership over in time: `holm cluster` shows whether \
+             it answers"
+        );
         // Commits wait during each attempt, so none is repeated for a node that was gone before.
         if heir.may_answer() { Err(Error::Unsettled(what)) } else { refused(what) }
     }

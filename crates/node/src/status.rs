@@ -74,10 +74,11 @@ pub struct MemberStatus {
     pub behind: u64,
     /// Whether it has answered the current leader.
     pub has_answered: bool,
-    /// Time since the leader last heard from it, in milliseconds.
+    /// Time since the leader last heard from it, in milliseconds. Other nodes say 0 for the first
+    /// few seconds.
     pub silent_ms: u64,
-    /// When that was, by the ticks of this node.
-    pub heard_at_ms: u64,
+    /// When the leader sent the newest heartbeat that it has answered, by the leader's ticks.
+    pub alive_at_ms: u64,
     /// True while it gets a snapshot of all the data.
     pub gets_snapshot: bool,
     /// Why there is no connection to it, if there is none.
@@ -95,8 +96,8 @@ impl MemberStatus {
         self.has_answered && self.may_answer()
     }
 
-    /// The same, or if the leader is too new to have heard from it.
-    pub(crate) fn may_answer(&self) -> bool {
+    /// The same, or if this node cannot tell yet.
+    pub fn may_answer(&self) -> bool {
         self.failure.is_none() && self.silent_ms < SILENT_MS_MAX
     }
 }

@@ -17,7 +17,7 @@
 //!
 //! Programs ignore messages whose first byte they do not know.
 
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use base::{KeyRange, Timestamp};
@@ -40,10 +40,20 @@ pub(crate) struct Announced {
     shards: BTreeMap<u64, ShardView>,
     /// The last list of each node, as long as it can tell nothing new: most come again and again.
     lists: BTreeMap<NodeId, Vec<u8>>,
+    /// The shards that their last leader no longer lists, nor any other.
+    unclaimed: BTreeMap<u64, Unclaimed>,
     /// When the shards without a leader are forgotten.
     departed_until: Option<Ticks>,
     /// True if something has changed since the last call of [`Announced::merge`].
     pub(crate) is_new: bool,
+}
+
+/// For how long a shard has been in no list. That is so for a moment whenever its leader changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unclaimed {
+    JustNow,
+    Since(Ticks),
+    ForLong,
 }
 
 /// Returns a message with addresses.
@@ -106,7 +116,14 @@ impl Announced {
         }
         self.lists.insert(from, bytes.to_vec());
         // A message that is cut short says nothing, and another one follows.
-        for shard in decode(bytes, from).unwrap_or_default() {
+        let Ok(listed) = decode(bytes, from) else { return };
+        let groups: BTreeSet<u64> = listed.iter().map(|shard| shard.group).collect();
+        let led = self.shards.values().filter(|known| known.leader == Some(from));
+        for known in led.filter(|known| !groups.contains(&known.group)) {
+            self.unclaimed.entry(known.group).or_insert(Unclaimed::JustNow);
+        }
+        for shard in listed {
+            self.is_new |= self.unclaimed.remove(&shard.group) == Some(Unclaimed::ForLong);
             let is_newer = |known: &ShardView| {
                 let (before, now) = ((known.epoch, known.term), (shard.epoch, shard.term));
                 before < now || before == now && known.voters != shard.voters
@@ -114,6 +131,21 @@ impl Announced {
             if self.shards.get(&shard.group).is_none_or(is_newer) {
                 self.shards.insert(shard.group, shard);
                 self.is_new = true;
+            }
+        }
+    }
+
+    /// Has the shards that were in no list for so long be without a leader. Their voters do not
+    /// show that: one that is changing them needs most of the old ones and most of the new ones.
+    pub(crate) fn look_at_unclaimed(&mut self, ticks: u64, now: Ticks) {
+        self.unclaimed.retain(|group, _| self.shards.contains_key(group));
+        for unclaimed in self.unclaimed.values_mut() {
+            match *unclaimed {
+                Unclaimed::JustNow => *unclaimed = Unclaimed::Since(now),
+                Unclaimed::Since(since) if since.after(ticks) <= now => {
+                    (*unclaimed, self.is_new) = (Unclaimed::ForLong, true);
+                }
+                _ => {}
             }
         }
     }
@@ -189,6 +221,11 @@ impl Announced {
         let mut all: Vec<_> = all.into_values().filter(|view| !view.keys.is_empty()).collect();
         all.sort_by(|a, b| (&a.keys.start, b.epoch).cmp(&(&b.keys.start, a.epoch)));
         let mut all: Vec<ShardView> = all.into_iter().cloned().collect();
+        // Of this node's replicas, only those that lead name voters.
+        let heard = all.iter_mut().filter(|it| it.shard.is_none() && !it.voters.is_empty());
+        for view in heard.filter(|it| self.unclaimed.get(&it.group) == Some(&Unclaimed::ForLong)) {
+            view.leader = None;
+        }
         if all.array_windows().all(|[one, next]| !one.keys.overlaps(&next.keys)) {
             return all;
         }
@@ -300,6 +337,21 @@ mod tests {
             format!("{}:{}@{leader}", view.group, view.keys)
         });
         shown.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_shard_has_no_leader_once_no_node_has_listed_it_for_a_while() {
+        let told = [view(2, ("a", "m"), [3, 1], 1), view(7, ("m", "z"), [3, 1], 1)];
+        let mut announced = Announced::default();
+        let mut led = |count: usize, now| {
+            announced.hear(NodeId(1), &encode(told[..count].iter()));
+            announced.look_at_unclaimed(100, Ticks(now));
+            let is_new = announced.is_new;
+            is_new.then(|| announced.merge(&[]).iter().flat_map(|view| view.leader).count())
+        };
+        assert_eq!([led(2, 0), led(1, 50), led(2, 149)], [Some(2), None, None]);
+        assert_eq!([led(1, 200), led(1, 299), led(1, 300)], [None, None, Some(1)]);
+        assert_eq!(led(2, 400), Some(2));
     }
 
     #[test]

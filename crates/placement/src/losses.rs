@@ -29,6 +29,12 @@ pub struct Weakest {
     pub stopped: usize,
 }
 
+impl Weakest {
+    fn unled(shard: u64, stopped: usize) -> Weakest {
+        Weakest { shard, can_lose: 0, has_majority: false, missing: Vec::new(), stopped }
+    }
+}
+
 /// The shards for which no leader has spoken, and since when. That is so for a moment after each
 /// change of leaders, and for good if a shard had lost its majority before this node started.
 #[derive(Default)]
@@ -59,7 +65,7 @@ impl Unled {
     pub(crate) fn lasting(&self, ticks: u64, now: Ticks) -> Option<Weakest> {
         let mut lasting = self.since.iter().filter(|(_, since)| since.after(ticks) <= now);
         let (stopped, (&shard, _)) = (lasting.clone().count(), lasting.next_back()?);
-        Some(Weakest { shard, can_lose: 0, has_majority: false, missing: Vec::new(), stopped })
+        Some(Weakest::unled(shard, stopped))
     }
 }
 
@@ -88,6 +94,12 @@ pub(crate) fn weakest(
         let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
         let ready = voters.iter().filter(is_ready).count();
         let majority = voters.len() / 2 + 1;
+        // In a change of its voters, two missing nodes can stop it while most are there.
+        let is_away = |leader| !is_there(leader) && voters.len() - ready > 1;
+        if ready >= majority && !view.voters.is_empty() && view.leader.is_none_or(is_away) {
+            stopped += 1;
+            return Weakest::unled(view.group, stopped);
+        }
         let full = voters.iter().filter(is_ready).filter(|(node, _)| is_full(*node)).count();
         let (can_lose, has_majority) =
             (ready.saturating_sub(majority + full), ready >= majority || view.voters.is_empty());
@@ -152,7 +164,7 @@ mod tests {
             epoch: 2,
             anchored_after: None,
             term: 1,
-            leader: None,
+            leader: votes.then_some(NodeId(1)),
             voters: if votes { vec![(NodeId(1), true)] } else { Vec::new() },
             shard: None,
         }
@@ -193,6 +205,18 @@ mod tests {
         assert_eq!([3, 0, 2, 0, 0].map(|count| can_lose(&whole(count))), [1, 1, 0, 0, 0]);
         assert_eq!(can_lose(&[on(3, view(7, "h", Some("q"), true)), view(8, "q", None, false)]), 0);
         assert_eq!(can_lose(&whole(3)), 1);
+    }
+
+    /// On its way from nodes 1, 2 and 3 to 1, 4 and 5. The advice was to wait.
+    #[test]
+    fn a_shard_without_a_leader_has_stopped_although_most_of_its_nodes_are_there() {
+        let stopped = |leader: Option<u64>, away: &[u64]| {
+            let voters = (1..=5).map(|node| (NodeId(node), true)).collect();
+            let all = [ShardView { voters, leader: leader.map(NodeId), ..view(7, "", None, true) }];
+            weakest(&all, &Unled::default(), |it| !away.contains(&it.0), |_| false).unwrap().stopped
+        };
+        assert_eq!([stopped(None, &[4, 5]), stopped(Some(1), &[1, 4])], [1, 1]);
+        assert_eq!([stopped(Some(1), &[2, 4]), stopped(Some(1), &[1])], [0, 0]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //!   all nodes ══ zone, usage, drained nodes, plans ═► Layout ─► plan.rs ─► Plan
 //!                                                                     │ the leader of the shard
 //!   learners get the data ◄── Change ─────────────────────────────────┤
+//!   they show that they are still there ◄── Wake ─────────────────────┤
 //!   they vote, and the others leave, in one step ◄── Change ──────────┘
 //! ```
 //!
@@ -19,6 +20,7 @@ mod unsteady;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster::members::may_vote;
 use cluster::{FIRST_GROUP, Replica, Request, node_of};
 use raft::{Config, ReplicaId, Ticks};
 
@@ -26,6 +28,7 @@ use crate::addresses::{Addresses, NodeId};
 use crate::facts::Facts;
 use crate::leaders::LAG_MAX;
 use crate::losses::has_gap;
+use crate::placer::Action;
 use crate::plan::{Candidate, Layout, Next, Placed, Plan, Reason, Relief};
 use crate::view::ShardView;
 
@@ -74,6 +77,8 @@ pub struct Placement {
     /// is among them, because other leaders may have just begun some.
     proposed: Vec<(u64, Plan)>,
     planned_at: Ticks,
+    /// The time of the last call of [`Placement::next`].
+    looked_at: Ticks,
     /// The shards have changed since the layout was made.
     is_stale: bool,
     /// Their measures have.
@@ -108,6 +113,7 @@ impl Placement {
             layout: Layout { copies, ..Layout::default() },
             proposed: Vec::new(),
             planned_at: Ticks(0),
+            looked_at: Ticks(0),
             is_stale: true,
             has_new_usage: false,
             started_at: None,
@@ -157,7 +163,10 @@ impl Placement {
         all: &[ShardView],
         addresses: &Addresses,
         now: Ticks,
-    ) -> Vec<(u64, Request)> {
+    ) -> Vec<Action> {
+        // Groups that were woken then have answered since. This node may have been suspended.
+        let oldest = Ticks(now.0.saturating_sub(self.ticks(2 * PLAN_MS)));
+        let looked_at = std::mem::replace(&mut self.looked_at, now).max(oldest);
         let led = |group: u64| node.replica(group).filter(|replica| replica.is_ready());
         let is_due = now >= self.planned_at.after(self.ticks(PLAN_MS));
         let is_stale = std::mem::take(&mut self.is_stale);
@@ -178,7 +187,7 @@ impl Placement {
                     let transfer = |(group, to): (u64, NodeId)| {
                         let what = "this node is busy, and another one leads the shard";
                         tracing::info!(event = "shard_given", shard = group, to = to.0, "{what}");
-                        (group, Request::Transfer(ReplicaId(to.0)))
+                        Action::Ask { group, request: Request::Transfer(ReplicaId(to.0)) }
                     };
                     requests.extend(given.into_iter().map(transfer));
                 }
@@ -205,8 +214,16 @@ impl Placement {
                 let plan = self.facts.plans.get(&group);
                 plan.and_then(|plan| next_members(replica, &plan.nodes, &[], now))
             };
-            if let Some([voters, learners]) = next {
-                requests.push((group, Request::Change { voters, learners }));
+            let Some([voters, learners]) = next else { continue };
+            let is_up =
+                |id: ReplicaId| self.layout.nodes.get(&NodeId(id.0)).is_some_and(|it| it.is_up);
+            // Nodes count as up for seconds after their end.
+            if may_vote(config, &voters, |node| replica.has_answer_of(node, looked_at))
+                || cfg!(mutant = "trusts_old_answers")
+            {
+                requests.push(Action::Ask { group, request: Request::Change { voters, learners } });
+            } else if replica.raft().is_quiet() && may_vote(config, &voters, is_up) {
+                requests.push(Action::Wake { group });
             }
         }
         requests

@@ -66,6 +66,11 @@ pub enum Action {
         /// The request.
         request: Request,
     },
+    /// Have a quiet replica of this node send heartbeats.
+    Wake {
+        /// Its group.
+        group: u64,
+    },
 }
 
 /// The shards of the cluster as one node knows them, and its part in placing them.
@@ -200,6 +205,7 @@ impl Placer {
             self.ask_if_removed(node);
         }
         self.announced.forget_departed(now);
+        self.announced.look_at_unclaimed(placement.ticks(UNLED_MS), now);
         let has_changed = self.look_at_voters(node, now);
         self.announced.is_new |= has_changed;
         let requests = placement.next(node, first, &self.all, addresses, now);
@@ -213,7 +219,7 @@ impl Placer {
         if has_changed || is_new || now >= self.announced_at.after(placement.ticks(ANNOUNCE_MS)) {
             self.announce(node, placement, now, out);
         }
-        out.extend(requests.into_iter().map(|(group, request)| Action::Ask { group, request }));
+        out.extend(requests);
         let own = NodeId(node.id().0);
         let is_slow = placement.is_slow(own);
         if gives_up || is_slow || placement.handicap(own) == Handicap::Distant {

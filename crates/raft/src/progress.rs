@@ -44,6 +44,8 @@ pub(crate) struct Progress {
     pub(crate) is_gone: bool,
     /// Send time of the newest heartbeat that it answered, by the leader's clock.
     pub(crate) acked_sent: Option<Ticks>,
+    /// When that answer arrived. Unlike `heard_at`, nothing else moves it.
+    pub(crate) acked_at: Ticks,
     /// The newest heartbeat round that it answered.
     pub(crate) acked_round: u64,
     /// The newest commit index that was sent to it.
@@ -125,6 +127,7 @@ impl Progress {
             delay: 0,
             is_gone: false,
             acked_sent: None,
+            acked_at: now,
             acked_round: 0,
             told_commit: LogIndex(0),
         }

@@ -140,9 +140,16 @@ fn a_damaged_node_that_is_given_up_keeps_its_files() {
     kill(&mut nodes[2]);
     // One that only hangs is not taken for lost in silence.
     nodes[1].signal("-STOP");
-    let said = ask("plan");
-    let is_warned = String::from_utf8_lossy(&said.out).contains("DO NOT APPLY");
-    assert!(is_warned || said.err.contains("node 2 answers, and cannot take part"), "{said:?}");
+    wait_for(|| {
+        let said = ask("plan");
+        // For the first seconds it may only be busy.
+        if said.err.contains("node 2 answers, and cannot take part") {
+            return Err(said.err.into());
+        }
+        let is_warned = String::from_utf8_lossy(&said.out).contains("DO NOT APPLY");
+        assert!(is_warned || said.err.contains("hangs or is suspended"), "{said:?}");
+        Ok(())
+    });
     kill(&mut nodes[1]);
 
     let manifest = bed.path.join("n2/MANIFEST");

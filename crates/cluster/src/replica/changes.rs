@@ -131,6 +131,12 @@ impl Replica {
         nodes.into_iter().map(replica).collect()
     }
 
+    /// Returns true if a node is this one, or has answered this leader since about some time.
+    pub fn has_answer_of(&self, node: ReplicaId, since: Ticks) -> bool {
+        let replica = replica_on(node, self.raft.current_config().1);
+        replica.is_some_and(|id| id == self.id || self.raft.has_answer_of(id, since))
+    }
+
     /// Returns true if the group goes on without this replica, for good.
     pub(crate) fn is_removed(&self) -> bool {
         self.is_removed

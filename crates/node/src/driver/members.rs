@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::members::{Member, next_members};
+use cluster::members::{Member, may_vote, next_members};
 use cluster::{FEW_LEARNERS, FIRST_GROUP, MANY_LEARNERS, Output, Request, Response};
 use placement::{ANNOUNCED, Addresses, LAG_MAX, NodeId, Place, encode_addresses};
 use raft::{Config, LEARNERS_MAX, ReplicaId, Role, Ticks};
@@ -161,6 +161,7 @@ impl Driver {
                 is_ready: other.matched >= has_enough
                     && !other.gets_snapshot
                     && !placement.is_drained(node)
+                    && (config.is_voter(other.id) || !addresses.is_taken(node))
                     && answers(other.heard_at),
                 is_gone,
                 // Its machine may have been started without its volume, which still has the data.
@@ -182,7 +183,9 @@ impl Driver {
                 .vote_in_zones(config, &ready)
                 .map(|[voters, spares]| (voters, spares))
         });
+        let since = Ticks(now.0.saturating_sub(LOOK_TICKS));
         if let Some((voters, learners)) = next
+            && may_vote(config, &voters, |node| self.replica().has_answer_of(node, since))
             && self.change(voters.clone(), learners, now)
         {
             let voters: Vec<_> = voters.iter().map(|id| id.0).collect();

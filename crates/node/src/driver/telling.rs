@@ -98,8 +98,11 @@ impl Driver {
                 zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),
-                silent_ms: other.map_or(0, |other| now.0.saturating_sub(other.heard_at.0)),
-                heard_at_ms: other.map_or(now, |other| other.heard_at).0,
+                silent_ms: match other {
+                    Some(other) => now.0.saturating_sub(other.heard_at.0),
+                    None => placement.silent_ms(node, now).unwrap_or(0),
+                },
+                alive_at_ms: other.map_or(now.0, |other| other.alive_at.map_or(0, |at| at.0)),
                 gets_snapshot: other.is_some_and(|other| other.gets_snapshot),
                 failure: match self.given_up.contains(&node) {
                     // No connection to it is tried any more.

@@ -31,6 +31,13 @@ impl Placement {
         self.facts.drained.contains_key(&node)
     }
 
+    /// Returns for how many milliseconds a node has announced nothing, if that is too long.
+    pub fn silent_ms(&self, node: NodeId, now: Ticks) -> Option<u64> {
+        let since = self.heard.get(&node).map(|heard| heard.at).or(self.started_at)?;
+        let silent_ms = now.0.saturating_sub(since.0) / self.ticks_per_ms;
+        (node != self.own && silent_ms >= SILENT_MS).then_some(silent_ms)
+    }
+
     /// Returns the zone of a node; empty if it has told none.
     pub fn zone_of(&self, node: NodeId) -> &str {
         self.facts_of(node).map_or("", |facts| &facts.zone)

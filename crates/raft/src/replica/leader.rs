@@ -263,6 +263,7 @@ impl Raft {
         // An answer that a newer one has overtaken says nothing of the distance.
         if progress.acked_sent < Some(sent) {
             progress.answered_in(now.0.saturating_sub(sent.0), &self.options);
+            progress.acked_at = now;
         }
         progress.acked_round = progress.acked_round.max(round);
         progress.acked_sent = progress.acked_sent.max(Some(sent));

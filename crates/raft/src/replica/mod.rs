@@ -79,6 +79,8 @@ pub struct Other {
     pub matched: LogIndex,
     /// When its last message arrived, or when this leader first listed it.
     pub heard_at: Ticks,
+    /// When the newest heartbeat that it has answered was sent: it was alive after that.
+    pub alive_at: Option<Ticks>,
     /// True if it has answered this leader.
     pub has_answered: bool,
     /// True if it needs entries that the log no longer has, and so gets a snapshot.
@@ -514,6 +516,13 @@ impl Raft {
         progress.is_some_and(|it| !is_late(it.missed_since()) || self.is_quiet && !it.is_gone)
     }
 
+    /// Returns true if another replica has answered a heartbeat of this leader since some time, or
+    /// in the interval before it. In a quiet group none does.
+    pub fn has_answer_of(&self, other: ReplicaId, since: Ticks) -> bool {
+        let progress = self.leading.get(other).filter(|it| it.acked_sent.is_some());
+        progress.is_some_and(|it| it.acked_at.after(self.options.heartbeat_ticks) >= since)
+    }
+
     /// Returns true if this leader goes on without a replica that has not answered for long. If
     /// that was never made, it cannot miss a quiet leader: the driver wakes the group now and then.
     pub fn misses_one(&self) -> bool {
@@ -527,6 +536,7 @@ impl Raft {
             id: progress.id,
             matched: progress.matched,
             heard_at: progress.heard_at,
+            alive_at: progress.acked_sent,
             has_answered: progress.acked_round > 0,
             gets_snapshot: matches!(progress.feeding, Feeding::Snapshot(_)),
         })

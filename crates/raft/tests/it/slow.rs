@@ -123,3 +123,16 @@ fn an_answer_that_was_overtaken_shows_no_distance() {
 fn a_late_answer_counts_for_less_after_a_quiet_time() {
     assert_eq!(lasts_after_answers(&[9], true), 3);
 }
+
+/// A removal took the last answers of a node that had died for a sign of life.
+#[test]
+fn answers_that_are_under_way_do_not_say_that_a_replica_is_still_alive() {
+    let mut group = Group::new(&[1, 1, 1], TIMEOUT / 2, 0);
+    let (at, _) = (0..100).find_map(|_| group.run(1)).unwrap();
+    let leader = &group.replicas[at];
+    let answered: Vec<_> = leader.others().filter(|other| other.has_answered).collect();
+    assert_eq!(answered.len(), 2);
+    for other in answered {
+        assert!(other.alive_at.unwrap().after(2 * group.way) <= other.heard_at, "{other:?}");
+    }
+}

@@ -21,7 +21,7 @@ pub(super) const UNSTEADY: &str = "falls silent again and again, so others lead 
 /// Describes a cluster from the view of one of its nodes.
 pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     let leads = status.leader == Some(status.node);
-    let is_there = |member: &MemberStatus| member.answers() || !leads && member.failure.is_none();
+    let is_there = |member: &MemberStatus| member.answers() || !leads && member.may_answer();
     let voters = status.members.iter().filter(|member| member.is_voter);
     let (votes, there) = voters
         .fold((0, 0), |(votes, there), member| (votes + 1, there + usize::from(is_there(member))));
@@ -195,6 +195,12 @@ fn advice(
              if their machines are lost for good, `holm cluster recover plan`",
             votes / 2 + 1
         ));
+    } else if status.leader.is_none() {
+        advice.push(
+            "this node knows no leader: ask again, or ask another; if none leads, start the nodes \
+             that are away; if their machines are lost for good, `holm cluster recover plan`"
+                .into(),
+        );
     }
     for member in status.members.iter().filter(|member| !is_there(member)) {
         let (node, address) =
@@ -255,7 +261,7 @@ mod tests {
             behind: 0,
             has_answered: true,
             silent_ms: *silent_ms,
-            heard_at_ms: 0,
+            alive_at_ms: 0,
             gets_snapshot: *silent_ms == GETS_DATA,
             failure: None,
         };
@@ -299,6 +305,15 @@ mod tests {
         assert!(described.advice[0].contains("are changing"), "{:?}", described.advice);
         let former_voters = [1, 2, 3].map(NodeId).to_vec();
         assert_eq!(describe(&NodeStatus { former_voters, ..changing }).can_lose, 1);
+    }
+
+    /// With two suspended nodes, whose connections stay open, there was nothing to do.
+    #[test]
+    fn a_node_without_a_leader_says_so_and_names_those_that_are_silent() {
+        let unled = |silent| describe(&NodeStatus { leader: None, ..status(silent, &[true; 3]) });
+        assert!(unled(&[0; 3]).advice[0].contains("knows no leader"));
+        let said = unled(&[0, 6000, 6000]).advice;
+        assert!(said[0].starts_with("1 of the 3") && said[2].starts_with("node 3 at"), "{said:?}");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use holm::Error;
-use node::{Node, NodeId, RecoveryPlan as Plan, RecoveryStep as Step, Survey};
+use node::{MemberStatus, Node, NodeId, RecoveryPlan as Plan, RecoveryStep as Step, Survey};
 use protocol::error::to_status;
 use protocol::v1::RecoverNodeRequest;
 use tls::NodeCerts;
@@ -76,9 +76,18 @@ impl Recovery {
             match survey {
                 Ok(survey) => survivors.push(survey),
                 Err(Absence::Unable(what)) => {
+                    let members = self.node.status().members;
+                    let is_silent = |it: &&MemberStatus| it.failure.is_none() && !it.may_answer();
+                    let what = match members.iter().filter(is_silent).find(|it| it.node == node) {
+                        Some(it) => format!(
+                            "keeps its connection open, and has been silent for {} s: its process \
+                             hangs or is suspended, so resume or restart it",
+                            it.silent_ms / 1000
+                        ),
+                        None => format!("answers, and cannot take part: {what}"),
+                    };
                     return Err(refused(format!(
-                        "node {node} answers, and cannot take part: {what}. Stop it only if its \
-                         data are to be given up"
+                        "node {node} {what}. Stop it only if its data are to be given up"
                     )));
                 }
                 Err(Absence::Away(_)) => {}

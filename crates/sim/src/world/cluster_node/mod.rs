@@ -396,6 +396,7 @@ impl Node for ClusterNode {
             NodeInput::Message { from, mut bytes } => {
                 // The first byte is the version of the sender's program.
                 self.hear_version(from, u64::from(bytes.try_get_u8().unwrap_or(1)));
+                self.placing.iter_mut().for_each(|placing| _ = placing.heard.insert(from, ticks));
                 match self.placing.as_mut().filter(|_| id == ANNOUNCED) {
                     Some(placing) => {
                         placing.hear(from, &bytes, ticks);

@@ -4,8 +4,10 @@
 //! The groups of a world have little data and cost no processor time. So each has a size and a load
 //! that follow from its number, and these are what its leader announces.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use cluster::{FIRST_GROUP, Replica};
+use cluster::{FIRST_GROUP, Replica, Request, node_of};
 use env::SeededRandom;
 use placement::{
     ALL_PROCESSORS, Action, Addresses, NodeId, Place, Placement, Placer, Room, ShardUsage,
@@ -27,6 +29,9 @@ const LOOK_TICKS: u64 = 100 * MS;
 /// Interval of measures: five seconds of a server.
 const MEASURE_TICKS: u64 = 5000 * TICKS_PER_MS;
 
+/// A node that has been silent for so long must not get a vote.
+const SILENT_TICKS: u64 = 700 * MS;
+
 /// The placement of one process.
 pub(super) struct Placing {
     placer: Placer,
@@ -35,6 +40,8 @@ pub(super) struct Placing {
     addresses: Addresses,
     look_at: Ticks,
     measure_at: Ticks,
+    /// When the last message of each other node has arrived.
+    pub(super) heard: BTreeMap<ReplicaId, Ticks>,
     /// The replicas have news.
     pub(super) has_news: bool,
 }
@@ -57,6 +64,7 @@ impl Placing {
             addresses,
             look_at: Ticks(0),
             measure_at: Ticks(0),
+            heard: BTreeMap::new(),
             has_news: true,
         }
     }
@@ -127,7 +135,22 @@ impl Placing {
             let known = (&*first, &self.addresses);
             self.placer.place(node, &mut self.placement, known, now, &mut actions);
         }
+        actions.iter().for_each(|action| self.check_votes(node, action, now));
         actions
+    }
+
+    /// Ends the world if a node is to get a vote although it may be long dead.
+    fn check_votes(&self, node: &cluster::Node, action: &Action, now: Ticks) {
+        let Action::Ask { group, request: Request::Change { voters, .. } } = action else { return };
+        let Some(replica) = node.replica(*group) else { return };
+        let before = &replica.raft().current_config().1.voters;
+        for new in voters.iter().filter(|it| before.iter().all(|id| node_of(*id) != **it)) {
+            let is_heard = self.heard.get(new).is_some_and(|at| at.after(SILENT_TICKS) > now);
+            assert!(
+                is_heard || *new == node.id(),
+                "silent node {new} gets a vote in group {group}"
+            );
+        }
     }
 }
 
@@ -140,7 +163,7 @@ fn usage_of(node: &cluster::Node, has_zone: bool) -> Usage {
         let processors = if random.chance(330) { random.below(ALL_PROCESSORS / 3) } else { 0 };
         (group, ShardUsage { bytes, calls_per_s: processors / 100, processors, hot_key: "".into() })
     });
-    let shards: std::collections::BTreeMap<_, _> = measured.collect();
+    let shards: BTreeMap<_, _> = measured.collect();
     let processors = shards.values().map(|shard| shard.processors).sum::<u64>().min(ALL_PROCESSORS);
     // A node that is alone in its zone needs room for all groups.
     let unit = if has_zone { 8 << 30 } else { 1 << 30 };
@@ -158,6 +181,7 @@ impl ClusterNode {
                     let (to, promise) = (ReplicaId(to.0), Promise::Nothing);
                     out.push((ANNOUNCED_GROUP, NodeOutput::Send { to, bytes, promise }));
                 }
+                Action::Wake { group } => self.drive(now, cluster::Input::Wake { group }),
                 Action::Ask { group, request } => {
                     let input = self.request(number_of(group), request);
                     self.drive(now, input);
