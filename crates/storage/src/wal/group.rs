@@ -185,7 +185,7 @@ impl Wal {
             }
             None => {
                 let bytes = options.segment_bytes_min;
-                let segment = Arc::new(Segment::prepare(&*disk, &folder, 1, bytes, None)?);
+                let segment = Arc::new(Segment::create(&*disk, &folder, 1, bytes)?);
                 let mut batch = Batch::beginning(&segment, next, database_id, None);
                 // Written at once: from now on a missing log means that it was lost.
                 batch.write()?;

@@ -39,6 +39,10 @@ const EARLY: &[u8; 8] = b"unsynced";
 /// Zeros are written in pieces of this size, in bytes: large enough for the disk's full speed.
 const ZERO_CHUNK_BYTES: usize = 256 << 10;
 
+/// Zeros that are synced at once beside commits, in bytes: 17 ms of a disk that takes 125 MB/s. A
+/// whole segment would take half a second there, at all replicas at the same time.
+const ZERO_STEP_BYTES: u64 = 2 << 20;
+
 /// Returns the file name of a segment.
 pub fn segment_name(number: u64) -> String {
     format!("{number:010}.wal")
@@ -71,25 +75,43 @@ pub(super) enum HeaderState {
 }
 
 impl Segment {
-    /// Creates a segment file full of zeros, or renames an old one to become this segment.
+    /// Creates a segment file full of zeros.
     ///
     /// # Durability
     /// The file, its length and its name survive a crash once this returns.
-    pub(super) fn prepare(
+    pub(super) fn create(
         disk: &dyn Disk,
         folder: &Path,
         number: u64,
-        file_bytes: u64,
-        old: Option<PathBuf>,
+        bytes: u64,
+    ) -> Result<Segment> {
+        Segment::create_beside(disk, folder, number, bytes, |_| false)
+    }
+
+    /// The same beside commits, which wait while the disk takes zeros. So those are synced in
+    /// steps, whenever `has_time` returns true for the bytes that are written so far.
+    pub(super) fn create_beside(
+        disk: &dyn Disk,
+        folder: &Path,
+        number: u64,
+        bytes: u64,
+        has_time: impl Fn(u64) -> bool,
     ) -> Result<Segment> {
         let path = folder.join(segment_name(number));
-        if let Some(old) = old {
-            disk.rename(&old, &path).map_err(Error::io(&old, "rename"))?;
-        } else if let Err(error) = create_zeroed(disk, &path, file_bytes) {
-            // Half a segment is useless, and on a full disk its space is needed.
-            let _ = disk.remove(&path);
-            return Err(error);
-        }
+        // Half a segment is useless, and on a full disk its space is needed.
+        create_zeroed(disk, &path, bytes, has_time).inspect_err(|_| _ = disk.remove(&path))?;
+        disk.sync_dir(folder).map_err(Error::io(folder, "sync"))?;
+        Segment::open(disk, folder, number)
+    }
+
+    /// Renames an old segment file to become this segment, durably.
+    pub(super) fn reuse(
+        disk: &dyn Disk,
+        folder: &Path,
+        number: u64,
+        old: &Path,
+    ) -> Result<Segment> {
+        disk.rename(old, &folder.join(segment_name(number))).map_err(Error::io(old, "rename"))?;
         disk.sync_dir(folder).map_err(Error::io(folder, "sync"))?;
         Segment::open(disk, folder, number)
     }
@@ -108,7 +130,12 @@ impl Segment {
     }
 }
 
-fn create_zeroed(disk: &dyn Disk, path: &Path, file_bytes: u64) -> Result<()> {
+fn create_zeroed(
+    disk: &dyn Disk,
+    path: &Path,
+    file_bytes: u64,
+    has_time: impl Fn(u64) -> bool,
+) -> Result<()> {
     // A file of this name is left from a failed preparation, because segments in use have lower
     // numbers.
     if disk.exists(path).map_err(Error::io(path, "look for"))? {
@@ -116,8 +143,11 @@ fn create_zeroed(disk: &dyn Disk, path: &Path, file_bytes: u64) -> Result<()> {
     }
     let file = disk.open(path, OpenMode::CreateNew).map_err(Error::io(path, "create"))?;
     let zeros = vec![0; ZERO_CHUNK_BYTES.min(file_bytes as usize)];
-    let mut offset = 0;
+    let mut offset = 0_u64;
     while offset < file_bytes {
+        if offset > 0 && offset.is_multiple_of(ZERO_STEP_BYTES) && has_time(offset) {
+            file.sync().map_err(Error::io(path, "sync"))?;
+        }
         let len = zeros.len().min((file_bytes - offset) as usize);
         file.write_at(&zeros[..len], offset).map_err(Error::io(path, "extend"))?;
         offset += len as u64;
@@ -251,7 +281,7 @@ pub(crate) fn begin_at(
 ) -> Result<()> {
     /// The same as the first segment of a new database, in bytes.
     const FILE_BYTES: u64 = 1 << 20;
-    let segment = Segment::prepare(disk, folder, number, FILE_BYTES, None)?;
+    let segment = Segment::create(disk, folder, number, FILE_BYTES)?;
     let header = encode_segment_header(number, base, database_id, FILE_BYTES);
     segment.file.write_at(&header, 0).map_err(Error::io(&segment.path, "write"))?;
     segment.file.sync().map_err(Error::io(&segment.path, "sync"))

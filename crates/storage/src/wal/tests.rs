@@ -3,6 +3,7 @@
 
 mod cached;
 mod threads;
+mod zeros;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -44,7 +44,7 @@ impl Wal {
                 }
                 let bytes = (SEGMENT_HEADER_BYTES + bytes).next_multiple_of(WRITE_ALIGN as u64);
                 let bytes = bytes.max(self.next_segment_bytes(queue));
-                Segment::prepare(&*self.disk, &self.folder, number, bytes, None)?
+                Segment::create(&*self.disk, &self.folder, number, bytes)?
             }
         };
         // A segment written by an earlier version may have no room left for this record.
@@ -108,8 +108,11 @@ impl Wal {
             let spare = queue.spares.pop();
             (queue.active.number + 1, self.next_segment_bytes(&queue), spare)
         };
-        let (bytes, old) = spare.map_or((bytes, None), |(old, bytes)| (bytes, Some(old)));
-        let segment = Segment::prepare(&*self.disk, &self.folder, number, bytes, old);
+        let has_time = |done| lock(&self.queue).has_time(done, bytes);
+        let segment = match spare {
+            Some((old, _)) => Segment::reuse(&*self.disk, &self.folder, number, &old),
+            None => Segment::create_beside(&*self.disk, &self.folder, number, bytes, has_time),
+        };
         let mut queue = lock(&self.queue);
         queue.preparing = false;
         self.preparation.notify_all();
@@ -135,7 +138,7 @@ impl Wal {
             (queue.preparing, queue.prepared) = (true, None);
             queue.active.number + 1
         };
-        let segment = Segment::prepare(&*self.disk, &self.folder, number, bytes, None);
+        let segment = Segment::create(&*self.disk, &self.folder, number, bytes);
         let mut queue = lock(&self.queue);
         queue.preparing = false;
         self.preparation.notify_all();
@@ -207,6 +210,13 @@ impl Queue {
 
     fn wants_segment(&self) -> bool {
         self.prepared.is_none() && self.failed.is_none() && self.next.0 > self.prepare_at()
+    }
+
+    /// Returns true if a new segment of some bytes, of which so many are `done`, is ahead of the
+    /// writers. It is begun when the active one is half full, and due at three quarters.
+    fn has_time(&self, done: u64, bytes: u64) -> bool {
+        let filled = (self.next.0 - self.active_base.0) as f64 / self.active.capacity() as f64;
+        filled < 0.5 + 0.25 * done as f64 / bytes as f64
     }
 
     /// Returns the position from which the next segment is wanted. A new one takes space, so it
