@@ -222,6 +222,7 @@ impl Wal {
             active_base,
             prepared: None,
             preparing: false,
+            awaits_segment: false,
             older,
             spares: Vec::new(),
             spare_buffers: Vec::new(),
@@ -342,6 +343,7 @@ impl Wal {
         while !queue.has_room_for(bytes + NEXT_RECORD_BYTES) {
             // Wait for the segment that is being prepared, rather than create it twice.
             if queue.preparing {
+                queue.awaits_segment = true;
                 queue = wait(&self.preparation, queue);
             } else {
                 self.roll(&mut queue, bytes + NEXT_RECORD_BYTES)?;

@@ -72,6 +72,8 @@ pub(super) struct Queue {
     pub(super) prepared: Option<Segment>,
     /// True while the background prepares the next segment.
     pub(super) preparing: bool,
+    /// A writer has had to wait for that.
+    pub(super) awaits_segment: bool,
     /// Older segments that are still needed.
     pub(super) older: VecDeque<SegmentSummary>,
     /// Segments released by a checkpoint, kept for reuse.

@@ -103,7 +103,7 @@ impl Wal {
             {
                 return Ok(());
             }
-            queue.preparing = true;
+            (queue.preparing, queue.awaits_segment) = (true, false);
             self.prepare_at.store(u64::MAX, Ordering::Relaxed);
             let spare = queue.spares.pop();
             (queue.active.number + 1, self.next_segment_bytes(&queue), spare)
@@ -216,7 +216,7 @@ impl Queue {
     /// writers. It is begun when the active one is half full, and due at three quarters.
     fn has_time(&self, done: u64, bytes: u64) -> bool {
         let filled = (self.next.0 - self.active_base.0) as f64 / self.active.capacity() as f64;
-        filled < 0.5 + 0.25 * done as f64 / bytes as f64
+        !self.awaits_segment && filled < 0.5 + 0.25 * done as f64 / bytes as f64
     }
 
     /// Returns the position from which the next segment is wanted. A new one takes space, so it
