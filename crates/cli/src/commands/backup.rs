@@ -180,7 +180,8 @@ fn follow(
 ) -> Result {
     let (stop, stopped) = oneshot::channel();
     // A task, because the backup may hang in a call of the system.
-    db.wait(async { Signals::new().map(|signals| drop(tokio::spawn(stop_at(signals, stop)))) })
+    let stopping = db
+        .wait(async { Signals::new().map(|signals| tokio::spawn(stop_at(signals, stop))) })
         .map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
     let stopped = async { _ = stopped.await };
     let mut written = Ok(());
@@ -194,6 +195,7 @@ fn follow(
         Err(error) => say(&format!("{error}: trying again")),
     };
     db.wait(backups.follow(db, every, options, stopped, told))?;
+    stopping.abort();
     written
 }
 
