@@ -137,8 +137,14 @@ impl Announced {
 
     /// Has the shards that were in no list for so long be without a leader. Their voters do not
     /// show that: one that is changing them needs most of the old ones and most of the new ones.
-    pub(crate) fn look_at_unclaimed(&mut self, ticks: u64, now: Ticks) {
-        self.unclaimed.retain(|group, _| self.shards.contains_key(group));
+    pub(crate) fn look_at_unclaimed(&mut self, own: &[ShardView], ticks: u64, now: Ticks) {
+        // This node does not hear its own list.
+        let is_later_here = |heard: &ShardView| {
+            let at = own.binary_search_by_key(&heard.group, |view| view.group);
+            at.is_ok_and(|at| (own[at].epoch, own[at].term) > (heard.epoch, heard.term))
+        };
+        self.unclaimed
+            .retain(|group, _| self.shards.get(group).is_some_and(|it| !is_later_here(it)));
         for unclaimed in self.unclaimed.values_mut() {
             match *unclaimed {
                 Unclaimed::JustNow => *unclaimed = Unclaimed::Since(now),
@@ -345,13 +351,16 @@ mod tests {
         let mut announced = Announced::default();
         let mut led = |count: usize, now| {
             announced.hear(NodeId(1), &encode(told[..count].iter()));
-            announced.look_at_unclaimed(100, Ticks(now));
+            announced.look_at_unclaimed(&[], 100, Ticks(now));
             let is_new = announced.is_new;
             is_new.then(|| announced.merge(&[]).iter().flat_map(|view| view.leader).count())
         };
         assert_eq!([led(2, 0), led(1, 50), led(2, 149)], [Some(2), None, None]);
         assert_eq!([led(1, 200), led(1, 299), led(1, 300)], [None, None, Some(1)]);
-        assert_eq!(led(2, 400), Some(2));
+        assert_eq!([led(2, 400), led(1, 500)], [Some(2), None]);
+        // This node has taken it over, and gives its replica away later.
+        announced.look_at_unclaimed(&[view(7, ("m", "z"), [3, 2], 9)], 100, Ticks(900));
+        assert_eq!(shown(&announced.merge(&[])), shown(&told));
     }
 
     #[test]

@@ -141,6 +141,9 @@ pub(crate) fn needs(
         }
         let (left, needed) = (shard.voters.iter().filter(is_left), shard.voters.len() / 2 + 1);
         let left = left.count();
+        if left >= needed && shard.voters.contains(&node) && shard.is_stuck(&is_there) {
+            return Some(format!("shard {group} has no leader, and may need it to get one"));
+        }
         let has_copy = shard.voters.iter().any(|it| !is_gone(*it));
         (shard.voters.contains(&node) && left < needed && has_copy).then(|| {
             let nodes = names(&shard.voters);
@@ -249,6 +252,17 @@ mod tests {
         let with_gap = Layout { has_gap: true, ..Layout::default() };
         assert!(needs(&with_gap, NodeId(1), |_| true, |_| false).is_some());
         assert!(needs(&with_gap, NodeId(1), |_| false, |_| true).is_none());
+    }
+
+    #[test]
+    fn a_shard_that_has_stopped_in_a_change_needs_the_nodes_that_are_away() {
+        let is_needed = |leader: Option<u64>| {
+            let (voters, leader) = ((1..=5).map(NodeId).collect(), leader.map(NodeId));
+            let shard = Placed { voters, leader, ..Placed::default() };
+            let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
+            needs(&layout, NodeId(4), |node| node.0 < 4, |_| false).is_some()
+        };
+        assert_eq!([None, Some(5), Some(1)].map(is_needed), [true, true, false]);
     }
 
     /// It got its vote a moment after it was removed.

@@ -222,7 +222,11 @@ impl Placement {
                 || cfg!(mutant = "trusts_old_answers")
             {
                 requests.push(Action::Ask { group, request: Request::Change { voters, learners } });
-            } else if replica.raft().is_quiet() && may_vote(config, &voters, is_up) {
+            } else if replica.raft().is_quiet()
+                // A node whose link from here is broken counts as up, and never answers.
+                && (is_due || !replica.raft().misses_one())
+                && may_vote(config, &voters, is_up)
+            {
                 requests.push(Action::Wake { group });
             }
         }

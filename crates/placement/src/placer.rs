@@ -205,7 +205,7 @@ impl Placer {
             self.ask_if_removed(node);
         }
         self.announced.forget_departed(now);
-        self.announced.look_at_unclaimed(placement.ticks(UNLED_MS), now);
+        self.announced.look_at_unclaimed(&self.own, placement.ticks(UNLED_MS), now);
         let has_changed = self.look_at_voters(node, now);
         self.announced.is_new |= has_changed;
         let requests = placement.next(node, first, &self.all, addresses, now);

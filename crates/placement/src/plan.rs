@@ -135,6 +135,13 @@ pub(crate) struct Placed {
 }
 
 impl Placed {
+    /// Returns true if it has no leader and lacks two voters. In a change of its voters, that can
+    /// last although most of them are there.
+    pub(crate) fn is_stuck(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
+        let away = self.voters.iter().filter(|node| !is_there(**node)).count();
+        away > 1 && !self.leader.is_some_and(is_there)
+    }
+
     /// Returns the nodes that have it, or will.
     fn nodes(&self) -> &[NodeId] {
         self.plan.as_ref().map_or(&self.voters, |plan| &plan.nodes)
@@ -178,11 +185,12 @@ impl Layout {
         self.nodes.len() <= self.copies
     }
 
-    /// Returns the voters of a shard that do not answer, if the others are no majority.
+    /// Returns the voters of a shard that do not answer, if it has stopped without them.
     pub(crate) fn away_of_stopped(&self, shard: &Placed) -> Option<Vec<NodeId>> {
         let is_away = |node: &NodeId| !self.nodes.get(node).is_some_and(|it| it.is_up);
         let away: Vec<_> = shard.voters.iter().copied().filter(is_away).collect();
-        (!away.is_empty() && 2 * away.len() >= shard.voters.len()).then_some(away)
+        let is_stuck = shard.is_stuck(|node| !is_away(&node));
+        (!away.is_empty() && 2 * away.len() >= shard.voters.len() || is_stuck).then_some(away)
     }
 
     /// Returns what becomes of a shard, apart from its part in the balance. `learners` are nodes

@@ -171,3 +171,18 @@ fn the_last_copies_of_a_shard_stay_and_its_stop_is_told_after_restarts_too() {
     let told = until(&bed, &nodes[0], |status| status["advice"][0].as_str().is_some_and(is_told));
     assert_eq!(told["can_lose"], 0, "{told}");
 }
+
+/// Both got votes, at one address.
+#[test]
+fn a_learner_that_is_replaced_at_once_gets_no_vote_beside_its_successor() {
+    let bed = Bed::new();
+    let first = node(&bed, "n1", &[]);
+    let mut second = node(&bed, "n2", &["--join", &first.address]);
+    until(&bed, &first, |it| {
+        it["members"][1]["answers"] == true && it["members"][1]["behind"] == 0
+    });
+    kill(&mut second);
+    let _third = node(&bed, "n3", &["--join", &first.address, "--listen", &second.address]);
+    let status = until(&bed, &first, |it| it["members"][1]["node"] == 3);
+    assert_eq!(status["members"][1]["votes"], false, "{status}");
+}

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use holm::Error;
-use node::{MemberStatus, Node, NodeId, RecoveryPlan as Plan, RecoveryStep as Step, Survey};
+use node::{Node, NodeId, RecoveryPlan as Plan, RecoveryStep as Step, Survey};
 use protocol::error::to_status;
 use protocol::v1::RecoverNodeRequest;
 use tls::NodeCerts;
@@ -76,18 +76,15 @@ impl Recovery {
             match survey {
                 Ok(survey) => survivors.push(survey),
                 Err(Absence::Unable(what)) => {
-                    let members = self.node.status().members;
-                    let is_silent = |it: &&MemberStatus| it.failure.is_none() && !it.may_answer();
-                    let what = match members.iter().filter(is_silent).find(|it| it.node == node) {
-                        Some(it) => format!(
-                            "keeps its connection open, and has been silent for {} s: its process \
-                             hangs or is suspended, so resume or restart it",
-                            it.silent_ms / 1000
-                        ),
-                        None => format!("answers, and cannot take part: {what}"),
-                    };
                     return Err(refused(format!(
-                        "node {node} {what}. Stop it only if its data are to be given up"
+                        "node {node} answers, and cannot take part: {what}. Stop it only if its \
+                         data are to be given up"
+                    )));
+                }
+                Err(hangs @ Absence::Hangs { .. }) => {
+                    return Err(refused(format!(
+                        "node {node}: {hangs}. Resume or restart it; stop it only if its data are \
+                         to be given up"
                     )));
                 }
                 Err(Absence::Away(_)) => {}
@@ -221,11 +218,17 @@ impl Recovery {
     /// Has a node do its part; returns what it has then.
     async fn ask(&self, node: NodeId, request: &RecoverNodeRequest) -> Result<Survey, Absence> {
         match self.call(node, request).await {
-            // In an outage, waiting clients may have all its connections.
-            Err(Absence::Away(what)) if self.node.is_linked(node) => Err(Absence::Unable(format!(
-                "its connection for the log is open, but a call fails ({what}); stop its clients, \
-                 or ask again in a few seconds"
-            ))),
+            Err(Absence::Away(what)) if self.node.is_linked(node) => {
+                let mut members = self.node.status().members.into_iter();
+                Err(match members.find(|it| it.node == node && !it.may_answer()) {
+                    Some(silent) => Absence::Hangs { seconds: silent.silent_ms / 1000 },
+                    // In an outage, waiting clients may have all its connections.
+                    None => Absence::Unable(format!(
+                        "its connection for the log is open, but a call fails ({what}); stop its \
+                         clients, or ask again in a few seconds"
+                    )),
+                })
+            }
             answer => answer,
         }
     }
@@ -269,6 +272,9 @@ enum Absence {
     /// It is there, so it must not be given up.
     #[error("{0}")]
     Unable(String),
+    /// Nor must one whose process is still there.
+    #[error("it hangs or is suspended: its connection is open, and silent for {seconds} s")]
+    Hangs { seconds: u64 },
 }
 
 impl From<Status> for Absence {
