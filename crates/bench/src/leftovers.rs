@@ -105,6 +105,15 @@ impl Started {
         all.processes.push(child.id());
         Ok(Started(child))
     }
+
+    /// Tells it to end, if it still runs, and waits for that.
+    pub(crate) fn stop(&mut self) {
+        if matches!(self.0.try_wait(), Ok(None))
+            && kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM).is_ok()
+        {
+            let _ = self.0.wait();
+        }
+    }
 }
 
 impl Drop for Started {

@@ -245,6 +245,17 @@ impl Server {
     }
 }
 
+impl Drop for Server {
+    fn drop(&mut self) {
+        // A program that counts its branches, as in `scripts/build-trained`, saves that at its end.
+        if let Some((nodes, _)) = &mut self.started
+            && std::env::var_os("LLVM_PROFILE_FILE").is_some()
+        {
+            nodes.drain(..).for_each(|mut node| node.stop());
+        }
+    }
+}
+
 /// Returns the program `holm`: this one, if it is that.
 fn holm() -> Result<Command> {
     let own = std::env::current_exe()?;
