@@ -179,7 +179,7 @@ fn a_learner_that_is_replaced_at_once_gets_no_vote_beside_its_successor() {
     let first = node(&bed, "n1", &[]);
     let mut second = node(&bed, "n2", &["--join", &first.address]);
     until(&bed, &first, |it| {
-        it["members"][1]["answers"] == true && it["members"][1]["behind"] == 0
+        it["members"][1]["is_there"] == true && it["members"][1]["behind"] == 0
     });
     kill(&mut second);
     let _third = node(&bed, "n3", &["--join", &first.address, "--listen", &second.address]);
