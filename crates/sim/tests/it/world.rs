@@ -73,7 +73,9 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 13] = [
+const FOUND_AT_REPLICAS: [&str; 14] = [
+    // A node that had all the data got a vote, a while after it had fallen silent.
+    "1205",
     // A log failed while it waited for space. Its node took it for full, and never voted again.
     "10093406",
     // A snapshot was refused for ever, because one absorbed group waited for the next one.
