@@ -133,6 +133,11 @@ impl Presence {
         self.heard.keys().copied().collect()
     }
 
+    /// Returns when one of these nodes was last heard, or else became one of them.
+    pub(crate) fn seen(&self, node: NodeId) -> Option<Ticks> {
+        self.heard.get(&node).copied()
+    }
+
     /// Returns the nodes that seem to be gone.
     pub(crate) fn silent(&self, now: Ticks) -> Vec<NodeId> {
         let patience = self.patience_ticks.max(self.shards / SHARDS_PER_TICK);

@@ -100,7 +100,7 @@ impl Driver {
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),
                 silent_ms: match other {
                     Some(other) => now.0.saturating_sub(other.heard_at.0),
-                    None => placement.silent_ms(node, now).unwrap_or(0),
+                    None => placement.silent_ms(node, self.presence.seen(node), now).unwrap_or(0),
                 },
                 alive_at_ms: other.map_or(now.0, |other| other.alive_at.map_or(0, |at| at.0)),
                 gets_snapshot: other.is_some_and(|other| other.gets_snapshot),

@@ -31,10 +31,10 @@ impl Placement {
         self.facts.drained.contains_key(&node)
     }
 
-    /// Returns for how many milliseconds a node has announced nothing, if that is too long. One that
-    /// has just joined does not know yet whom to tell.
-    pub fn silent_ms(&self, node: NodeId, now: Ticks) -> Option<u64> {
-        let since = self.heard.get(&node)?.at;
+    /// Returns for how many milliseconds a node has announced nothing, nor was `seen` otherwise, if
+    /// that is too long. One that has just joined does not know yet whom to tell.
+    pub fn silent_ms(&self, node: NodeId, seen: Option<Ticks>, now: Ticks) -> Option<u64> {
+        let since = self.heard.get(&node).map(|heard| heard.at).max(seen)?;
         let silent_ms = now.0.saturating_sub(since.0) / self.ticks_per_ms;
         (silent_ms >= SILENT_MS).then_some(silent_ms)
     }
