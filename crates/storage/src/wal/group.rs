@@ -450,8 +450,9 @@ impl Wal {
                 }
                 queue.stats.syncs += u64::from(is_synced);
                 queue.stats.bytes_written += bytes;
-                let room = WRITES_MAX - queue.spare_buffers.len();
-                queue.spare_buffers.extend(taken.batch.into_spare_buffers().take(room));
+                if queue.spare_buffers.len() < WRITES_MAX {
+                    queue.spare_buffers.extend(taken.batch.into_spare_buffer());
+                }
             }
             Err(Error::DiskFull { .. }) => queue.unwritten.add(taken),
             Err(_) if cfg!(mutant = "tries_a_failed_write_again") => queue.unwritten.add(taken),

@@ -93,10 +93,12 @@ impl Batch {
         Ok(bytes)
     }
 
-    /// Returns its buffers, for later batches: a new one grows by copies, under the lock of
-    /// commits.
-    pub(super) fn into_spare_buffers(self) -> impl Iterator<Item = AlignedBuffer> {
+    /// Returns the longest buffer, for a later batch: a short one grows by copies, under the lock
+    /// of commits.
+    pub(super) fn into_spare_buffer(self) -> Option<AlignedBuffer> {
         let buffers = self.pieces.into_iter().map(|piece| piece.buffer);
-        buffers.filter(|buffer| buffer.len() <= SPARE_BUFFER_BYTES_MAX)
+        buffers
+            .filter(|buffer| buffer.len() <= SPARE_BUFFER_BYTES_MAX)
+            .max_by_key(AlignedBuffer::len)
     }
 }

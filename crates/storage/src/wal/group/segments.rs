@@ -66,10 +66,8 @@ impl Wal {
         queue.active_base = base;
         queue.stats.segments += 1;
         self.prepare_at.store(queue.prepare_at(), Ordering::Relaxed);
-        let spare = match queue.filling.dirty {
-            true => queue.spare_buffers.pop(),
-            false => queue.filling.pieces.pop().map(|piece| piece.buffer),
-        };
+        let spare =
+            if queue.filling.dirty { None } else { queue.filling.pieces.pop().map(|p| p.buffer) };
         let mut begun = Batch::beginning(&queue.active, base, self.database_id, spare);
         queue.filling.pieces.append(&mut begun.pieces);
         Ok(())
