@@ -36,7 +36,8 @@ pub(super) fn list_used(
     recovered: &mut Recovered,
 ) -> Result<(Vec<Used>, Vec<DamagedHeader>)> {
     let (mut used, mut damaged) = (Vec::new(), Vec::new());
-    for number in list_segments(disk, folder)? {
+    // The newest first: a writer may begin two meanwhile, and the first would seem to be missing.
+    for number in list_segments(disk, folder)?.into_iter().rev() {
         let path = folder.join(segment_name(number));
         let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
         let file_bytes = file.len().map_err(Error::io(&path, "read the length of"))?;
@@ -51,6 +52,9 @@ pub(super) fn list_used(
             Err(error) => return Err(error),
         }
     }
+    used.reverse();
+    damaged.reverse();
+    recovered.unused.reverse();
     Ok((used, damaged))
 }
 
