@@ -114,6 +114,7 @@ struct State {
     faults: FaultPlan,
     capacity_bytes: Option<u64>,
     copies_on_write: bool,
+    before_opening: BTreeMap<PathBuf, Box<dyn FnOnce() + Send>>,
 }
 
 impl SimDisk {
@@ -187,6 +188,12 @@ impl SimDisk {
     /// Returns the number of bytes allocated to files.
     pub fn allocated_bytes(&self) -> u64 {
         self.state().allocated_bytes()
+    }
+
+    /// Makes a call just before a file is opened the next time, in the place of another thread.
+    pub fn before_opening(&self, path: impl AsRef<Path>, call: impl FnOnce() + Send + 'static) {
+        // Dropped without the lock, because it may own files of this disk.
+        let _earlier = self.state().before_opening.insert(clean(path.as_ref()), Box::new(call));
     }
 
     /// Starts or ends the recording of operations; either clears the trace.
@@ -288,7 +295,10 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        let (mut state, path) = (self.state(), clean(path));
+        let path = clean(path);
+        let call = self.state().before_opening.remove(&path);
+        call.into_iter().for_each(|call| call());
+        let mut state = self.state();
         let id = match mode {
             OpenMode::CreateNew => {
                 let detail = || path.display().to_string();

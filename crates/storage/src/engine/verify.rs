@@ -97,9 +97,9 @@ impl Engine {
     /// because they may be incomplete.
     fn verify_log(&self, verified: &mut Verified) -> Result<()> {
         let (disk, folder) = (&**self.directory.disk(), self.directory.wal_path());
-        let durable = self.wal.durable();
         let (start, id) = (self.log_start(), self.directory.id().0);
-        let (log, damage) = wal::read_log_through_damage(disk, &folder, id, start, |record| {
+        let (durable, last) = self.wal.durable_end();
+        let (log, damage) = wal::read_up_to(disk, &folder, id, (start, Some(last)), |record| {
             each_write(&folder, &record, |_, _| ())
         })?;
         if let Some(damage) = damage.filter(|damage| damage.lsn < durable) {

@@ -138,7 +138,7 @@ pub(crate) fn check_headers(
     start: Lsn,
 ) -> Result<()> {
     let recovered = &mut Recovered::default();
-    let (mut used, damaged) = list_used(disk, folder, database_id, recovered)?;
+    let (mut used, damaged) = list_used(disk, folder, database_id, None, recovered)?;
     let damage = cut_at_damage(&mut used, damaged, folder, start, recovered);
     if damage.is_none() && used.iter().any(|segment| segment.is_early) {
         // In a cached log, a header says nothing of the records.
@@ -173,11 +173,22 @@ pub(crate) fn read_log_through_damage(
     folder: &Path,
     database_id: [u8; 16],
     start: Lsn,
+    visit: impl FnMut(Record<'_>) -> Result<()>,
+) -> Result<(Recovered, Option<DamagedSpan>)> {
+    read_up_to(disk, folder, database_id, (start, None), visit)
+}
+
+/// The same, without a look at the files after the segment `last`, which a writer may be changing.
+pub(crate) fn read_up_to(
+    disk: &dyn Disk,
+    folder: &Path,
+    database_id: [u8; 16],
+    (start, last): (Lsn, Option<u64>),
     mut visit: impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<(Recovered, Option<DamagedSpan>)> {
     let end = LogEnd { next: start, vouched: start, ..LogEnd::default() };
     let mut recovered = Recovered { end, ..Recovered::default() };
-    let (mut used, damaged) = list_used(disk, folder, database_id, &mut recovered)?;
+    let (mut used, damaged) = list_used(disk, folder, database_id, last, &mut recovered)?;
     let unreadable = cut_at_damage(&mut used, damaged, folder, start, &mut recovered);
     for (position, segment) in used.iter().enumerate() {
         let next_base = used.get(position + 1).map(|next| next.base);
@@ -201,7 +212,7 @@ pub(crate) fn read_log_through_damage(
         }
     }
     let damage = match unreadable {
-        None => check_next(disk, folder, &mut recovered)?,
+        None if last.is_none() => check_next(disk, folder, &mut recovered)?,
         unreadable => unreadable,
     };
     Ok((recovered, damage))

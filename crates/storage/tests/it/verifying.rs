@@ -1,12 +1,14 @@
 //! The checks of files, on request and in the background, find damage and nothing else.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use env::SimDisk;
-use storage::Error;
+use storage::wal::segment_name;
+use storage::{Engine, Error, Value};
 
-use crate::engine::{PATH, engine, flush, get, open, put, tables, ts};
+use crate::engine::{PATH, engine, flush, get, open, put, tables, ts, write};
 
 /// Verification used the manifest in memory instead of the file.
 #[test]
@@ -53,6 +55,56 @@ fn a_table_that_is_sound_and_not_the_one_meant_is_damage() {
     assert!(matches!(engine.verify(), Err(Error::Damaged { path, .. }) if path == live));
     drop(engine);
     assert!(matches!(open(&disk), Err(Error::Damaged { path, .. }) if path == live));
+}
+
+/// Verifies a log with a durable segment, one that is begun and a prepared one. A writer acts when
+/// the files are listed, just before one of them is opened.
+fn verify_beside(writer: fn(&Engine, &SimDisk)) {
+    for opened in 1..=3 {
+        let disk = SimDisk::new();
+        let engine = engine(&disk);
+        put(&engine, 1, "a", &[1; 3000]);
+        write(&engine, 2, "a", Value::Put(&[2; 3000]));
+        engine.prepare_segment().unwrap();
+        let path = Path::new(PATH).join("wal").join(segment_name(opened));
+        assert!(disk.read_file(&path).is_ok());
+        let (same, of_writer) = (Arc::downgrade(&engine), disk.clone());
+        disk.before_opening(&path, move || writer(&same.upgrade().unwrap(), &of_writer));
+        assert!(engine.verify().unwrap().log_records >= 1);
+        disk.before_opening(&path, || ());
+    }
+}
+
+/// The first of them seemed to be missing.
+#[test]
+fn two_segments_may_get_their_headers_during_a_check() {
+    verify_beside(|engine, _| _ = put(engine, 3, "a", &[3; 3000]));
+}
+
+/// The check failed, because it could not open the file.
+#[test]
+fn a_prepared_segment_may_be_removed_during_a_check() {
+    verify_beside(|engine, disk| {
+        // It is too short for the record, and the longer one cannot be created.
+        disk.fail_at(disk.operations() + 1, std::io::ErrorKind::Other);
+        assert!(engine.append(ts(2), ts(3), &[3; 20_000], 0).is_err());
+    });
+}
+
+#[test]
+fn damage_is_found_in_each_durable_segment() {
+    let disk = SimDisk::new();
+    let engine = engine(&disk);
+    for number in 1..=3 {
+        put(&engine, number, "a", &[1; 3000]);
+        let path = Path::new(PATH).join("wal").join(segment_name(number));
+        for offset in [20, 5000] {
+            disk.flip_bit(&path, offset, 0).unwrap();
+            assert!(matches!(engine.verify(), Err(Error::Damaged { path: at, .. }) if at == path));
+            disk.flip_bit(&path, offset, 0).unwrap();
+        }
+        assert_eq!(engine.verify().unwrap().log_segments, number);
+    }
 }
 
 /// Stops another thread, even if this one panics.

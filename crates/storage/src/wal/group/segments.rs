@@ -183,6 +183,14 @@ impl Wal {
         }
     }
 
+    /// Returns the durable position, and the number of the segment in which it lies. Later files
+    /// may come and go, and get their headers in any order.
+    pub(crate) fn durable_end(&self) -> (Lsn, u64) {
+        let (queue, durable) = (lock(&self.queue), self.durable());
+        let older = queue.older.iter().find(|segment| segment.end >= durable);
+        (durable, older.map_or(queue.active.number, |segment| segment.number))
+    }
+
     /// Returns the number of spare segments.
     pub(crate) fn spares(&self) -> usize {
         lock(&self.queue).spares.len()

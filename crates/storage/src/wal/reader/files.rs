@@ -29,15 +29,17 @@ pub(super) struct Used {
 type DamagedHeader = (u64, DamagedSpan);
 
 /// Divides the files of the log into used ones, those with a damaged header, and prepared ones.
+/// Those after the number `last` are left out.
 pub(super) fn list_used(
     disk: &dyn Disk,
     folder: &Path,
     database_id: [u8; 16],
+    last: Option<u64>,
     recovered: &mut Recovered,
 ) -> Result<(Vec<Used>, Vec<DamagedHeader>)> {
     let (mut used, mut damaged) = (Vec::new(), Vec::new());
-    // The newest first: a writer may begin two meanwhile, and the first would seem to be missing.
-    for number in list_segments(disk, folder)?.into_iter().rev() {
+    let numbers = list_segments(disk, folder)?.into_iter();
+    for number in numbers.filter(|number| last.is_none_or(|last| *number <= last)) {
         let path = folder.join(segment_name(number));
         let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
         let file_bytes = file.len().map_err(Error::io(&path, "read the length of"))?;
@@ -52,9 +54,6 @@ pub(super) fn list_used(
             Err(error) => return Err(error),
         }
     }
-    used.reverse();
-    damaged.reverse();
-    recovered.unused.reverse();
     Ok((used, damaged))
 }
 

@@ -37,7 +37,7 @@ pub(crate) fn behind_holes(
     id: [u8; 16],
     oldest: Lsn,
 ) -> Result<Lsn> {
-    let (mut used, _) = list_used(disk, folder, id, &mut Recovered::default())?;
+    let (mut used, _) = list_used(disk, folder, id, None, &mut Recovered::default())?;
     used.retain(|segment| segment.base >= oldest);
     if !used.iter().any(|segment| segment.is_early) {
         return Ok(oldest);
