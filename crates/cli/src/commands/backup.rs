@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::Timestamp;
@@ -179,10 +180,12 @@ fn follow(
     options: &SaveOptions,
 ) -> Result {
     let (stop, stopped) = oneshot::channel();
+    let is_saved = Arc::new(AtomicBool::new(false));
     // A task, because the backup may hang in a call of the system.
-    let stopping = db
-        .wait(async { Signals::new().map(|signals| tokio::spawn(stop_at(signals, stop))) })
-        .map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
+    let signals = db.wait(async { Signals::new() }).map_err(|error| {
+        Failure::new(format!("cannot wait for signals: {error}; make backups without --follow"))
+    })?;
+    db.wait(async { drop(tokio::spawn(stop_at(signals, stop, is_saved.clone()))) });
     let stopped = async { _ = stopped.await };
     let mut written = Ok(());
     let told = |set: std::result::Result<&Set, &holm_backup::Error>| match set {
@@ -195,19 +198,27 @@ fn follow(
         Err(error) => say(&format!("{error}: trying again")),
     };
     db.wait(backups.follow(db, every, options, stopped, told))?;
-    stopping.abort();
+    is_saved.store(true, Ordering::Relaxed);
     written
 }
 
 /// Has the backup stop at the first signal, and ends the program at the second.
-async fn stop_at(mut signals: Signals, stop: oneshot::Sender<()>) {
+async fn stop_at(mut signals: Signals, stop: oneshot::Sender<()>, is_saved: Arc<AtomicBool>) {
     signals.next().await;
     _ = stop.send(());
     if tokio::time::timeout(SLOW_STOP, signals.next()).await.is_err() {
-        say("the last changes are still being saved; another signal ends this without them");
+        say(match is_saved.load(Ordering::Relaxed) {
+            true => "all is saved, and the database is being closed; another signal ends this",
+            false => {
+                "the last changes are still being saved; another signal ends this without them"
+            }
+        });
         signals.next().await;
     }
-    say("ended before the last changes were saved: run the backup again for them");
+    say(match is_saved.load(Ordering::Relaxed) {
+        true => "ended before the database was closed; all is saved",
+        false => "ended before the last changes were saved: run the backup again for them",
+    });
     std::process::exit(Code::Failed as i32);
 }
 
