@@ -38,7 +38,8 @@ pub(super) fn list_used(
     recovered: &mut Recovered,
 ) -> Result<(Vec<Used>, Vec<DamagedHeader>)> {
     let (mut used, mut damaged) = (Vec::new(), Vec::new());
-    let numbers = list_segments(disk, folder)?.into_iter();
+    // The newest first: a writer may begin two meanwhile, and the first would seem to be missing.
+    let numbers = list_segments(disk, folder)?.into_iter().rev();
     for number in numbers.filter(|number| last.is_none_or(|last| *number <= last)) {
         let path = folder.join(segment_name(number));
         let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
@@ -54,6 +55,9 @@ pub(super) fn list_used(
             Err(error) => return Err(error),
         }
     }
+    used.reverse();
+    damaged.reverse();
+    recovered.unused.reverse();
     Ok((used, damaged))
 }
 
