@@ -234,19 +234,32 @@ fn the_command_line_imports_from_a_server_and_shows_the_rows() {
 /// Its key stayed, got the lock, and kept it from all others until its lease ended.
 #[test]
 fn a_node_that_stops_takes_its_waiters_out_of_the_queue_of_a_lock() {
+    stop_with_a_waiter(false);
+}
+
+/// After the signal, its calls went to the old leader only.
+#[test]
+fn it_also_takes_them_out_if_the_leader_fails_just_then() {
+    stop_with_a_waiter(true);
+}
+
+fn stop_with_a_waiter(does_leader_fail: bool) {
     let bed = Bed::new();
-    let [first, _second, mut third] =
-        three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
+    let [first, second, mut third] = three_in(&bed, ["n1", "n2", "n3"], &["--etcd", "127.0.0.1:0"]);
     let address = third.log_to("etcd")["address"].as_str().unwrap().replace("http://", "");
     let lock = json!({"name": "bA=="});
     post(&address, "lock/lock", &lock);
     let mut waits = TcpStream::connect(address).unwrap();
     let head = "POST /v3/lock/lock HTTP/1.1\r\nHost: holm\r\nContent-Length";
     write!(waits, "{head}: {}\r\n\r\n{lock}", lock.to_string().len()).unwrap();
-    let scan = ["--db", &first.url(), "--keyspace", "etcd", "scan", "--typed"];
+    let scan = ["--db", &second.url(), "--keyspace", "etcd", "scan", "--typed"];
     let count = || bed.ok(&scan).lines().count();
     wait_for(|| if count() == 2 { Ok(()) } else { Err(bed.ok(&scan).into()) });
+    if does_leader_fail {
+        first.signal("-STOP");
+    }
     third.signal("-TERM");
     third.wait();
+    first.signal("-CONT");
     assert_eq!(count(), 1);
 }

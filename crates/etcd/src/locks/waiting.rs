@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::queue::{LOOK_EVERY, Queue};
@@ -187,13 +187,17 @@ impl Part {
 impl Drop for Queued {
     fn drop(&mut self) {
         let (Ok(runtime), false) = (Handle::try_current(), self.has_turn) else { return };
-        let part = self.part.clone();
+        let mut part = self.part.clone();
         runtime.spawn(async move {
             // The caller may have given up for an outage that is not over.
             for _ in 0..LEAVING_ATTEMPTS {
                 match part.leave().await {
                     Ok(false) => {}
-                    Err(status) if status.code() == Code::Unavailable => sleep(LOOK_EVERY).await,
+                    Err(status) if status.code() == Code::Unavailable => {
+                        sleep(AGAIN_AFTER).await;
+                        // A server that stops has only seconds.
+                        _ = timeout(LOOK_EVERY, part.is_stopping.wait_for(|it| *it)).await;
+                    }
                     _ => return,
                 }
             }

@@ -251,12 +251,17 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let mut known = Known::new(node.clone(), self.shard_options(), environment, with);
         // The whole database, and its first shard once it is split.
         let (mut opening, mut before) = (Opening::default(), None);
+        // After a signal. Its calls need the leaders, which may change meanwhile.
+        let local = self.local.clone();
+        let (mut signal, mut last_work) = (None, std::pin::pin!(local.do_last_work()));
         let failure = loop {
             let now = leadership.borrow_and_update().clone();
             if before.replace(now.clone()).is_none_or(|before| before != now) {
                 (opening, known.opening) = Default::default();
             }
-            if let Leadership::Failed { what, cause } = now {
+            if signal.is_none()
+                && let Leadership::Failed { what, cause } = now
+            {
                 break Some(Failure { what, cause });
             }
             // The node tells of shards before it tells of their leaders.
@@ -278,13 +283,13 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 _ = views.changed() => {}
                 () = opening.wait() => {}
                 () = known.opening.wait() => {}
-                signal = self.signals.next() => {
-                    self.local.do_last_work().await;
+                name = self.signals.next(), if signal.is_none() => signal = Some(name),
+                () = &mut last_work, if signal.is_some() => {
                     self.hand_over(&running, &node, &mut leadership, &mut opening).await?;
                     if running.is_split() {
                         self.hand_over_shards(&running, &node, &mut views, &mut known).await?;
                     }
-                    self.tell_stopping(&running, signal);
+                    self.tell_stopping(&running, signal.unwrap_or_default());
                     break None;
                 }
             }

@@ -52,7 +52,10 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
     let (config, waiters) = (config.clone(), Waiters::default());
     let ending = waiters.clone();
     calls.before_stop(Box::pin(async move {
-        _ = tokio::time::timeout(LEAVING_TIME, ending.end()).await;
+        if tokio::time::timeout(LEAVING_TIME, ending.end()).await.is_err() {
+            let what = "keys of calls that waited for locks may stay until their leases end";
+            tracing::warn!(event = "etcd_waiters_left", "{what}");
+        }
     }));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.thread_name("holm-etcd-calls");
