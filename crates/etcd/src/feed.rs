@@ -402,12 +402,17 @@ impl Feed {
     /// Returns the transactions with changes after a revision; `None` if some are not here any
     /// more.
     pub(crate) fn after(&self, revision: i64) -> Option<Vec<Arc<Commit>>> {
+        self.first_after(revision, usize::MAX)
+    }
+
+    /// The same, but no more than so many.
+    pub(crate) fn first_after(&self, revision: i64, count: usize) -> Option<Vec<Arc<Commit>>> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         if revision < ring.after {
             return None;
         }
         let from = ring.commits.partition_point(|(commit, _)| commit.last <= revision);
-        Some(ring.commits.range(from..).map(|(commit, _)| commit.clone()).collect())
+        Some(ring.commits.range(from..).take(count).map(|(commit, _)| commit.clone()).collect())
     }
 }
 

@@ -233,7 +233,8 @@ impl Api {
     }
 }
 
-/// Serves a stream in a task of its own, and ends it with a refusal once its leader is `lost`.
+/// Serves a stream in a task of its own while its client is there, and ends it with a refusal once
+/// its leader is `lost`.
 fn spawn_stream<T: Send + 'static>(
     out: mpsc::Sender<std::result::Result<T, Status>>,
     lost: impl Future<Output = ()> + Send + 'static,
@@ -242,6 +243,7 @@ fn spawn_stream<T: Send + 'static>(
     tokio::spawn(async move {
         tokio::select! {
             () = serve => {}
+            () = out.closed() => {}
             () = lost => drop(out.send(Err(refusal::NO_LEADER.into())).await),
         }
     });

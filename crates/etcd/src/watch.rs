@@ -87,11 +87,18 @@ struct Out {
     /// Held from the first fragment of a revision to the last: clients lose what comes in between.
     turn: Arc<Mutex<()>>,
     catching_up: Arc<Semaphore>,
+    /// Held by one that catches up over a revision with many previous rows, which may be large.
+    many_previous: Arc<Mutex<()>>,
 }
 
 impl Out {
     fn new(sender: Sender) -> Out {
-        Out { sender, turn: Arc::default(), catching_up: Arc::new(Semaphore::new(CATCHING_UP_MAX)) }
+        Out {
+            sender,
+            turn: Arc::default(),
+            many_previous: Arc::default(),
+            catching_up: Arc::new(Semaphore::new(CATCHING_UP_MAX)),
+        }
     }
 
     /// Queues an answer. The longer it is, the fewer may be before it. An answer behind n others
@@ -136,11 +143,9 @@ impl Watcher {
         out: &Out,
         commits: &[Arc<Commit>],
     ) -> Result<(), Gone> {
-        for commits in portions(commits) {
-            find_previous(api, &[&*self], commits).await;
-            for commit in commits {
-                self.tell(api, out, commit).await?;
-            }
+        find_previous(api, &[&*self], commits).await;
+        for commit in commits {
+            self.tell(api, out, commit).await?;
         }
         Ok(())
     }
@@ -183,20 +188,16 @@ fn weight(commit: &Commit) -> usize {
     commit.events.len().max(commit.bytes * PREVIOUS_AT_ONCE / ANSWER_BYTES)
 }
 
-/// Divides commits into those whose previous rows are read together.
-fn portions(mut rest: &[Arc<Commit>]) -> Vec<&[Arc<Commit>]> {
-    let mut portions = Vec::new();
-    while !rest.is_empty() {
-        let mut sum = 0;
-        let fit = rest.iter().take_while(|commit| {
-            sum += weight(commit);
-            sum <= PREVIOUS_AT_ONCE
-        });
-        let portion;
-        (portion, rest) = rest.split_at(fit.count().max(1));
-        portions.push(portion);
-    }
-    portions
+/// Returns the commits after a revision whose previous rows are read together; `None` if the feed
+/// has given them up. A stream holds no others: they grow by the rows that any stream reads.
+fn portion_after(api: &Api, revision: i64) -> Option<Vec<Arc<Commit>>> {
+    let (mut commits, mut sum) = (api.feed.first_after(revision, PREVIOUS_AT_ONCE)?, 0);
+    let fit = commits.iter().take_while(|commit| {
+        sum += weight(commit);
+        sum <= PREVIOUS_AT_ONCE
+    });
+    commits.truncate(fit.count().max(1));
+    Some(commits)
 }
 
 /// Reads the previous rows that some watches want, many at once: at a node that does not lead, each
@@ -292,17 +293,16 @@ impl Watchers {
         }
     }
 
-    /// Serves the stream until the client is gone.
+    /// Serves the stream until it cannot send, or this is dropped.
     pub(crate) async fn run(mut self, requests: Streaming<WatchRequest>) {
         let mut requests = requests.ready_chunks(REQUESTS_AT_ONCE);
         let wake = self.wake.clone();
         let mut progress = interval_at(Instant::now() + PROGRESS_EVERY, PROGRESS_EVERY);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_asking = true;
-        let (out, mut news) = (self.out.sender.clone(), self.api.feed.news());
+        let mut news = self.api.feed.news();
         loop {
             let done = tokio::select! {
-                () = out.closed() => return,
                 asked = requests.next(), if is_asking => match asked {
                     Some(arrived) => self.asked_all(arrived).await,
                     // The watches go on.
@@ -468,20 +468,29 @@ impl Watchers {
         self.skip_quiet();
         // There may have been changes before it was known.
         self.wake.ring(self.seen);
-        if watcher.next <= self.seen {
-            let Some(commits) = self.api.feed.after(watcher.next - 1) else {
+        // After an import, the news end it.
+        let replaced = self.api.feed.began().replaced;
+        while watcher.next <= self.seen && self.api.feed.began().replaced == replaced {
+            let Some(commits) = portion_after(&self.api, watcher.next - 1) else {
                 let is_cancelled = Arc::new(AtomicBool::new(false));
                 self.behind.insert(watcher.id, is_cancelled.clone());
                 let (api, out, done) =
                     (self.api.clone(), self.out.clone(), self.caught_up.0.clone());
                 tokio::spawn(async move {
-                    if let Some(caught) = catch_up(&api, &out, watcher, &is_cancelled).await {
+                    let caught = tokio::select! {
+                        () = out.sender.closed() => None,
+                        caught = catch_up(&api, &out, watcher, &is_cancelled) => caught,
+                    };
+                    if let Some(caught) = caught {
                         let _ = done.send(caught).await;
                     }
                 });
                 return Ok(());
             };
             let seen = commits.partition_point(|commit| commit.last <= self.seen);
+            if seen == 0 {
+                break;
+            }
             watcher.tell_some(&self.api, &self.out, &commits[..seen]).await?;
         }
         self.watchers.insert(watcher);
@@ -511,27 +520,36 @@ impl Watchers {
 
     async fn tell_news(&mut self) -> Result<(), Gone> {
         self.skip_quiet();
-        let commits = self.api.feed.after(self.seen);
-        let replaced = self.api.feed.began().replaced;
-        let Some(commits) = commits.filter(|_| replaced == self.replaced) else {
-            // The client was slower than the last changes are kept, or there was an import.
-            let watchers = self.watchers.take(self.seen, self.replaced);
-            if std::mem::replace(&mut self.replaced, replaced) != replaced {
-                self.questions.clear();
-            }
-            self.seen = *self.api.feed.news().borrow();
-            for watcher in watchers {
-                self.add(watcher).await?;
-            }
-            return Ok(());
-        };
-        for commits in portions(&commits) {
-            let ids = self.watchers.concerned(commits);
+        let until = *self.api.feed.news().borrow();
+        loop {
+            let commits = portion_after(&self.api, self.seen);
+            let replaced = self.api.feed.began().replaced;
+            let Some(commits) = commits.filter(|_| replaced == self.replaced) else {
+                return self.add_anew(replaced).await;
+            };
+            let ids = self.watchers.concerned(&commits);
             let watchers: Vec<_> = ids.iter().map(|id| &self.watchers.all()[id]).collect();
-            find_previous(&self.api, &watchers, commits).await;
+            find_previous(&self.api, &watchers, &commits).await;
+            let is_all = commits.last().is_none_or(|commit| commit.last >= until);
             for commit in commits {
-                self.tell_all(&ids, commit).await?;
+                self.tell_all(&ids, &commit).await?;
             }
+            if is_all {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Adds all watches again: the client was slower than the last changes are kept, or there was
+    /// an import.
+    async fn add_anew(&mut self, replaced: i64) -> Result<(), Gone> {
+        let watchers = self.watchers.take(self.seen, self.replaced);
+        if std::mem::replace(&mut self.replaced, replaced) != replaced {
+            self.questions.clear();
+        }
+        self.seen = *self.api.feed.news().borrow();
+        for watcher in watchers {
+            self.add(watcher).await?;
         }
         Ok(())
     }

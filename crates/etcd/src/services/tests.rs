@@ -128,3 +128,14 @@ async fn all_members_name_the_same_leader() {
     }
     assert_eq!(leaders, [member_id(1); 3]);
 }
+
+/// Without a leader, thousands of streams whose clients had given up waited for one.
+#[tokio::test(start_paused = true)]
+async fn a_stream_ends_with_its_client_whatever_it_waits_for() {
+    let (out, client) = mpsc::channel::<std::result::Result<(), Status>>(1);
+    let (mut leader, waiting) = tokio::sync::oneshot::channel::<()>();
+    spawn_stream(out, std::future::pending(), async { _ = waiting.await });
+    assert!(tokio::time::timeout(LOOK_EVERY, leader.closed()).await.is_err());
+    drop(client);
+    assert!(tokio::time::timeout(LOOK_EVERY, leader.closed()).await.is_ok());
+}

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Caught, Gone, Out, PREVIOUS_AT_ONCE, Watcher, weight};
 use crate::ahead::Ahead;
-use crate::feed::is_over;
+use crate::feed::{Commit, is_over};
 use crate::refusal::failed;
 use crate::services::Api;
 use crate::store::before;
@@ -30,6 +30,9 @@ const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// How often a watch that catches up asks the database again if that refuses: for a minute.
 const REFUSALS_MAX: u32 = 300;
+
+/// Events that are gathered to read their previous rows together. Few, since no limit counts those.
+const GATHERED_MAX: usize = PREVIOUS_AT_ONCE / 4;
 
 /// How a replay has ended.
 enum Replayed {
@@ -85,7 +88,23 @@ async fn tell_oldest(api: &Api, out: &Out, watcher: &mut Watcher) -> holm_client
     let found = api.store.oldest_commit(&watcher.span, watcher.next).await?;
     drop(place);
     let Some(commit) = found.map(Arc::new) else { return Ok(Replayed::Compacted) };
-    Ok(watcher.tell(api, out, &commit).await.map_or(Replayed::ClientGone, |()| Replayed::Part))
+    let told = tell(api, out, watcher, vec![commit]).await;
+    Ok(told.map_or(Replayed::ClientGone, |()| Replayed::Part))
+}
+
+/// Sends commits of which a watch has its own copies.
+pub(super) async fn tell(
+    api: &Api,
+    out: &Out,
+    watcher: &mut Watcher,
+    commits: Vec<Arc<Commit>>,
+) -> Result<(), Gone> {
+    let is_long = |commit: &Arc<Commit>| commit.events.len() > GATHERED_MAX;
+    let _alone = match watcher.wants_previous && commits.iter().any(is_long) {
+        true => Some(out.many_previous.lock().await),
+        false => None,
+    };
+    watcher.tell_some(api, out, &commits).await
 }
 
 /// Sends everything up to now, as long as it is wanted.
@@ -118,8 +137,7 @@ async fn replay(
         ahead.next = watcher.next;
         let mut has_more = true;
         while has_more && is_wanted() {
-            // Several are gathered only for their previous rows. Few, since no limit counts those.
-            let (mut commits, mut room) = (Vec::new(), PREVIOUS_AT_ONCE / 4);
+            let (mut commits, mut room) = (Vec::new(), GATHERED_MAX);
             while room > 0 {
                 let Some(changes) = watch.next_change_until(until).await? else {
                     has_more = false;
@@ -132,7 +150,7 @@ async fn replay(
             }
             let since = Instant::now();
             let mut turn_ends = began + TURN + 3 * (since - began).saturating_sub(waited);
-            let mut told = pin!(watcher.tell_some(api, out, &commits));
+            let mut told = pin!(tell(api, out, watcher, commits));
             loop {
                 match timeout_at(turn_ends, &mut told).await {
                     Ok(Ok(())) => break,

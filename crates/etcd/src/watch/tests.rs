@@ -1,5 +1,6 @@
 //! Tests of the answers of a stream.
 
+mod memory;
 mod oldest;
 mod pieces;
 
