@@ -145,7 +145,8 @@ impl Node {
                     && member.answers()
                     && !member.gets_snapshot
             });
-            let Some(spare) = spares.min_by_key(|member| (member.behind, member.silent_ms)) else {
+            let rank = |it: &&MemberStatus| (it.unlinked.len(), it.behind, it.silent_ms);
+            let Some(spare) = spares.min_by_key(rank) else {
                 // Then a shard may have no majority without this node.
                 let mut silent = status.members.iter().filter(|it| !it.answers() && !it.is_drained);
                 if let Some(silent) = silent.find(|it| it.node != node) {
@@ -285,11 +286,18 @@ fn without(status: &Status, node: NodeId) -> std::result::Result<Members, String
     };
     let voters = ids(true);
     let away: Vec<_> = voters.iter().filter(|it| !answers(status, **it)).collect();
+    let counts = |other| voters.contains(&other) && answers(status, other);
+    let linked =
+        voters.iter().filter(|it| counts(**it) && !status.is_far_end(**it, counts)).count();
     match away.first() {
         _ if voters.is_empty() => Err(format!("node {node} is the only one that has all the data")),
         Some(other) if 2 * away.len() >= voters.len() => Err(format!(
             "the cluster would stop without node {node}, because node {other} does not answer: \
              start that one again, or remove it first"
+        )),
+        _ if 2 * linked <= voters.len() => Err(format!(
+            "the cluster could stop without node {node}, because a link between other nodes is \
+             broken: mend that first; `holm cluster` names it"
         )),
         _ => Ok((voters, ids(false))),
     }

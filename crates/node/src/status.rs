@@ -68,6 +68,8 @@ pub struct MemberStatus {
     pub slow_disk_ms: Option<u64>,
     /// Whether it falls silent again and again, while others do not.
     pub is_unsteady: bool,
+    /// The nodes that run, and to which its link is broken.
+    pub unlinked: Vec<NodeId>,
     /// Its zone; empty if it has told none.
     pub zone: String,
     /// Number of log entries that it has not confirmed.
@@ -83,6 +85,14 @@ pub struct MemberStatus {
     pub gets_snapshot: bool,
     /// Why there is no connection to it, if there is none.
     pub failure: Option<NoLink>,
+}
+
+impl Status {
+    /// Returns true if a node is not relied on, because its link to one that `counts` is broken.
+    pub fn is_far_end(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> bool {
+        let member = |node| self.members.iter().find(|it| it.node == node);
+        placement::is_far_end(node, |it| member(it).map_or(&[], |it| &it.unlinked), counts)
+    }
 }
 
 impl MemberStatus {

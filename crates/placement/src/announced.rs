@@ -123,12 +123,14 @@ impl Announced {
             self.unclaimed.entry(known.group).or_insert(Unclaimed::JustNow);
         }
         for shard in listed {
+            let known = self.shards.get(&shard.group);
+            let age = |view: &ShardView| (view.epoch, view.term);
+            // From a former leader, which does not know that yet.
+            if known.is_some_and(|known| age(known) > age(&shard)) {
+                continue;
+            }
             self.is_new |= self.unclaimed.remove(&shard.group) == Some(Unclaimed::ForLong);
-            let is_newer = |known: &ShardView| {
-                let (before, now) = ((known.epoch, known.term), (shard.epoch, shard.term));
-                before < now || before == now && known.voters != shard.voters
-            };
-            if self.shards.get(&shard.group).is_none_or(is_newer) {
+            if known.is_none_or(|known| age(known) < age(&shard) || known.voters != shard.voters) {
                 self.shards.insert(shard.group, shard);
                 self.is_new = true;
             }
@@ -167,9 +169,13 @@ impl Announced {
         let mut kept = own.iter().filter(|view| !view.keys.is_empty()).peekable();
         for view in before.into_iter().filter(|view| !view.keys.is_empty()) {
             while kept.next_if(|kept| kept.group < view.group).is_some() {}
-            if kept.peek().is_none_or(|kept| kept.group != view.group)
-                && self.shards.get(&view.group).is_none_or(|heard| heard.epoch < view.epoch)
-            {
+            if kept.peek().is_some_and(|kept| kept.group == view.group) {
+                continue;
+            }
+            let heard = self.shards.get(&view.group);
+            // If that leader came before this node, its next list shows that it leads no more.
+            heard.and_then(|heard| self.lists.remove(&heard.leader?));
+            if heard.is_none_or(|heard| heard.epoch < view.epoch) {
                 // With this term, the word of any leader is newer.
                 let view =
                     ShardView { term: 0, leader: None, voters: Vec::new(), shard: None, ..view };
@@ -361,6 +367,32 @@ mod tests {
         // This node has taken it over, and gives its replica away later.
         announced.look_at_unclaimed(&[view(7, ("m", "z"), [3, 2], 9)], 100, Ticks(900));
         assert_eq!(shown(&announced.merge(&[])), shown(&told));
+    }
+
+    #[test]
+    fn a_shard_that_stops_as_this_node_leaves_it_is_not_led_by_the_one_before() {
+        let (mut announced, own) = (Announced::default(), [view(7, ("m", "z"), [3, 2], 9)]);
+        announced.hear(NodeId(1), &encode([view(7, ("m", "z"), [3, 1], 1)].iter()));
+        announced.hear(NodeId(1), &encode([].iter()));
+        announced.look_at_unclaimed(&own, 100, Ticks(0));
+        announced.keep_departed(own.into(), &[], Ticks(100));
+        for now in [0, 100] {
+            announced.hear(NodeId(1), &encode([].iter()));
+            announced.look_at_unclaimed(&[], 100, Ticks(now));
+        }
+        assert_eq!(announced.merge(&[])[0].leader, None);
+    }
+
+    #[test]
+    fn a_late_list_of_a_former_leader_does_not_hide_that_a_shard_has_none() {
+        let mut announced = Announced::default();
+        announced.hear(NodeId(2), &encode([view(7, ("m", "z"), [3, 2], 2)].iter()));
+        announced.hear(NodeId(2), &encode([].iter()));
+        announced.hear(NodeId(1), &encode([view(7, ("m", "z"), [3, 1], 1)].iter()));
+        for now in [0, 100] {
+            announced.look_at_unclaimed(&[], 100, Ticks(now));
+        }
+        assert_eq!(announced.merge(&[])[0].leader, None);
     }
 
     #[test]

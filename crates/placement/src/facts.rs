@@ -9,6 +9,7 @@
 //!   | 2 | zone | room | drained: count | node | started | … | plans: count | plan | … | usage
 //!   | is damaged | hands over | copies | settings | is cut off | is full | write ms
 //!   | judges links | unsteady: count | node | … | distance ms | chosen: term, 0 for none | node
+//!   | unheard: count | node | … | newest member | has a broken link
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
@@ -60,6 +61,19 @@ pub(crate) struct Facts {
     pub(crate) distance_ms: Option<u64>,
     /// A term of the first shard, and the leader that an operator has chosen for it.
     pub(crate) chosen: Option<(u64, NodeId)>,
+    /// None if it has not told.
+    pub(crate) links: Option<LinkFacts>,
+}
+
+/// What a node announces of its links.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LinkFacts {
+    /// The members that it has not heard for seconds, or that do not know the newest one.
+    pub(crate) unheard: Vec<NodeId>,
+    /// The highest number that a member has got, as far as it knows.
+    pub(crate) newest: NodeId,
+    /// It is at a broken link, and wants others to lead.
+    pub(crate) is_end: bool,
 }
 
 impl Reason {
@@ -90,10 +104,8 @@ impl Facts {
             put_varint(&mut out, *group);
             let why = Reason::ALL.iter().position(|reason| reason == why);
             put_varint(&mut out, why.unwrap_or_default() as u64);
-            for nodes in [was, nodes] {
-                put_varint(&mut out, nodes.len() as u64);
-                nodes.iter().for_each(|node| put_varint(&mut out, node.0));
-            }
+            put_nodes(&mut out, was);
+            put_nodes(&mut out, nodes);
         }
         if let Some(usage) = &self.usage {
             usage.encode(&mut out);
@@ -102,12 +114,16 @@ impl Facts {
             out.extend([self.is_cut_off, self.is_full].map(u8::from));
             put_varint(&mut out, self.write_ms.map_or(0, |ms| ms + 1));
             out.push(self.judges_links.into());
-            put_varint(&mut out, self.unsteady.len() as u64);
-            self.unsteady.iter().for_each(|node| put_varint(&mut out, node.0));
+            put_nodes(&mut out, &self.unsteady);
             put_varint(&mut out, self.distance_ms.map_or(0, |ms| ms.saturating_add(1)));
             let (term, node) = self.chosen.unwrap_or((0, NodeId(0)));
             put_varint(&mut out, term);
             put_varint(&mut out, node.0);
+            if let Some(links) = &self.links {
+                put_nodes(&mut out, &links.unheard);
+                put_varint(&mut out, links.newest.0);
+                out.push(links.is_end.into());
+            }
         }
         Bytes::from(out)
     }
@@ -154,8 +170,15 @@ impl Facts {
         self.unsteady = read_nodes(reader)?;
         self.distance_ms = reader.varint()?.checked_sub(1);
         self.chosen = Some((reader.varint()?, NodeId(reader.varint()?))).filter(|it| it.0 > 0);
+        let (unheard, newest) = (read_nodes(reader)?, NodeId(reader.varint()?));
+        self.links = Some(LinkFacts { unheard, newest, is_end: reader.u8()? == 1 });
         Ok(())
     }
+}
+
+fn put_nodes(out: &mut Vec<u8>, nodes: &[NodeId]) {
+    put_varint(out, nodes.len() as u64);
+    nodes.iter().for_each(|node| put_varint(out, node.0));
 }
 
 fn read_nodes(reader: &mut Reader<'_>) -> Result<Vec<NodeId>, Truncated> {
@@ -199,6 +222,9 @@ mod tests {
         assert_eq!(Facts::decode(&full.encode()), Some(full));
         let stopping = Facts { hands_over: true, ..facts.clone() };
         assert_eq!(Facts::decode(&stopping.encode()), Some(stopping));
-        assert_eq!(Facts::decode(&[&bytes[..], b"more"].concat()), Some(facts));
+        let links =
+            Some(LinkFacts { unheard: ids([1, 2, 700]), newest: NodeId(900), is_end: true });
+        let whole = Facts { links, ..facts };
+        assert_eq!(Facts::decode(&[&whole.encode()[..], b"more"].concat()), Some(whole));
     }
 }

@@ -25,7 +25,7 @@ pub enum Handicap {
     None,
     /// It is far from the others.
     Distant,
-    /// Its disk is slow, or it falls silent again and again.
+    /// Its disk is slow, it falls silent again and again, or one of its links is broken.
     Slow,
     /// It is drained, damaged, stalled or cut off, or turns clients away.
     Unable,

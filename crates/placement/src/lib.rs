@@ -43,6 +43,6 @@ pub use losses::{UNKNOWN_SHARD, Weakest};
 pub use moves::Placement;
 pub use moves::disks::STALLED_MS;
 pub use placer::{Action, Placer};
-pub use plan::Room;
+pub use plan::{Room, is_far_end};
 pub use usage::{ALL_PROCESSORS, ShardUsage, Usage};
 pub use view::ShardView;

@@ -7,7 +7,7 @@ use raft::Ticks;
 
 use crate::addresses::NodeId;
 use crate::explain::{names, say_place};
-use crate::plan::Layout;
+use crate::plan::{Layout, is_stuck};
 use crate::view::ShardView;
 
 /// Stands for the shards of which nothing is known but that their keys are in no other.
@@ -79,11 +79,13 @@ pub(crate) fn has_gap(all: &[ShardView]) -> bool {
 
 /// Returns the shard that can lose the fewest nodes; `None` if there is one shard only. `is_there`
 /// tells whether a node of the cluster answers: a leader that is gone has not told of its own end.
-/// A node that `is_full` votes, but stands in for no other when commits need its disk.
+/// A node that `is_full` votes, but stands in for no other when commits need its disk. Nor does
+/// one end of a broken link.
 /// Whether a shard without a leader has stopped, [`Unled::lasting`] says.
 pub(crate) fn weakest(
     all: &[ShardView],
     unled: &Unled,
+    layout: &Layout,
     is_there: impl Fn(NodeId) -> bool,
     is_full: impl Fn(NodeId) -> bool,
 ) -> Option<Weakest> {
@@ -94,16 +96,19 @@ pub(crate) fn weakest(
         let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
         let ready = voters.iter().filter(is_ready).count();
         let majority = voters.len() / 2 + 1;
-        // In a change of its voters, two missing nodes can stop it while most are there.
-        let is_away = |leader| !is_there(leader) && voters.len() - ready > 1;
-        if ready >= majority && !view.voters.is_empty() && view.leader.is_none_or(is_away) {
+        let counts = |node| voters.iter().filter(is_ready).any(|it| it.0 == node);
+        let is_far = |node| layout.is_far_end(node, counts);
+        let lacking = voters.iter().filter(|it| !is_ready(it) || is_far(it.0)).count();
+        let is_unled = view.leader.is_none() || is_stuck(view.leader, lacking, &is_there);
+        if ready >= majority && !view.voters.is_empty() && is_unled {
             stopped += 1;
             return Weakest::unled(view.group, stopped);
         }
-        let full = voters.iter().filter(is_ready).filter(|(node, _)| is_full(*node)).count();
+        let is_weak = |node| is_full(node) || is_far(node);
+        let weak = voters.iter().filter(is_ready).filter(|(node, _)| is_weak(*node)).count();
         let (can_lose, has_majority) =
-            (ready.saturating_sub(majority + full), ready >= majority || view.voters.is_empty());
-        let is_missing = |it: &&(NodeId, bool)| !is_ready(it) || has_majority && is_full(it.0);
+            (ready.saturating_sub(majority + weak), ready >= majority || view.voters.is_empty());
+        let is_missing = |it: &&(NodeId, bool)| !is_ready(it) || has_majority && is_weak(it.0);
         let missing = voters.iter().filter(is_missing).map(|(node, _)| *node);
         stopped += usize::from(!has_majority);
         Weakest { can_lose, has_majority, shard: view.group, missing: missing.collect(), stopped }
@@ -140,8 +145,13 @@ pub(crate) fn needs(
             return Some(format!("shard {group} is on its way to {}", names(&plan.nodes)));
         }
         let (left, needed) = (shard.voters.iter().filter(is_left), shard.voters.len() / 2 + 1);
-        let left = left.count();
-        if left >= needed && shard.voters.contains(&node) && shard.is_stuck(&is_there) {
+        let counts = |other| left.clone().any(|it| *it == other);
+        let linked = left.clone().filter(|it| !layout.is_far_end(**it, counts));
+        let (linked, left) = (linked.count(), left.count());
+        if left >= needed && shard.voters.contains(&node) && linked < needed {
+            return Some(format!("a link between the other nodes of shard {group} is broken"));
+        }
+        if left >= needed && shard.voters.contains(&node) && layout.is_stuck(shard, &is_there) {
             return Some(format!("shard {group} has no leader, and may need it to get one"));
         }
         let has_copy = shard.voters.iter().any(|it| !is_gone(*it));
@@ -158,7 +168,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::plan::{Placed, Plan, Reason};
+    use crate::plan::{Candidate, Placed, Plan, Reason};
 
     fn view(group: u64, start: &'static str, end: Option<&'static str>, votes: bool) -> ShardView {
         ShardView {
@@ -202,7 +212,7 @@ mod tests {
             let all = [&[on(3, view(2, "", Some("h"), true))], others].concat();
             unled.look_at(&before, &all, Ticks(0));
             before = all;
-            weakest(&before, &unled, |_| true, |_| false).unwrap().can_lose
+            weakest(&before, &unled, &Layout::default(), |_| true, |_| false).unwrap().can_lose
         };
         let whole = |count| [on(count, view(7, "h", None, true))];
         assert_eq!([3, 0, 2, 0, 0].map(|count| can_lose(&whole(count))), [1, 1, 0, 0, 0]);
@@ -216,10 +226,36 @@ mod tests {
         let stopped = |leader: Option<u64>, away: &[u64]| {
             let voters = (1..=5).map(|node| (NodeId(node), true)).collect();
             let all = [ShardView { voters, leader: leader.map(NodeId), ..view(7, "", None, true) }];
-            weakest(&all, &Unled::default(), |it| !away.contains(&it.0), |_| false).unwrap().stopped
+            let (unled, layout) = Default::default();
+            weakest(&all, &unled, &layout, |it| !away.contains(&it.0), |_| false).unwrap().stopped
         };
         assert_eq!([stopped(None, &[4, 5]), stopped(Some(1), &[1, 4])], [1, 1]);
         assert_eq!([stopped(Some(1), &[2, 4]), stopped(Some(1), &[1])], [0, 0]);
+    }
+
+    /// The status said that a node could be lost, and the leader could be removed.
+    #[test]
+    fn a_shard_needs_its_leader_while_the_link_between_the_others_is_broken() {
+        let check = |[one, other]: [u64; 2], away: u64| {
+            let nodes = [1, 2, 3].map(NodeId);
+            let all = [ShardView {
+                voters: nodes.map(|it| (it, true)).into(),
+                ..view(7, "", None, true)
+            }];
+            let shard = Placed { voters: nodes.into(), leader: all[0].leader, ..Placed::default() };
+            let end = |to| Candidate { unlinked: vec![NodeId(to)], ..Candidate::default() };
+            let nodes = [(NodeId(one), end(other)), (NodeId(other), end(one))].into();
+            let layout = Layout { nodes, shards: [(7, shard)].into(), ..Layout::default() };
+            let is_there = |node: NodeId| node.0 != away;
+            let found = weakest(&all, &Unled::default(), &layout, is_there, |_| false).unwrap();
+            assert_eq!(layout.is_stuck(&layout.shards[&7], is_there), !found.has_majority);
+            let is_needed = |node| needs(&layout, NodeId(node), is_there, |_| false).is_some();
+            (found.can_lose, found.stopped, [1, 3].map(is_needed))
+        };
+        assert_eq!(check([2, 3], 9), (0, 0, [true, false]));
+        assert_eq!(check([2, 3], 1), (0, 1, [true, true]));
+        assert_eq!(check([2, 4], 9), (1, 0, [false, false]));
+        assert_eq!(check([2, 4], 1), (0, 0, [false, true]));
     }
 
     #[test]
@@ -227,7 +263,8 @@ mod tests {
         let voters = [1, 2, 3].map(|node| (NodeId(node), true)).to_vec();
         let all = [ShardView { voters, ..view(7, "", None, true) }];
         let check = |full: u64| {
-            let found = weakest(&all, &Unled::default(), |_| true, |node| node.0 <= full).unwrap();
+            let (unled, layout) = Default::default();
+            let found = weakest(&all, &unled, &layout, |_| true, |node| node.0 <= full).unwrap();
             (found.can_lose, found.stopped)
         };
         assert_eq!([0, 1, 3].map(check), [(1, 0), (0, 0), (0, 0)]);

@@ -15,6 +15,7 @@
 
 pub(crate) mod disks;
 mod distance;
+mod links;
 mod nodes;
 mod unsteady;
 
@@ -72,6 +73,7 @@ pub struct Placement {
     slow: BTreeMap<NodeId, disks::Slow>,
     unsteady: BTreeSet<NodeId>,
     distant: BTreeSet<NodeId>,
+    links: links::Links,
     layout: Layout,
     /// The moves that even out the load, as they were a moment ago. One is begun only if it still
     /// is among them, because other leaders may have just begun some.
@@ -110,6 +112,7 @@ impl Placement {
             slow: BTreeMap::new(),
             unsteady: BTreeSet::new(),
             distant: BTreeSet::new(),
+            links: links::Links::default(),
             layout: Layout { copies, ..Layout::default() },
             proposed: Vec::new(),
             planned_at: Ticks(0),
@@ -218,9 +221,7 @@ impl Placement {
             let is_up =
                 |id: ReplicaId| self.layout.nodes.get(&NodeId(id.0)).is_some_and(|it| it.is_up);
             // Nodes count as up for seconds after their end.
-            if may_vote(config, &voters, |node| replica.has_answer_of(node, looked_at))
-                || cfg!(mutant = "trusts_old_answers")
-            {
+            if self.may_vote(replica, &voters, looked_at) || cfg!(mutant = "trusts_old_answers") {
                 requests.push(Action::Ask { group, request: Request::Change { voters, learners } });
             } else if replica.raft().is_quiet()
                 // A node whose link from here is broken counts as up, and never answers.
@@ -231,6 +232,13 @@ impl Placement {
             }
         }
         requests
+    }
+
+    /// Returns true if a group can make these nodes its voters, by their answers since some time.
+    pub fn may_vote(&self, leader: &Replica, voters: &[ReplicaId], since: Ticks) -> bool {
+        let answers = |node| leader.has_answer_of(node, since);
+        may_vote(leader.raft().current_config().1, voters, answers)
+            && !self.links.divide(&sorted(voters), |node| answers(ReplicaId(node.0)))
     }
 
     /// Returns the next voters and learners of the first shard, if its votes can be in more zones.
@@ -322,7 +330,8 @@ impl Placement {
         let are_usable = awaited.clone().chain(plan.new_nodes()).all(is_usable);
         let is_up = |node: &&NodeId| self.layout.nodes.get(node).is_some_and(|it| it.is_up);
         // Otherwise the change of the voters would never be committed, nor anything after it.
-        let has_majority = 2 * plan.nodes.iter().filter(is_up).count() > plan.nodes.len();
+        let has_majority = 2 * plan.nodes.iter().filter(is_up).count() > plan.nodes.len()
+            && !self.links.divide(&plan.nodes, |node| is_up(&&node));
         let has_room = !awaited.clone().any(|node| self.layout.has_better_target(&plan, node));
         let is_possible = plan.is_alive(voters)
             && (are_usable && has_majority && has_room || cfg!(mutant = "keeps_void_plans"));

@@ -28,6 +28,10 @@ const BALANCE_MS: u64 = 1000;
 /// The same once this node has handed shards over: the load, or its end, was the reason.
 const HANDED_OVER_MS: u64 = 60_000;
 
+/// Time for which a node at a broken link keeps the first shard. It may have got it to drain the
+/// only better one.
+const KEPT_MS: u64 = 5000;
+
 /// Interval at which the other nodes are told of the shards that this one leads.
 const ANNOUNCE_MS: u64 = 1000;
 
@@ -82,6 +86,8 @@ pub struct Placer {
     leaderless_since: Option<Ticks>,
     /// Since when it has led that shard from afar.
     far_since: Option<Ticks>,
+    /// Since when it has led it at all.
+    led_since: Option<Ticks>,
     /// The shards of this node's replicas, as they were last told; empty while there is one.
     own: Vec<ShardView>,
     announced: Announced,
@@ -103,6 +109,7 @@ impl Placer {
             cut_off_ticks: CUT_OFF_TIMEOUTS.map(|count| count * options.election_timeout_ticks),
             leaderless_since: None,
             far_since: None,
+            led_since: None,
             own: Vec::new(),
             announced: Announced::default(),
             all: Arc::default(),
@@ -222,6 +229,10 @@ impl Placer {
         out.extend(requests);
         let own = NodeId(node.id().0);
         let is_slow = placement.is_slow(own);
+        let leads_first = node.replica(FIRST_GROUP).is_some_and(Replica::is_ready);
+        self.led_since = leads_first.then(|| self.led_since.unwrap_or(now));
+        let keeps_first = placement.is_at_broken_link(own)
+            && self.led_since.is_some_and(|since| now < since.after(placement.ticks(KEPT_MS)));
         if gives_up || is_slow || placement.handicap(own) == Handicap::Distant {
             // Also just after a handover.
             self.balanced_at = self.balanced_at.min(now);
@@ -237,6 +248,7 @@ impl Placer {
         let is_better = |to: &NodeId| handicap(*to) < handicap(own) && !placement.is_full(*to);
         if let Some(first) = node.replica(FIRST_GROUP).filter(|it| it.is_ready())
             && (is_slow || is_far)
+            && !keeps_first
             && let Some(to) =
                 heirs(first, self.ready(now)).filter(is_better).min_by_key(|to| handicap(*to))
         {
@@ -326,7 +338,8 @@ impl Placer {
             |node| placement.is_full(node) || placement.slow_disk_ms(node) == Some(STALLED_MS);
         let full: Vec<_> = nodes.iter().copied().filter(|node| is_full(*node)).collect();
         let is_there = |node| nodes.contains(&node) && !absent.contains(&node);
-        let known = weakest(&self.all, &self.unled, is_there, |node| full.contains(&node));
+        let is_full = |node| full.contains(&node);
+        let known = weakest(&self.all, &self.unled, placement.layout(), is_there, is_full);
         let unled = self.unled.lasting(placement.ticks(UNLED_MS), now);
         let stopped = known.iter().chain(&unled).map(|shard| shard.stopped).sum();
         // The known one first, because it names the nodes to start.

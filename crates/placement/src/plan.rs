@@ -107,6 +107,8 @@ pub(crate) struct Candidate {
     pub(crate) is_damaged: bool,
     /// Others are to lead its shards, so it is given no work, however calm it is.
     pub(crate) is_unfit: bool,
+    /// The nodes that run, and to which its link is broken.
+    pub(crate) unlinked: Vec<NodeId>,
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
     pub(crate) capacity_bytes: u64,
@@ -135,13 +137,6 @@ pub(crate) struct Placed {
 }
 
 impl Placed {
-    /// Returns true if it has no leader and lacks two voters. In a change of its voters, that can
-    /// last although most of them are there.
-    pub(crate) fn is_stuck(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
-        let away = self.voters.iter().filter(|node| !is_there(**node)).count();
-        away > 1 && !self.leader.is_some_and(is_there)
-    }
-
     /// Returns the nodes that have it, or will.
     fn nodes(&self) -> &[NodeId] {
         self.plan.as_ref().map_or(&self.voters, |plan| &plan.nodes)
@@ -185,11 +180,33 @@ impl Layout {
         self.nodes.len() <= self.copies
     }
 
+    /// Returns the nodes to which the link of a node is broken.
+    pub(crate) fn unlinked(&self, node: NodeId) -> &[NodeId] {
+        self.nodes.get(&node).map_or(&[], |it| &it.unlinked)
+    }
+
+    /// Returns true if a node has working links with all of some others.
+    fn reaches(&self, node: NodeId, others: &[NodeId]) -> bool {
+        !self.unlinked(node).iter().any(|it| others.contains(it))
+    }
+
+    /// As [`is_far_end`].
+    pub(crate) fn is_far_end(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> bool {
+        is_far_end(node, |it| self.unlinked(it), counts)
+    }
+
+    /// As [`is_stuck`].
+    pub(crate) fn is_stuck(&self, shard: &Placed, is_there: impl Fn(NodeId) -> bool) -> bool {
+        let counts = |node| shard.voters.contains(&node) && is_there(node);
+        let lacks = |it: &&NodeId| !is_there(**it) || self.is_far_end(**it, counts);
+        is_stuck(shard.leader, shard.voters.iter().filter(lacks).count(), &is_there)
+    }
+
     /// Returns the voters of a shard that do not answer, if it has stopped without them.
     pub(crate) fn away_of_stopped(&self, shard: &Placed) -> Option<Vec<NodeId>> {
         let is_away = |node: &NodeId| !self.nodes.get(node).is_some_and(|it| it.is_up);
         let away: Vec<_> = shard.voters.iter().copied().filter(is_away).collect();
-        let is_stuck = shard.is_stuck(|node| !is_away(&node));
+        let is_stuck = self.is_stuck(shard, |node| !is_away(&node));
         (!away.is_empty() && 2 * away.len() >= shard.voters.len() || is_stuck).then_some(away)
     }
 
@@ -330,6 +347,9 @@ impl Layout {
         load.retain(|node, _| !busy.contains(node));
         let has_busy = load.len() < before;
         keep_best_zones(&mut load);
+        if load.keys().any(|node| self.reaches(*node, kept)) {
+            load.retain(|node, _| self.reaches(*node, kept));
+        }
         let pressures = load.iter().map(|(node, held)| self.pressure(*node, *held));
         let least = pressures.fold(f64::INFINITY, f64::min);
         load.retain(|node, held| !is_clearly_more(self.pressure(*node, *held), least));
@@ -411,6 +431,27 @@ impl Layout {
     pub(crate) fn zones(&self, nodes: &[NodeId]) -> BTreeSet<&str> {
         nodes.iter().map(|node| self.zone(*node)).filter(|zone| !zone.is_empty()).collect()
     }
+}
+
+/// Returns true if a shard has no leader and lacks two voters. In a change of its voters, that can
+/// last although most of them are there.
+pub(crate) fn is_stuck(
+    leader: Option<NodeId>,
+    lacking: usize,
+    is_there: impl Fn(NodeId) -> bool,
+) -> bool {
+    lacking > 1 && !leader.is_some_and(is_there)
+}
+
+/// Returns true if a node is the worse end of a broken link to one that `counts`: it has more such
+/// links, or else the higher number. The two are no majority, so only the other one is relied on.
+pub fn is_far_end<'n>(
+    node: NodeId,
+    unlinked: impl Fn(NodeId) -> &'n [NodeId],
+    counts: impl Fn(NodeId) -> bool,
+) -> bool {
+    let rank = |node| (unlinked(node).len(), node);
+    unlinked(node).iter().any(|other| rank(*other) < rank(node) && counts(*other))
 }
 
 /// Returns the plan that replaces one voter.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::members::{Member, may_vote, next_members};
+use cluster::members::{Member, next_members};
 use cluster::{FEW_LEARNERS, FIRST_GROUP, MANY_LEARNERS, Output, Request, Response};
 use placement::{ANNOUNCED, Addresses, LAG_MAX, NodeId, Place, encode_addresses};
 use raft::{Config, LEARNERS_MAX, ReplicaId, Role, Ticks};
@@ -51,7 +51,11 @@ impl Driver {
                 let place = self.shared.addresses().of(NodeId(leader.0)).cloned();
                 place.map(|place| place.address)
             });
-            return answer(later("no node leads the cluster at the moment", ask));
+            let what = match &ask {
+                Some(address) => format!("it takes {address} for the leader, which has to agree"),
+                None => "no node leads the cluster at the moment".into(),
+            };
+            return answer(later(&what, ask));
         }
         let addresses = self.shared.addresses();
         let is_other = |node| addresses.of(node).is_none_or(|it| it.address != place.address);
@@ -184,8 +188,8 @@ impl Driver {
                 .map(|[voters, spares]| (voters, spares))
         });
         let since = Ticks(now.0.saturating_sub(LOOK_TICKS));
+        let next = next.filter(|it| self.shared.placement().may_vote(self.replica(), &it.0, since));
         if let Some((voters, learners)) = next
-            && may_vote(config, &voters, |node| self.replica().has_answer_of(node, since))
             && self.change(voters.clone(), learners, now)
         {
             let voters: Vec<_> = voters.iter().map(|id| id.0).collect();

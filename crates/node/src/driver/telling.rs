@@ -95,6 +95,7 @@ impl Driver {
                 is_full: placement.is_full(node),
                 slow_disk_ms: placement.slow_disk_ms(node),
                 is_unsteady: placement.is_unsteady(node),
+                unlinked: placement.unlinked(node).to_vec(),
                 zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),

@@ -33,8 +33,7 @@ impl Placement {
     }
 
     pub(super) fn look_at_distances(&mut self) {
-        let up = self.layout.nodes.iter().filter(|(_, known)| known.is_up);
-        let told = up.filter_map(|(node, _)| Some((self.facts_of(*node)?.distance_ms?, *node)));
+        let told = self.told().filter_map(|(node, facts)| Some((facts.distance_ms?, node)));
         let mut told: Vec<_> = told.collect();
         told.sort_unstable();
         let usual = told.get(told.len() / 2).map_or(0, |(ms, _)| *ms);

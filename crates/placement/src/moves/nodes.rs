@@ -104,7 +104,7 @@ impl Placement {
 
     /// Returns true if a node can lead, but much worse than most.
     pub(crate) fn is_slow(&self, node: NodeId) -> bool {
-        self.slow_disk_ms(node).is_some() || self.is_unsteady(node)
+        self.slow_disk_ms(node).is_some() || self.is_unsteady(node) || self.is_at_broken_link(node)
     }
 
     /// Returns true if a node is not even better than no leader.
@@ -201,6 +201,12 @@ impl Placement {
         if node == self.own { Some(&self.facts) } else { self.heard.get(&node)?.facts.as_ref() }
     }
 
+    /// Returns what the nodes that answer have announced, with this one.
+    pub(super) fn told(&self) -> impl Iterator<Item = (NodeId, &Facts)> {
+        let up = self.layout.nodes.iter().filter(|(_, node)| node.is_up);
+        up.filter_map(|(node, _)| Some((*node, self.facts_of(*node)?)))
+    }
+
     pub(super) fn look_at_nodes(&mut self, first: &Config, addresses: &Addresses, now: Ticks) {
         let heard = self.heard.values().filter_map(|heard| heard.facts.as_ref());
         for (node, started) in heard.flat_map(|facts| &facts.drained) {
@@ -221,6 +227,7 @@ impl Placement {
                 is_drained: self.is_drained(node),
                 is_damaged: facts.is_some_and(|facts| facts.is_damaged),
                 is_unfit: facts.is_some_and(|facts| facts.is_cut_off),
+                unlinked: Vec::new(),
                 room: facts.map(|facts| facts.room).unwrap_or_default(),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
                 cores: usage.map_or(0, |usage| usage.cores),
@@ -230,10 +237,9 @@ impl Placement {
         });
         self.layout.nodes = nodes.collect();
         self.look_at_disks(now);
+        self.look_at_links(NodeId(first.highest_id.0), now);
         // An older program would give such nodes their shards back, again and again.
-        let up = self.layout.nodes.iter().filter(|(_, node)| node.is_up);
-        let mut told = up.filter_map(|(node, _)| self.facts_of(*node));
-        if told.all(|facts| facts.judges_links || facts.usage.is_none()) {
+        if self.told().all(|(_, facts)| facts.judges_links || facts.usage.is_none()) {
             self.count_witnesses();
             self.look_at_distances();
         } else {

@@ -25,8 +25,8 @@ impl Placement {
 
     pub(super) fn count_witnesses(&mut self) {
         let (nodes, mut counts) = (&self.layout.nodes, BTreeMap::<NodeId, usize>::new());
-        let up = nodes.iter().filter(|(_, it)| it.is_up).filter_map(|it| self.facts_of(*it.0));
-        for named in up.flat_map(|facts| &facts.unsteady).filter(|it| nodes.contains_key(it)) {
+        let named = self.told().flat_map(|(_, facts)| &facts.unsteady);
+        for named in named.filter(|it| nodes.contains_key(it)) {
             *counts.entry(*named).or_default() += 1;
         }
         counts.retain(|_, count| *count >= WITNESSES);

@@ -491,3 +491,33 @@ fn work_that_was_given_away_does_not_come_back() {
     assert!(!busy(&[5, 90, 0], &[0]).would_overload(3, NodeId(2)), "an idle shard is no work");
     assert!(!busy(&[5, 12, 0], &[4]).would_overload(3, NodeId(2)), "it is far from busy");
 }
+
+#[test]
+fn a_copy_goes_to_a_node_that_reaches_the_other_copies() {
+    let voters = [1, 2, 3].map(NodeId).to_vec();
+    let shard = Placed { voters: voters.clone(), leader: Some(NodeId(1)), ..Placed::default() };
+    for (end, other) in [(4, 5), (5, 4)] {
+        let node = |id| {
+            let unlinked = if id == end { vec![NodeId(1), NodeId(2)] } else { Vec::new() };
+            (NodeId(id), Candidate { is_up: true, unlinked, ..Candidate::default() })
+        };
+        let shards = (7..17).map(|group| (group, shard.clone())).collect();
+        let mut layout =
+            Layout { copies: 3, nodes: (1..=5).map(node).collect(), shards, has_gap: false };
+        let moves = layout.balance();
+        assert_eq!(Vec::from_iter(moves.iter().flat_map(|it| it.1.new_nodes())), [NodeId(other)]);
+        // In the end, such a copy is better than none.
+        for (gone, new) in [(3, other), (other, end)] {
+            layout.nodes.remove(&NodeId(gone));
+            let plan = replaced(&voters, NodeId(3), NodeId(new), Reason::Missing);
+            assert_eq!(layout.next(7, &voters, &[]), Next::Go(plan));
+        }
+    }
+}
+
+#[test]
+fn a_node_with_two_broken_links_takes_only_itself_out_of_a_majority() {
+    let unlinked = [vec![NodeId(2), NodeId(3)], vec![NodeId(1)], vec![NodeId(1)]];
+    let is_far = |node| is_far_end(NodeId(node), |it| &unlinked[it.0 as usize - 1], |_| true);
+    assert_eq!([1, 2, 3].map(is_far), [true, false, false]);
+}

@@ -37,10 +37,11 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         is_drained: member.is_drained,
         zone: member.zone.clone(),
     });
-    let lacks_data = |it: &&MemberStatus| {
-        it.is_voter && (it.gets_snapshot || it.is_full || it.is_stalled()) && is_there(it)
-    };
-    let lacking = status.members.iter().filter(lacks_data);
+    let counted = status.members.iter().filter(|it| it.is_voter && is_there(it));
+    let counts = |node| counted.clone().any(|it| it.node == node);
+    let lacking = (counted.clone()).filter(|it| {
+        it.gets_snapshot || it.is_full || it.is_stalled() || status.is_far_end(it.node, counts)
+    });
     let mut can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
     let mut advice = advice(status, votes, there, is_there);
     if let Some(former) = can_lose_of_former(status, is_there).filter(|it| *it < can_lose) {
@@ -60,7 +61,8 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     advice.extend(linked.clone().filter_map(say_slow_disk));
     let unsteady = status.members.iter().filter(|it| it.is_unsteady);
     advice.extend(unsteady.map(|it| format!("node {} {UNSTEADY}", it.node)));
-    full.extend(linked.filter(|it| it.is_stalled()).map(|it| it.node));
+    // For these, too, to wait would not help.
+    full.extend(linked.filter(|it| it.is_stalled() || !it.unlinked.is_empty()).map(|it| it.node));
     advice.extend(lacking.filter(|it| !full.contains(&it.node)).map(
         |MemberStatus { node, .. }| {
             format!("node {node} gets the data: wait until it has them, before another node stops")
@@ -257,6 +259,7 @@ mod tests {
             is_full: *silent_ms == FULL,
             slow_disk_ms: None,
             is_unsteady: false,
+            unlinked: Vec::new(),
             zone: String::new(),
             behind: 0,
             has_answered: true,
@@ -314,6 +317,17 @@ mod tests {
         assert!(unled(&[0; 3]).advice[0].contains("knows no leader"));
         let said = unled(&[0, 6000, 6000]).advice;
         assert!(said[0].starts_with("1 of the 3") && said[2].starts_with("node 3 at"), "{said:?}");
+    }
+
+    #[test]
+    fn no_node_can_be_lost_while_the_link_between_two_of_three_voters_is_broken() {
+        for (other, can_lose) in [(3, 0), (4, 1)] {
+            let mut status = status(&[0; 4], &[true, true, true, false]);
+            status.members[1].unlinked = vec![NodeId(other)];
+            status.members[other as usize - 1].unlinked = vec![NodeId(2)];
+            let described = describe(&status);
+            assert_eq!((described.can_lose, described.advice), (can_lose, Vec::new()));
+        }
     }
 
     #[test]

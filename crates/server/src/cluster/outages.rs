@@ -35,8 +35,8 @@ pub(crate) async fn log_outages(node: Weak<Node>) {
         if looks == LOOKS_MIN {
             let mut advice = describe(&status).advice;
             if status.leader.is_none() {
-                let what = "this node hears no leader, and may be the one that is cut off: first \
-                            ask another with `holm cluster`";
+                let what = "this node may be the one that is cut off: first ask another with \
+                            `holm cluster`";
                 advice.insert(0, what.into());
             }
             let advice = advice.join("; ");

@@ -9,6 +9,9 @@
 //! and not drained, and as evenly in the zones as those nodes allow. No other node has a replica of
 //! it, and neither members nor leaders change any more.
 //! The check reads the configurations of the groups, not the plans of the nodes.
+//!
+//! In some worlds a link then breaks for good, and a node is drained. All of that has to hold
+//! again, with leaders that reach all their replicas.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -42,6 +45,8 @@ pub(super) struct Layout {
     zones: Option<(u64, u64)>,
     /// The operator moves copies. These stay where they are put, so their zones are not checked.
     has_moves: bool,
+    /// The seed that chooses a link to break at the end.
+    last_link: Option<u64>,
 }
 
 impl Layout {
@@ -50,7 +55,13 @@ impl Layout {
         let mut random = stream(seed, 100_079);
         let copies = if random.chance(250) { 5 } else { 3 };
         let zones = random.chance(500).then(|| (2 + random.below(3), random.next_u64()));
-        Layout { copies, zones, has_moves: zones.is_none() || random.chance(250) }
+        let has_moves = zones.is_none() || random.chance(250);
+        Layout {
+            copies,
+            zones,
+            has_moves,
+            last_link: random.chance(330).then(|| random.next_u64()),
+        }
     }
 
     pub(super) fn zone_of(self, machine: usize) -> Option<u64> {
@@ -110,8 +121,34 @@ impl<N: Node> World<N> {
         self.order(at, order);
     }
 
-    /// Runs until the groups are where they belong, and stay there.
+    /// Checks that the placement comes to rest, in some worlds also with a broken link.
     pub(super) fn judge_placement(&mut self, layout: Layout) -> Verdict {
+        self.come_to_rest(layout, &[])?;
+        let mut usable = Vec::from_iter(self.usable());
+        // Two voters are no majority without their link.
+        let can_go_on =
+            usable.len() >= 3 && self.config_of(0).is_some_and(|it| it.voters.len() > 2);
+        let Some(seed) = layout.last_link.filter(|_| can_go_on) else { return Ok(()) };
+        let (mut random, has_spare) = (SeededRandom::new(seed), usable.len() > layout.copies);
+        let [one, other, third] =
+            [(); 3].map(|()| usable.swap_remove(random.below(usable.len() as u64) as usize));
+        for (from, to) in
+            [(one, other), (other, one)].into_iter().take(1 + random.below(2) as usize)
+        {
+            self.trace
+                .line(self.now, Who::Node(from), || format!("= its link to n{} breaks", to + 1));
+            self.network.cut(from, to);
+        }
+        if has_spare {
+            self.order(third, Order::Drain(ReplicaId(third as u64 + 1)));
+        }
+        self.come_to_rest(layout, &[one, other])?;
+        self.network.heal();
+        self.come_to_rest(layout, &[])
+    }
+
+    /// Runs until the groups are where they belong, and stay there. `ends` have a broken link.
+    fn come_to_rest(&mut self, layout: Layout, ends: &[usize]) -> Verdict {
         let until = self.now.after(PLACED_MICROS);
         loop {
             (0..self.machines.len()).for_each(|index| self.order(index, Order::Rest));
@@ -119,7 +156,7 @@ impl<N: Node> World<N> {
             self.run_until(self.now.after(REST_MICROS))?;
             let moving = self.last_changes().into_iter().find(|now| !before.contains(now));
             let moving = moving.map(|(group, _)| format!("changes go on{}", of_group(group)));
-            match self.misplaced(layout).or(moving) {
+            match self.misplaced(layout).or_else(|| self.led_by(ends)).or(moving) {
                 None => return Ok(()),
                 Some(what) if self.now >= until => return Err(Violation::new("placement", what)),
                 Some(_) => {}
@@ -141,13 +178,31 @@ impl<N: Node> World<N> {
         Some(node.raft_in(group)?.current_config().1)
     }
 
+    /// Returns the members that run and are not drained.
+    fn usable(&self) -> BTreeSet<usize> {
+        let mut members = self.config_of(0).map(|it| machines(&it.members())).unwrap_or_default();
+        members.retain(|at| self.machines[*at].node.as_ref().is_some_and(|it| !it.is_drained()));
+        members
+    }
+
+    /// Describes a group that one of some machines leads, although another could.
+    fn led_by(&self, ends: &[usize]) -> Option<String> {
+        let usable = self.usable();
+        self.judges.keys().find_map(|group| {
+            let leader = self.leader(*group).filter(|leader| ends.contains(leader))?;
+            let voters = machines(&self.config_of(*group)?.voters);
+            let has_heir = voters.intersection(&usable).any(|at| !ends.contains(at));
+            has_heir
+                .then(|| format!("n{} leads with a broken link{}", leader + 1, of_group(*group)))
+        })
+    }
+
     /// Describes a group that is not where it belongs.
     fn misplaced(&self, layout: Layout) -> Option<String> {
         let Some(first) = self.config_of(0) else { return Some("there is no leader".into()) };
         let members = machines(&first.members());
         let node = |at: usize| self.machines[at].node.as_ref();
-        let is_usable = |at: &usize| node(*at).is_some_and(|node| !node.is_drained());
-        let usable: BTreeSet<_> = members.iter().copied().filter(is_usable).collect();
+        let usable = self.usable();
         for group in self.judges.keys().copied().filter(|group| *group != 0) {
             let of = of_group(group);
             let Some(config) = self.config_of(group) else { return Some(format!("no leader{of}")) };
