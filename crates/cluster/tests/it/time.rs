@@ -34,27 +34,47 @@ fn the_time_is_told_over_any_distance_that_elections_allow() {
     assert!(matches!(begun, Some(Response::Begun { .. })), "{begun:?}");
 }
 
+/// Returns three nodes that place their groups, and the leaders of both groups. The link between
+/// these has just broken. That `is_found` only if the first leader announces itself.
+fn with_broken_link(is_heard: bool, is_found: bool) -> (Group, [ReplicaId; 2]) {
+    let mut nodes = two_groups(3);
+    let first = nodes.elect();
+    if !is_found {
+        let other = nodes.others(first)[0];
+        have_lead(&mut nodes, SECOND, other);
+    }
+    for id in nodes.ids().into_iter().filter(|id| is_found || *id != first) {
+        let now = nodes.stage.now();
+        let place = Order::Place { started: now, copies: 3, zone: None };
+        nodes.stage.node_mut(id).unwrap().order(now, place);
+    }
+    nodes.run(5 * ELECTION_TICKS);
+    let cut_off = leader_of(&mut nodes, SECOND);
+    assert_ne!(cut_off, first, "each leads one");
+    nodes.stage.cut(cut_off, first);
+    if !is_heard {
+        nodes.stage.cut(first, cut_off);
+    }
+    (nodes, [first, cut_off])
+}
+
+#[test]
+fn the_third_node_leads_both_groups_once_a_broken_link_is_found() {
+    for is_heard in [false, true] {
+        let (mut nodes, ends) = with_broken_link(is_heard, true);
+        nodes.run(10 * ELECTION_TICKS);
+        let third = nodes.elect();
+        assert!(!ends.contains(&third), "{third}");
+        let begun = nodes.call_group(third, SECOND, &Request::Begin);
+        assert!(matches!(begun, Some(Response::Begun { .. })), "{begun:?}");
+    }
+}
+
 /// Both keep a majority in all their groups, so no election helps.
 #[test]
 fn a_node_that_cannot_ask_for_the_time_gives_its_groups_to_one_that_can() {
     for is_heard in [false, true] {
-        let mut nodes = two_groups(3);
-        let first = nodes.elect();
-        for id in nodes.ids() {
-            let now = nodes.stage.now();
-            nodes
-                .stage
-                .node_mut(id)
-                .unwrap()
-                .order(now, Order::Place { started: now, copies: 3, zone: None });
-        }
-        nodes.run(5 * ELECTION_TICKS);
-        let cut_off = leader_of(&mut nodes, SECOND);
-        assert_ne!(cut_off, first, "each leads one");
-        nodes.stage.cut(cut_off, first);
-        if !is_heard {
-            nodes.stage.cut(first, cut_off);
-        }
+        let (mut nodes, [first, cut_off]) = with_broken_link(is_heard, false);
         assert_eq!(nodes.call_group(cut_off, SECOND, &Request::Begin), None);
         nodes.run(5 * ELECTION_TICKS);
         let next = leader_of(&mut nodes, SECOND);
