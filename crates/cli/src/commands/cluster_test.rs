@@ -12,6 +12,7 @@
 //! The verdict does not depend on time: a history is strictly serializable or not, and after the
 //! faults of a round the cluster has to become whole again.
 
+mod broken_link;
 mod clients;
 mod etcd;
 pub(crate) mod faults;
@@ -80,6 +81,10 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "fill")]
     slow: bool,
 
+    /// In each round, the link between two nodes is broken beside the other faults.
+    #[arg(long, conflicts_with_all = ["fill", "slow"])]
+    broken_link: bool,
+
     /// In place of faults for some time: fill the cluster with at least so much data, as 10GiB,
     /// replace two nodes meanwhile, and read everything back.
     #[arg(long, value_name = "SIZE", value_parser = quantity::memory)]
@@ -96,6 +101,9 @@ fn odd(text: &str) -> std::result::Result<u32, String> {
 
 /// Faults in a round. Then the cluster has to become whole, and the histories are checked.
 const FAULTS_PER_ROUND: u32 = 8;
+
+/// The kinds of faults that last until the other nodes have committed something.
+const NEED_ALL_LINKS: [u64; 4] = [6, 17, 18, 19];
 
 /// Maximum time between two faults, in milliseconds.
 const PAUSE_MS_MAX: u64 = 600;
@@ -340,13 +348,21 @@ impl Cluster {
             true => Some(self.begin_hardship(db, counts.rounds, args.seed).await?),
             false => None,
         };
+        let broken = match args.broken_link {
+            true => Some(self.begin_broken_link(&mut workload).await?),
+            false => None,
+        };
+        let left_out = if args.broken_link { &NEED_ALL_LINKS[..] } else { &[] };
         for _ in 0..FAULTS_PER_ROUND {
-            self.fault(counts.rounds, &mut workload).await?;
+            self.fault(counts.rounds, &mut workload, left_out).await?;
             self.heal_nodes();
             counts.faults += 1;
             sleep(Duration::from_millis(self.random.below(PAUSE_MS_MAX))).await;
         }
         self.network.heal();
+        if let Some(broken) = broken {
+            self.end_broken_link(&mut workload, broken).await?;
+        }
         if let Some(large) = large {
             self.end_hardship(&mut workload, large).await?;
         }
@@ -374,10 +390,11 @@ impl Cluster {
         Ok(())
     }
 
-    async fn fault(&mut self, round: u64, workload: &mut Workload) -> Result {
+    async fn fault(&mut self, round: u64, workload: &mut Workload, left_out: &[u64]) -> Result {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         let lasting = Duration::from_millis(self.random.below(FAULT_MS_MAX));
-        let kind = self.random.below(20);
+        let kinds = Vec::from_iter((0..20).filter(|kind| !left_out.contains(kind)));
+        let kind = kinds[self.random.below(kinds.len() as u64) as usize];
         tracing_line(&format!("fault {kind} of node {} for {lasting:?}", at + 1));
         match kind {
             0..=2 => {

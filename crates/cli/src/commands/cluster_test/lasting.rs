@@ -1,6 +1,7 @@
 //! Faults that last until the other nodes have got over them: a leader is replaced behind its back,
 //! and a link between two nodes is broken.
 
+use std::fmt;
 use std::time::Duration;
 
 use holm_client::Admin;
@@ -18,6 +19,22 @@ const ARRIVAL_TIME: Duration = Duration::from_millis(30);
 
 /// The pause after a commit that has failed.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// How the link between two nodes is broken.
+pub(super) struct Break {
+    /// Source and target, for one direction or both.
+    pub(super) links: Vec<(usize, usize)>,
+    pub(super) is_silent: bool,
+}
+
+impl fmt::Display for Break {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let named =
+            self.links.iter().map(|(from, to)| format!("from node {} to {}", from + 1, to + 1));
+        let how = if self.is_silent { "silent" } else { "broken" };
+        write!(f, "the link {} was {how}", named.collect::<Vec<_>>().join(" and "))
+    }
+}
 
 impl Cluster {
     /// Suspends a leader until the others have acknowledged a write. When it goes on, it finds
@@ -53,22 +70,26 @@ impl Cluster {
     /// Breaks the link between a leader and another node, one way or both, until a write was
     /// acknowledged that began after some time. Its client begins at any node.
     pub(super) async fn break_link(&mut self, workload: &mut Workload, after: Duration) -> Result {
-        let (at, key) = (self.any_leader().await, any_key(&mut self.random));
+        let (broken, key) = (self.draw_break().await, any_key(&mut self.random));
+        self.network.cut(broken.links.iter().copied(), broken.is_silent);
+        sleep(after).await;
+        let mut nodes: Vec<_> = (0..self.nodes.len()).collect();
+        nodes.rotate_left(self.random.below(self.nodes.len() as u64) as usize);
+        let written = write(workload, &nodes, &key, &broken.to_string()).await;
+        self.network.heal();
+        written
+    }
+
+    /// Chooses a link between a leader and another node.
+    pub(super) async fn draw_break(&mut self) -> Break {
+        let at = self.any_leader().await;
         let others = self.others(at);
         let other = others[self.random.below(others.len() as u64) as usize];
         let links = [(at, other), (other, at)];
         let links = [&links[..1], &links[1..], &links][self.random.below(3) as usize];
-        let named = links.iter().map(|(from, to)| format!("from node {} to {}", from + 1, to + 1));
-        let (named, is_silent) = (named.collect::<Vec<_>>().join(" and "), self.random.chance(500));
-        let fault = format!("the link {named} was {}", if is_silent { "silent" } else { "broken" });
-        tracing_line(&fault);
-        self.network.cut(links.iter().copied(), is_silent);
-        sleep(after).await;
-        let mut nodes: Vec<_> = (0..self.nodes.len()).collect();
-        nodes.rotate_left(self.random.below(self.nodes.len() as u64) as usize);
-        let written = write(workload, &nodes, &key, &fault).await;
-        self.network.heal();
-        written
+        let broken = Break { links: links.to_vec(), is_silent: self.random.chance(500) };
+        tracing_line(&broken.to_string());
+        broken
     }
 
     /// Returns the leader of the first shard or of one of the last, which have the lists of this

@@ -34,6 +34,8 @@ struct State {
     nodes: Vec<Option<Node>>,
     cuts: Vec<Cut>,
     is_silent: bool,
+    /// The cuts that stay when the network is healed, and whether they are silent then.
+    kept: (Vec<Cut>, bool),
     /// Delay of everything to a node.
     delays: Vec<Duration>,
     /// The nodes whose lines hold bytes up: what they send, and what they receive.
@@ -118,9 +120,16 @@ impl Network {
         self.set_cuts(cuts.collect(), is_silent);
     }
 
+    /// As [`Network::cut`], until the next call of this.
+    pub(super) fn keep_cut(&self, links: &[(usize, usize)], is_silent: bool) {
+        let cuts = links.iter().map(|&(from, target)| Cut { source: Some(from), target });
+        self.lock().kept = (cuts.collect(), is_silent);
+        self.heal();
+    }
+
     fn set_cuts(&self, cuts: Vec<Cut>, is_silent: bool) {
         let mut state = self.lock();
-        (state.cuts, state.is_silent) = (cuts, is_silent);
+        (state.cuts, state.is_silent) = ([cuts, state.kept.0.clone()].concat(), is_silent);
         state.open.retain(|open| open.strong_count() > 0);
         for open in state.open.iter().filter_map(Weak::upgrade) {
             if !is_silent && state.is_cut(&open) {
@@ -140,9 +149,10 @@ impl Network {
         self.lock().lanes = nodes.iter().map(|at| (*at, [2 * at, 2 * at + 1].map(lane))).collect();
     }
 
-    /// Ends all cuts and delays. The lines stay.
+    /// Ends all cuts and delays. The lines stay, and the cuts that are kept.
     pub(super) fn heal(&self) {
-        self.set_cuts(Vec::new(), false);
+        let is_silent = self.lock().kept.1;
+        self.set_cuts(Vec::new(), is_silent);
         self.lock().delays.fill(Duration::ZERO);
     }
 
