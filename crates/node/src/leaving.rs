@@ -134,9 +134,6 @@ impl Node {
             self.shared.placement().drain(node, &self.shared.addresses());
             return Ok(());
         }
-        if node == self.id() {
-            return self.hand_over_to(None).and(Err(Error::not_leading()));
-        }
         self.await_answers();
         let exchanged = |status: &Status| {
             let spares = status.members.iter().filter(|member| {
@@ -145,7 +142,11 @@ impl Node {
                     && member.answers()
                     && !member.gets_snapshot
             });
-            let rank = |it: &&MemberStatus| (it.unlinked.len(), it.behind, it.silent_ms);
+            let stay = status.members.iter().filter(|it| it.is_voter && it.node != node);
+            let stay: Vec<_> = stay.map(|it| it.node).collect();
+            let rank = |it: &&MemberStatus| {
+                (status.broken_links.between(it.node, &stay), it.behind, it.silent_ms)
+            };
             let Some(spare) = spares.min_by_key(rank) else {
                 // Then a shard may have no majority without this node.
                 let mut silent = status.members.iter().filter(|it| !it.answers() && !it.is_drained);
@@ -178,10 +179,17 @@ impl Node {
         // A leader that has just taken over has not heard from the learners yet.
         self.wait_until(TOLD_TIME, || {
             let status = self.status();
-            let may_drain = status.leader == Some(status.node) && status.node != node;
             let has_learners = status.members.iter().any(|it| !it.is_voter);
-            !may_drain || !has_learners || exchanged(&status).is_ok()
+            status.leader != Some(status.node) || !has_learners || exchanged(&status).is_ok()
         });
+        if node == self.id() {
+            let status = self.status();
+            if status.leader == Some(node) {
+                exchanged(&status).map_err(Error::Refused)?;
+                self.shared.placement().step_back(self.shared.now());
+            }
+            return self.hand_over_to(None).and(Err(Error::not_leading()));
+        }
         let drained = |status: &Status| {
             let members = exchanged(status)?;
             // Or it would get its vote back at once, for the sake of its zone.
@@ -278,24 +286,21 @@ fn is_lost(status: &Status, node: NodeId, is_enough: bool) -> bool {
 }
 
 /// Returns the voters and the learners without a node.
-fn without(status: &Status, node: NodeId) -> std::result::Result<Members, String> {
+pub(crate) fn without(status: &Status, node: NodeId) -> std::result::Result<Members, String> {
     let ids = |is_voter| {
         let members = status.members.iter();
         let members = members.filter(move |it| it.is_voter == is_voter && it.node != node);
         members.map(|member| member.node).collect::<Vec<_>>()
     };
     let voters = ids(true);
-    let away: Vec<_> = voters.iter().filter(|it| !answers(status, **it)).collect();
-    let counts = |other| voters.contains(&other) && answers(status, other);
-    let linked =
-        voters.iter().filter(|it| counts(**it) && !status.is_far_end(**it, counts)).count();
+    let (there, away): (Vec<NodeId>, Vec<_>) = voters.iter().partition(|it| answers(status, **it));
     match away.first() {
         _ if voters.is_empty() => Err(format!("node {node} is the only one that has all the data")),
         Some(other) if 2 * away.len() >= voters.len() => Err(format!(
             "the cluster would stop without node {node}, because node {other} does not answer: \
              start that one again, or remove it first"
         )),
-        _ if 2 * linked <= voters.len() => Err(format!(
+        _ if 2 * status.broken_links.votes(&there) <= voters.len() => Err(format!(
             "the cluster could stop without node {node}, because a link between other nodes is \
              broken: mend that first; `holm cluster` names it"
         )),

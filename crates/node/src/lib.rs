@@ -65,8 +65,8 @@ pub use join::{Caller, Listening, NOT_JOINED, answer_later, found, founds, join}
 pub use link::Link;
 pub use no_link::NoLink;
 pub use placement::{
-    ALL_PROCESSORS, Addresses, NodeId, Place, Room, ShardUsage, ShardView, UNKNOWN_SHARD, Usage,
-    Weakest, names,
+    ALL_PROCESSORS, Addresses, BrokenLinks, NodeId, Place, Room, ShardUsage, ShardView,
+    UNKNOWN_SHARD, Usage, Weakest, names,
 };
 pub use raft::ReadMode;
 pub use recovery::Step as RecoveryStep;

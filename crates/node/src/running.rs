@@ -311,11 +311,6 @@ impl Node {
         self.shared.placement().disagreements()
     }
 
-    /// Says which links between running nodes are broken.
-    pub fn broken_links(&self) -> Vec<String> {
-        self.shared.placement().broken_links()
-    }
-
     /// Returns the size of a range of the engine's keys on this node, in bytes. May read.
     ///
     /// # Errors

@@ -95,6 +95,7 @@ impl Shared {
                 version: 0,
                 highest: NodeId(0),
                 members: Vec::new(),
+                broken_links: placement::BrokenLinks::default(),
                 is_changing: false,
                 copies: 0,
                 is_behind: false,

@@ -1,7 +1,7 @@
 //! The status of a cluster, as one of its nodes reports it.
 
 use base::Timestamp;
-use placement::{NodeId, Weakest};
+use placement::{BrokenLinks, NodeId, Weakest};
 
 use crate::NoLink;
 
@@ -23,6 +23,8 @@ pub struct Status {
     pub highest: NodeId,
     /// All nodes, by number.
     pub members: Vec<MemberStatus>,
+    /// The links between them that are broken.
+    pub broken_links: BrokenLinks,
     /// True until the last change of the members is applied here: it may still be undone.
     pub is_changing: bool,
     /// The nodes whose removal is not known to be committed. They are not among `members`.
@@ -68,8 +70,6 @@ pub struct MemberStatus {
     pub slow_disk_ms: Option<u64>,
     /// Whether it falls silent again and again, while others do not.
     pub is_unsteady: bool,
-    /// The nodes that run, and to which its link is broken.
-    pub unlinked: Vec<NodeId>,
     /// Its zone; empty if it has told none.
     pub zone: String,
     /// Number of log entries that it has not confirmed.
@@ -85,14 +85,6 @@ pub struct MemberStatus {
     pub gets_snapshot: bool,
     /// Why there is no connection to it, if there is none.
     pub failure: Option<NoLink>,
-}
-
-impl Status {
-    /// Returns true if a node is not relied on, because its link to one that `counts` is broken.
-    pub fn is_far_end(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> bool {
-        let member = |node| self.members.iter().find(|it| it.node == node);
-        placement::is_far_end(node, |it| member(it).map_or(&[], |it| &it.unlinked), counts)
-    }
 }
 
 impl MemberStatus {

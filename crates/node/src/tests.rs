@@ -286,6 +286,29 @@ fn a_change_of_members_that_have_changed_since_is_not_made() {
     assert!(matches!(answer, Some(cluster::Response::Busy { .. })), "{answer:?}");
 }
 
+#[test]
+fn a_leader_that_cannot_be_drained_says_so_and_keeps_its_shards() {
+    let beds = [Bed::new(), Bed::new(), Bed::new()];
+    let [first, ..] = &three(&beds);
+    let refusal = first.drain(first.id(), Duration::from_secs(60)).unwrap_err().to_string();
+    assert!(refusal.contains("no node stands by"), "{refusal}");
+    assert!(!first.shared.placement().is_unfit(first.id()));
+}
+
+#[test]
+fn the_voter_between_the_ends_of_a_broken_link_cannot_leave() {
+    let beds = [Bed::new(), Bed::new(), Bed::new()];
+    let nodes = three(&beds);
+    let mut status = nodes[0].status();
+    for member in &mut status.members {
+        (member.has_answered, member.silent_ms, member.failure) = (true, 0, None);
+    }
+    status.broken_links = [[nodes[1].id(), nodes[2].id()]].into_iter().collect();
+    let [middle, end, _] = nodes.each_ref().map(|it| crate::leaving::without(&status, it.id()));
+    assert!(middle.unwrap_err().contains("a link between other nodes is broken"));
+    assert_eq!(end, Ok((vec![nodes[0].id(), nodes[2].id()], Vec::new())));
+}
+
 /// The next leader may lack the entry, and the node's directory is gone by then.
 #[test]
 fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {

@@ -41,7 +41,7 @@ pub(crate) struct Facts {
     pub(crate) plans: BTreeMap<u64, Plan>,
     pub(crate) usage: Option<Usage>,
     pub(crate) is_damaged: bool,
-    /// It hands its shards over: it is about to end, or turns clients away.
+    /// It hands its shards over: it is about to end or to be drained, or turns clients away.
     pub(crate) hands_over: bool,
     /// How many copies of each shard it asks for; 0 if it has not told.
     pub(crate) copies: u8,

@@ -22,8 +22,8 @@ pub struct Weakest {
     pub can_lose: usize,
     /// False if it has stopped already.
     pub has_majority: bool,
-    /// The nodes that should have it, and lack data or room, or do not answer. Empty without a
-    /// majority if it is not known which nodes those are.
+    /// The nodes that should have it, and lack data, room or a link, or do not answer. Empty
+    /// without a majority if it is not known which nodes those are.
     pub missing: Vec<NodeId>,
     /// Number of shards that have stopped, with this one.
     pub stopped: usize,
@@ -79,8 +79,7 @@ pub(crate) fn has_gap(all: &[ShardView]) -> bool {
 
 /// Returns the shard that can lose the fewest nodes; `None` if there is one shard only. `is_there`
 /// tells whether a node of the cluster answers: a leader that is gone has not told of its own end.
-/// A node that `is_full` votes, but stands in for no other when commits need its disk. Nor does
-/// one end of a broken link.
+/// A node that `is_full` votes, but stands in for no other when commits need its disk.
 /// Whether a shard without a leader has stopped, [`Unled::lasting`] says.
 pub(crate) fn weakest(
     all: &[ShardView],
@@ -94,20 +93,18 @@ pub(crate) fn weakest(
     let all = known.map(|view| {
         let voters = unled.voters_of(view);
         let is_ready = |(node, is_ready): &&(NodeId, bool)| *is_ready && is_there(*node);
-        let ready = voters.iter().filter(is_ready).count();
+        let ready = Vec::from_iter(voters.iter().filter(is_ready).map(|(node, _)| *node));
         let majority = voters.len() / 2 + 1;
-        let counts = |node| voters.iter().filter(is_ready).any(|it| it.0 == node);
-        let is_far = |node| layout.is_far_end(node, counts);
-        let lacking = voters.iter().filter(|it| !is_ready(it) || is_far(it.0)).count();
+        let lacking = voters.len() - layout.broken.votes(&ready);
         let is_unled = view.leader.is_none() || is_stuck(view.leader, lacking, &is_there);
-        if ready >= majority && !view.voters.is_empty() && is_unled {
+        if ready.len() >= majority && !view.voters.is_empty() && is_unled {
             stopped += 1;
             return Weakest::unled(view.group, stopped);
         }
-        let is_weak = |node| is_full(node) || is_far(node);
-        let weak = voters.iter().filter(is_ready).filter(|(node, _)| is_weak(*node)).count();
-        let (can_lose, has_majority) =
-            (ready.saturating_sub(majority + weak), ready >= majority || view.voters.is_empty());
+        let is_weak = |node| is_full(node) || layout.broken.between(node, &ready) > 0;
+        let with_room = Vec::from_iter(ready.iter().copied().filter(|node| !is_full(*node)));
+        let can_lose = layout.broken.can_lose(&with_room, majority);
+        let has_majority = ready.len() >= majority || view.voters.is_empty();
         let is_missing = |it: &&(NodeId, bool)| !is_ready(it) || has_majority && is_weak(it.0);
         let missing = voters.iter().filter(is_missing).map(|(node, _)| *node);
         stopped += usize::from(!has_majority);
@@ -144,10 +141,9 @@ pub(crate) fn needs(
         {
             return Some(format!("shard {group} is on its way to {}", names(&plan.nodes)));
         }
-        let (left, needed) = (shard.voters.iter().filter(is_left), shard.voters.len() / 2 + 1);
-        let counts = |other| left.clone().any(|it| *it == other);
-        let linked = left.clone().filter(|it| !layout.is_far_end(**it, counts));
-        let (linked, left) = (linked.count(), left.count());
+        let left = Vec::from_iter(shard.voters.iter().filter(is_left).copied());
+        let (linked, left) = (layout.broken.votes(&left), left.len());
+        let needed = shard.voters.len() / 2 + 1;
         if left >= needed && shard.voters.contains(&node) && linked < needed {
             return Some(format!("a link between the other nodes of shard {group} is broken"));
         }
@@ -168,7 +164,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::plan::{Candidate, Placed, Plan, Reason};
+    use crate::links::tests::broken;
+    use crate::plan::{Placed, Plan, Reason};
 
     fn view(group: u64, start: &'static str, end: Option<&'static str>, votes: bool) -> ShardView {
         ShardView {
@@ -243,9 +240,8 @@ mod tests {
                 ..view(7, "", None, true)
             }];
             let shard = Placed { voters: nodes.into(), leader: all[0].leader, ..Placed::default() };
-            let end = |to| Candidate { unlinked: vec![NodeId(to)], ..Candidate::default() };
-            let nodes = [(NodeId(one), end(other)), (NodeId(other), end(one))].into();
-            let layout = Layout { nodes, shards: [(7, shard)].into(), ..Layout::default() };
+            let broken = broken(&[[one, other]]);
+            let layout = Layout { broken, shards: [(7, shard)].into(), ..Layout::default() };
             let is_there = |node: NodeId| node.0 != away;
             let found = weakest(&all, &Unled::default(), &layout, is_there, |_| false).unwrap();
             assert_eq!(layout.is_stuck(&layout.shards[&7], is_there), !found.has_majority);

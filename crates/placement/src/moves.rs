@@ -88,8 +88,10 @@ pub struct Placement {
     started_at: Option<Ticks>,
     /// Since when this node has been busy without giving work away.
     busy_since: Option<Ticks>,
-    /// This node is about to stop. Its facts say the same while it takes no connections.
+    /// Why this node hands its shards over. Its facts say the same for all three.
     is_stopping: bool,
+    is_closed: bool,
+    steps_back_until: Option<Ticks>,
     is_new: bool,
 }
 
@@ -122,6 +124,8 @@ impl Placement {
             started_at: None,
             busy_since: None,
             is_stopping: false,
+            is_closed: false,
+            steps_back_until: None,
             is_new: false,
         }
     }

@@ -225,7 +225,7 @@ mod tests {
         let voters = [1, 2, 3].map(NodeId).to_vec();
         let shard = Placed { voters, leader: Some(NodeId(1)), plan, ..Placed::default() };
         let nodes = (1..=6).map(node).collect();
-        Layout { copies: 3, nodes, shards: [(7, shard)].into(), has_gap: false }
+        Layout { copies: 3, nodes, shards: [(7, shard)].into(), ..Layout::default() }
     }
 
     #[test]

@@ -28,10 +28,6 @@ const BALANCE_MS: u64 = 1000;
 /// The same once this node has handed shards over: the load, or its end, was the reason.
 const HANDED_OVER_MS: u64 = 60_000;
 
-/// Time for which a node at a broken link keeps the first shard. It may have got it to drain the
-/// only better one.
-const KEPT_MS: u64 = 5000;
-
 /// Interval at which the other nodes are told of the shards that this one leads.
 const ANNOUNCE_MS: u64 = 1000;
 
@@ -86,8 +82,6 @@ pub struct Placer {
     leaderless_since: Option<Ticks>,
     /// Since when it has led that shard from afar.
     far_since: Option<Ticks>,
-    /// Since when it has led it at all.
-    led_since: Option<Ticks>,
     /// The shards of this node's replicas, as they were last told; empty while there is one.
     own: Vec<ShardView>,
     announced: Announced,
@@ -109,7 +103,6 @@ impl Placer {
             cut_off_ticks: CUT_OFF_TIMEOUTS.map(|count| count * options.election_timeout_ticks),
             leaderless_since: None,
             far_since: None,
-            led_since: None,
             own: Vec::new(),
             announced: Announced::default(),
             all: Arc::default(),
@@ -229,10 +222,6 @@ impl Placer {
         out.extend(requests);
         let own = NodeId(node.id().0);
         let is_slow = placement.is_slow(own);
-        let leads_first = node.replica(FIRST_GROUP).is_some_and(Replica::is_ready);
-        self.led_since = leads_first.then(|| self.led_since.unwrap_or(now));
-        let keeps_first = placement.is_at_broken_link(own)
-            && self.led_since.is_some_and(|since| now < since.after(placement.ticks(KEPT_MS)));
         if gives_up || is_slow || placement.handicap(own) == Handicap::Distant {
             // Also just after a handover.
             self.balanced_at = self.balanced_at.min(now);
@@ -248,7 +237,6 @@ impl Placer {
         let is_better = |to: &NodeId| handicap(*to) < handicap(own) && !placement.is_full(*to);
         if let Some(first) = node.replica(FIRST_GROUP).filter(|it| it.is_ready())
             && (is_slow || is_far)
-            && !keeps_first
             && let Some(to) =
                 heirs(first, self.ready(now)).filter(is_better).min_by_key(|to| handicap(*to))
         {

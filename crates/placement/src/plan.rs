@@ -35,6 +35,7 @@ use self::balance::is_clearly_more;
 use self::partners::{Partners, sort_along_ring};
 pub(crate) use self::relief::{BUSY, GIVEN_AT_ONCE, Relief};
 use crate::addresses::NodeId;
+use crate::links::BrokenLinks;
 use crate::usage::ShardUsage;
 
 /// Why a shard moves.
@@ -107,8 +108,6 @@ pub(crate) struct Candidate {
     pub(crate) is_damaged: bool,
     /// Others are to lead its shards, so it is given no work, however calm it is.
     pub(crate) is_unfit: bool,
-    /// The nodes that run, and to which its link is broken.
-    pub(crate) unlinked: Vec<NodeId>,
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
     pub(crate) capacity_bytes: u64,
@@ -161,6 +160,7 @@ pub(crate) struct Layout {
     pub(crate) shards: BTreeMap<u64, Placed>,
     /// True if there are more shards, of which nothing is known.
     pub(crate) has_gap: bool,
+    pub(crate) broken: BrokenLinks,
 }
 
 /// What becomes of a shard.
@@ -180,26 +180,15 @@ impl Layout {
         self.nodes.len() <= self.copies
     }
 
-    /// Returns the nodes to which the link of a node is broken.
-    pub(crate) fn unlinked(&self, node: NodeId) -> &[NodeId] {
-        self.nodes.get(&node).map_or(&[], |it| &it.unlinked)
-    }
-
     /// Returns true if a node has working links with all of some others.
-    fn reaches(&self, node: NodeId, others: &[NodeId]) -> bool {
-        !self.unlinked(node).iter().any(|it| others.contains(it))
-    }
-
-    /// As [`is_far_end`].
-    pub(crate) fn is_far_end(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> bool {
-        is_far_end(node, |it| self.unlinked(it), counts)
+    pub(crate) fn reaches(&self, node: NodeId, others: &[NodeId]) -> bool {
+        self.broken.between(node, others) == 0
     }
 
     /// As [`is_stuck`].
     pub(crate) fn is_stuck(&self, shard: &Placed, is_there: impl Fn(NodeId) -> bool) -> bool {
-        let counts = |node| shard.voters.contains(&node) && is_there(node);
-        let lacks = |it: &&NodeId| !is_there(**it) || self.is_far_end(**it, counts);
-        is_stuck(shard.leader, shard.voters.iter().filter(lacks).count(), &is_there)
+        let there = Vec::from_iter(shard.voters.iter().copied().filter(|it| is_there(*it)));
+        is_stuck(shard.leader, shard.voters.len() - self.broken.votes(&there), is_there)
     }
 
     /// Returns the voters of a shard that do not answer, if it has stopped without them.
@@ -356,8 +345,8 @@ impl Layout {
         (load.into_keys().collect(), has_busy)
     }
 
-    /// Adds nodes until there are as many as copies: those in zones with the fewest first, of
-    /// these the partners, and of these the ones with the highest hashes.
+    /// Adds nodes until there are as many as copies: those in zones with the fewest first, then
+    /// by their broken links, then the partners, and then the ones with the highest hashes.
     fn spread(&self, group: u64, mut nodes: Vec<NodeId>, mut from: Vec<NodeId>) -> Vec<NodeId> {
         from.sort_by_key(|node| Reverse((hash(group, node.0), *node)));
         if nodes.is_empty() {
@@ -371,7 +360,8 @@ impl Layout {
             });
         }
         while nodes.len() < self.copies && !from.is_empty() {
-            let at = (0..from.len()).min_by_key(|at| self.in_zone_of(from[*at], &nodes));
+            let rank = |node| (self.in_zone_of(node, &nodes), self.broken.between(node, &nodes));
+            let at = (0..from.len()).min_by_key(|at| rank(from[*at]));
             nodes.push(from.remove(at.unwrap_or(0)));
         }
         nodes
@@ -441,17 +431,6 @@ pub(crate) fn is_stuck(
     is_there: impl Fn(NodeId) -> bool,
 ) -> bool {
     lacking > 1 && !leader.is_some_and(is_there)
-}
-
-/// Returns true if a node is the worse end of a broken link to one that `counts`: it has more such
-/// links, or else the higher number. The two are no majority, so only the other one is relied on.
-pub fn is_far_end<'n>(
-    node: NodeId,
-    unlinked: impl Fn(NodeId) -> &'n [NodeId],
-    counts: impl Fn(NodeId) -> bool,
-) -> bool {
-    let rank = |node| (unlinked(node).len(), node);
-    unlinked(node).iter().any(|other| rank(*other) < rank(node) && counts(*other))
 }
 
 /// Returns the plan that replaces one voter.

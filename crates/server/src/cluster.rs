@@ -84,7 +84,6 @@ impl ClusterCalls {
         match &self.part {
             Part::Node(node) => {
                 let mut described = describe(&node.status());
-                described.advice.extend(node.broken_links());
                 described.advice.extend(node.not_empty());
                 described.advice.extend(node.disagreements());
                 described

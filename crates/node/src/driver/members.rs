@@ -52,7 +52,9 @@ impl Driver {
                 place.map(|place| place.address)
             });
             let what = match &ask {
-                Some(address) => format!("it takes {address} for the leader, which has to agree"),
+                Some(address) => {
+                    format!("only the leader adds nodes: this node has to reach {address}")
+                }
                 None => "no node leads the cluster at the moment".into(),
             };
             return answer(later(&what, ask));

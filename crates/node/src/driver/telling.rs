@@ -95,7 +95,6 @@ impl Driver {
                 is_full: placement.is_full(node),
                 slow_disk_ms: placement.slow_disk_ms(node),
                 is_unsteady: placement.is_unsteady(node),
-                unlinked: placement.unlinked(node).to_vec(),
                 zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),
@@ -113,7 +112,7 @@ impl Driver {
             }
         });
         let (leader, term, members) = (self.leader(), self.replica().term().0, members.collect());
-        let copies = placement.copies_for(0);
+        let (copies, broken_links) = (placement.copies_for(0), placement.broken_links().clone());
         drop(placement);
         let (node, highest) = (self.shared.node, NodeId(config.highest_id.0));
         let version = self.replica().version();
@@ -136,6 +135,7 @@ impl Driver {
             version,
             highest,
             members,
+            broken_links,
             is_changing: self.replica().config() != config,
             leaving: self.leaving(config),
             former_voters: joint.outgoing.iter().map(|id| NodeId(id.0)).collect(),

@@ -15,71 +15,48 @@
 //!   and would hand shards to and fro.
 //! * Only nodes that know the same members judge links: one that is behind tells a new one nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use raft::Ticks;
 
 use super::{PLAN_MS, Placement, SILENT_MS};
 use crate::addresses::NodeId;
-use crate::explain::names;
 use crate::facts::LinkFacts;
+use crate::links::BrokenLinks;
 
 /// Time for which a link seems broken before it counts. The only node that still heard a dead one
 /// may have died, too, and its word holds until it is missed.
 const LASTING_MS: u64 = SILENT_MS + PLAN_MS;
 
-/// Maximum number of sentences about broken links. Between two zones there may be hundreds.
-const SAID_MAX: usize = 5;
-
 /// The two ends of a link, in order.
 type Link = [NodeId; 2];
 
+/// The links that seem broken, and since when. Those that have for long enough are in the layout.
 #[derive(Debug, Default)]
 pub(super) struct Links {
     seem_broken_since: BTreeMap<Link, Ticks>,
-    /// The other ends of each node's broken links, in order.
-    broken: BTreeMap<NodeId, Vec<NodeId>>,
 }
 
 impl Links {
     /// Returns true if a link between some voters seems broken, and none of those that answer
     /// reaches a majority. They could not elect a leader.
     pub(super) fn divide(&self, voters: &[NodeId], answers: impl Fn(NodeId) -> bool) -> bool {
-        let works =
-            |a: &NodeId, b: &NodeId| !self.seem_broken_since.contains_key(&[*a.min(b), *a.max(b)]);
-        let there = || voters.iter().filter(|node| answers(**node));
-        !voters.iter().all(|one| voters.iter().all(|other| works(one, other)))
-            && there().all(|one| 2 * there().filter(|it| works(one, it)).count() <= voters.len())
+        let links = voters.iter().flat_map(|one| voters.iter().map(|other| [*one, *other]));
+        let broken: BrokenLinks =
+            links.filter(|link| self.seem_broken_since.contains_key(link)).collect();
+        let there = Vec::from_iter(voters.iter().copied().filter(|node| answers(*node)));
+        broken.ends().next().is_some() && 2 * broken.votes(&there) <= voters.len()
     }
 }
 
 impl Placement {
-    /// Returns the nodes that run, and to which the link of a node is broken.
-    pub fn unlinked(&self, node: NodeId) -> &[NodeId] {
-        self.layout.unlinked(node)
-    }
-
-    /// Says which links are broken, in a few sentences.
-    pub fn broken_links(&self) -> Vec<String> {
-        let mut nodes: Vec<_> = self.links.broken.iter().collect();
-        nodes.sort_by_key(|(_, others)| std::cmp::Reverse(others.len()));
-        let mut named = BTreeSet::new();
-        let said = nodes.into_iter().filter_map(|(node, others)| {
-            named.insert(*node);
-            let others: Vec<_> = others.iter().copied().filter(|it| !named.contains(it)).collect();
-            (!others.is_empty()).then(|| {
-                format!(
-                    "node {node} has no working link with {}, although they run: check the routes, \
-                     firewalls and host names between them, in both directions",
-                    names(&others)
-                )
-            })
-        });
-        said.take(SAID_MAX).collect()
+    /// Returns the links that have been broken for some seconds.
+    pub fn broken_links(&self) -> &BrokenLinks {
+        &self.layout.broken
     }
 
     /// Returns true if a node wants others to lead, because of a broken link.
-    pub(crate) fn is_at_broken_link(&self, node: NodeId) -> bool {
+    pub(super) fn is_at_broken_link(&self, node: NodeId) -> bool {
         self.links_of(node).is_some_and(|links| links.is_end)
     }
 
@@ -99,28 +76,20 @@ impl Placement {
         let since = |link| self.links.seem_broken_since.get(&link).copied().unwrap_or(now);
         let since: BTreeMap<_, _> = links.into_iter().map(|link| (link, since(link))).collect();
         let lasting = since.iter().filter(|(_, since)| since.after(self.ticks(LASTING_MS)) <= now);
-        let mut broken = BTreeMap::<NodeId, Vec<NodeId>>::new();
-        for (&[one, other], _) in lasting {
-            broken.entry(one).or_default().push(other);
-            broken.entry(other).or_default().push(one);
-        }
-        let (before, own) = (self.links.broken.get(&self.own), broken.get(&self.own));
-        for node in own.into_iter().flatten().filter(|it| before.is_none_or(|b| !b.contains(it))) {
+        let broken: BrokenLinks = lasting.map(|(link, _)| *link).collect();
+        for node in broken.of(self.own).filter(|it| self.layout.reaches(self.own, &[*it])) {
             let what = "that node runs, and messages between it and this one get lost";
             tracing::warn!(event = "link_broken", node = node.0, "{what}: check the network");
         }
-        let is_away = |node: &NodeId| 2 * broken[node].len() >= running;
+        let is_away = |node| 2 * broken.of(node).count() >= running;
         // An older program would give the shards back, again and again.
         let do_all_tell = self.told().all(|(_, it)| it.links.is_some() || it.usage.is_none());
-        let is_end = own.is_some_and(|others| is_away(&self.own) || !others.iter().all(is_away))
+        let is_end = broken.of(self.own).any(|other| is_away(self.own) || !is_away(other))
             && do_all_tell
             && !cfg!(mutant = "leads_over_broken_links");
         self.is_new |= is_end != was_end;
         self.facts.links.iter_mut().for_each(|links| links.is_end = is_end);
-        for (node, others) in &broken {
-            self.layout.nodes.entry(*node).and_modify(|it| it.unlinked.clone_from(others));
-        }
-        self.links = Links { seem_broken_since: since, broken };
+        (self.links.seem_broken_since, self.layout.broken) = (since, broken);
     }
 
     /// Returns the links between running nodes on which nothing arrives in some direction, and the
@@ -148,6 +117,8 @@ mod tests {
 
     use super::*;
     use crate::addresses::Addresses;
+    use crate::links::SAID_MAX;
+    use crate::links::tests::broken;
     use crate::plan::{Reason, replaced};
     use crate::usage::Usage;
 
@@ -204,7 +175,7 @@ mod tests {
         }
 
         fn said(&self) -> Vec<String> {
-            let said = self.nodes[0].broken_links();
+            let said = self.nodes[0].broken_links().advice();
             said.iter().map(|it| it.split(", although").next().unwrap().to_string()).collect()
         }
     }
@@ -216,7 +187,7 @@ mod tests {
                 assert_eq!(cluster.run(9, |link| lost.contains(&link)).unfit(), []);
                 assert_eq!(cluster.run(4, |link| lost.contains(&link)).unfit(), [1, 3]);
                 assert_eq!(cluster.said(), ["node 1 has no working link with node 3"]);
-                assert_eq!(cluster.nodes[1].unlinked(NodeId(3)), [NodeId(1)]);
+                assert_eq!(cluster.nodes[1].broken_links(), &broken(&[[1, 3]]));
                 assert_eq!(cluster.run(3, |_| false).unfit(), []);
                 assert!(cluster.said().is_empty());
             }
@@ -246,7 +217,10 @@ mod tests {
             for second in 0..40 {
                 let is_dead = |node| second < 25 && (node == 2 || node == 3 && second >= later);
                 cluster.run(1, |link| link.into_iter().any(is_dead));
-                assert!(cluster.nodes.iter().all(|it| it.broken_links().is_empty()), "{second}");
+                assert!(
+                    cluster.nodes.iter().all(|it| it.broken_links() == &broken(&[])),
+                    "{second}"
+                );
             }
         }
     }
@@ -263,7 +237,7 @@ mod tests {
         for is_new_one_dead in [false, true] {
             let mut cluster = Cluster { behind: Some(NodeId(3)), ..Cluster::of(4) };
             cluster.run(20, |link| link == [3, 4] || is_new_one_dead && link.contains(&4));
-            assert!(cluster.nodes.iter().all(|node| node.broken_links().is_empty()));
+            assert!(cluster.nodes.iter().all(|node| node.broken_links() == &broken(&[])));
         }
     }
 

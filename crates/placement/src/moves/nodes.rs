@@ -20,6 +20,9 @@ use crate::leaders::Handicap;
 use crate::plan::{BUSY, Candidate, Room};
 use crate::usage::{ShardUsage, Usage};
 
+/// Time in which an operator's request finds the next leader, and that one hears all nodes.
+const STEP_BACK_MS: u64 = 10_000;
+
 impl Placement {
     /// Returns true if the program of a node carries plans out.
     pub(crate) fn knows_plans(&self, node: NodeId) -> bool {
@@ -118,12 +121,25 @@ impl Placement {
 
     /// Records that this node is about to stop, so that the others give it no shards to lead.
     pub fn set_stopping(&mut self) {
-        (self.is_stopping, self.facts.hands_over, self.is_new) = (true, true, true);
+        (self.is_stopping, self.is_new) = (true, true);
+        self.look_at_handover();
     }
 
     /// Sets whether this node turns clients away, so that others lead its shards meanwhile.
     pub fn set_closed(&mut self, is_closed: bool) {
-        let hands_over = is_closed || self.is_stopping;
+        self.is_closed = is_closed;
+        self.look_at_handover();
+    }
+
+    /// Has others lead for some seconds, in which one of them can drain this node. One that is less
+    /// fit would give the first shard back at once.
+    pub fn step_back(&mut self, now: Ticks) {
+        self.steps_back_until = Some(now.after(self.ticks(STEP_BACK_MS)));
+        self.look_at_handover();
+    }
+
+    fn look_at_handover(&mut self) {
+        let hands_over = self.is_closed || self.is_stopping || self.steps_back_until.is_some();
         self.is_new |= std::mem::replace(&mut self.facts.hands_over, hands_over) != hands_over;
     }
 
@@ -208,6 +224,8 @@ impl Placement {
     }
 
     pub(super) fn look_at_nodes(&mut self, first: &Config, addresses: &Addresses, now: Ticks) {
+        self.steps_back_until.take_if(|until| *until <= now);
+        self.look_at_handover();
         let heard = self.heard.values().filter_map(|heard| heard.facts.as_ref());
         for (node, started) in heard.flat_map(|facts| &facts.drained) {
             let known = self.facts.drained.entry(*node).or_default();
@@ -227,7 +245,6 @@ impl Placement {
                 is_drained: self.is_drained(node),
                 is_damaged: facts.is_some_and(|facts| facts.is_damaged),
                 is_unfit: facts.is_some_and(|facts| facts.is_cut_off),
-                unlinked: Vec::new(),
                 room: facts.map(|facts| facts.room).unwrap_or_default(),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
                 cores: usage.map_or(0, |usage| usage.cores),
@@ -276,6 +293,18 @@ mod tests {
         assert_eq!(seen, [(false, false), (true, true), (true, false), (false, true)]);
         placement.set_stopping();
         assert_eq!(set(&mut placement, false), (true, true));
+    }
+
+    #[test]
+    fn a_node_that_steps_back_and_is_not_drained_leads_again_after_some_seconds() {
+        let mut placement = Placement::new(NodeId(1), "", 3, 1);
+        placement.step_back(Ticks(1));
+        let seen = [1, STEP_BACK_MS, STEP_BACK_MS + 1].map(|now| {
+            placement.set_closed(false);
+            placement.look_at_nodes(&Config::new(&[1], &[]), &Addresses::default(), Ticks(now));
+            (placement.cannot_lead(NodeId(1)), placement.take_news())
+        });
+        assert_eq!(seen, [(true, true), (true, false), (false, true)]);
     }
 
     #[test]

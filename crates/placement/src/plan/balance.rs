@@ -154,10 +154,11 @@ impl Layout {
                     }
                     let plan = replaced(voters, from.node, to.node, why);
                     // The shard could not lose its leader any more.
-                    if why == Reason::Load && !self.reaches(to.node, &plan.nodes) {
+                    let is_unlinked = !self.reaches(to.node, &plan.nodes);
+                    if why == Reason::Load && is_unlinked {
                         continue;
                     }
-                    let rank = (is_needed_there, partners.cost(&plan.nodes));
+                    let rank = (is_unlinked, is_needed_there, partners.cost(&plan.nodes));
                     if best.as_ref().is_none_or(|(best, ..)| rank < *best)
                         && let Some(group) = self.choose(shards, from, to, why)
                     {

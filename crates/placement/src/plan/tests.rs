@@ -497,13 +497,8 @@ fn a_copy_goes_to_a_node_that_reaches_the_other_copies() {
     let voters = [1, 2, 3].map(NodeId).to_vec();
     let shard = Placed { voters: voters.clone(), leader: Some(NodeId(1)), ..Placed::default() };
     for (end, other) in [(4, 5), (5, 4)] {
-        let node = |id| {
-            let unlinked = if id == end { vec![NodeId(1), NodeId(2)] } else { Vec::new() };
-            (NodeId(id), Candidate { is_up: true, unlinked, ..Candidate::default() })
-        };
         let shards = (7..17).map(|group| (group, shard.clone())).collect();
-        let mut layout =
-            Layout { copies: 3, nodes: (1..=5).map(node).collect(), shards, has_gap: false };
+        let mut layout = Layout { shards, ..five_nodes_without(&[[end, 1], [end, 2]]) };
         let moves = layout.balance();
         assert_eq!(Vec::from_iter(moves.iter().flat_map(|it| it.1.new_nodes())), [NodeId(other)]);
         // In the end, such a copy is better than none.
@@ -516,8 +511,35 @@ fn a_copy_goes_to_a_node_that_reaches_the_other_copies() {
 }
 
 #[test]
-fn a_node_with_two_broken_links_takes_only_itself_out_of_a_majority() {
-    let unlinked = [vec![NodeId(2), NodeId(3)], vec![NodeId(1)], vec![NodeId(1)]];
-    let is_far = |node| is_far_end(NodeId(node), |it| &unlinked[it.0 as usize - 1], |_| true);
-    assert_eq!([1, 2, 3].map(is_far), [true, false, false]);
+fn no_new_shard_gets_both_ends_of_a_broken_link() {
+    let at_both = |links| {
+        let (layout, all) = (five_nodes_without(links), [1, 2, 3, 4, 5].map(NodeId));
+        let next = (1..100).map(|group| layout.next(group, &all[..3], &all[3..]));
+        next.filter(|it| matches!(it, Next::Go(plan) if plan.nodes.starts_with(&all[..2]))).count()
+    };
+    assert!(at_both(&[]) > 0);
+    assert_eq!(at_both(&[[1, 2]]), 0);
+}
+
+#[test]
+fn a_full_disk_first_gives_the_shards_whose_other_copies_the_next_node_reaches() {
+    let on = |voters: [u64; 3]| Placed {
+        voters: voters.map(NodeId).into(),
+        leader: Some(NodeId(1)),
+        ..Placed::default()
+    };
+    for (end, moved) in [(3, 8), (4, 7)] {
+        let shards = [(7, on([1, 2, 3])), (8, on([1, 2, 4]))].into();
+        let mut layout = Layout { shards, ..five_nodes_without(&[[end, 5]]) };
+        layout.nodes.entry(NodeId(1)).and_modify(|it| it.room = Room::Little);
+        layout.nodes.entry(NodeId(2)).and_modify(|it| it.is_damaged = true);
+        let (group, plan) = &layout.balance()[0];
+        assert_eq!((*group, plan.why, plan.nodes[2]), (moved, Reason::Room, NodeId(5)));
+    }
+}
+
+fn five_nodes_without(links: &[[u64; 2]]) -> Layout {
+    let nodes = (1..=5).map(|id| (NodeId(id), Candidate { is_up: true, ..Candidate::default() }));
+    let broken = crate::links::tests::broken(links);
+    Layout { copies: 3, nodes: nodes.collect(), broken, ..Layout::default() }
 }

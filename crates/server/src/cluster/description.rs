@@ -38,19 +38,16 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         zone: member.zone.clone(),
     });
     let counted = status.members.iter().filter(|it| it.is_voter && is_there(it));
-    let counts = |node| counted.clone().any(|it| it.node == node);
-    let lacking = (counted.clone()).filter(|it| {
-        it.gets_snapshot || it.is_full || it.is_stalled() || status.is_far_end(it.node, counts)
-    });
-    let mut can_lose = (there - lacking.clone().count()).saturating_sub(votes / 2 + 1);
+    let whole = counted.clone().filter(|it| !it.gets_snapshot && !it.is_full && !it.is_stalled());
+    let whole: Vec<_> = whole.map(|it| it.node).collect();
+    let mut can_lose = status.broken_links.can_lose(&whole, votes / 2 + 1);
     let mut advice = advice(status, votes, there, is_there);
     if let Some(former) = can_lose_of_former(status, is_there).filter(|it| *it < can_lose) {
         advice.push("the nodes that vote are changing: wait, before a node stops".into());
         can_lose = former;
     }
     let full = status.members.iter().filter(|it| it.is_full && is_there(it)).map(|it| it.node);
-    let mut full: Vec<_> = full.collect();
-    advice.extend(full.iter().map(|node| {
+    advice.extend(full.clone().map(|node| {
         format!(
             "the disk of node {node} is full, so it cannot stand in for another: give it space, \
              delete rows, or replace it"
@@ -61,9 +58,12 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     advice.extend(linked.clone().filter_map(say_slow_disk));
     let unsteady = status.members.iter().filter(|it| it.is_unsteady);
     advice.extend(unsteady.map(|it| format!("node {} {UNSTEADY}", it.node)));
-    // For these, too, to wait would not help.
-    full.extend(linked.filter(|it| it.is_stalled() || !it.unlinked.is_empty()).map(|it| it.node));
-    advice.extend(lacking.filter(|it| !full.contains(&it.node)).map(
+    advice.extend(status.broken_links.advice());
+    // To wait would not help these.
+    let stalled = linked.filter(|it| it.is_stalled()).map(|it| it.node);
+    let faulty: Vec<_> = full.chain(stalled).chain(status.broken_links.ends()).collect();
+    let lacking = counted.filter(|it| !whole.contains(&it.node));
+    advice.extend(lacking.filter(|it| !faulty.contains(&it.node)).map(
         |MemberStatus { node, .. }| {
             format!("node {node} gets the data: wait until it has them, before another node stops")
         },
@@ -73,7 +73,8 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     if let Some(Weakest { shard, missing, has_majority, .. }) = weakest {
         let is_member = |node: &NodeId| status.members.iter().any(|it| it.node == *node);
         let missing: Vec<_> = missing.iter().copied().filter(is_member).collect();
-        let awaited = missing.iter().copied().filter(|node| !has_majority || !full.contains(node));
+        let awaited =
+            missing.iter().copied().filter(|node| !has_majority || !faulty.contains(node));
         let awaited: Vec<_> = awaited.collect();
         let nodes = names(&awaited);
         match has_majority {
@@ -127,7 +128,8 @@ fn can_lose_of_former(
 ) -> Option<usize> {
     let former = &status.former_voters;
     let there = status.members.iter().filter(|it| former.contains(&it.node) && is_there(it));
-    (!former.is_empty()).then(|| there.count().saturating_sub(former.len() / 2 + 1))
+    let there: Vec<_> = there.map(|it| it.node).collect();
+    (!former.is_empty()).then(|| status.broken_links.can_lose(&there, former.len() / 2 + 1))
 }
 
 /// Says what becomes of nodes that are damaged, or differ from others.
@@ -259,7 +261,6 @@ mod tests {
             is_full: *silent_ms == FULL,
             slow_disk_ms: None,
             is_unsteady: false,
-            unlinked: Vec::new(),
             zone: String::new(),
             behind: 0,
             has_answered: true,
@@ -282,6 +283,7 @@ mod tests {
             version: 2,
             highest: NodeId(9),
             members: silent.iter().zip(votes).enumerate().map(member).collect(),
+            broken_links: node::BrokenLinks::default(),
             is_changing: false,
             leaving: Vec::new(),
             former_voters: Vec::new(),
@@ -321,12 +323,12 @@ mod tests {
 
     #[test]
     fn no_node_can_be_lost_while_the_link_between_two_of_three_voters_is_broken() {
-        for (other, can_lose) in [(3, 0), (4, 1)] {
-            let mut status = status(&[0; 4], &[true, true, true, false]);
-            status.members[1].unlinked = vec![NodeId(other)];
-            status.members[other as usize - 1].unlinked = vec![NodeId(2)];
+        for (voters, other, can_lose) in [(3, 3, 0), (3, 4, 1), (5, 3, 2)] {
+            let mut status = status(&[0; 5], &[1, 2, 3, 4, 5].map(|node| node <= voters));
+            status.broken_links = [[2, other].map(NodeId)].into_iter().collect();
             let described = describe(&status);
-            assert_eq!((described.can_lose, described.advice), (can_lose, Vec::new()));
+            assert_eq!((described.can_lose, described.advice.len()), (can_lose, 1));
+            assert!(described.advice[0].starts_with("node 2 has no working link with node"));
         }
     }
 

@@ -53,7 +53,8 @@ pub(super) fn serve(port: TcpListener, config: &Config, listen: SocketAddr, call
     let ending = waiters.clone();
     calls.before_stop(Box::pin(async move {
         if tokio::time::timeout(LEAVING_TIME, ending.end()).await.is_err() {
-            let what = "keys of calls that waited for locks may stay until their leases end";
+            let what = "keys of calls that waited for locks may stay until their leases end: if a \
+                        lock is stuck, `etcdctl lease revoke` the lease of its oldest key";
             tracing::warn!(event = "etcd_waiters_left", "{what}");
         }
     }));
