@@ -116,14 +116,10 @@ impl Raft {
         }
         if self.is_quiet {
             // The sender misses the leader. Other replicas must not take the quiet for its absence.
-            // The same question wakes the leader; if it does not answer, this replica will miss it
-            // too.
-            self.wake(out);
+            // The question may not have reached the leader; if that does not answer, this replica
+            // will miss it too.
+            self.wake_with_leader(Some(from), out);
             self.promised_until = self.now.after(self.options.election_timeout_ticks);
-            if let Some(leader) = self.leader.filter(|it| *it != from && *it != self.id) {
-                // The question may not have reached the leader, which is there for this replica.
-                self.send(leader, Body::PreVote { last: self.log.last() }, out);
-            }
         }
         let asked = term.next();
         // The election for which this replica is writing a vote has not failed yet.
@@ -137,6 +133,16 @@ impl Raft {
             self.step_down(self.hard_state.term, None, out);
         }
         self.send(from, Body::PreVoteReply { asked, is_granted }, out);
+    }
+
+    /// Ends the quiet, and has the leader end it, too, unless that is the one who `asked`.
+    /// Otherwise two followers would miss a leader that is there, and elect each other.
+    pub(super) fn wake_with_leader(&mut self, asked: Option<ReplicaId>, out: &mut Vec<Output>) {
+        let leader = self.leader.filter(|it| self.is_quiet && Some(*it) != asked && *it != self.id);
+        self.wake(out);
+        if let Some(leader) = leader {
+            self.send(leader, Body::PreVote { last: self.log.last() }, out);
+        }
     }
 
     /// Returns true for a sender that is no member, and has no newer term or entry than this

@@ -165,7 +165,7 @@ impl Raft {
             }
             Input::Retire(id) => self.retire(id, out),
             Input::Campaign => self.campaign_if_free(out),
-            Input::Wake => self.wake(out),
+            Input::Wake => self.wake_with_leader(None, out),
             Input::Compact(upto) => self.compact(upto),
             Input::SnapshotChunk { to, meta, offset, data, is_last } => {
                 self.send_chunk(to, meta, offset, data, is_last, out);
