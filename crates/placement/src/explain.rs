@@ -66,6 +66,10 @@ pub(crate) fn say_stopped(group: u64, shard: &Placed, away: &[NodeId]) -> String
 fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
     if layout.is_everywhere() {
         let copies = layout.copies;
+        let mut others = layout.nodes.iter().filter(|(node, _)| !shard.voters.contains(node));
+        if let Some((node, _)) = others.find(|(_, it)| !it.is_up) {
+            return format!("node {node} gets no vote while it does not answer: start it again");
+        }
         if shard.voters.len() < layout.nodes.len() {
             return "it has the same voters as the first shard: `holm cluster` says why".into();
         }
@@ -241,6 +245,11 @@ mod tests {
         let silent = |layout: &mut Layout, id| {
             layout.nodes.entry(NodeId(id)).and_modify(|node| node.is_up = false);
         };
+        let lacks_one = |layout: &mut Layout, _: &mut Placed| {
+            layout.copies = 5;
+            silent(layout, 4);
+        };
+        check(4, lacks_one, &[place, "node 4 gets no vote while"]);
         let drained = |layout: &mut Layout, id| {
             layout.nodes.entry(NodeId(id)).and_modify(|node| node.is_drained = true);
         };

@@ -213,6 +213,8 @@ impl Placement {
                 continue;
             }
             let next = if is_everywhere {
+                let [voters, learners] =
+                    self.layout.like_first([&voters, &learners], &sorted(&config.voters));
                 next_members(replica, &voters, &learners, now)
             } else {
                 if is_due {
@@ -225,7 +227,13 @@ impl Placement {
             let is_up =
                 |id: ReplicaId| self.layout.nodes.get(&NodeId(id.0)).is_some_and(|it| it.is_up);
             // Nodes count as up for seconds after their end.
-            if self.may_vote(replica, &voters, looked_at) || cfg!(mutant = "trusts_old_answers") {
+            let is_known = |it: &ReplicaId| !is_up(*it) || replica.has_answer_of(*it, looked_at);
+            // A shard that drops spare copies is in no hurry, and should keep those that live.
+            let has_choice = self.facts.plans.get(&group).is_some_and(Plan::drops_spares);
+            let may_drop = !has_choice || voters.iter().all(is_known);
+            if may_drop && self.may_vote(replica, &voters, looked_at)
+                || cfg!(mutant = "trusts_old_answers")
+            {
                 requests.push(Action::Ask { group, request: Request::Change { voters, learners } });
             } else if replica.raft().is_quiet()
                 // A node whose link from here is broken counts as up, and never answers.
@@ -337,7 +345,11 @@ impl Placement {
         let has_majority = 2 * plan.nodes.iter().filter(is_up).count() > plan.nodes.len()
             && !self.links.divide(&plan.nodes, |node| is_up(&&node));
         let has_room = !awaited.clone().any(|node| self.layout.has_better_target(&plan, node));
+        let keeps_worse = plan.drops_spares()
+            && !plan.nodes.iter().all(|node| is_up(&node))
+            && plan.was.iter().any(|node| !plan.nodes.contains(node) && is_usable(*node));
         let is_possible = plan.is_alive(voters)
+            && !keeps_worse
             && (are_usable && has_majority && has_room || cfg!(mutant = "keeps_void_plans"));
         Some(plan).filter(|_| is_possible)
     }
@@ -532,6 +544,17 @@ mod tests {
         assert!(is_move_kept(Reason::Load, |it| node(it, 2).is_up = false));
         let two_are_silent = |it: &mut Layout| (1..=2).for_each(|id| node(it, id).is_up = false);
         assert!(!is_move_kept(Reason::Load, two_are_silent));
+    }
+
+    /// Shards kept the copy of a node that had just died, and dropped two that lived.
+    #[test]
+    fn a_plan_for_fewer_copies_is_void_once_one_that_it_keeps_is_silent() {
+        let was = [1, 2, 3, 4, 5].map(NodeId);
+        let plan = Plan { was: was.into(), nodes: was[..3].into(), why: Reason::First };
+        let is_kept = |change| five_nodes(change).still(plan.clone(), &was).is_some();
+        assert!(is_kept(|it| node(it, 4).is_up = false));
+        assert!(!is_kept(|it| node(it, 3).is_up = false));
+        assert!(is_kept(|it| (3..=5).for_each(|id| node(it, id).is_up = false)));
     }
 
     #[test]

@@ -85,6 +85,11 @@ impl Plan {
         self.was == self.nodes
     }
 
+    /// Returns true if its only reason is that the shard has too many voters.
+    pub(crate) fn drops_spares(&self) -> bool {
+        self.why == Reason::First && self.nodes.len() < self.was.len()
+    }
+
     /// Returns the nodes that get a copy, or lose one.
     pub(crate) fn changed(&self) -> impl Iterator<Item = NodeId> {
         let is_in_both = |node: &&NodeId| self.was.contains(node) && self.nodes.contains(node);
@@ -178,6 +183,25 @@ impl Layout {
     /// Returns true if each node has each shard.
     pub(crate) fn is_everywhere(&self) -> bool {
         self.nodes.len() <= self.copies
+    }
+
+    /// Returns the voters and learners of a shard that is everywhere: those of the first. A node
+    /// that is away cannot get a vote. The others do not wait for it, unless the shard would have
+    /// fewer voters than it `has`, or two that need each other.
+    pub(crate) fn like_first(
+        &self,
+        [voters, learners]: [&[NodeId]; 2],
+        has: &[NodeId],
+    ) -> [Vec<NodeId>; 2] {
+        let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.is_up);
+        let (able, mut waiting): (Vec<_>, Vec<_>) =
+            voters.iter().partition(|node| has.contains(node) || is_up(node));
+        if able.len() < has.iter().filter(|node| self.nodes.contains_key(node)).count().max(3) {
+            return [voters.to_vec(), learners.to_vec()];
+        }
+        waiting.extend_from_slice(learners);
+        waiting.sort_unstable();
+        [able, waiting]
     }
 
     /// Returns true if a node has working links with all of some others.

@@ -20,6 +20,10 @@ use crate::leaders::Handicap;
 use crate::plan::{BUSY, Candidate, Room};
 use crate::usage::{ShardUsage, Usage};
 
+/// Time for which the copies count that a silent node has asked for: enough for a restart. Nodes
+/// that start later never hear of them, and would undo what the others do.
+const ASKS_MS: u64 = 15_000;
+
 /// Time in which an operator's request finds the next leader, and that one hears all nodes.
 const STEP_BACK_MS: u64 = 10_000;
 
@@ -268,7 +272,8 @@ impl Placement {
             self.layout.nodes.entry(node).and_modify(|node| node.is_unfit = true);
         }
         self.heard.retain(|node, _| self.layout.nodes.contains_key(node));
-        let asked = self.heard.values().flat_map(|heard| &heard.facts).map(|facts| facts.copies);
+        let there = self.heard.values().filter(|heard| heard.at.after(self.ticks(ASKS_MS)) > now);
+        let asked = there.flat_map(|heard| &heard.facts).map(|facts| facts.copies);
         self.layout.copies = asked.fold(self.facts.copies, u8::max).into();
     }
 }
@@ -305,6 +310,18 @@ mod tests {
             (placement.cannot_lead(NodeId(1)), placement.take_news())
         });
         assert_eq!(seen, [(true, true), (true, false), (false, true)]);
+    }
+
+    /// Shards went from three copies to five and back with each change of their leaders.
+    #[test]
+    fn the_copies_that_a_node_has_asked_for_count_no_more_once_it_stays_away() {
+        let mut first =
+            crate::moves::tests::first_of(2, |it| it.facts.copies = 1 + 2 * it.own.0 as u8);
+        let copies = [ASKS_MS - 1, ASKS_MS].map(|now| {
+            first.look_at_nodes(&Config::new(&[1, 2], &[]), &Addresses::default(), Ticks(now));
+            first.layout.copies
+        });
+        assert_eq!(copies, [5, 3]);
     }
 
     #[test]

@@ -538,6 +538,23 @@ fn a_full_disk_first_gives_the_shards_whose_other_copies_the_next_node_reaches()
     }
 }
 
+/// They kept three voters of five, and then the vote of a node that was removed.
+#[test]
+fn shards_that_are_everywhere_get_more_voters_without_a_node_that_is_away() {
+    let mut layout = five_nodes_without(&[]);
+    layout.nodes.entry(NodeId(2)).and_modify(|it| it.is_up = false);
+    let next = |voters, learners, has| {
+        let ids = |nodes: &str| Vec::from_iter(nodes.bytes().map(|it| NodeId((it - b'0').into())));
+        let next = layout.like_first([&ids(voters), &ids(learners)], &ids(has));
+        next.map(|nodes| nodes.iter().map(ToString::to_string).collect::<String>())
+    };
+    assert_eq!(next("12345", "", "145"), ["1345", "2"]);
+    assert_eq!(next("12345", "", "123"), ["12345", ""]);
+    assert_eq!(next("1234", "5", "1349"), ["134", "25"]);
+    assert_eq!(next("123", "", "1"), ["123", ""]);
+    assert_eq!(next("1234", "5", "1345"), ["1234", "5"]);
+}
+
 fn five_nodes_without(links: &[[u64; 2]]) -> Layout {
     let nodes = (1..=5).map(|id| (NodeId(id), Candidate { is_up: true, ..Candidate::default() }));
     let broken = crate::links::tests::broken(links);

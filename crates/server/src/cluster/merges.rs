@@ -62,7 +62,10 @@ pub(super) async fn merge(
         let (all, members) = (known(route), node.status().members);
         let zone = |node: u64| members.iter().find(|it| it.node.0 == node).map(|it| &*it.zone);
         let found = pair(&all, (shard, next), |one, other| zone(one) == zone(other));
-        let mut takers = all.iter().filter(|(of, ..)| *of == shard).flat_map(|(.., on)| on);
+        // A copy of the second one can move away from a node that is not there.
+        let moves = matches!(found, Ok(Pair::Apart { needs: Some(_), .. }));
+        let staying = all.iter().filter(|(of, ..)| *of == shard || *of == next && !moves);
+        let mut takers = staying.flat_map(|(.., on)| on);
         silent = takers.find(|it| !node.is_up(NodeId(**it))).copied();
         let is_gone = match &border {
             // It is only merged once another shard has its keys.
@@ -72,8 +75,8 @@ pub(super) async fn merge(
         match found.map_err(|what| to_status(&Error::Invalid(what)))? {
             Pair::Gone if is_gone => return Ok(true),
             Pair::Gone | Pair::Unclear => {}
-            // The data would move for nothing.
-            Pair::Apart { at, needs: Some(_) } if silent.is_some() => border = Some(at),
+            // The data would move, or clients wait, for nothing.
+            Pair::Apart { at, .. } if silent.is_some() => border = Some(at),
             Pair::Apart { at, needs } => {
                 border = Some(at.clone());
                 let has_one = |it: u64| {
