@@ -286,12 +286,14 @@ impl Driver {
             Event::Message { group, from, bytes } => {
                 self.inputs.push(Input::Message { group, from, bytes });
             }
-            Event::Near { node, version } => {
+            Event::Near { node, version, seeks } => {
                 self.versions.insert(node, version);
                 self.outgoing.is_near(node);
-                self.step(now);
-                // It may have started again, and not know what is committed.
-                self.end_quiet_with(&[node], now);
+                if !seeks {
+                    self.step(now);
+                    // It may have started again, and not know what is committed.
+                    self.end_quiet_with(&[node], now);
+                }
             }
             Event::Linked(node) => {
                 self.told = None;

@@ -1,4 +1,4 @@
-//! Connections from other nodes. Messages come in on them, and none go out.
+//! Connections from other nodes. Messages come in on them, and only receipts go out.
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, Write};
@@ -17,6 +17,7 @@ use crate::join::OTHER_DATABASE;
 use crate::link::Link;
 use crate::long_steps::AT_WORK;
 use crate::mailbox::Event;
+use crate::receipts::{Receipts, UNUSED_TIME};
 use crate::shared::Shared;
 use crate::wire::{Frame, Hello, Parts, VERSION, has_frame};
 
@@ -152,8 +153,14 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         return answer(link, &Frame::Refused(what));
     }
     let (node, addresses) = (shared.node, shared.addresses());
-    answer(link, &Frame::Welcome { node, addresses, version: VERSION })?;
-    shared.mailbox.put(Event::Near { node: from, version: hello.version });
+    answer(link, &Frame::Welcome { node, addresses, version: VERSION, sends_receipts: true })?;
+    shared.mailbox.put(Event::Near {
+        node: from,
+        version: hello.version,
+        seeks: hello.to.is_none(),
+    });
+    link.wait_at_most(UNUSED_TIME)?;
+    let link = Receipts::new(link, || shared.now());
     let backlog = Backlog::new(link, || shared.now(), || tell_of_backlog(shared, from));
     let mut reader = BufReader::with_capacity(READ_BYTES, backlog);
     let (mut parts, mut arrived) = (Parts::default(), Vec::new());

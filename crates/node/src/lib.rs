@@ -39,6 +39,7 @@ mod orders;
 mod outbox;
 mod outgoing;
 mod presence;
+mod receipts;
 mod recovery;
 mod round_trips;
 mod running;

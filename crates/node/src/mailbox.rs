@@ -24,8 +24,9 @@ pub(crate) type Answer<T> = Box<dyn FnOnce(T) + Send>;
 pub(crate) enum Event {
     /// A message from the replica of another node.
     Message { group: u64, from: ReplicaId, bytes: Bytes },
-    /// Another node has connected to this one. Its program understands this cluster version.
-    Near { node: NodeId, version: u64 },
+    /// Another node has connected to this one. Its program understands this cluster version. If it
+    /// only `seeks`, no messages follow: it does that each second while a node is away.
+    Near { node: NodeId, version: u64, seeks: bool },
     /// This node has connected to another one.
     Linked(NodeId),
     /// A request to the replica of a group.

@@ -10,7 +10,7 @@
 //! the protocol between replicas allows for.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -26,6 +26,7 @@ use crate::link::{BEGIN_TIME, JOIN_ANSWER_TIME, Link};
 use crate::mailbox::Event;
 use crate::no_link::{Found, NoLink};
 use crate::outbox::Outbox;
+use crate::receipts::{self, RECEIPT_TIME};
 use crate::shared::Shared;
 use crate::wire::{Frame, PREFACE};
 
@@ -226,10 +227,9 @@ impl Peer {
         let mut pause = PAUSE_FIRST;
         loop {
             match self.connect_once(shared) {
-                Ok(mut socket) => {
+                Ok(socket) => {
                     pause = PAUSE_FIRST;
-                    // The other node sends nothing here, but TLS may.
-                    while socket.read(&mut [0; 256]).is_ok_and(|len| len > 0) {}
+                    self.await_end(socket, shared);
                     let mut state = self.lock();
                     state.link = None;
                     state.outbox = Outbox::default();
@@ -259,6 +259,18 @@ impl Peer {
         }
     }
 
+    /// Waits for the end of a connection. One that hangs is replaced.
+    fn await_end(&self, mut socket: TcpStream, shared: &Shared) {
+        while receipts::stay_away(&socket, || shared.ask_for_echo(self.node)) {
+            if let Ok(new) = self.connect_once(shared) {
+                let _ = std::mem::replace(&mut socket, new).shutdown(Shutdown::Both);
+                let what = "a connection delivered nothing, and a new one works: if this repeats, \
+                            check the proxies and tunnels to that node";
+                tracing::warn!(event = "connection_replaced", node = self.node.0, "{what}");
+            }
+        }
+    }
+
     /// Makes one attempt to connect. Returns a handle of the socket, to wait for its end.
     fn connect_once(&self, shared: &Shared) -> Result<TcpStream, NoLink> {
         let place = shared.addresses().of(self.node).cloned();
@@ -268,7 +280,10 @@ impl Peer {
         let introduced = introduce(&place.address, certs, |_| Some(hello.clone()))?;
         let Some((link, answer)) = introduced else { return Err("it is this node".into()) };
         let version = match answer {
-            Frame::Welcome { addresses, version, .. } => {
+            Frame::Welcome { addresses, version, sends_receipts, .. } => {
+                if sends_receipts {
+                    link.wait_at_most(RECEIPT_TIME).map_err(|error| error.to_string())?;
+                }
                 shared.learn(&addresses);
                 shared.save();
                 version

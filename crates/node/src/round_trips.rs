@@ -49,8 +49,12 @@ impl RoundTrips {
 impl Shared {
     /// Asks some nodes for an echo. Returns the distance that their earlier ones have shown.
     pub(crate) fn measure_distance(&self, nodes: &[NodeId]) -> Option<u64> {
-        nodes.iter().for_each(|node| self.send_ticks(*node, QUESTION, self.now().0));
+        nodes.iter().for_each(|node| self.ask_for_echo(*node));
         self.round_trips().distance(nodes)
+    }
+
+    pub(crate) fn ask_for_echo(&self, node: NodeId) {
+        self.send_ticks(node, QUESTION, self.now().0);
     }
 
     /// Takes a message of another node; returns false if it is neither a question nor an echo.

@@ -10,7 +10,7 @@
 //!   frame     | length: u32 | crc32c: u32 | kind: u8 | body     the length: that of kind and body
 //!   Hello     version, database, from, to, address, since, program        numbers: varints
 //!             `from` 0: it wants to join; `to` 0: any node; texts: length, bytes
-//!   Welcome   node, addresses, version
+//!   Welcome   node, addresses, version; then 1 if it sends a byte now and then, as a receipt
 //!   Joined    node, database, voters, addresses; after a recovery: plan, nodes given up
 //!   Later     text, address to ask instead, or nothing
 //!   Refused   text; then 1 if the node was removed or given up
@@ -88,6 +88,8 @@ pub(crate) enum Frame {
         addresses: Addresses,
         /// The newest version of messages that the node understands; 0 from older programs.
         version: u64,
+        /// See [`crate::receipts`].
+        sends_receipts: bool,
     },
     Joined {
         node: NodeId,
@@ -138,11 +140,12 @@ impl Frame {
                 put_varint(out, hello.place.since_ms);
                 put_bytes(out, hello.program.as_bytes());
             }
-            Frame::Welcome { node, addresses, version } => {
+            Frame::Welcome { node, addresses, version, sends_receipts } => {
                 out.push(2);
                 put_varint(out, node.0);
                 addresses.encode(out);
                 put_varint(out, *version);
+                out.push((*sends_receipts).into());
             }
             Frame::Joined { node, database, voters, addresses, recovery } => {
                 out.push(3);
@@ -208,7 +211,9 @@ impl Frame {
             2 => {
                 let node = NodeId(reader.varint()?);
                 let addresses = Addresses::decode(&mut reader)?;
-                Frame::Welcome { node, addresses, version: reader.varint().unwrap_or(0) }
+                let version = reader.varint().unwrap_or(0);
+                let sends_receipts = reader.u8().is_ok_and(|flag| flag == 1);
+                Frame::Welcome { node, addresses, version, sends_receipts }
             }
             3 => {
                 let node = NodeId(reader.varint()?);
@@ -332,7 +337,12 @@ mod tests {
         vec![
             Frame::Hello(hello.clone()),
             Frame::Hello(Hello { database: None, from: None, to: Some(node), ..hello }),
-            Frame::Welcome { node, addresses: addresses.clone(), version: 300 },
+            Frame::Welcome {
+                node,
+                addresses: addresses.clone(),
+                version: 300,
+                sends_receipts: true,
+            },
             Frame::Joined {
                 node,
                 database,

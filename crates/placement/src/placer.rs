@@ -87,6 +87,8 @@ pub struct Placer {
     announced: Announced,
     all: Arc<[ShardView]>,
     unled: Unled,
+    /// See [`Placer::set_silent`].
+    silent: Vec<NodeId>,
     announced_at: Ticks,
     /// When this node last gave a leadership to another.
     balanced_at: Ticks,
@@ -107,6 +109,7 @@ impl Placer {
             announced: Announced::default(),
             all: Arc::default(),
             unled: Unled::default(),
+            silent: Vec::new(),
             announced_at: Ticks(0),
             balanced_at: Ticks(0),
             due_at: Ticks(0),
@@ -123,6 +126,12 @@ impl Placer {
     pub fn hear(&mut self, placement: &mut Placement, from: NodeId, bytes: &[u8], now: Ticks) {
         self.announced.hear(from, bytes);
         placement.hear(from, bytes, now);
+    }
+
+    /// Sets the nodes that have fallen silent, which quiet shards learn only later. They are given
+    /// no shards: one that has died soon leads the fewest, and commits wait during each attempt.
+    pub fn set_silent(&mut self, nodes: Vec<NodeId>) {
+        self.silent = nodes;
     }
 
     /// Forgets the shards of which some nodes have told, because those were given up or removed.
@@ -230,7 +239,7 @@ impl Placer {
             return;
         }
         let is_far = self.is_far_first_leader(node, placement, now);
-        let handicap = |node| match node == own && gives_up {
+        let handicap = |node| match node == own && gives_up || self.silent.contains(&node) {
             true => Handicap::Unable,
             false => placement.handicap(node),
         };
@@ -301,6 +310,7 @@ impl Placer {
             let is_full = |to: &NodeId| placement.layout().is_fuller(*to, NodeId(node.id().0));
             let rank = |to: &NodeId| {
                 (
+                    self.silent.contains(to),
                     placement.is_unfit(*to),
                     is_full(to),
                     placement.handicap(*to),

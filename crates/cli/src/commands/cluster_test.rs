@@ -102,7 +102,7 @@ fn odd(text: &str) -> std::result::Result<u32, String> {
 /// Faults in a round. Then the cluster has to become whole, and the histories are checked.
 const FAULTS_PER_ROUND: u32 = 8;
 
-/// The kinds of faults that last until the other nodes have committed something.
+/// The kinds of faults in which the other nodes have to commit without one, or one link.
 const NEED_ALL_LINKS: [u64; 4] = [6, 17, 18, 19];
 
 /// Maximum time between two faults, in milliseconds.
@@ -393,7 +393,7 @@ impl Cluster {
     async fn fault(&mut self, round: u64, workload: &mut Workload, left_out: &[u64]) -> Result {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         let lasting = Duration::from_millis(self.random.below(FAULT_MS_MAX));
-        let kinds = Vec::from_iter((0..20).filter(|kind| !left_out.contains(kind)));
+        let kinds = Vec::from_iter((0..=20).filter(|kind| !left_out.contains(kind)));
         let kind = kinds[self.random.below(kinds.len() as u64) as usize];
         tracing_line(&format!("fault {kind} of node {} for {lasting:?}", at + 1));
         match kind {
@@ -437,6 +437,7 @@ impl Cluster {
             15 | 16 => self.move_shard(lasting).await,
             17 | 18 => self.replace_leader(workload, lasting).await?,
             19 => self.break_link(workload, lasting).await?,
+            20 => self.hang_connections(workload).await?,
             _ => {
                 let fault = match kind {
                     10 => format!("slow {}", self.random.below(300)),

@@ -81,6 +81,7 @@ impl Driver {
             self.outgoing.send(other, ANNOUNCED, Bytes::from_static(presence::HERE));
         }
         let silent = self.presence.silent(now);
+        self.placer.set_silent(silent.clone());
         let before = std::mem::replace(&mut self.wakes.silent, silent.clone());
         self.wakes.has_connected &= !self.wakes.waiting.is_empty();
         if before.iter().any(|node| !silent.contains(node)) {

@@ -1,5 +1,5 @@
 //! Faults that last until the other nodes have got over them: a leader is replaced behind its back,
-//! and a link between two nodes is broken.
+//! a link between two nodes is broken, and connections hang.
 
 use std::fmt;
 use std::time::Duration;
@@ -78,6 +78,13 @@ impl Cluster {
         let written = write(workload, &nodes, &key, &broken.to_string()).await;
         self.network.heal();
         written
+    }
+
+    /// Has the connections between the nodes hang, and waits until a write was acknowledged.
+    pub(super) async fn hang_connections(&mut self, workload: &mut Workload) -> Result {
+        self.network.hang();
+        let (all, key) = (Vec::from_iter(0..self.nodes.len()), any_key(&mut self.random));
+        write(workload, &all, &key, "the connections between the nodes hung").await
     }
 
     /// Chooses a link between a leader and another node.

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -64,6 +65,8 @@ struct Connection {
     caller: TcpStream,
     /// Not there until the first bytes may pass.
     node: OnceLock<TcpStream>,
+    /// It takes all bytes, and delivers none any more.
+    hangs: AtomicBool,
 }
 
 impl Network {
@@ -139,6 +142,14 @@ impl Network {
         self.cuts_changed.notify_all();
     }
 
+    /// Has all connections between nodes hang for good. New ones work.
+    pub(super) fn hang(&self) {
+        let state = self.lock();
+        for open in state.open.iter().filter_map(Weak::upgrade) {
+            open.hangs.store(state.source(&open).is_some(), Ordering::Relaxed);
+        }
+    }
+
     pub(super) fn delay(&self, node: usize, delay: Duration) {
         self.lock().delays[node] = delay;
     }
@@ -163,7 +174,8 @@ impl Network {
         let Ok(len) = caller.read(&mut head) else { return };
         head.truncate(len);
         let source = self.introduced(&head).map_or_else(OnceLock::new, |at| Some(at).into());
-        let connection = Arc::new(Connection { source, target, caller, node: OnceLock::new() });
+        let (node, hangs) = Default::default();
+        let connection = Arc::new(Connection { source, target, caller, node, hangs });
         self.lock().open.push(Arc::downgrade(&connection));
         if !self.passes(&connection) {
             return;
@@ -183,7 +195,9 @@ impl Network {
     fn copy(&self, connection: &Connection, mut from: &TcpStream, to: &TcpStream, is_answer: bool) {
         let deliver = |bytes: &[u8]| {
             // A silent cut holds the end back, too.
-            self.passes(connection) && !bytes.is_empty() && { to }.write_all(bytes).is_ok()
+            self.passes(connection)
+                && !bytes.is_empty()
+                && (connection.hangs.load(Ordering::Relaxed) || { to }.write_all(bytes).is_ok())
         };
         let deliver_later = |travelling: Receiver<(Instant, Vec<u8>)>| {
             let mut arrived = travelling.iter().inspect(|(arrives, _)| sleep_until(*arrives));
