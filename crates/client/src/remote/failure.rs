@@ -183,6 +183,9 @@ fn hint(what: &str) -> &'static str {
         () if has("invalid peer certificate") => {
             "`ca.crt` here is not that of the server's authority"
         }
+        () if has("handshake timeout") => {
+            "it takes connections and does not answer: is it suspended, or the network very slow?"
+        }
         () if has("NoApplicationProtocol") => "is this the admin port, and not that for clients?",
         () if has("reset by peer") || has("handshake eof") || has("corrupt message") => {
             "does the server have certificates, too (`holm start --certs`)?"
