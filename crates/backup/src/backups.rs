@@ -16,6 +16,7 @@ use bytes::Bytes;
 use chrono::Utc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::description::{decode, encode};
 use crate::error::{Error, Result, invalid};
@@ -24,6 +25,7 @@ use crate::key::Key;
 use crate::listing::Listings;
 use crate::part::{Record, Records, unpack};
 use crate::place::Place;
+use crate::replaced::split_off_replaced;
 use crate::save::new_id;
 use crate::set::{FORMAT, Kind, Part, Set, lead};
 use crate::time;
@@ -159,6 +161,23 @@ impl Backups {
         Ok(Ok(Backups { place: place.clone(), key: key.map(Arc::new), id: about.id }))
     }
 
+    /// Runs some work with these backups. `tell` is called again and again while a request to the
+    /// place takes too long: it is repeated for minutes before the work fails.
+    pub async fn watched<T>(
+        &self,
+        work: impl Future<Output = T>,
+        mut tell: impl FnMut(&Error),
+    ) -> T {
+        let mut work = Box::pin(work);
+        loop {
+            tokio::select! {
+                biased;
+                error = self.place.overdue() => tell(&error),
+                done = &mut work => return done,
+            }
+        }
+    }
+
     /// Fails if the place has been emptied since it was opened.
     pub(crate) async fn check_is_there(&self) -> Result<()> {
         let about = self.place.get(ABOUT).await?;
@@ -211,6 +230,11 @@ impl Backups {
     /// # Errors
     /// `Damaged`, `Invalid` for a set of a newer program; errors of the place.
     pub async fn sets(&self) -> Result<Vec<Set>> {
+        Ok(split_off_replaced(self.stored_sets().await?).0)
+    }
+
+    /// The same with the logs that longer ones have replaced.
+    pub(crate) async fn stored_sets(&self) -> Result<Vec<Set>> {
         let named = self.named_sets().await?;
         // Two databases that begin on an empty place at the same time do not notice each other.
         let others = named.iter().filter(|(_, set)| set.database != named[0].1.database);
@@ -249,9 +273,13 @@ impl Backups {
                 return Ok(known.sets.into_iter().collect());
             }
         }
+        Err(self.changes_too_fast())
+    }
+
+    fn changes_too_fast(&self) -> Error {
         let what = "files that are listed are gone each time they are read: try again when no \
                     pruning runs, or give the backup that follows a longer --every";
-        Err(Error::Place { place: self.place.full(SETS), what: what.into() })
+        Error::Place { place: self.place.full(SETS), what: what.into() }
     }
 
     /// Reads the records of a file.
@@ -265,8 +293,9 @@ impl Backups {
         let place = self.place.full(&part.name);
         let damaged = |what: &str| Error::Damaged { place: place.clone(), what: what.into() };
         // In a task of its own: a download that is read ahead and not polled runs out of time.
-        let (from, name) = (self.place.clone(), part.name.clone());
-        let file = tokio::spawn(async move { from.get(&name).await }).await;
+        let (from, name, len) = (self.place.clone(), part.name.clone(), part.bytes as usize);
+        let task = tokio::spawn(async move { from.get_long(&name, len).await });
+        let file = AbortOnDropHandle::new(task).await;
         let file = file.map_err(|error| Error::Invalid(error.to_string()))??;
         let file = file.ok_or_else(|| damaged("it is missing"))?;
         if sha256(&file) != part.sha256 {
@@ -287,33 +316,51 @@ impl Backups {
     /// `Damaged` for the first file that is not as it was; `Invalid` if there is no backup; errors
     /// of the place.
     pub async fn verify(&self, mut progress: impl FnMut(&Checked)) -> Result<Checked> {
-        let mut checked = Checked::default();
-        let sets = self.sets().await?;
-        self.check_chain(&sets)?;
-        lead(&sets, None)?;
-        for set in sets {
-            checked.sets += 1;
-            let mut reads = stream::iter(set.parts.clone())
-                .map(|part| async move { (self.records(&part).await, part) })
-                .buffered(AT_ONCE / 2);
-            while let Some((records, part)) = reads.next().await {
-                let mut rows = 0;
-                let records = match records {
-                    Err(_) if self.is_gone(&set.id).await? => break,
-                    records => records?,
-                };
-                for record in records {
-                    rows += u64::from(matches!(record?, Record::Row { .. }));
+        let (mut checked, mut read) = (Checked::default(), BTreeSet::new());
+        'listing: for _ in 0..ATTEMPTS {
+            let sets = self.sets().await?;
+            self.check_chain(&sets)?;
+            lead(&sets, None)?;
+            for set in &sets {
+                if read.contains(&set.id) {
+                    continue;
                 }
-                if rows != part.rows {
-                    let what = format!("it has {rows} rows, and {} were noted", part.rows);
-                    return Err(Error::Damaged { place: self.place.full(&part.name), what });
+                match self.verify_set(set, checked.clone(), &mut progress).await {
+                    // The log that has replaced it has its rows.
+                    Err(_) if self.is_gone(&set.id).await? => continue 'listing,
+                    more => checked = more?,
                 }
-                checked.parts += 1;
-                checked.rows += rows;
-                checked.bytes += part.bytes;
-                progress(&checked);
+                read.insert(set.id.clone());
             }
+            return Ok(checked);
+        }
+        Err(self.changes_too_fast())
+    }
+
+    /// Reads one set back, and adds it to what is checked.
+    async fn verify_set(
+        &self,
+        set: &Set,
+        mut checked: Checked,
+        progress: &mut impl FnMut(&Checked),
+    ) -> Result<Checked> {
+        checked.sets += 1;
+        let mut reads = stream::iter(set.parts.clone())
+            .map(|part| async move { (self.records(&part).await, part) })
+            .buffered(AT_ONCE / 2);
+        while let Some((records, part)) = reads.next().await {
+            let mut rows = 0;
+            for record in records? {
+                rows += u64::from(matches!(record?, Record::Row { .. }));
+            }
+            if rows != part.rows {
+                let what = format!("it has {rows} rows, and {} were noted", part.rows);
+                return Err(Error::Damaged { place: self.place.full(&part.name), what });
+            }
+            checked.parts += 1;
+            checked.rows += rows;
+            checked.bytes += part.bytes;
+            progress(&checked);
         }
         Ok(checked)
     }
@@ -325,7 +372,7 @@ impl Backups {
     /// `Damaged` if the oldest full backup that would stay is not as it was written: nothing is
     /// deleted then. Errors of the place. It is safe to repeat.
     pub async fn prune(&self, keep: Duration) -> Result<Pruned> {
-        let sets = self.sets().await?;
+        let sets = self.stored_sets().await?;
         let oldest = if keep.is_zero() { Timestamp::MAX } else { time::ago(keep) };
         let mut whole: Vec<_> = sets.iter().filter(|set| set.kind == Kind::Full).collect();
         let first = whole.first().map(|set| set.through);
@@ -382,7 +429,7 @@ impl Backups {
         for unfinished in self.unfinished_sets().await? {
             named.extend(unfinished.parts.into_iter().map(|part| part.name));
         }
-        for set in self.sets().await? {
+        for set in self.stored_sets().await? {
             named.extend(set.parts.into_iter().map(|part| part.name));
         }
         let oldest = Utc::now() - STRAY_AFTER;

@@ -24,10 +24,11 @@ use futures_util::{FutureExt, TryFutureExt};
 use holm_client::{Bytes, Database, Keyspace, Watch, WatchFrom};
 
 use crate::backups::{Backups, SETS};
-use crate::chain::is_recovered_since;
+use crate::chain::{is_copy, is_recovered_since};
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes;
 use crate::log::Log;
+use crate::replaced::{Replaced, split_off_replaced};
 use crate::restore::in_part_at;
 use crate::save::{SaveOptions, changed_bytes, is_worth_full, new_set, spaces};
 use crate::seen::Seen;
@@ -94,9 +95,10 @@ impl Backups {
         let mut begin = options.clone();
         let all = SaveOptions { is_full: true, ..options.clone() };
         let mut full: Full<'_> = None;
-        let mut copy_attempts = 0;
+        let (mut copy_attempts, mut in_doubt) = (0, None);
         loop {
             let run = async {
+                backups.settle(db, &mut in_doubt, options.kept_for).await?;
                 let stop = &mut stop;
                 let begun = backups.begin(
                     db,
@@ -123,7 +125,9 @@ impl Backups {
                             }
                         },
                     }
-                    follower.step(is_stopping, &mut told).await?;
+                    let stepped = follower.step(is_stopping, &mut told).await;
+                    in_doubt = follower.in_doubt.take();
+                    stepped?;
                     if is_stopping {
                         return Ok(());
                     }
@@ -160,6 +164,24 @@ impl Backups {
                 () = tokio::time::sleep(AGAIN_AFTER) => {}
             }
         }
+    }
+
+    /// Writes the description of a log again whose answer was lost, and moves the hold. If it is
+    /// there and the hold is not at it, the backup has to begin with all rows. `log` only stays if
+    /// the place fails: a database that was away may be a copy by now.
+    async fn settle(&self, db: &Database, log: &mut Option<Set>, kept_for: Duration) -> Result<()> {
+        let Some(set) = log.take().filter(|set| set.through >= time::ago(AWAY_MAX)) else {
+            return Ok(());
+        };
+        let hold = self.held(db).await?.filter(|hold| hold.is_kept && hold.from == set.held);
+        if hold.is_none() || is_copy(db, hold.as_ref(), &set).await? {
+            return Ok(());
+        }
+        let (through, set) = (set.through, log.insert(set));
+        self.check_is_there().await?;
+        self.write(&format!("{SETS}/{}.json", set.id), set).await?;
+        *log = None;
+        self.let_go(db, through, kept_for).await
     }
 
     /// Makes a backup, unless each change since the last one is still known; `None` after a stop.
@@ -201,12 +223,17 @@ impl Backups {
                 }
             };
             if is_small {
-                let sets = self.sets().await?;
+                let sets = self.stored_sets().await?;
+                let (seen, (sets, left)) = (Seen::of(&sets), split_off_replaced(sets));
+                let mut replaced = Replaced::default();
+                left.into_iter().for_each(|set| replaced.add(set));
                 let full = sets.iter().rfind(|set| set.kind == Kind::Full);
                 return Ok(Some(Follower {
                     backups: self,
                     db,
-                    seen: Seen::of(&sets),
+                    seen,
+                    replaced,
+                    in_doubt: None,
                     needs_full: false,
                     full_at: full.map_or(at, |full| full.through),
                     kept_for: options.kept_for,
@@ -238,6 +265,9 @@ struct Follower<'f> {
     backups: &'f Backups,
     db: &'f Database,
     seen: Seen,
+    replaced: Replaced,
+    /// A log whose description may or may not be written.
+    in_doubt: Option<Set>,
     /// True if a copy of the database may have written to the place.
     needs_full: bool,
     /// The moment of the full backup with which it has begun.
@@ -283,12 +313,15 @@ impl Follower<'_> {
             self.at = next;
             if self.log.is_full() {
                 self.write(&keyspaces, told).await?;
-                self.log = Log::new(self.at);
                 before = 0;
             }
         }
         if (is_due || self.log.bytes() > before) && self.at > self.through() {
             self.write(&keyspaces, told).await?;
+        }
+        while let Some(set) = self.replaced.take_due(is_last) {
+            self.seen.remove(&set);
+            self.backups.remove(&set).await?;
         }
         let before = std::mem::replace(&mut self.step_took, begun.elapsed());
         if !is_last && falls_behind(before, self.step_took) {
@@ -347,7 +380,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Writes the log in place of the one before it.
+    /// Writes the log in place of the one before it, and begins the next if it is time.
     async fn write(
         &mut self,
         keyspaces: &[Keyspace],
@@ -365,16 +398,22 @@ impl Follower<'_> {
         set.end(*at);
         set.in_part = in_part_at(db, *at).await?;
         set.held = backups.held(db).await?.map_or(Timestamp::ZERO, |hold| hold.from);
+        let begun = Instant::now();
         log.fill(backups, &mut set).await?;
-        backups.write(&format!("{SETS}/{}.json", set.id), &set).await?;
+        let took = begun.elapsed();
+        let written = backups.write(&format!("{SETS}/{}.json", set.id), &set).await;
+        written.inspect_err(|_| self.in_doubt = Some(set.clone()))?;
         // At once: a program that ends in between has to begin with all rows.
         backups.let_go(db, *at, self.kept_for).await?;
         self.changed_bytes += set.bytes();
         self.written = Instant::now();
-        self.seen.replace(log.written.as_ref(), &set);
+        self.seen.add(&set);
         if let Some(before) = log.written.replace(set.clone()) {
             self.changed_bytes = self.changed_bytes.saturating_sub(before.bytes());
-            backups.remove(&before).await?;
+            self.replaced.add(before);
+        }
+        if log.ends(took) {
+            *log = Log::new(*at);
         }
         told(Ok(&set));
         Ok(())

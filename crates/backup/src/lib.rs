@@ -56,6 +56,7 @@ mod log;
 mod part;
 mod patience;
 mod place;
+mod replaced;
 mod restore;
 mod save;
 mod seen;

@@ -3,6 +3,8 @@
 //! A log can only end at a timestamp up to which all keyspaces are read, and any number of bytes
 //! may have changed until then. So files are written as they fill, before their set names them.
 
+use std::time::Duration;
+
 use base::Timestamp;
 
 use crate::backups::{Backups, PARTS};
@@ -13,6 +15,11 @@ use crate::set::{Part, Set};
 
 /// Bytes of records after which a file is written, and another log begins.
 const LOG_BYTES: usize = 8 << 20;
+
+/// A log of so many bytes also ends if it takes so long to write. To write it again and again would
+/// fill a thin link.
+const SLOW_BYTES: u64 = 256 << 10;
+const SLOW_TIME: Duration = Duration::from_secs(3);
 
 /// The changes since the last full log.
 pub(crate) struct Log {
@@ -57,6 +64,12 @@ impl Log {
 
     pub(crate) fn is_full(&self) -> bool {
         self.bytes() >= LOG_BYTES
+    }
+
+    /// Returns true if the next log begins, now that the files of this one took so long.
+    pub(crate) fn ends(&self, took: Duration) -> bool {
+        let is_long = self.written.as_ref().is_some_and(|set| set.bytes() >= SLOW_BYTES);
+        self.is_full() || is_long && took >= SLOW_TIME
     }
 
     /// Writes the rest of its files, and gives a new set those and its name.

@@ -14,6 +14,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, PutResult};
 use rustls::crypto::ring;
+use tokio::sync::Notify;
 use url::Url;
 
 use crate::error::{Error, Result, invalid};
@@ -35,6 +36,9 @@ const LONG_BYTES: usize = 64 << 10;
 const UPLOAD_TIME: Duration = Duration::from_secs(30);
 const UPLOAD_BYTES_PER_S: usize = 40_000;
 
+/// Time after which a request is reported, beside that for its bytes.
+const OVERDUE_TIME: Duration = Duration::from_secs(45);
+
 /// A directory or an object store.
 #[derive(Clone)]
 pub(crate) struct Place {
@@ -45,6 +49,8 @@ pub(crate) struct Place {
     limits_uploads: bool,
     /// `None` if each failure is told at once.
     patience: Option<Patience>,
+    /// Is told again and again while a request takes too long.
+    overdue: Arc<Notify>,
     within: Path,
     /// As the user wrote it.
     name: String,
@@ -94,6 +100,7 @@ impl Place {
             store,
             limits_uploads: false,
             patience: None,
+            overdue: Arc::default(),
             within,
             name,
             directory,
@@ -141,19 +148,20 @@ impl Place {
         let open = |times: &[(&str, &str)]| {
             // Not every server that speaks S3 can delete several files with one request.
             let ours = times.iter().copied().chain([("AWS_DISABLE_BULK_DELETE", "true")]);
-            let all = ours.chain(settings.iter().map(|(name, value)| (&**name, &**value)));
+            let is_used = |name| times.contains(&SILENT_TIME) || !sets(name, SILENT_TIME);
+            let given = settings.iter().filter(|(name, _)| is_used(name));
+            let all = ours.chain(given.map(|(name, value)| (&**name, &**value)));
             object_store::parse_url_opts(&url, all).map_err(|error| told(&name, &error))
         };
         let (store, within) = open(&[REQUEST_TIME, SILENT_TIME])?;
         let (uploads, patience) = (open(&[REQUEST_TIME])?.0.into(), Some(Patience::default()));
-        let is_time =
-            |name: &str| SETTINGS.iter().any(|it| name.strip_prefix(it) == Some("TIMEOUT"));
-        let limits_uploads = !settings.iter().any(|(name, _)| is_time(name));
+        let limits_uploads = !settings.iter().any(|(name, _)| sets(name, REQUEST_TIME));
         Ok(Place {
             store: store.into(),
             uploads,
             limits_uploads,
             patience,
+            overdue: Arc::default(),
             within,
             name,
             directory: None,
@@ -169,10 +177,36 @@ impl Place {
     where
         F: Future<Output = object_store::Result<T>>,
     {
-        match &self.patience {
-            Some(patience) => patience.ask(request).await,
-            None => request().await,
+        self.send(0, request).await
+    }
+
+    /// Makes a request that sends or gets so many bytes.
+    async fn send<T, F>(&self, len: usize, request: impl Fn() -> F) -> object_store::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let mut answer = std::pin::pin!(async {
+            match &self.patience {
+                Some(patience) => patience.ask(request).await,
+                None => request().await,
+            }
+        });
+        loop {
+            match tokio::time::timeout(OVERDUE_TIME + time_for(len), &mut answer).await {
+                Ok(answer) => return answer,
+                Err(_) => self.overdue.notify_waiters(),
+            }
         }
+    }
+
+    /// Waits until a request takes too long.
+    pub(crate) async fn overdue(&self) -> Error {
+        self.overdue.notified().await;
+        let what = format!(
+            "a request has taken more than {OVERDUE_TIME:?}, and is still waited for: check the \
+             store, and the network to it"
+        );
+        Error::Place { place: self.name.clone(), what }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -191,7 +225,8 @@ impl Place {
     /// Writes a file, durably. It is there as a whole or not at all.
     pub(crate) async fn put(&self, file: &str, contents: Vec<u8>) -> Result<()> {
         let (path, contents) = (self.path(file), PutPayload::from(contents));
-        let put = self.ask(|| self.put_once(&path, contents.clone())).await;
+        let put =
+            self.send(contents.content_length(), || self.put_once(&path, contents.clone())).await;
         put.map(drop).map_err(|error| told(&self.full(file), &error))
     }
 
@@ -204,7 +239,7 @@ impl Place {
         if !self.limits_uploads {
             return put.await;
         }
-        let time = UPLOAD_TIME + Duration::from_secs((len / UPLOAD_BYTES_PER_S) as u64);
+        let time = UPLOAD_TIME + time_for(len);
         tokio::time::timeout(time, put).await.map_err(|_| {
             let late = std::io::Error::other(format!(
                 "{len} bytes were not taken within {time:?}: check the store; on a link below \
@@ -217,7 +252,15 @@ impl Place {
 
     /// Reads a file; `None` if there is none.
     pub(crate) async fn get(&self, file: &str) -> Result<Option<Bytes>> {
-        match self.ask(|| async { self.store.get(&self.path(file)).await?.bytes().await }).await {
+        self.get_long(file, 0).await
+    }
+
+    /// The same for one of about this length.
+    pub(crate) async fn get_long(&self, file: &str, len: usize) -> Result<Option<Bytes>> {
+        match self
+            .send(len, || async { self.store.get(&self.path(file)).await?.bytes().await })
+            .await
+        {
             Ok(found) => Ok(Some(found)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(told(&self.full(file), &error)),
@@ -303,6 +346,19 @@ impl Place {
     }
 }
 
+/// Returns the time that some bytes take on a thin link.
+fn time_for(len: usize) -> Duration {
+    Duration::from_secs((len / UPLOAD_BYTES_PER_S) as u64)
+}
+
+/// Returns true if an environment variable has a setting, for any kind of store.
+fn sets(name: &str, (setting, _): (&str, &str)) -> bool {
+    SETTINGS
+        .iter()
+        .filter_map(|it| name.strip_prefix(it))
+        .any(|it| it.eq_ignore_ascii_case(setting))
+}
+
 fn is_description(name: &str) -> bool {
     name.ends_with(".json") && !name.starts_with('.')
 }
@@ -343,6 +399,20 @@ mod tests {
         place.put("long", vec![0; 2_000_000]).await.unwrap();
         let error = place.put("short", vec![0; 80_000]).await.unwrap_err().to_string();
         assert!(error.contains("not taken within 32s"), "{error}");
+    }
+
+    /// The status said for ten minutes that all was well.
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_is_slow_for_its_length_is_reported_and_goes_on() {
+        use object_store::throttle::{ThrottleConfig, ThrottledStore};
+        let slow = ThrottleConfig { wait_put_per_call: 2 * OVERDUE_TIME, ..Default::default() };
+        let uploads = Arc::new(ThrottledStore::new(object_store::memory::InMemory::new(), slow));
+        let place = Place { uploads, ..Place::open("/", false).unwrap() };
+        for (len, is_reported) in [(80_000, true), (2_000_000, false)] {
+            let reported = tokio::time::timeout(10 * OVERDUE_TIME, place.overdue());
+            let (reported, put) = tokio::join!(reported, place.put("a", vec![0; len]));
+            assert_eq!((reported.is_ok(), put.is_ok()), (is_reported, true));
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ use futures_util::{FutureExt, StreamExt};
 use holm_client::{Bytes, ChangedRow, Database, Keyspace, Snapshot};
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinError, JoinHandle};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::backups::{Backups, PARTS, SETS, UNFINISHED, sha256};
 use crate::chain::{is_recovered_since, is_watch_too_old};
@@ -345,8 +346,8 @@ type Begun = (String, Option<Vec<u8>>);
 /// A file, and how far the rows in it reach.
 type Written = (Result<Part>, Reached);
 
-/// One on its way.
-type Writing = JoinHandle<Written>;
+/// One on its way. It ends with its backup, or those of failed attempts would pile up.
+type Writing = AbortOnDropHandle<Written>;
 
 /// Writes the rows of a set.
 struct Writer<'s> {
@@ -492,7 +493,8 @@ impl<'s> Writer<'s> {
         self.parts += 1;
         let place = (keyspace.to_string(), last);
         let written = self.backups.write_part(name, contents);
-        self.writing.push_back(tokio::spawn(written.map(|part| (part, place))));
+        let task = tokio::spawn(written.map(|part| (part, place)));
+        self.writing.push_back(AbortOnDropHandle::new(task));
     }
 
     /// Waits for the oldest file, which may take longer than the hold lasts.

@@ -36,10 +36,14 @@ impl Seen {
         Seen { sets, passed: 0, doubts: 0 }
     }
 
-    /// Records that this program has written a set, perhaps in place of another.
-    pub(crate) fn replace(&mut self, before: Option<&Set>, set: &Set) {
-        before.into_iter().for_each(|before| _ = self.sets.remove(&name_of(before)));
+    /// Records that this program has written a set.
+    pub(crate) fn add(&mut self, set: &Set) {
         self.sets.insert(name_of(set), set.clone());
+    }
+
+    /// Records that it has deleted one.
+    pub(crate) fn remove(&mut self, set: &Set) {
+        self.sets.remove(&name_of(set));
     }
 
     /// Looks for sets that have come or gone, before a log is written. Returns true if the newest

@@ -20,7 +20,9 @@ use std::thread;
 use std::time::Duration;
 
 use tracing::Level;
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::format;
+use tracing_subscriber::prelude::*;
 
 use crate::stderr::Lines;
 
@@ -81,6 +83,9 @@ pub(crate) fn begin(log: LogFormat) -> io::Result<()> {
     let log = log.with_max_level(Level::INFO).with_target(false).with_ansi(false);
     // Otherwise the library would write its errors to standard error itself.
     let log = log.log_internal_errors(false);
+    // Libraries tell of each attempt, in lines without an event.
+    let ours = filter_fn(|it| *it.level() < Level::INFO || it.fields().field("event").is_some());
+    let ours = ours.with_max_level_hint(Level::INFO);
     // Fails if there is a log already.
     let _ = if is_text {
         let fields = format::debug_fn(|out, field, value| match field.name() {
@@ -93,9 +98,10 @@ pub(crate) fn begin(log: LogFormat) -> io::Result<()> {
                 value => write!(out, " {name}={value}"),
             },
         });
-        log.fmt_fields(fields).try_init()
+        log.fmt_fields(fields).finish().with(ours).try_init()
     } else {
-        log.json().flatten_event(true).with_current_span(false).with_span_list(false).try_init()
+        let log = log.json().flatten_event(true).with_current_span(false).with_span_list(false);
+        log.finish().with(ours).try_init()
     };
     Ok(())
 }

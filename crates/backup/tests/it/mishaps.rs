@@ -241,3 +241,24 @@ async fn a_backup_that_fails_before_its_first_file_holds_the_past_only_briefly()
     let [hold] = &holds[..] else { panic!("{holds:?}") };
     assert!(hold.until_ms.unwrap() - hold.from.wall_ms() < 3_600_000, "{hold:?}");
 }
+
+/// It said that all was sound, and had not read the rows of that log.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_check_reads_the_set_that_replaces_one_meanwhile() {
+    let (mut world, backups, _) = saved(13).await;
+    world.work(5).await;
+    let last = backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    let all = SaveOptions { is_full: true, ..SaveOptions::default() };
+    let next = backups.save(&world.db, &all).await.unwrap();
+    let [gone, new] = [&last, &next].map(|set| world.target(&format!("b/sets/{}.json", set.id)));
+    let rows = backups.verify(|_| {}).await.unwrap().rows;
+    std::fs::rename(&new, world.target("aside")).unwrap();
+    let replace = |_: &_| {
+        if std::fs::rename(world.target("aside"), &new).is_ok() {
+            std::fs::remove_file(&gone).unwrap();
+            std::fs::remove_file(world.target(&format!("b/parts/{}-000000", last.id))).unwrap();
+        }
+    };
+    let checked = backups.verify(replace).await.unwrap();
+    assert_eq!((checked.sets, checked.rows), (2, rows - last.rows()));
+}

@@ -166,9 +166,14 @@ fn save(context: &mut Context, args: Args) -> Result {
     if args.follow {
         return follow(context, &db, &backups, args.every.unwrap_or(EVERY_DEFAULT), &options);
     }
-    let set = db.wait(backups.save(&db, &options))?;
+    let set = db.wait(watched(&backups, backups.save(&db, &options)))?;
     bar.finish_and_clear();
     tell(context, &set)
+}
+
+/// Runs some work, and says so while it waits for the place.
+pub(super) async fn watched<T>(backups: &Backups, work: impl Future<Output = T>) -> T {
+    backups.watched(work, |error| say(&error.to_string())).await
 }
 
 /// Keeps every change until a signal stops the program.
@@ -197,7 +202,7 @@ fn follow(
         Ok(_) => {}
         Err(error) => say(&format!("{error}: trying again")),
     };
-    db.wait(backups.follow(db, every, options, stopped, told))?;
+    db.wait(watched(backups, backups.follow(db, every, options, stopped, told)))?;
     is_saved.store(true, Ordering::Relaxed);
     written
 }
@@ -291,7 +296,8 @@ fn verify(context: &mut Context, place: &Place) -> Result {
     let runtime = runtime()?;
     let backups = runtime.block_on(Backups::open(&place.target, place.key.read()?))?;
     let bar = progress::bytes(None);
-    let checked = runtime.block_on(backups.verify(|so_far| bar.set_position(so_far.bytes)))?;
+    let checked = backups.verify(|so_far| bar.set_position(so_far.bytes));
+    let checked = runtime.block_on(watched(&backups, checked))?;
     bar.finish_and_clear();
     if context.output.is_json() {
         return context.output.json(&json!({
@@ -314,7 +320,7 @@ fn verify(context: &mut Context, place: &Place) -> Result {
 fn prune(context: &mut Context, place: &Place, keep: Duration) -> Result {
     let runtime = runtime()?;
     let backups = runtime.block_on(Backups::open(&place.target, place.key.read()?))?;
-    let pruned = runtime.block_on(backups.prune(keep))?;
+    let pruned = runtime.block_on(watched(&backups, backups.prune(keep)))?;
     if context.output.is_json() {
         return context.output.json(&json!({ "sets": pruned.sets, "bytes": pruned.bytes }));
     }

@@ -8,7 +8,7 @@ use holm_backup::{Backups, Error, RestoreOptions, Restored, Selection, time};
 use serde_json::json;
 
 use super::Context;
-use super::backup::KeyArgs;
+use super::backup::{KeyArgs, watched};
 use crate::exit::{Failure, Result, say};
 use crate::form::{Text, shown};
 use crate::progress;
@@ -105,7 +105,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         false => {
             let db = context.target.open()?.asynchronous()?;
             let backups = db.wait(backups)?;
-            let restored = db.wait(backups.restore(&db, &options));
+            let restored = db.wait(watched(&backups, backups.restore(&db, &options)));
             // If the database has failed, asking it would take as long again.
             if matches!(restored, Err(Error::Damaged { .. } | Error::Place { .. })) {
                 db.wait(warn_if_half_restored(&db));
@@ -168,7 +168,7 @@ fn restore_new(
     let runtime = crate::store::runtime()?;
     let backups = runtime.block_on(backups)?;
     let db = other.create_to_fill()?.asynchronous()?;
-    let restored = db.wait(backups.restore(&db, options));
+    let restored = db.wait(watched(&backups, backups.restore(&db, options)));
     let filled = db.wait(db.now());
     let closed = db.close();
     if let Err(error) = restored {

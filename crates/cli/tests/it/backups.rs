@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -258,12 +258,7 @@ fn a_second_signal_ends_a_backup_whose_store_hangs() {
     let (bed, store) = (Bed::new(), Store::start());
     let served = Served::start(&bed, &[]);
     bed.ok(&["--db", &served.url(), "put", "a", "1"]);
-    let mut command = bed.command("sh");
-    let follow = format!("exec {HOLM} --db {} backup s3://bucket --follow", served.url());
-    command.args(["-c", &format!("{}\n{follow}", store.settings())]);
-    let mut following = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let first = BufReader::new(following.stdout.as_mut().unwrap()).lines().next();
-    assert!(first.unwrap().unwrap().contains("all rows"));
+    let mut following = store.follow(&bed, &served, "");
     let _hangs = store.files.lock().unwrap();
     bed.ok(&["--db", &served.url(), "put", "a", "2"]);
     let mut said = BufReader::new(following.stderr.take().unwrap()).lines();
@@ -273,6 +268,35 @@ fn a_second_signal_ends_a_backup_whose_store_hangs() {
     }
     assert_eq!(following.wait().unwrap().code(), Some(1));
 }
+
+/// It began anew with all rows, and the moments in between were lost.
+#[test]
+fn a_log_that_was_stored_without_an_answer_leaves_no_gap() {
+    let (bed, store) = (Bed::new(), Store::start_flaky(false));
+    let served = Served::start(&bed, &[]);
+    let put = |value| bed.ok(&["--db", &served.url(), "put", "a", value]);
+    put("1");
+    let mut following = store.follow(&bed, &served, "--every 50ms");
+    store.files.lock().unwrap().insert(FAILS_LOGS.into(), Vec::new());
+    put("2");
+    let mut said = BufReader::new(following.stderr.take().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().contains("trying again")));
+    let [moment, _] = ["3", "4"].map(put);
+    store.files.lock().unwrap().remove(FAILS_LOGS);
+    let holm = |line: &str| Said::from(bed.sh(&format!("{}\nholm {line}", store.settings())));
+    let restore = format!("--db copy restore s3://bucket --to {}", moment.replace("ok ", ""));
+    let mut last = String::new();
+    wait_for(|| {
+        last = String::from_utf8(holm(&restore).out).unwrap();
+        if last.contains("the newest moment") { Err(last.clone().into()) } else { Ok(()) }
+    });
+    following.kill().unwrap();
+    following.wait().unwrap();
+    assert_eq!(bed.holm(&["--db", "copy", "get", "a"], b"").out, b"3\n", "{last}");
+}
+
+/// While a store has this file, it keeps each description of a log, and says that it does not.
+const FAILS_LOGS: &str = "fails-logs";
 
 /// An object store that speaks as much of S3 as backups need. It lists in short pages, answers some
 /// requests late, some with an error after it has carried them out, and some in part or not at
@@ -284,6 +308,10 @@ struct Store {
 
 impl Store {
     fn start() -> Store {
+        Store::start_flaky(true)
+    }
+
+    fn start_flaky(is_flaky: bool) -> Store {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let files = Arc::default();
@@ -291,10 +319,23 @@ impl Store {
         thread::spawn(move || {
             for (number, stream) in listener.incoming().enumerate() {
                 let files = Arc::clone(&files);
+                let number = if is_flaky { number } else { 0 };
                 thread::spawn(move || answer(stream.unwrap(), number, &files));
             }
         });
         store
+    }
+
+    /// Starts a backup that goes on, and waits for its first one.
+    fn follow(&self, bed: &Bed, served: &Served, options: &str) -> Child {
+        let mut command = bed.command("sh");
+        let follow =
+            format!("exec {HOLM} --db {} backup s3://bucket --follow {options}", served.url());
+        command.args(["-c", &format!("{}\n{follow}", self.settings())]);
+        let mut following = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let first = BufReader::new(following.stdout.as_mut().unwrap()).lines().next();
+        assert!(first.unwrap().unwrap().contains("all rows"));
+        following
     }
 
     /// Returns the line with which a shell finds it.
@@ -337,8 +378,9 @@ fn answer(
     let mut files = files.lock().unwrap();
     let (status, found) = match method {
         "PUT" => {
+            let fails = name.contains("sets/log") && files.contains_key(FAILS_LOGS);
             files.insert(name, body);
-            ("200 OK", Vec::new())
+            (if fails { "400 Bad Request" } else { "200 OK" }, Vec::new())
         }
         "DELETE" => {
             files.remove(&name);

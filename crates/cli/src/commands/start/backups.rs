@@ -43,9 +43,9 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
     runtime.worker_threads(1);
     own::start(("backup", "holm-backups"), calls, runtime, move |runtime, calls| {
         runtime.block_on(async {
-            let mut failing = Failing::new(calls, "backup");
+            let failing = Failing::new(calls, "backup");
             loop {
-                match make(&config, listen, &url, &mut failing).await {
+                match make(&config, listen, &url, &failing).await {
                     Ok(()) => failing.works(),
                     Err(error) => {
                         let target = &config.backup;
@@ -69,7 +69,7 @@ async fn make(
     config: &Config,
     listen: SocketAddr,
     url: &str,
-    failing: &mut Failing,
+    failing: &Failing,
 ) -> Result<(), String> {
     let options = own::options(config)?;
     let admin = Admin::with(url, &options).map_err(|error| error.to_string())?;
@@ -124,10 +124,14 @@ async fn keep_on(
     admin: &Admin,
     db: &Database,
     backups: &Backups,
-    failing: &mut Failing,
+    failing: &Failing,
 ) -> holm_backup::Result<()> {
+    let hangs = |error: &holm_backup::Error| {
+        failing.hangs(NOT_MADE.into());
+        warn!(event = "backup_waits", error = error.to_string(), "the backup does not get on");
+    };
     // Before anything is pruned.
-    backups.check_is_for(db).await?;
+    backups.watched(backups.check_is_for(db), hangs).await?;
     let options = SaveOptions { rate: config.backup_rate, ..SaveOptions::default() };
     let is_deposed = Cell::new(false);
     let no_more = async {
@@ -153,6 +157,7 @@ async fn keep_on(
             }
         };
         let followed = backups.follow(db, config.backup_every, &options, no_more, told);
+        let followed = backups.watched(followed, hangs);
         return tokio::select! {
             // The next leader makes the backup that this one could not finish.
             followed = followed => if is_deposed.get() { Ok(()) } else { followed },
@@ -162,7 +167,7 @@ async fn keep_on(
     let each = async {
         loop {
             let begun = Instant::now();
-            tell(&backups.save(db, &options).await?);
+            tell(&backups.watched(backups.save(db, &options), hangs).await?);
             failing.works();
             tokio::time::sleep(config.backup_every.saturating_sub(begun.elapsed())).await;
         }

@@ -84,10 +84,10 @@ async fn serve_on(
     calls: &LocalCalls,
     waiters: &Waiters,
 ) {
-    let mut failing = own::Failing::new(calls.clone(), "etcd");
+    let failing = own::Failing::new(calls.clone(), "etcd");
     loop {
         let served = match port.try_clone() {
-            Ok(port) => attempt(port, config, listen, calls, waiters, &mut failing).await,
+            Ok(port) => attempt(port, config, listen, calls, waiters, &failing).await,
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = served {
@@ -112,7 +112,7 @@ async fn attempt(
     listen: SocketAddr,
     calls: &LocalCalls,
     waiters: &Waiters,
-    failing: &mut own::Failing,
+    failing: &own::Failing,
 ) -> std::result::Result<(), String> {
     let address = port.local_addr().map_err(|error| error.to_string())?;
     port.set_nonblocking(true).map_err(|error| error.to_string())?;
@@ -195,7 +195,7 @@ impl etcd::Peers for Nodes {
 }
 
 /// Has the status warn while the server refuses the user of this API.
-async fn watch_login<T>(db: &Database, failing: &mut own::Failing) -> T {
+async fn watch_login<T>(db: &Database, failing: &own::Failing) -> T {
     tokio::time::sleep(STARTED_AFTER).await;
     loop {
         match db.snapshot().await {

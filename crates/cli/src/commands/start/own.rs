@@ -1,5 +1,6 @@
 //! How a server reaches itself, for what it does as its own client.
 
+use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -71,22 +72,29 @@ const FAILING_MIN: Duration = Duration::from_secs(15);
 pub(super) struct Failing {
     calls: LocalCalls,
     work: &'static str,
-    since: Option<Instant>,
+    since: Cell<Option<Instant>>,
 }
 
 impl Failing {
     pub(super) fn new(calls: LocalCalls, work: &'static str) -> Failing {
-        Failing { calls, work, since: None }
+        Failing { calls, work, since: Cell::new(None) }
     }
 
-    pub(super) fn failed(&mut self, why: String) {
-        if self.since.get_or_insert_with(Instant::now).elapsed() >= FAILING_MIN {
-            self.calls.set_failure(self.work, Some(why));
+    pub(super) fn failed(&self, why: String) {
+        let since = self.since.get().unwrap_or_else(Instant::now);
+        self.since.set(Some(since));
+        if since.elapsed() >= FAILING_MIN {
+            self.hangs(why);
         }
     }
 
-    pub(super) fn works(&mut self) {
-        self.since = None;
+    /// Warns at once.
+    pub(super) fn hangs(&self, why: String) {
+        self.calls.set_failure(self.work, Some(why));
+    }
+
+    pub(super) fn works(&self) {
+        self.since.set(None);
         self.calls.set_failure(self.work, None);
     }
 }
