@@ -179,6 +179,12 @@ impl Backups {
         }
         let (through, set) = (set.through, log.insert(set));
         self.check_is_there().await?;
+        // That of a copy would be hidden behind this one, and restores would mix the two.
+        let is_other = |it: &Set| it.through > set.held && it.id != set.id;
+        if self.stored_sets().await?.iter().any(is_other) {
+            *log = None;
+            return Ok(());
+        }
         self.write(&format!("{SETS}/{}.json", set.id), set).await?;
         *log = None;
         self.let_go(db, through, kept_for).await
@@ -225,8 +231,7 @@ impl Backups {
             if is_small {
                 let sets = self.stored_sets().await?;
                 let (seen, (sets, left)) = (Seen::of(&sets), split_off_replaced(sets));
-                let mut replaced = Replaced::default();
-                left.into_iter().for_each(|set| replaced.add(set));
+                let replaced = Replaced::take_over(self, &sets, left).await?;
                 let full = sets.iter().rfind(|set| set.kind == Kind::Full);
                 return Ok(Some(Follower {
                     backups: self,
@@ -319,12 +324,16 @@ impl Follower<'_> {
         if (is_due || self.log.bytes() > before) && self.at > self.through() {
             self.write(&keyspaces, told).await?;
         }
-        while let Some(set) = self.replaced.take_due(is_last) {
+        if is_last {
+            self.replaced.remove_all(self.backups).await;
+            return Ok(());
+        }
+        while let Some(set) = self.replaced.take_due() {
             self.seen.remove(&set);
             self.backups.remove(&set).await?;
         }
         let before = std::mem::replace(&mut self.step_took, begun.elapsed());
-        if !is_last && falls_behind(before, self.step_took) {
+        if falls_behind(before, self.step_took) {
             let what = format!(
                 "changes come faster than each one can be kept, and the backup is {} s behind: if \
                  much has changed, it goes on without the moments in between",
@@ -490,6 +499,31 @@ fn may_pass(error: &Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_log_in_doubt_is_only_written_if_no_other_program_has_gone_on() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name).to_str().unwrap().to_string();
+        let db = Database::open(&path("db")).await.unwrap();
+        let backups = Backups::open_or_create(&path("backups"), None).await.unwrap();
+        let next_log = async |from| {
+            db.hold("a-commit", from, Some(Duration::ZERO)).await.unwrap();
+            let mut log = Set { held: from, ..new_set(&db, Kind::Log, from, &[]).unwrap() };
+            log.end(db.now().await.unwrap());
+            log
+        };
+        let ends_after = async |log: &Set| {
+            backups.settle(&db, &mut Some(log.clone()), AWAY_MAX).await.unwrap();
+            let newest = backups.sets().await.unwrap().pop().unwrap();
+            [newest.through, backups.held(&db).await.unwrap().unwrap().from]
+        };
+        let full = backups.save(&db, &SaveOptions::default()).await.unwrap();
+        let first = next_log(full.through).await;
+        assert_eq!(ends_after(&first).await, [first.through; 2]);
+        let (other, own) = (next_log(first.through).await, next_log(first.through).await);
+        backups.write(&format!("{SETS}/{}.json", other.id), &other).await.unwrap();
+        assert_eq!(ends_after(&own).await, [other.through, first.through]);
+    }
 
     /// It lagged more and more without a word, and the database kept all versions for it.
     #[test]
