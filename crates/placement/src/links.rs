@@ -54,7 +54,7 @@ impl BrokenLinks {
     }
 
     /// Returns how many of some nodes can fail, whichever they are, while one of the rest still
-    /// gets the votes that are `needed`.
+    /// gets the votes that are `needed`. If more than seven have a broken link, it may say too few.
     pub fn can_lose(&self, nodes: &[NodeId], needed: usize) -> usize {
         // A node that reaches all others can lead any that are enough in number.
         let ends = Vec::from_iter(nodes.iter().filter(|it| self.between(**it, nodes) > 0));

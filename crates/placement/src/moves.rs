@@ -227,7 +227,10 @@ impl Placement {
             let is_up =
                 |id: ReplicaId| self.layout.nodes.get(&NodeId(id.0)).is_some_and(|it| it.is_up);
             // Nodes count as up for seconds after their end.
-            let is_known = |it: &ReplicaId| !is_up(*it) || replica.has_answer_of(*it, looked_at);
+            let is_known = |it: &ReplicaId| {
+                let is_reached = is_up(*it) && self.layout.reaches(self.own, &[NodeId(it.0)]);
+                !is_reached || replica.has_answer_of(*it, looked_at)
+            };
             // A shard that drops spare copies is in no hurry, and should keep those that live.
             let has_choice = self.facts.plans.get(&group).is_some_and(Plan::drops_spares);
             let may_drop = !has_choice || voters.iter().all(is_known);
@@ -348,7 +351,9 @@ impl Placement {
         let keeps_worse = plan.drops_spares()
             && !plan.nodes.iter().all(|node| is_up(&node))
             && plan.was.iter().any(|node| !plan.nodes.contains(node) && is_usable(*node));
+        let keeps_too_few = plan.drops_spares() && plan.nodes.len() < self.layout.copies;
         let is_possible = plan.is_alive(voters)
+            && !keeps_too_few
             && !keeps_worse
             && (are_usable && has_majority && has_room || cfg!(mutant = "keeps_void_plans"));
         Some(plan).filter(|_| is_possible)
@@ -555,6 +560,7 @@ mod tests {
         assert!(is_kept(|it| node(it, 4).is_up = false));
         assert!(!is_kept(|it| node(it, 3).is_up = false));
         assert!(is_kept(|it| (3..=5).for_each(|id| node(it, id).is_up = false)));
+        assert!(!is_kept(|it| it.copies = 5), "a node asks for more again");
     }
 
     #[test]

@@ -181,6 +181,15 @@ mod tests {
     }
 
     #[test]
+    fn the_copies_that_a_node_asks_for_count_behind_a_broken_link() {
+        let mut cluster = Cluster::of(3);
+        cluster.nodes[2].facts.copies = 5;
+        cluster.run(1, |_| false);
+        assert_eq!(cluster.run(30, |link| link == [3, 1]).nodes[0].layout.copies, 5);
+        assert_eq!(cluster.run(30, |link| link.contains(&3)).nodes[0].layout.copies, 3);
+    }
+
+    #[test]
     fn both_ends_of_a_broken_link_lead_nothing_until_it_works_again() {
         for lost in [&[[1, 3]][..], &[[3, 1]], &[[1, 3], [3, 1]]] {
             for mut cluster in [3, 5].map(Cluster::of) {

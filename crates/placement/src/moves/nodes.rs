@@ -272,8 +272,14 @@ impl Placement {
             self.layout.nodes.entry(node).and_modify(|node| node.is_unfit = true);
         }
         self.heard.retain(|node, _| self.layout.nodes.contains_key(node));
-        let there = self.heard.values().filter(|heard| heard.at.after(self.ticks(ASKS_MS)) > now);
-        let asked = there.flat_map(|heard| &heard.facts).map(|facts| facts.copies);
+        let asks_ticks = self.ticks(ASKS_MS);
+        for (node, heard) in &mut self.heard {
+            // One behind a broken link still runs.
+            if heard.at.after(asks_ticks) <= now && self.layout.reaches(self.own, &[*node]) {
+                heard.facts.iter_mut().for_each(|facts| facts.copies = 0);
+            }
+        }
+        let asked = self.heard.values().flat_map(|heard| &heard.facts).map(|facts| facts.copies);
         self.layout.copies = asked.fold(self.facts.copies, u8::max).into();
     }
 }
@@ -322,6 +328,9 @@ mod tests {
             first.layout.copies
         });
         assert_eq!(copies, [5, 3]);
+        first.hear(NodeId(2), &Placement::new(NodeId(2), "", 3, 1).encode(), Ticks(ASKS_MS));
+        first.look_at_nodes(&Config::new(&[1, 2], &[]), &Addresses::default(), Ticks(ASKS_MS));
+        assert_eq!(first.layout.copies, 3, "it has started again, and not told yet");
     }
 
     #[test]
