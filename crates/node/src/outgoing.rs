@@ -26,7 +26,7 @@ use crate::link::{BEGIN_TIME, JOIN_ANSWER_TIME, Link};
 use crate::mailbox::Event;
 use crate::no_link::{Found, NoLink};
 use crate::outbox::Outbox;
-use crate::receipts::{self, RECEIPT_TIME};
+use crate::receipts::{self, LATE_TIME, RECEIPT_TIME};
 use crate::shared::Shared;
 use crate::wire::{Frame, PREFACE};
 
@@ -235,17 +235,7 @@ impl Peer {
                     state.outbox = Outbox::default();
                     state.failure = Some("the connection has ended".into());
                 }
-                Err(failure) => {
-                    let mut state = self.lock();
-                    let is_new = state.failure.as_ref() != Some(&failure);
-                    let (node, what) = (self.node.0, &failure.what);
-                    if is_new && failure.is_untrusted() {
-                        tracing::warn!(event = "not_trusted", node, what, "compare their --certs");
-                    } else if is_new {
-                        tracing::debug!(event = "not_connected", node, what);
-                    }
-                    (state.failure, state.is_unreachable) = (Some(failure), true);
-                }
+                Err(failure) => self.record(failure).is_unreachable = true,
             }
             let state = self.lock();
             let waited = self.changed.wait_timeout_while(state, pause, |state| {
@@ -259,15 +249,36 @@ impl Peer {
         }
     }
 
+    /// Records why an attempt to connect has failed, and logs a new reason.
+    fn record(&self, failure: NoLink) -> MutexGuard<'_, Connected> {
+        let mut state = self.lock();
+        let is_new = state.failure.as_ref() != Some(&failure);
+        let (node, what) = (self.node.0, &failure.what);
+        if is_new && failure.is_untrusted() {
+            tracing::warn!(event = "not_trusted", node, what, "compare their --certs");
+        } else if is_new {
+            tracing::debug!(event = "not_connected", node, what);
+        }
+        state.failure = Some(failure);
+        state
+    }
+
     /// Waits for the end of a connection. One that hangs is replaced.
     fn await_end(&self, mut socket: TcpStream, shared: &Shared) {
         while receipts::stay_away(&socket, || shared.ask_for_echo(self.node)) {
-            if let Ok(new) = self.connect_once(shared) {
-                let _ = std::mem::replace(&mut socket, new).shutdown(Shutdown::Both);
+            let old = match self.connect_once(shared) {
+                Ok(new) => std::mem::replace(&mut socket, new),
+                Err(failure) => {
+                    drop(self.record(failure));
+                    continue;
+                }
+            };
+            if old.set_read_timeout(Some(LATE_TIME)).is_ok() && receipts::is_silent(&old) {
                 let what = "a connection delivered nothing, and a new one works: if this repeats, \
                             check the proxies and tunnels to that node";
                 tracing::warn!(event = "connection_replaced", node = self.node.0, "{what}");
             }
+            let _ = old.shutdown(Shutdown::Both);
         }
     }
 

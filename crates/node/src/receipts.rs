@@ -23,6 +23,9 @@ const RECEIPT_TICKS: u64 = 2000;
 /// Time limit of each wait for one. Nodes send something every second.
 pub(crate) const RECEIPT_TIME: Duration = Duration::from_secs(3);
 
+/// Time in which a node that was only suspended answers on the old connection, too.
+pub(crate) const LATE_TIME: Duration = Duration::from_millis(500);
+
 /// Time without a byte after which the node that listens closes a connection. It may never learn
 /// that the other one has.
 pub(crate) const UNUSED_TIME: Duration = Duration::from_secs(120);
@@ -68,6 +71,11 @@ pub(crate) fn stay_away(mut socket: impl Read, mut ask: impl FnMut()) -> bool {
             Ok(0) | Err(_) => return false,
         }
     }
+}
+
+/// Returns true if a connection neither gets a receipt nor ends within its time limit.
+pub(crate) fn is_silent(mut socket: impl Read) -> bool {
+    read_through_signals(&mut socket, &mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock)
 }
 
 /// A read with a time limit fails when the process is suspended and goes on.
@@ -117,6 +125,8 @@ mod tests {
         };
         let seen = ["bb", ".b.b.", "b..", "!.!b.."].map(outcome);
         assert_eq!(seen, [(false, 0), (false, 3), (true, 1), (true, 2)]);
+        let seen = ["!.", "!b", ""].map(|reads| is_silent(Socket(reads.chars(), Vec::new())));
+        assert_eq!(seen, [true, false, false]);
     }
 
     #[test]
