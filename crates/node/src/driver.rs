@@ -89,6 +89,8 @@ pub(crate) struct Driver {
     borne_at: Ticks,
     /// The list of shards is not made anew before this.
     lists_at: Ticks,
+    /// A shard may have other learners, of which the list says nothing.
+    has_other_partners: bool,
     /// The shard that can lose the fewest nodes; `None` if that has to be found out again.
     weakest: Option<Option<Weakest>>,
     looked_at: Ticks,
@@ -151,6 +153,7 @@ impl Driver {
             at_work: BTreeSet::new(),
             borne_at: Ticks(0),
             lists_at: Ticks(0),
+            has_other_partners: false,
             weakest: None,
             looked_at: Ticks(0),
             made_room_at: Ticks(0),
@@ -493,6 +496,9 @@ impl Driver {
         }
         if is_time {
             self.tell_shards();
+            if self.has_other_partners {
+                self.look_at_partners(now);
+            }
             (self.weakest, self.newest) = (None, self.node.newest_write());
             let (mut placement, mut actions) = (self.shared.placement(), Vec::new());
             placement.set_full(self.node.engine().is_short_of_space());

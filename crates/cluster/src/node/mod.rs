@@ -367,8 +367,8 @@ impl Node {
         self.has_news
     }
 
-    /// Returns true if a replica has come or gone since the last call, or one has another leader or
-    /// other keys.
+    /// Returns true if a replica has come or gone since the last call, or one has another leader,
+    /// other members or other keys.
     pub fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.has_news)
     }

@@ -154,6 +154,8 @@ pub struct Replica {
     /// The epoch, the term, the leader, and the number of this one's leadership if it serves, at
     /// the last call of [`Replica::has_news`].
     told: Option<(u64, Term, Option<ReplicaId>, Option<u64>)>,
+    /// The entry of its configuration then.
+    told_config: LogIndex,
     /// How often it has begun to lead, each time with another shard for transactions.
     leaderships: u64,
     /// When the last message arrived.
@@ -280,6 +282,7 @@ impl Replica {
             is_removed: false,
             asks_node: None,
             told: None,
+            told_config: LogIndex(0),
             leaderships: 0,
             heard_at: now,
             slow_since: None,
@@ -380,11 +383,13 @@ impl Replica {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Returns true if the group has other keys or another leader than at the last call.
+    /// Returns true if the group has other keys, members or another leader than at the last call.
     pub(crate) fn has_news(&mut self) -> bool {
         let leading = self.leading.as_ref().map(|_| self.leaderships);
         let now = (self.state.epoch, self.raft.term(), self.raft.leader(), leading);
-        self.told.replace(now) != Some(now)
+        let config = self.raft.current_config().0;
+        let has_other_members = std::mem::replace(&mut self.told_config, config) != config;
+        self.told.replace(now) != Some(now) || has_other_members
     }
 
     /// Handles the timeouts that are due.

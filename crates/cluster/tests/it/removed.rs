@@ -77,3 +77,19 @@ fn a_replica_whose_admission_was_lost_is_erased_and_its_node_can_come_back() {
     change(&mut nodes, &[1, 2, 3], &[4]);
     assert!(has(&nodes, 4));
 }
+
+/// The voters never told a new learner that they were there, so it woke the group for ever.
+#[test]
+fn a_new_learner_is_news_at_each_voter() {
+    let mut nodes = crate::nodes::five();
+    nodes.move_to(SECOND, &[1, 2, 3]);
+    let news = |nodes: &mut crate::nodes::Nodes| {
+        nodes.run(200);
+        [1, 2, 3].map(|id| nodes.up.get_mut(&id).unwrap().take_news())
+    };
+    news(&mut nodes);
+    assert_eq!(news(&mut nodes), [false; 3]);
+    let change = Request::Change { voters: ids(&[1, 2, 3]), learners: ids(&[4]) };
+    assert_eq!(nodes.ask(SECOND, change), Response::Done);
+    assert_eq!(news(&mut nodes), [true; 3]);
+}

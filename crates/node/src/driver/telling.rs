@@ -57,12 +57,21 @@ impl Driver {
         let is_new = self.placer.look_at_shards(&mut self.node, &mut placement, now, &mut actions);
         drop(placement);
         self.act(actions);
+        self.lists_at = self.shared.now().after(self.placer.pause_ms());
         if !is_new {
+            self.has_other_partners = true;
             return;
         }
-        self.lists_at = self.shared.now().after(self.placer.pause_ms());
         self.weakest = None;
         self.trims_at = Some(now.after(TRIM_TICKS));
+        self.look_at_partners(now);
+        (self.options.on_shards)(self.placer.shards().clone());
+    }
+
+    /// Finds the nodes that have shards together with this one. One that is left out would miss
+    /// this node, and wake those shards again and again.
+    pub(super) fn look_at_partners(&mut self, now: Ticks) {
+        self.has_other_partners = false;
         let replicas = self.node.replicas().filter(|(group, _)| *group != FIRST_GROUP);
         let mut members = BTreeSet::new();
         for config in replicas.map(|(_, it)| it.raft().current_config().1) {
@@ -70,7 +79,6 @@ impl Driver {
             members.extend(ids.map(|id| NodeId(node_of(*id).0)));
         }
         self.presence.set_shards(self.placer.shards(), members, now);
-        (self.options.on_shards)(self.placer.shards().clone());
     }
 
     /// Returns the nodes that the newest configuration lacks, and the applied one has.
