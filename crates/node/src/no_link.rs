@@ -38,6 +38,11 @@ impl NoLink {
         NoLink { what, found: Found::Silent }
     }
 
+    /// Returns true if a program at its address waits to join, as after the loss of its directory.
+    pub fn waits_to_join(&self) -> bool {
+        self.found == Found::NotJoined
+    }
+
     /// Returns true if the two ends do not agree on TLS.
     pub fn is_untrusted(&self) -> bool {
         self.found == Found::Untrusted

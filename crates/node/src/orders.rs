@@ -15,6 +15,9 @@ const KNOWN_TIME: Duration = Duration::from_secs(2);
 /// Time for which a move waits for a node that counts as silent, or has just joined.
 const BACK_TIME: Duration = Duration::from_secs(5);
 
+/// Time in which each node has heard of a drain and said so, or counts as silent.
+const TOLD_TIME: Duration = Duration::from_secs(7);
+
 /// Pause between two looks at a change under way.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -25,7 +28,7 @@ impl Node {
     ///
     /// # Errors
     /// `Refused` if there is no such shard, it is not on the first node, or the second one cannot
-    /// take it.
+    /// take it. `Unsettled` if this node has led the cluster, and does not any more.
     pub fn move_shard(
         &self,
         shard: u64,
@@ -33,6 +36,8 @@ impl Node {
         to: NodeId,
         at_most: Duration,
     ) -> Result<bool> {
+        let leads = || self.status().leader == Some(self.id());
+        let has_led = leads();
         self.wait_for_shard(shard)?;
         // One that was removed may be that of an order that is repeated.
         if from.0 == 0 || from > self.status().highest {
@@ -42,6 +47,11 @@ impl Node {
         let is_no_member = || self.status().members.iter().all(|member| member.node != to);
         let done = self.until(at_most, || {
             self.comes_true(BACK_TIME, || self.is_up(to) || is_no_member());
+            if has_led && !leads() {
+                // The next leader may get other orders.
+                self.shared.placement().withdraw_order(shard, self.shared.now());
+                return Err(Error::not_leading());
+            }
             let moved = self.shared.placement().move_shard(shard, (from, to), self.shared.now());
             Ok(moved.map_err(Error::Refused)?.then_some(true))
         })?;
@@ -97,9 +107,14 @@ impl Node {
     /// again. Returns the shards that it still has after `at_most`: ask again then.
     ///
     /// # Errors
-    /// `Refused` with a shard that no other node can take.
+    /// `Refused` with a shard that no other node can take, or if some node does not learn of it.
     pub fn empty(&self, node: NodeId, at_most: Duration) -> Result<Vec<u64>> {
         self.shared.placement().drain(node, &self.shared.addresses());
+        if !self.comes_true(TOLD_TIME, || self.shared.placement().is_drain_known(node)) {
+            let what = "some node has not confirmed that it gives it no more shards: ask again, \
+                        and see `holm cluster`";
+            return Err(Error::Refused(what.into()));
+        }
         let left = || self.shared.placement().left_on(node);
         if self.comes_true(at_most, || left().is_empty()) {
             return Ok(Vec::new());

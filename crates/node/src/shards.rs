@@ -102,7 +102,7 @@ impl Node {
                      shard: ask again, and see `holm cluster`",
                 ),
                 Some(Response::Refused(Refusal::OtherGroup)) => {
-                    refused("a shard begins with this key already")
+                    refused("a shard begins with this key already, or did a moment ago: ask again")
                 }
                 Some(Response::Refused(_)) => {
                     refused("a node of the cluster runs a program without shards: upgrade it first")

@@ -17,6 +17,7 @@ pub(crate) mod disks;
 mod distance;
 mod links;
 mod nodes;
+mod old_orders;
 mod unsteady;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +82,10 @@ pub struct Placement {
     planned_at: Ticks,
     /// The time of the last call of [`Placement::next`].
     looked_at: Ticks,
+    /// This node was suspended, and takes no orders until then.
+    catches_up_until: Option<Ticks>,
+    /// The drains that all nodes which answer knew of when the layout was made.
+    known_drains: BTreeMap<NodeId, u64>,
     /// The shards have changed since the layout was made.
     is_stale: bool,
     /// Their measures have.
@@ -119,6 +124,8 @@ impl Placement {
             proposed: Vec::new(),
             planned_at: Ticks(0),
             looked_at: Ticks(0),
+            catches_up_until: None,
+            known_drains: BTreeMap::new(),
             is_stale: true,
             has_new_usage: false,
             started_at: None,
@@ -171,6 +178,7 @@ impl Placement {
         addresses: &Addresses,
         now: Ticks,
     ) -> Vec<Action> {
+        self.drop_old_orders(now);
         // Groups that were woken then have answered since. This node may have been suspended.
         let oldest = Ticks(now.0.saturating_sub(self.ticks(2 * PLAN_MS)));
         let looked_at = std::mem::replace(&mut self.looked_at, now).max(oldest);
@@ -217,7 +225,8 @@ impl Placement {
                     self.layout.like_first([&voters, &learners], &sorted(&config.voters));
                 next_members(replica, &voters, &learners, now)
             } else {
-                if is_due {
+                // A learner may be that of an order which is about to be repeated.
+                if is_due && self.catches_up_until.is_none() {
                     self.decide(group, config, &balance, &mut waiting, now);
                 }
                 let plan = self.facts.plans.get(&group);
@@ -293,6 +302,7 @@ impl Placement {
         });
         // A tree that is made at once has full nodes. One by one, a third would stay empty.
         self.layout.shards = shards.collect();
+        self.close_heard_orders();
         self.facts.plans.retain(|group, _| self.layout.shards.contains_key(group));
         self.placed.retain(|group, _| self.layout.shards.contains_key(group));
         self.held_until.retain(|group, _| self.facts.plans.contains_key(group));
@@ -315,11 +325,10 @@ impl Placement {
         let done = own.as_ref().filter(|plan| plan.why == Reason::Order && plan.is_done());
         self.placed.extend(done.cloned().or(placed).map(|plan| (group, plan)));
         let mut heard = heard.into_iter().filter_map(|plan| self.still(plan, voters));
-        let is_order = |plan: &Plan| plan.why == Reason::Order && !plan.is_done();
         let other = match &own {
             None => heard.next(),
             // An operator has the last word.
-            Some(own) if !is_order(own) => heard.find(is_order),
+            Some(own) if !own.is_open_order() => heard.find(Plan::is_open_order),
             Some(_) => None,
         };
         match (own, other) {
@@ -352,7 +361,9 @@ impl Placement {
             && !plan.nodes.iter().all(|node| is_up(&node))
             && plan.was.iter().any(|node| !plan.nodes.contains(node) && is_usable(*node));
         let keeps_too_few = plan.drops_spares() && plan.nodes.len() < self.layout.copies;
+        let may_be_old = plan.is_open_order() && self.catches_up_until.is_some();
         let is_possible = plan.is_alive(voters)
+            && !may_be_old
             && !keeps_too_few
             && !keeps_worse
             && (are_usable && has_majority && has_room || cfg!(mutant = "keeps_void_plans"));
@@ -514,7 +525,7 @@ mod tests {
     }
 
     /// Nodes 1 to 5, which answer and have room, and shard 7 on the first three.
-    fn five_nodes(change: fn(&mut Layout)) -> Placement {
+    pub(super) fn five_nodes(change: fn(&mut Layout)) -> Placement {
         let mut placement = Placement::new(NodeId(1), "", 3, 1);
         let up = |node| (NodeId(node), Candidate { is_up: true, ..Candidate::default() });
         placement.layout.nodes = (1..=5).map(up).collect();

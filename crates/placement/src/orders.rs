@@ -42,7 +42,7 @@ impl Placement {
     ) -> Result<bool, String> {
         // A node that has just started has not heard of all shards.
         let is_missed = self.layout().has_gap && shard != FIRST_GROUP && !self.knows(shard);
-        if is_missed || self.is_unclear(shard) {
+        if self.drop_old_orders(now) || is_missed || self.is_unclear(shard) {
             return Ok(false);
         }
         let plan = order(self.layout(), shard, from, to, |leader| self.knows_plans(leader))?;
@@ -134,7 +134,7 @@ fn order(
     if voters.contains(&to) && !voters.contains(&from) {
         return Ok(None);
     }
-    let ordered = placed.plan.as_ref().filter(|it| it.why == Reason::Order && !it.is_done());
+    let ordered = placed.plan.as_ref().filter(|it| it.is_open_order());
     if let Some(away) = layout.away_of_stopped(placed) {
         let later = ordered.map(|it| format!("; its move to {} may go on then", names(&it.nodes)));
         return Err(say_stopped(shard, placed, &away) + &later.unwrap_or_default());

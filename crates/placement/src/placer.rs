@@ -175,6 +175,7 @@ impl Placer {
         self.announced.keep_departed(before, &self.own, now.after(placement.ticks(UNLED_MS)));
         self.look_at_voters(node, now);
         if !is_same {
+            placement.drop_old_orders(now);
             self.announce(node, placement, now, out);
         }
         let before = std::mem::replace(&mut self.all, self.announced.merge(&self.own).into());

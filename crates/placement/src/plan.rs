@@ -85,6 +85,11 @@ impl Plan {
         self.was == self.nodes
     }
 
+    /// Returns true if it is an operator's, and has something left to do.
+    pub(crate) fn is_open_order(&self) -> bool {
+        self.why == Reason::Order && !self.is_done()
+    }
+
     /// Returns true if its only reason is that the shard has too many voters.
     pub(crate) fn drops_spares(&self) -> bool {
         self.why == Reason::First && self.nodes.len() < self.was.len()

@@ -257,7 +257,11 @@ impl Cluster for ClusterCalls {
         let route = Arc::downgrade(&self.route);
         // Both on the thread, since the move goes on if the client leaves.
         let work = move |node: &Node| {
-            let is_done = node.move_shard(shard, from, to, CHANGE_TIME)?;
+            let is_done = match node.move_shard(shard, from, to, CHANGE_TIME) {
+                // It may have begun. The caller asks the next leader.
+                Err(node::Error::Unsettled(_)) => return Ok(Ok(false)),
+                moved => moved?,
+            };
             let first = route.upgrade().and_then(|route| route.service());
             let kept = first.map_or(Ok(()), |first| shards::keep_apart(&first.db, shard));
             Ok(kept.map(|()| is_done))

@@ -38,6 +38,12 @@ impl Placement {
         self.facts.drained.contains_key(&node)
     }
 
+    /// Returns true if all nodes that answer know that one is drained, and have told of their
+    /// shards since. Until then one of them may still give it a vote.
+    pub fn is_drain_known(&self, node: NodeId) -> bool {
+        self.known_drains.get(&node) == self.facts.drained.get(&node)
+    }
+
     /// Returns for how many milliseconds a node has announced nothing, nor was `seen` otherwise, if
     /// that is too long. One that has just joined does not know yet whom to tell.
     pub fn silent_ms(&self, node: NodeId, seen: Option<Ticks>, now: Ticks) -> Option<u64> {
@@ -195,7 +201,12 @@ impl Placement {
 
     /// Takes a message of another node.
     pub(crate) fn hear(&mut self, from: NodeId, bytes: &[u8], now: Ticks) {
+        let silent_ticks = self.ticks(SILENT_MS);
         let heard = self.heard.entry(from).or_default();
+        if heard.at.after(silent_ticks) <= now {
+            // Its new ones may come with a later message.
+            heard.facts.iter_mut().for_each(|facts| facts.plans.clear());
+        }
         heard.at = now;
         // Of a message that is cut short, nothing is used: another one follows.
         if let Some(mut facts) = Facts::decode(bytes) {
@@ -205,7 +216,8 @@ impl Placement {
             }
             facts.distance_ms = facts.distance_ms.or_else(|| heard.facts.as_ref()?.distance_ms);
             // An order may be for a shard that this node leads.
-            self.is_stale |= heard.facts.as_ref().is_none_or(|old| old.plans != facts.plans);
+            let is_other = |old: &Facts| old.plans != facts.plans || old.drained != facts.drained;
+            self.is_stale |= heard.facts.as_ref().is_none_or(is_other);
             let before = heard.facts.as_ref().and_then(|old| old.usage.as_ref());
             self.has_new_usage |= differs(before, facts.usage.as_ref());
             heard.facts = Some(facts);
@@ -230,6 +242,7 @@ impl Placement {
     pub(super) fn look_at_nodes(&mut self, first: &Config, addresses: &Addresses, now: Ticks) {
         self.steps_back_until.take_if(|until| *until <= now);
         self.look_at_handover();
+        let drained = self.facts.drained.clone();
         let heard = self.heard.values().filter_map(|heard| heard.facts.as_ref());
         for (node, started) in heard.flat_map(|facts| &facts.drained) {
             let known = self.facts.drained.entry(*node).or_default();
@@ -239,6 +252,7 @@ impl Placement {
             addresses.of(*node).is_some_and(|place| place.since_ms <= *started)
         };
         self.facts.drained.retain(is_same);
+        self.is_new |= self.facts.drained != drained;
         let nodes = sorted(&first.members()).into_iter().map(|node| {
             let (heard, facts) = (self.heard.get(&node), self.facts_of(node));
             let usage = facts.and_then(|facts| facts.usage.as_ref());
@@ -257,6 +271,9 @@ impl Placement {
             (node, candidate)
         });
         self.layout.nodes = nodes.collect();
+        let mut known = self.facts.drained.clone();
+        known.retain(|node, at| self.told().all(|(_, it)| it.drained.get(node) == Some(at)));
+        self.known_drains = known;
         self.look_at_disks(now);
         self.look_at_links(NodeId(first.highest_id.0), now);
         // An older program would give such nodes their shards back, again and again.
@@ -316,6 +333,26 @@ mod tests {
             (placement.cannot_lead(NodeId(1)), placement.take_news())
         });
         assert_eq!(seen, [(true, true), (true, false), (false, true)]);
+    }
+
+    /// An empty node was said to be free to stop, and got a vote a moment later.
+    #[test]
+    fn a_drain_is_known_once_each_node_that_answers_has_repeated_it() {
+        let mut addresses = Addresses::default();
+        addresses.learn(NodeId(3), crate::Place { address: "c:1".into(), since_ms: 9 });
+        let mut first = crate::moves::tests::first_of(3, |_| {});
+        let (mut second, all) = (Placement::new(NodeId(2), "", 3, 1), Config::new(&[1, 2, 3], &[]));
+        first.drain(NodeId(3), &addresses);
+        assert!(!first.is_drain_known(NodeId(3)));
+        second.hear(NodeId(1), &first.encode(), Ticks(1));
+        second.look_at_nodes(&all, &addresses, Ticks(1));
+        assert!(second.take_news());
+        first.hear(NodeId(2), &second.encode(), Ticks(2));
+        let seen = [2, SILENT_MS].map(|now| {
+            first.look_at_nodes(&all, &addresses, Ticks(now));
+            first.is_drain_known(NodeId(3))
+        });
+        assert_eq!(seen, [false, true], "the third one says nothing");
     }
 
     /// Shards went from three copies to five and back with each change of their leaders.

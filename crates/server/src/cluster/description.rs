@@ -61,7 +61,9 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     advice.extend(status.broken_links.advice());
     // To wait would not help these.
     let stalled = linked.filter(|it| it.is_stalled()).map(|it| it.node);
-    let faulty: Vec<_> = full.chain(stalled).chain(status.broken_links.ends()).collect();
+    let away = status.members.iter().filter(|it| !is_there(it)).map(|it| it.node);
+    let faulty: Vec<_> =
+        full.chain(stalled).chain(away).chain(status.broken_links.ends()).collect();
     let lacking = counted.filter(|it| !whole.contains(&it.node));
     advice.extend(lacking.filter(|it| !faulty.contains(&it.node)).map(
         |MemberStatus { node, .. }| {
@@ -213,20 +215,28 @@ fn advice(
             advice.push(format!("node {node} at {what}: give all nodes those of one authority"));
             continue;
         }
+        if member.failure.as_ref().is_some_and(|it| it.waits_to_join()) {
+            advice.push(format!(
+                "node {node} at {address} does not answer, and a program without its data waits \
+                 there to join: after damage or loss it gets them anew once most nodes are there, \
+                 and its log says what it waits for; otherwise start it with the right directory"
+            ));
+            continue;
+        }
         advice.push(format!(
             "node {node} at {address} does not answer: start it again; if its machine is lost, \
              start a new node with --join, and then run `holm cluster remove {node}`; if it runs, \
              check its network"
         ));
     }
+    let drained = status.members.iter().find(|member| member.is_drained && !member.is_voter);
+    let drained =
+        drained.map(|it| format!("node {} is drained, so only {votes} vote: restart it", it.node));
+    let usable = status.members.iter().filter(|member| !member.is_drained).count();
     if votes < 3 {
         let missing = 3usize.saturating_sub(status.members.len());
-        let drained = status.members.iter().find(|member| member.is_drained && !member.is_voter);
         advice.push(match missing {
-            0 => drained
-                .map_or("the other nodes vote as soon as they have all the data".into(), |it| {
-                    format!("node {} is drained, so only {votes} vote: restart it", it.node)
-                }),
+            0 => drained.unwrap_or("the other nodes vote as soon as they have all the data".into()),
             1 => "one more node makes a cluster that can lose one: `holm start --join`".to_string(),
             _ => format!(
                 "{missing} more nodes make a cluster that can lose one: `holm start --join`"
@@ -238,6 +248,8 @@ fn advice(
         advice.push(format!(
             "--replicas {copies} needs {missing}: `holm start --join`, or restart all with fewer"
         ));
+    } else if votes.max(usable) < status.copies {
+        advice.extend(drained);
     }
     advice
 }
@@ -299,6 +311,15 @@ mod tests {
         for (said, part) in described.advice.iter().zip(advice) {
             assert!(said.contains(part), "{said}");
         }
+    }
+
+    #[test]
+    fn a_drained_node_is_named_if_five_copies_need_it() {
+        let mut status = status(&[0; 5], &[true, true, true, false, false]);
+        status.members[3].is_drained = true;
+        assert!(describe(&status).advice.is_empty());
+        let said = describe(&NodeStatus { copies: 5, ..status }).advice;
+        assert_eq!(said, ["node 4 is drained, so only 3 vote: restart it"]);
     }
 
     /// The loss of the first node would have stopped the other two.

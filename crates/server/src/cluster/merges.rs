@@ -61,7 +61,11 @@ pub(super) async fn merge(
     while begin.elapsed() < MERGE_TIME {
         let (all, members) = (known(route), node.status().members);
         let zone = |node: u64| members.iter().find(|it| it.node.0 == node).map(|it| &*it.zone);
-        let found = pair(&all, (shard, next), |one, other| zone(one) == zone(other));
+        let found = match border {
+            // The first one may have been absorbed since, too.
+            Some(_) if all.iter().all(|(of, ..)| *of != next) => Ok(Pair::Gone),
+            _ => pair(&all, (shard, next), |one, other| zone(one) == zone(other)),
+        };
         // A copy of the second one can move away from a node that is not there.
         let moves = matches!(found, Ok(Pair::Apart { needs: Some(_), .. }));
         let staying = all.iter().filter(|(of, ..)| *of == shard || *of == next && !moves);
@@ -98,16 +102,25 @@ pub(super) async fn merge(
                     Some((from, to)) => node.move_shard(next, from, to, left).map(|_| false),
                     None => node.merge(shard, &at),
                 });
-                let invalid = |error: node::Error| to_status(&Error::Invalid(error.to_string()));
-                if step.await?.map_err(invalid)? {
-                    has_begun = true;
-                    until_gone(route, next).await;
+                match step.await? {
+                    Ok(true) => {
+                        has_begun = true;
+                        until_gone(route, next).await;
+                    }
+                    Ok(false) => {}
+                    Err(node::Error::Unsettled(_)) => return Ok(false),
+                    // The shards may be changing their nodes by themselves.
+                    Err(_) if needs.is_some() && begin.elapsed() < KNOWN_TIME => {}
+                    Err(error) => return Err(to_status(&Error::Invalid(error.to_string()))),
                 }
             }
         }
         sleep(PAUSE).await;
     }
     if !has_begun {
+        // One without a vote may have a copy, too.
+        let mut members = node.status().members.into_iter().map(|it| it.node.0);
+        let silent = silent.or_else(|| members.find(|it| !node.is_up(NodeId(*it))));
         let silent = silent.map(|it| format!("; node {it} does not answer")).unwrap_or_default();
         let what = format!(
             "shard {next} cannot be merged now: all nodes that have it or shard {shard} must be \
