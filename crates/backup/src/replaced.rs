@@ -36,7 +36,7 @@ impl Replaced {
         Ok(replaced)
     }
 
-    /// Deletes them at once. The backup is whole without that, and the next one deletes the rest.
+    /// Deletes them at once. The backup is whole without that, and pruning deletes the rest.
     pub(crate) async fn remove_all(&self, backups: &Backups) {
         let removals = Vec::from_iter(self.0.iter().map(|(_, set)| backups.remove(set)));
         let _ = tokio::time::timeout(REMOVAL_TIME, join_all(removals)).await;

@@ -1,7 +1,9 @@
 //! Remote administration of a server.
 
+mod doubt;
+
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 use types::{Checkpoint, Error, Result, Verified};
 
+use self::doubt::Doubt;
 use crate::options::{CONNECT_TIMEOUT, Options};
 use crate::remote::connector::Connector;
 use crate::remote::failure::{Meaning, meaning};
@@ -249,6 +252,22 @@ impl Admin {
         self.change(user, Change::Password(password.to_string())).await
     }
 
+    /// As [`Admin::set_password`], for a new user only. An older server does not check that.
+    ///
+    /// # Errors
+    /// As [`Admin::set_password`]; `Invalid` if there is a user of that name.
+    pub async fn add_user(&self, user: &str, password: &str) -> Result<()> {
+        self.change_if(user, Some(false), Change::Password(password.to_string())).await
+    }
+
+    /// As [`Admin::set_password`], for a user that exists. An older server does not check that.
+    ///
+    /// # Errors
+    /// As [`Admin::set_password`]; `Invalid` if there is no user of that name.
+    pub async fn change_password(&self, user: &str, password: &str) -> Result<()> {
+        self.change_if(user, Some(true), Change::Password(password.to_string())).await
+    }
+
     /// Removes a user. Without users, every caller may do everything again.
     ///
     /// # Errors
@@ -275,10 +294,18 @@ impl Admin {
     }
 
     async fn change(&self, user: &str, change: Change) -> Result<()> {
-        let request = v1::ChangeUserRequest { user: user.to_string(), change: Some(change) };
-        self.answer(|| async { self.server().await.change_user(request.clone()).await })
-            .await
-            .map(drop)
+        self.change_if(user, None, change).await
+    }
+
+    async fn change_if(&self, user: &str, exists: Option<bool>, change: Change) -> Result<()> {
+        let request = v1::ChangeUserRequest { user: user.into(), change: Some(change), exists };
+        let doubt = Doubt::shown_by("holm user list");
+        let call = || async { self.server().await.change_user(request.clone()).await };
+        let again = |failure: &Meaning, passed| {
+            doubt.note(failure);
+            is_elsewhere(failure) && passed < LEADER_TIME
+        };
+        doubt.end(self.ask(call, again).await).map(drop)
     }
 
     /// Makes a token for a program that is to have no password ([`Options::token`]). It ends by
@@ -333,7 +360,7 @@ impl Admin {
             }
             cluster.lead(request).await
         };
-        self.repeat(call).await.map(drop)
+        self.order(&Doubt::shown_by("holm cluster"), call).await.map(drop)
     }
 
     /// Empties a node of the votes and leaderships of all shards. Returns once other nodes have
@@ -352,12 +379,15 @@ impl Admin {
     /// As [`Admin::drain_node`].
     pub async fn drain_node_with(&self, node: u64, mut progress: impl FnMut(&[u64])) -> Result<()> {
         let (request, mut may_hand_over) = (v1::DrainRequest { node }, true);
+        let doubt = Doubt::shown_by("holm cluster");
         loop {
-            match self.repeat(|| async { self.node().await.drain(request).await }).await {
+            match self.order(&doubt, || async { self.node().await.drain(request).await }).await {
                 Ok(drained) if drained.shards.is_empty() => return Ok(()),
                 Ok(drained) => progress(&drained.shards),
                 // A leader with an older program does not hand over by itself.
-                Err(Error::Invalid(_)) if may_hand_over && self.cluster().await?.leader == node => {
+                Err(Error::Invalid(what))
+                    if may_hand_over && what.contains("another one lead first") =>
+                {
                     may_hand_over = false;
                     self.lead(None).await?;
                 }
@@ -391,7 +421,8 @@ impl Admin {
             members.map(|members| members.iter().any(|member| member.node == node))
         };
         let was_member = is_member().await?;
-        match self.repeat(|| async { self.node().await.remove(request).await }).await {
+        let doubt = Doubt::shown_by("holm cluster");
+        match self.order(&doubt, || async { self.node().await.remove(request).await }).await {
             // One leader has begun the removal, and the next one knows no such node.
             Err(Error::Invalid(_)) if was_member && !is_member().await? => Ok(()),
             removed => removed.map(drop),
@@ -456,14 +487,14 @@ impl Admin {
     }
 
     async fn split(&self, request: v1::SplitRequest) -> Result<u64> {
-        let was_lost = AtomicBool::new(false);
+        let doubt = Doubt::shown_by("holm cluster shards");
         let again = |failure: &Meaning, passed| {
-            was_lost.fetch_or(is_lost(failure), Ordering::Relaxed);
+            doubt.note(failure);
             (is_elsewhere(failure) || is_lost(failure)) && passed < LEADER_TIME
         };
         match self.ask(|| async { self.node().await.split(request.clone()).await }, again).await {
             // The attempt whose answer was lost may have made it.
-            Err(error @ Error::Invalid(_)) if was_lost.load(Ordering::Relaxed) => {
+            Err(error @ Error::Invalid(_)) if doubt.may_have_begun() => {
                 let start = v1::Anchor { keyspace: request.keyspace, key: request.key };
                 let is_it = |it: &Shard| {
                     it.start.as_ref() == Some(&start)
@@ -471,7 +502,7 @@ impl Admin {
                 };
                 self.shards().await?.into_iter().find(is_it).map(|it| it.shard).ok_or(error)
             }
-            split => split.map(|split| split.shard),
+            split => doubt.end(split).map(|split| split.shard),
         }
     }
 
@@ -497,8 +528,21 @@ impl Admin {
             })
         })?;
         let request = v1::MergeRequest { shard, next };
-        while !self.repeat(|| async { self.node().await.merge(request).await }).await?.is_done {}
-        Ok(next)
+        let doubt = Doubt::shown_by("holm cluster shards");
+        let call = || async { self.node().await.merge(request).await };
+        loop {
+            match self.order(&doubt, call).await {
+                Ok(merged) if merged.is_done => return Ok(next),
+                Ok(_) => {}
+                // An earlier call may have done it, and the first one may be gone by now, too.
+                Err(error @ Error::Invalid(_)) if doubt.may_have_begun() => {
+                    let shards = doubt.end(self.shards().await)?;
+                    let is_gone = shards.iter().all(|it| it.shard != next && it.gap.is_none());
+                    return if is_gone { Ok(next) } else { Err(error) };
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Moves a copy of a shard from one node to another. Returns once the other one has the data
@@ -509,7 +553,9 @@ impl Admin {
     /// take it; network errors.
     pub async fn move_shard(&self, shard: u64, from: u64, to: u64) -> Result<()> {
         let request = v1::MoveRequest { shard, from, to };
-        while !self.repeat(|| async { self.node().await.r#move(request).await }).await?.is_done {}
+        let doubt = Doubt::shown_by("holm cluster shards");
+        let call = || async { self.node().await.r#move(request).await };
+        while !self.order(&doubt, call).await?.is_done {}
         Ok(())
     }
 
@@ -570,11 +616,17 @@ impl Admin {
 
     /// Makes a call that is safe to repeat, also after its connection has broken.
     async fn repeat<A, F: Answered<A>>(&self, call: impl Fn() -> F) -> Result<A> {
-        // The call itself may take as long as the wait for a leader.
-        let failed_at = OnceLock::new();
-        let is_in_time = || failed_at.get_or_init(Instant::now).elapsed() < LEADER_TIME;
-        self.ask(call, |failure, _| (is_elsewhere(failure) || is_lost(failure)) && is_in_time())
-            .await
+        self.ask(call, until_led()).await
+    }
+
+    /// The same for one that changes something.
+    async fn order<A, F: Answered<A>>(&self, doubt: &Doubt, call: impl Fn() -> F) -> Result<A> {
+        let goes_on = until_led();
+        let again = |failure: &Meaning, passed| {
+            doubt.note(failure);
+            goes_on(failure, passed)
+        };
+        doubt.end(self.ask(call, again).await)
     }
 
     /// Repeats a call while `again` returns true for its failure and the time that has passed.
@@ -612,6 +664,16 @@ impl Admin {
 trait Answered<A>: Future<Output = std::result::Result<Response<A>, Status>> {}
 
 impl<A, F: Future<Output = std::result::Result<Response<A>, Status>>> Answered<A> for F {}
+
+/// Returns a test whether a call that is safe to repeat is made again after a failure.
+fn until_led() -> impl Fn(&Meaning, Duration) -> bool {
+    // The call itself may take as long as the wait for a leader.
+    let failed_at = OnceLock::new();
+    move |failure, _| {
+        (is_elsewhere(failure) || is_lost(failure))
+            && failed_at.get_or_init(Instant::now).elapsed() < LEADER_TIME
+    }
+}
 
 /// Returns true if a call has done nothing, because it reached no leader.
 fn is_elsewhere(failure: &Meaning) -> bool {

@@ -388,7 +388,7 @@ impl Caller {
 }
 
 use self::accounts::check_password;
-pub(crate) use self::accounts::{apply, describe};
+pub(crate) use self::accounts::{apply, check_exists, describe};
 
 /// Returns the refusal of a first user from another machine.
 pub(crate) fn not_local() -> Status {

@@ -193,7 +193,8 @@ pub enum Error {
         /// How long to wait before trying again.
         retry_after: Duration,
     },
-    /// A server cannot be reached, or cannot serve this now. Nothing has happened.
+    /// A server cannot be reached, or cannot serve this now. Nothing has happened, unless the text
+    /// says so of a change of users or of the cluster.
     #[error("{address}: {what}")]
     Unreachable {
         /// The server's address.

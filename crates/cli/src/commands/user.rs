@@ -132,25 +132,30 @@ impl Rights {
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let db = context.target.open()?;
-    let (name, change, done) = match args.change.unwrap_or(UserChange::List) {
+    let (name, done) = match args.change.unwrap_or(UserChange::List) {
         UserChange::List => return list(context, &db),
         UserChange::Add { name, by_certificate } => {
             check_user(&db, &name, false)?;
             let password = if by_certificate { String::new() } else { login::new_password(&name)? };
             check_user(&db, &name, false)?;
-            (name, Change::Password(password), "is a user now")
+            db.give_password(&name, &password, false)?;
+            (name, "is a user now")
         }
         UserChange::Password { name } => {
             check_user(&db, &name, true)?;
             let password = login::new_password(&name)?;
             check_user(&db, &name, true)?;
-            (name, Change::Password(password), "has another password now")
+            db.give_password(&name, &password, true)?;
+            (name, "has another password now")
         }
-        UserChange::Remove { name } if db.users()?.len() == 1 => {
-            let done = "is no user any more; without users, everyone may do everything";
-            (name, Change::Remove(true), done)
+        UserChange::Remove { name } => {
+            let done = match db.users()?.len() {
+                1 => "is no user any more; without users, everyone may do everything",
+                _ => "is no user any more",
+            };
+            db.change_user(&name, Change::Remove(true))?;
+            (name, done)
         }
-        UserChange::Remove { name } => (name, Change::Remove(true), "is no user any more"),
         UserChange::Token { name, lasting } => {
             let token = db.create_token(&name, lasting)?;
             if context.output.is_json() {
@@ -159,7 +164,6 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             return context.output.line(&token);
         }
     };
-    db.change_user(&name, change)?;
     acknowledge(context, &name, done)
 }
 

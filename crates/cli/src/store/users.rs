@@ -31,6 +31,16 @@ impl Store {
         }
     }
 
+    /// Gives a password to a new user, or to one that exists. The caller has checked which it is,
+    /// and a server does again: others may change its users meanwhile.
+    pub(crate) fn give_password(&self, name: &str, password: &str, exists: bool) -> Result<()> {
+        match self {
+            Store::Directory(_) => self.change_user(name, Change::Password(password.into())),
+            Store::Server(it) if exists => it.wait(it.admin.change_password(name, password)),
+            Store::Server(it) => it.wait(it.admin.add_user(name, password)),
+        }
+    }
+
     /// Returns a token for a user of a server.
     ///
     /// # Errors

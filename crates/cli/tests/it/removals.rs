@@ -43,7 +43,7 @@ fn a_node_that_has_just_fallen_silent_is_not_counted_on() {
     bed.ok(&["--db", &nodes[0].url(), "put", "a", "1"]);
 }
 
-/// A drain of the leader hands the leadership over, and so goes on during an election.
+/// Each command meets the end of the change before it.
 #[test]
 fn commands_go_on_through_changes_of_the_leader() {
     let bed = Bed::new();

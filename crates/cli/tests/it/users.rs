@@ -71,6 +71,11 @@ fn rights_hold_at_every_node_and_in_every_shard() {
             if said.code == 0 && said.err.is_empty() { Ok(()) } else { Err(said.err.into()) }
         });
         admin.remove_user("bob").await.unwrap();
+        // Commands that had looked a moment before brought one back, and replaced another.
+        let refused = admin.change_password("bob", PASSWORD).await.unwrap_err();
+        assert!(refused.to_string().contains("there is no user"), "{refused}");
+        let refused = admin.add_user("ada", "another horse").await.unwrap_err();
+        assert!(refused.to_string().contains("already"), "{refused}");
         for url in &urls {
             let db = Options::new().user("ada", PASSWORD).open(url).await.unwrap();
             let keys = db.keyspace("default").await.unwrap();

@@ -23,6 +23,21 @@ pub(crate) fn check_password(accounts: &Accounts, user: &str, password: &str) ->
     tls::password::is_right(password, known.as_deref().filter(|hash| !hash.is_empty()))
 }
 
+/// Fails with `Invalid` if a user is missing that `must_exist`, or there is one that must not.
+pub(crate) fn check_exists(accounts: &Accounts, user: &str, must_exist: bool) -> Result<()> {
+    match (user != NODES && accounts.contains_key(user), must_exist) {
+        (true, false) => Err(Error::Invalid(format!(
+            "there is a user {user:?} already: choose another name, or change its password"
+        ))),
+        (false, true) => Err(no_user(user)),
+        _ => Ok(()),
+    }
+}
+
+fn no_user(user: &str) -> Error {
+    Error::Invalid(format!("there is no user {user:?}: `holm user list` has them"))
+}
+
 /// Changes the accounts as a request asks for.
 ///
 /// # Errors
@@ -33,8 +48,7 @@ pub(crate) fn apply(accounts: &mut Accounts, user: &str, change: &Change) -> Res
     let is_way_in = |bytes: &Bytes| administers(bytes) && !account(bytes).password.is_empty();
     let (is_first, had_way_in) = (accounts.is_empty(), accounts.values().any(is_way_in));
     let old = accounts.get(user).filter(|_| user != NODES).map(|bytes| account(bytes));
-    let missing =
-        || Error::Invalid(format!("there is no user {user:?}: `holm user list` has them"));
+    let missing = || no_user(user);
     match change {
         Change::Password(password) => {
             check_name(user)?;

@@ -70,7 +70,7 @@ fn drop_at_commit(call: impl AsyncFnOnce(&Service), look: impl FnOnce(&Service))
 #[test]
 fn a_change_of_users_is_enforced_although_its_call_is_cancelled() {
     let change = Some(Change::Password("correct horse".into()));
-    let request = Request::new(v1::ChangeUserRequest { user: "root".into(), change });
+    let request = Request::new(v1::ChangeUserRequest { user: "root".into(), change, exists: None });
     drop_at_commit(
         async |service| _ = service.change_user(request).await,
         |service| {

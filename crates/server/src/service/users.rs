@@ -4,7 +4,7 @@ use holm::{Error, Result};
 use protocol::v1;
 
 use super::{Call, Service};
-use crate::identity::apply;
+use crate::identity::{apply, check_exists};
 use crate::observe::Stage;
 
 impl Service {
@@ -13,14 +13,17 @@ impl Service {
         request: v1::ChangeUserRequest,
         call: &mut Call,
     ) -> Result<v1::ChangeUserResponse> {
-        let v1::ChangeUserRequest { user, change } = request;
+        let v1::ChangeUserRequest { user, change, exists } = request;
         let nothing = || Error::Invalid("the request changes nothing: fill in `change`".into());
         let change = change.ok_or_else(nothing)?;
         let db = self.db.clone();
         let pass = self.host.semaphores.logins.enter(1)?;
         let users = self.host.users.clone();
         let work = move || {
-            let changed = db.change_accounts(|accounts| apply(accounts, &user, &change));
+            let changed = db.change_accounts(|accounts| {
+                exists.map_or(Ok(()), |exists| check_exists(accounts, &user, exists))?;
+                apply(accounts, &user, &change)
+            });
             // Here, because the caller may have given up by now.
             let learned = users.learn_from(&db);
             changed.and(learned)

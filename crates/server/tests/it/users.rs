@@ -18,7 +18,7 @@ use crate::world::{World, bytes, writes};
 const PASSWORD: &str = "correct horse";
 
 async fn change(world: &World, token: &str, user: &str, change: Change) -> Result<(), Status> {
-    let request = ChangeUserRequest { user: user.into(), change: Some(change) };
+    let request = ChangeUserRequest { user: user.into(), change: Some(change), exists: None };
     world.admin.clone().change_user(by(token, request)).await.map(drop)
 }
 
