@@ -243,3 +243,67 @@ fn tables_are_not_rewritten_again_and_again_for_deleted_values() {
     let times = (after.compaction_read_bytes - before.compaction_read_bytes) / before.table_bytes();
     assert!(after.values.bytes < before.values.bytes / 3 && times < 4, "{times} times");
 }
+
+/// Returns a database with 3,000 rows of 2 KB in the last level. Their numbers are even.
+fn settled() -> World {
+    let options = Options::new().retention(Duration::from_secs(10)).memtable_bytes(1 << 20);
+    let world = World::on(SimDisk::new(), options);
+    world.put_each(2000, (0..6000).step_by(2));
+    world.db.flush().unwrap();
+    world.wait(20);
+    world.db.compact().unwrap();
+    world
+}
+
+/// All tables were rewritten for each handful.
+#[test]
+fn a_few_deletions_all_over_wait_for_more() {
+    let world = settled();
+    let bytes = world.table_bytes();
+    let read_for = |step| {
+        let before = world.db.stats().engine.compaction_read_bytes;
+        for number in (0..6000_u32).step_by(step) {
+            world.db.delete(&world.rows, number.to_be_bytes()).unwrap();
+        }
+        world.db.flush().unwrap();
+        world.wait(20);
+        world.db.stats().engine.compaction_read_bytes - before
+    };
+    let read = read_for(400);
+    assert!(read < bytes / 4, "{read} of {bytes}");
+    read_for(20);
+    assert!(world.table_bytes() < bytes * 92 / 100, "{} of {bytes}", world.table_bytes());
+}
+
+/// The new entries were too short for a merge, and too few of them were tombstones.
+#[test]
+fn long_rows_give_their_space_back_if_short_ones_replace_them() {
+    for are_deleted in [false, true] {
+        let world = settled();
+        let before = world.table_bytes();
+        if are_deleted {
+            world.db.transact(|txn| txn.delete_range(&world.rows, ..)).unwrap();
+        }
+        world.put_each(8, (0..6000).filter(|it| (it % 2 == 1) == are_deleted));
+        world.put_each(8, (1..6000).step_by(10));
+        world.db.flush().unwrap();
+        world.wait(700);
+        // Whether other entries free anything is only tried later.
+        assert_eq!(world.table_bytes() < before / 2, are_deleted);
+        world.wait(if are_deleted { 0 } else { 3 * 3600 });
+        assert!(world.table_bytes() < before / 10, "{} of {before}", world.table_bytes());
+    }
+}
+
+/// Only the newest version of a key was looked at, which never passed the retention.
+#[test]
+fn a_key_that_is_written_again_and_again_gives_its_large_value_back() {
+    let world = World::new(60);
+    world.put(256 << 10, 8);
+    world.db.flush().unwrap();
+    for _ in 0..70 {
+        world.put(8, 8);
+        world.wait(20);
+    }
+    assert!(world.table_bytes() < 256 << 10, "{}", world.table_bytes());
+}

@@ -12,6 +12,9 @@ const CHEAP_TABLES: u64 = 4;
 /// More are if the tombstones may free this percentage of their length.
 const FREED_PERCENT: u64 = 1;
 
+/// The longest value that usually is in a table.
+const INLINE_BYTES: u64 = 4 << 10;
+
 /// Tables are rewritten for other entries that may replace values of so many times their length.
 const REPLACED_TIMES: u64 = 4;
 
@@ -47,11 +50,25 @@ impl Beneath {
         }
     }
 
-    /// Returns true if so many tombstones are worth a merge. One may hide a very large value.
+    /// Returns true if so many tombstones are worth a merge.
     pub(super) fn is_worth(&self, tombstones: u64, options: &CompactionOptions) -> bool {
-        self.bytes <= CHEAP_TABLES.saturating_mul(options.table_bytes)
-            || is_share(tombstones, self.entries, FREED_PERCENT)
+        is_cheap(self.bytes, options) || self.is_freed_by(tombstones)
+    }
+
+    /// Returns true if they may free enough. One may hide a very large value.
+    pub(super) fn is_freed_by(&self, tombstones: u64) -> bool {
+        is_share(tombstones, self.entries, FREED_PERCENT)
             || is_share(self.value_bytes, self.bytes, FREED_PERCENT)
+    }
+
+    /// Returns true if they would free much, if each hid one of the longest rows.
+    pub(super) fn may_have_rows_for(&self, tombstones: u64, options: &CompactionOptions) -> bool {
+        is_share(tombstones * INLINE_BYTES, self.bytes, options.garbage_percent)
+    }
+
+    /// Returns true if so many keys may make much of these garbage, however short their rows are.
+    pub(super) fn is_replaced_by(&self, keys: u64, options: &CompactionOptions) -> bool {
+        is_share(keys, self.entries, options.garbage_percent)
     }
 
     /// Returns true if so many entries are worth one, because they may replace large values.
@@ -64,6 +81,11 @@ impl Beneath {
     pub(super) fn has_much_in_values(&self, options: &CompactionOptions) -> bool {
         is_share(self.value_bytes, self.bytes, options.garbage_percent)
     }
+}
+
+/// Returns true if so many bytes are rewritten for any tombstone.
+pub(super) fn is_cheap(bytes: u64, options: &CompactionOptions) -> bool {
+    bytes <= CHEAP_TABLES.saturating_mul(options.table_bytes)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::gain::Beneath;
+use super::gain::{Beneath, is_cheap};
 use super::picker::{LAST, Scored, Target, View, is_share, keys_of};
 use super::{Choice, CompactionOptions, READERS_PERCENT, Reason, TreeShape, steps, tiered};
 use crate::manifest::TableMeta;
@@ -271,8 +271,8 @@ fn descend(
     })
 }
 
-/// Returns the choice to compact only for garbage.
-pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
+/// Returns the choice to compact only for garbage. If the disk `is_full`, level 0 does not wait.
+pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
     let View { tree, options, .. } = view;
     let percent = options.garbage_percent;
     for level in (0..LEVELS).rev() {
@@ -303,9 +303,20 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
         }
     }
     let is_dense = |column: &Column| column.tables.iter().any(|table| is_dense(table));
-    let dense = columns(tree, base, options).into_iter().filter(is_dense);
-    let mut dense = dense.map(|column| column.tables);
-    dense.find_map(|tables| column_down(view, tables, base, Reason::Garbage))
+    let dense = Vec::from_iter(columns(tree, base, options).into_iter().filter(is_dense));
+    // Together, because scattered tombstones are in all columns, each of which may be cheap.
+    let are_cheap = is_full || is_cheap(dense.iter().map(|it| it.base_bytes).sum(), options);
+    let frees_enough = |tables: &[Arc<TableMeta>]| {
+        let keys = keys_of(tables);
+        let deeper = (base + 1..LEVELS).flat_map(|level| tree.overlapped(level, &keys));
+        let settled = tables.iter().filter(|table| view.is_settled(table));
+        let rewritten = Beneath::of(tables.iter().chain(tree.overlapped(base, &keys)));
+        let tombstones = settled.map(|it| it.tombstones).sum();
+        rewritten.may_have_rows_for(tombstones, options)
+            || rewritten.above(deeper).is_freed_by(tombstones)
+    };
+    let mut due = dense.into_iter().map(|it| it.tables).filter(|it| are_cheap || frees_enough(it));
+    due.find_map(|tables| column_down(view, tables, base, Reason::Garbage))
 }
 
 /// Returns the choice to compact a table because of its age, if the cost is small or in proportion.
@@ -314,17 +325,24 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     let base = sizes(tree, options).base;
     // In a large tree, each small flush would have all tables rewritten for a mere chance.
     let is_small = (0..LEVELS).map(|level| tree.bytes(level)).sum::<u64>() <= options.base_bytes;
-    let is_worth_it = |bytes, entries, lower: &[Arc<TableMeta>]| {
-        let beneath = Beneath::of(lower);
+    let is_worth_it = |upper: &[&TableMeta], lower: &[Arc<TableMeta>]| {
+        let sum = |of: fn(&TableMeta) -> u64| upper.iter().map(|table| of(table)).sum::<u64>();
+        let (beneath, bytes) = (Beneath::of(lower), sum(|it| it.bytes));
+        // Short rows may replace long ones, or none: the more it costs to find out, the later.
+        let times = bytes_of(lower) / options.multiplier.saturating_mul(bytes).max(1);
+        let has_waited = upper.iter().all(|table| view.is_aged_times(table, times));
+        let replacing =
+            if has_waited { sum(|it| it.distinct_keys) } else { sum(|it| it.tombstones) };
         view.is_in_proportion(bytes, bytes_of(lower))
-            || beneath.has_values_for(entries)
+            || beneath.is_replaced_by(replacing, options)
+            || beneath.has_values_for(sum(|it| it.entries))
             || is_small && beneath.has_much_in_values(options)
     };
     let is_aged = |column: &Column| column.tables.iter().all(|table| view.is_aged(table));
     let found = columns(tree, base, options).into_iter().filter(is_aged).find_map(|column| {
         let Column { tables, bytes, apart_bytes, .. } = column;
-        let entries = tables.iter().map(|table| table.entries).sum();
-        if is_worth_it(bytes, entries, tree.overlapped(base, &keys_of(&tables))) {
+        let upper = Vec::from_iter(tables.iter().map(Arc::as_ref));
+        if is_worth_it(&upper, tree.overlapped(base, &keys_of(&tables))) {
             return column_down(view, tables, base, Reason::Age);
         }
         // Its runs may replace each other's values.
@@ -335,7 +353,7 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     }
     for level in 1..LAST {
         let found = descend(view, level, Reason::Age, |table, lower| {
-            view.is_aged(table) && is_worth_it(table.bytes, table.entries, lower)
+            view.is_aged(table) && is_worth_it(&[table], lower)
         });
         if found.is_some() {
             return found;

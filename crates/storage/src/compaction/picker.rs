@@ -50,7 +50,7 @@ pub fn pick(
     // Freeing value files may rewrite all tables, so merges that wear more of them come first.
     // Merges for age do not while writers are slowed by the garbage in those files.
     most_overdue(views())
-        .or_else(|| views().find_map(|view| garbage(&view)))
+        .or_else(|| views().find_map(|view| garbage(&view, false)))
         .or_else(|| (values::debt_bytes(values, options) > 0).then(rewrite)?)
         .or_else(|| views().find_map(|view| aged(&view)))
         .or_else(rewrite)
@@ -74,7 +74,7 @@ pub fn pick_on_full_disk(
         shape.trees.iter().map(view)
     };
     most_overdue(views(&[]))
-        .or_else(|| views(&[]).find_map(|view| garbage(&view)))
+        .or_else(|| views(&[]).find_map(|view| garbage(&view, true)))
         .or_else(|| values::rewrite(views(worst.as_slice())))
         .or_else(|| views(&[]).find_map(|view| aged(&view)))
         .unwrap_or(Choice::Nothing)
@@ -88,9 +88,9 @@ fn most_overdue<'a>(views: impl Iterator<Item = View<'a>>) -> Option<Choice> {
     scored.reduce(|best, found| if found.0 > best.0 { found } else { best }).map(|best| best.1)
 }
 
-fn garbage(view: &View<'_>) -> Option<Choice> {
+fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
     match view.tree.style {
-        Style::Leveled => leveled::garbage(view),
+        Style::Leveled => leveled::garbage(view, is_full),
         Style::Tiered => tiered::garbage(view),
     }
 }
@@ -296,9 +296,15 @@ impl View<'_> {
 
     /// Returns true if all entries of a table are old.
     pub(crate) fn is_aged(&self, table: &TableMeta) -> bool {
+        self.is_aged_times(table, 1)
+    }
+
+    /// Returns true if they are so many times as old as that.
+    pub(crate) fn is_aged_times(&self, table: &TableMeta, times: u64) -> bool {
+        let age_ms = self.options.age_ms.saturating_mul(times);
         self.is_settled(table)
             && self.now_ms > 0
-            && table.ts_max().wall_ms().saturating_add(self.options.age_ms) <= self.now_ms
+            && table.ts_max().wall_ms().saturating_add(age_ms) <= self.now_ms
     }
 
     /// Returns the choice to rewrite a table in place, or to drop it, if its garbage can be dropped

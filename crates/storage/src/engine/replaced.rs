@@ -92,7 +92,7 @@ impl Engine {
     }
 }
 
-/// Visits the keys whose newest version is newer than `after` and not newer than `until`, until
+/// Visits the keys with a version that is newer than `after` and not newer than `until`, until
 /// `take` returns false.
 fn each_between(
     memtable: &Memtable,
@@ -105,7 +105,11 @@ fn each_between(
     let mut is_valid = cursor.seek_first();
     while is_valid {
         let Some(entry) = cursor.entry() else { break };
-        if entry.ts > after && entry.ts <= until && !take(entry.key)? {
+        if entry.ts > until {
+            is_valid = cursor.next();
+            continue;
+        }
+        if entry.ts > after && !take(entry.key)? {
             break;
         }
         is_valid = cursor.skip_key();
