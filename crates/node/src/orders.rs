@@ -107,12 +107,11 @@ impl Node {
     /// again. Returns the shards that it still has after `at_most`: ask again then.
     ///
     /// # Errors
-    /// `Refused` with a shard that no other node can take, or if some node does not learn of it.
+    /// `Refused` with a shard that no other node can take, or if the drain is not confirmed.
     pub fn empty(&self, node: NodeId, at_most: Duration) -> Result<Vec<u64>> {
         self.shared.placement().drain(node, &self.shared.addresses());
         if !self.comes_true(TOLD_TIME, || self.shared.placement().is_drain_known(node)) {
-            let what = "some node has not confirmed that it gives it no more shards: ask again, \
-                        and see `holm cluster`";
+            let what = "not all nodes have confirmed the drain: ask again, and see `holm cluster`";
             return Err(Error::Refused(what.into()));
         }
         let left = || self.shared.placement().left_on(node);
