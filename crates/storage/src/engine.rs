@@ -63,6 +63,7 @@ mod compact;
 mod divide;
 mod flush;
 mod gaps;
+mod hidden;
 mod measure;
 mod memory;
 mod past;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::{CrashMode, ManualClock, SeededRandom, SimDisk};
-use holm::{Db, Environment, Keyspace, Options};
+use holm::{Db, Environment, Keyspace, KeyspaceOptions, Options};
 
 struct World {
     disk: SimDisk,
@@ -54,6 +54,24 @@ impl World {
                 .unwrap();
         }
         txn.commit().unwrap();
+    }
+
+    /// Flushes and waits; returns the bytes that compactions have read meanwhile.
+    fn merged_within(&self, seconds: u64) -> u64 {
+        let before = self.db.stats().engine.compaction_read_bytes;
+        self.db.flush().unwrap();
+        self.wait(seconds);
+        self.db.stats().engine.compaction_read_bytes - before
+    }
+
+    /// Deletes rows, or replaces them with short ones.
+    fn shorten(&self, are_deleted: bool, numbers: impl IntoIterator<Item = u32>) {
+        if !are_deleted {
+            return self.put_each(8, numbers);
+        }
+        for number in numbers {
+            self.db.delete(&self.rows, number.to_be_bytes()).unwrap();
+        }
     }
 
     fn table_bytes(&self) -> u64 {
@@ -244,55 +262,85 @@ fn tables_are_not_rewritten_again_and_again_for_deleted_values() {
     assert!(after.values.bytes < before.values.bytes / 3 && times < 4, "{times} times");
 }
 
-/// Returns a database with 3,000 rows of 2 KB in the last level. Their numbers are even.
-fn settled() -> World {
-    let options = Options::new().retention(Duration::from_secs(10)).memtable_bytes(1 << 20);
-    let world = World::on(SimDisk::new(), options);
+/// Returns a database with 3,000 rows of 2 KB in one run. Their numbers are even. The `huge` ones
+/// have 256 KiB.
+fn settled(options: Options, is_tiered: bool, huge: &[u32]) -> World {
+    let options = options.retention(Duration::from_secs(10)).memtable_bytes(1 << 20);
+    let mut world = World::on(SimDisk::new(), options);
+    if is_tiered {
+        world.rows = world.db.keyspace_with("tiered", KeyspaceOptions::new().tiered()).unwrap();
+    }
     world.put_each(2000, (0..6000).step_by(2));
-    world.db.flush().unwrap();
-    world.wait(20);
+    world.put_each(256 << 10, huge.iter().copied());
+    world.merged_within(20);
     world.db.compact().unwrap();
     world
 }
 
+const HUGE: [u32; 8] = [1, 801, 1601, 2401, 3201, 4001, 4801, 5601];
+
 /// All tables were rewritten for each handful.
 #[test]
 fn a_few_deletions_all_over_wait_for_more() {
-    let world = settled();
+    let world = settled(Options::new(), false, &[]);
     let bytes = world.table_bytes();
-    let read_for = |step| {
-        let before = world.db.stats().engine.compaction_read_bytes;
-        for number in (0..6000_u32).step_by(step) {
-            world.db.delete(&world.rows, number.to_be_bytes()).unwrap();
-        }
-        world.db.flush().unwrap();
-        world.wait(20);
-        world.db.stats().engine.compaction_read_bytes - before
-    };
-    let read = read_for(400);
-    assert!(read < bytes / 4, "{read} of {bytes}");
-    read_for(20);
+    for step in [400, 100] {
+        world.shorten(true, (0..6000).step_by(step));
+        let read = world.merged_within(20);
+        assert!(read < bytes / 4, "{read} of {bytes}");
+    }
+    world.shorten(true, (0..6000).step_by(20));
+    world.merged_within(20);
     assert!(world.table_bytes() < bytes * 92 / 100, "{} of {bytes}", world.table_bytes());
+}
+
+/// Huge rows in tables stayed, and above value files each change caused a merge.
+#[test]
+fn a_few_changes_cause_a_merge_only_if_they_hit_huge_rows() {
+    for (large_from, is_tiered, are_deleted) in [
+        (4096, false, true),
+        (4096, false, false),
+        (1 << 20, false, true),
+        (1 << 20, true, true),
+        (4096, true, false),
+    ] {
+        let world = settled(Options::new().large_values(large_from), is_tiered, &HUGE);
+        let (before, seconds) = (world.table_bytes(), if are_deleted { 20 } else { 620 });
+        let case = format!("{large_from} {is_tiered} {are_deleted}");
+        world.shorten(are_deleted, (0..6000).step_by(400));
+        let read = world.merged_within(seconds);
+        assert!(read < before / 4, "{case}: {read} of {before}");
+        world.shorten(are_deleted, HUGE);
+        world.merged_within(seconds);
+        let freed = before.saturating_sub(world.table_bytes());
+        assert!(freed > 7 << 18, "{case}: {freed}");
+    }
 }
 
 /// The new entries were too short for a merge, and too few of them were tombstones.
 #[test]
 fn long_rows_give_their_space_back_if_short_ones_replace_them() {
-    for are_deleted in [false, true] {
-        let world = settled();
+    for (is_tiered, are_deleted) in [(false, false), (false, true), (true, false)] {
+        let world = settled(Options::new(), is_tiered, &[]);
         let before = world.table_bytes();
         if are_deleted {
             world.db.transact(|txn| txn.delete_range(&world.rows, ..)).unwrap();
         }
-        world.put_each(8, (0..6000).filter(|it| (it % 2 == 1) == are_deleted));
+        // One table of a tiered tree has them all, which are more than are looked up.
+        world.put_each(8, (0..6000).filter(|it| is_tiered || (it % 2 == 1) == are_deleted));
         world.put_each(8, (1..6000).step_by(10));
-        world.db.flush().unwrap();
-        world.wait(700);
-        // Whether other entries free anything is only tried later.
-        assert_eq!(world.table_bytes() < before / 2, are_deleted);
-        world.wait(if are_deleted { 0 } else { 3 * 3600 });
+        world.merged_within(700);
         assert!(world.table_bytes() < before / 10, "{} of {before}", world.table_bytes());
     }
+}
+
+#[test]
+fn short_rows_between_long_ones_are_looked_up_once_and_cause_no_merge() {
+    let world = settled(Options::new(), false, &[]);
+    world.put_each(8, (1..6000).step_by(2));
+    assert!(world.merged_within(700) < world.table_bytes() / 4);
+    let operations = world.disk.operations();
+    assert_eq!((world.merged_within(3 * 3600), world.disk.operations()), (0, operations));
 }
 
 /// Only the newest version of a key was looked at, which never passed the retention.

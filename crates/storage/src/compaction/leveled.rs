@@ -1,10 +1,11 @@
 //! The picker of leveled trees: columns of level 0, sizes of levels, garbage, and age.
 
+use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::gain::{Beneath, is_cheap};
+use super::gain::{Beneath, Gain, is_cheap};
 use super::picker::{LAST, Scored, Target, View, is_share, keys_of};
 use super::{Choice, CompactionOptions, READERS_PERCENT, Reason, TreeShape, steps, tiered};
 use crate::manifest::TableMeta;
@@ -241,7 +242,7 @@ fn descend(
     view: &View<'_>,
     level: usize,
     reason: Reason,
-    is_wanted: impl Fn(&TableMeta, &[Arc<TableMeta>]) -> bool,
+    is_wanted: impl Fn(&Arc<TableMeta>, &[Arc<TableMeta>]) -> bool,
 ) -> Option<Choice> {
     let tree = view.tree;
     let mut candidates = Vec::new();
@@ -271,7 +272,7 @@ fn descend(
     })
 }
 
-/// Returns the choice to compact only for garbage. If the disk `is_full`, level 0 does not wait.
+/// Returns the choice to compact only for garbage. If the disk `is_full`, tombstones do not wait.
 pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
     let View { tree, options, .. } = view;
     let percent = options.garbage_percent;
@@ -282,38 +283,28 @@ pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
             }
         }
     }
-    // Tables with tombstones move down to the versions that these hide. In the upper levels it
-    // takes more of them, because a few tombstones among other writes soon move down with those.
-    let is_dense = |table: &TableMeta| {
-        view.is_settled(table) && is_share(table.tombstones, table.entries, 2 * percent)
-    };
+    // Tables with tombstones move down to the versions that these hide.
     let base = sizes(tree, options).base;
     for level in (1..LAST).rev() {
         let found = descend(view, level, Reason::Garbage, |table, lower| {
-            // Some piece of a wide one may be worth it.
             let is_worth_it = || {
-                let keys = (table.first_key().clone(), table.last_key().clone());
-                let deeper = (level + 2..LEVELS).flat_map(|level| tree.overlapped(level, &keys));
-                Beneath::of(lower).above(deeper).is_worth(table.tombstones, options)
+                is_cheap(bytes_of(lower), options)
+                    || Gain::of(view, slice::from_ref(table)).frees_enough(&Beneath::of(lower))
             };
-            is_dense(table) && (steps::is_wide(lower, options) || is_worth_it())
+            // Some piece of a wide one may be worth it.
+            view.is_dense(table) && (is_full || steps::is_wide(lower, options) || is_worth_it())
         });
         if found.is_some() {
             return found;
         }
     }
-    let is_dense = |column: &Column| column.tables.iter().any(|table| is_dense(table));
+    let is_dense = |column: &Column| column.tables.iter().any(|table| view.is_dense(table));
     let dense = Vec::from_iter(columns(tree, base, options).into_iter().filter(is_dense));
     // Together, because scattered tombstones are in all columns, each of which may be cheap.
     let are_cheap = is_full || is_cheap(dense.iter().map(|it| it.base_bytes).sum(), options);
     let frees_enough = |tables: &[Arc<TableMeta>]| {
-        let keys = keys_of(tables);
-        let deeper = (base + 1..LEVELS).flat_map(|level| tree.overlapped(level, &keys));
-        let settled = tables.iter().filter(|table| view.is_settled(table));
-        let rewritten = Beneath::of(tables.iter().chain(tree.overlapped(base, &keys)));
-        let tombstones = settled.map(|it| it.tombstones).sum();
-        rewritten.may_have_rows_for(tombstones, options)
-            || rewritten.above(deeper).is_freed_by(tombstones)
+        let next = Beneath::of(tables.iter().chain(tree.overlapped(base, &keys_of(tables))));
+        Gain::of(view, tables).frees_enough(&next)
     };
     let mut due = dense.into_iter().map(|it| it.tables).filter(|it| are_cheap || frees_enough(it));
     due.find_map(|tables| column_down(view, tables, base, Reason::Garbage))
@@ -323,26 +314,20 @@ pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
 pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     let View { tree, options, .. } = view;
     let base = sizes(tree, options).base;
-    // In a large tree, each small flush would have all tables rewritten for a mere chance.
+    // In a large tree, each flush would have all tables rewritten for a mere chance.
     let is_small = (0..LEVELS).map(|level| tree.bytes(level)).sum::<u64>() <= options.base_bytes;
-    let is_worth_it = |upper: &[&TableMeta], lower: &[Arc<TableMeta>]| {
-        let sum = |of: fn(&TableMeta) -> u64| upper.iter().map(|table| of(table)).sum::<u64>();
-        let (beneath, bytes) = (Beneath::of(lower), sum(|it| it.bytes));
-        // Short rows may replace long ones, or none: the more it costs to find out, the later.
-        let times = bytes_of(lower) / options.multiplier.saturating_mul(bytes).max(1);
-        let has_waited = upper.iter().all(|table| view.is_aged_times(table, times));
-        let replacing =
-            if has_waited { sum(|it| it.distinct_keys) } else { sum(|it| it.tombstones) };
-        view.is_in_proportion(bytes, bytes_of(lower))
-            || beneath.is_replaced_by(replacing, options)
-            || beneath.has_values_for(sum(|it| it.entries))
-            || is_small && beneath.has_much_in_values(options)
+    let is_worth_it = |upper: &[Arc<TableMeta>], lower: &[Arc<TableMeta>]| {
+        let (gain, next) = (Gain::of(view, upper), Beneath::of(lower));
+        view.is_in_proportion(bytes_of(upper), next.bytes)
+            || view.is_in_proportion(gain.hidden_bytes, gain.all.bytes)
+            || is_share(gain.tombstones, next.entries, options.garbage_percent)
+            || next.has_values_for(gain.unseen_entries)
+            || is_small && gain.unseen_entries > 0 && next.has_much_in_values(options)
     };
     let is_aged = |column: &Column| column.tables.iter().all(|table| view.is_aged(table));
     let found = columns(tree, base, options).into_iter().filter(is_aged).find_map(|column| {
         let Column { tables, bytes, apart_bytes, .. } = column;
-        let upper = Vec::from_iter(tables.iter().map(Arc::as_ref));
-        if is_worth_it(&upper, tree.overlapped(base, &keys_of(&tables))) {
+        if is_worth_it(&tables, tree.overlapped(base, &keys_of(&tables))) {
             return column_down(view, tables, base, Reason::Age);
         }
         // Its runs may replace each other's values.
@@ -353,7 +338,7 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     }
     for level in 1..LAST {
         let found = descend(view, level, Reason::Age, |table, lower| {
-            view.is_aged(table) && is_worth_it(&[table], lower)
+            view.is_aged(table) && is_worth_it(slice::from_ref(table), lower)
         });
         if found.is_some() {
             return found;

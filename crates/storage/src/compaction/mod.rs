@@ -54,7 +54,7 @@
 //!   rewritten for that alone if no other merge includes them. A file without references is
 //!   deleted. Merges also gather small files, which flushes of few large values leave.
 //! * Tables that stay in upper levels longer than [`CompactionOptions::age_ms`] are compacted
-//!   downwards, unless the cost is out of proportion to what it may free.
+//!   downwards, unless the cost is out of proportion to what it frees.
 //!
 //! # Readers
 //! What lies above the last level costs each reader time: a scan merges it, a point read looks into
@@ -91,8 +91,9 @@ use std::sync::Arc;
 use base::KeyRange;
 use bytes::Bytes;
 
-pub(crate) use picker::is_share;
+pub(crate) use gain::LOOKED_UP_MAX;
 pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick, pick_on_full_disk};
+pub(crate) use picker::{is_share, unmeasured};
 pub(crate) use run::write_keys;
 pub use run::{Done, Failed, PROGRESS_BYTES, Progress, RunOptions, run, write};
 pub use shape::{InProgress, Shape, TreeShape, ValuesShape};

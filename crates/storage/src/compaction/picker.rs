@@ -3,7 +3,7 @@
 //!
 //! A pure function: the same shape, options, plans in progress, watermark and time give the same
 //! choice. After [`Choice::Nothing`] with nothing in progress, only a flush, a higher watermark, a
-//! later time or more readers can lead to another choice.
+//! later time, a measurement or more readers can lead to another choice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
-use super::gain::Beneath;
+use super::gain::{self, Beneath};
 use super::shape::ValuesShape;
 use super::{
     Choice, CompactionOptions, InProgress, Plan, Reason, Shape, TreeShape, leveled, tiered, values,
@@ -78,6 +78,18 @@ pub fn pick_on_full_disk(
         .or_else(|| values::rewrite(views(worst.as_slice())))
         .or_else(|| views(&[]).find_map(|view| aged(&view)))
         .unwrap_or(Choice::Nothing)
+}
+
+/// Returns the numbers of the tables whose [`TreeShape::hidden_bytes`] could lead to a choice.
+pub(crate) fn unmeasured(
+    shape: &Shape,
+    options: &CompactionOptions,
+    busy: &InProgress,
+    watermark: Timestamp,
+    now_ms: u64,
+) -> Vec<u64> {
+    let view = |tree| View { tree, options, busy, watermark, now_ms, values: &[], worn: &[] };
+    shape.trees.iter().flat_map(|tree| gain::unmeasured(&view(tree))).collect()
 }
 
 fn most_overdue<'a>(views: impl Iterator<Item = View<'a>>) -> Option<Choice> {
@@ -279,6 +291,13 @@ impl View<'_> {
         table.ts_max() <= self.watermark
     }
 
+    /// Returns true if a table is settled and has so many tombstones that they are to move down by
+    /// themselves. A few among other writes soon move down with those.
+    pub(crate) fn is_dense(&self, table: &TableMeta) -> bool {
+        self.is_settled(table)
+            && is_share(table.tombstones, table.entries, 2 * self.options.garbage_percent)
+    }
+
     /// Returns true if a table holds only expiring records, all of transactions that began before
     /// the watermark.
     fn is_expired(&self, table: &TableMeta) -> bool {
@@ -296,15 +315,9 @@ impl View<'_> {
 
     /// Returns true if all entries of a table are old.
     pub(crate) fn is_aged(&self, table: &TableMeta) -> bool {
-        self.is_aged_times(table, 1)
-    }
-
-    /// Returns true if they are so many times as old as that.
-    pub(crate) fn is_aged_times(&self, table: &TableMeta, times: u64) -> bool {
-        let age_ms = self.options.age_ms.saturating_mul(times);
         self.is_settled(table)
             && self.now_ms > 0
-            && table.ts_max().wall_ms().saturating_add(age_ms) <= self.now_ms
+            && table.ts_max().wall_ms().saturating_add(self.options.age_ms) <= self.now_ms
     }
 
     /// Returns the choice to rewrite a table in place, or to drop it, if its garbage can be dropped

@@ -50,13 +50,17 @@ pub struct TreeShape {
     /// What tables cost readers because they lie above others, by number: in bytes that could have
     /// been compacted in that time.
     pub reader_costs: BTreeMap<u64, u64>,
+    /// The bytes of older tables and of value files that tables make garbage, by number. Only some
+    /// are measured.
+    pub hidden_bytes: BTreeMap<u64, u64>,
 }
 
 impl TreeShape {
     /// Arranges tables as a tree.
     pub fn new(id: TreeId, style: Style, tables: Vec<Arc<TableMeta>>) -> TreeShape {
         let levels = arrange(tables, |table| table);
-        TreeShape { id, style, levels, cut_keys: Vec::new(), reader_costs: BTreeMap::new() }
+        let (reader_costs, hidden_bytes) = Default::default();
+        TreeShape { id, style, levels, cut_keys: Vec::new(), reader_costs, hidden_bytes }
     }
 
     /// Returns what a table has cost readers.
@@ -72,9 +76,7 @@ impl TreeShape {
     /// Returns the tables of a level below level 0 that overlap some keys, both ends included.
     pub(crate) fn overlapped(&self, level: usize, keys: &(Bytes, Bytes)) -> &[Arc<TableMeta>] {
         let Some(run) = self.levels.get(level).and_then(|runs| runs.first()) else { return &[] };
-        let start = run.partition_point(|table| table.last_key() < &keys.0);
-        let end = run.partition_point(|table| table.first_key() <= &keys.1);
-        run.get(start..end).unwrap_or_default()
+        overlapped(run, keys)
     }
 
     /// Returns the bytes of value files that the tables of a level refer to.
@@ -86,6 +88,16 @@ impl TreeShape {
     pub fn bytes(&self, level: usize) -> u64 {
         self.tables(level).map(|table| table.bytes).sum()
     }
+}
+
+/// Returns the tables of a run that overlap some keys, both ends included.
+pub(super) fn overlapped<'r>(
+    run: &'r [Arc<TableMeta>],
+    keys: &(Bytes, Bytes),
+) -> &'r [Arc<TableMeta>] {
+    let start = run.partition_point(|table| table.last_key() < &keys.0);
+    let end = run.partition_point(|table| table.first_key() <= &keys.1);
+    run.get(start..end).unwrap_or_default()
 }
 
 impl From<&Version> for Shape {
@@ -105,6 +117,9 @@ impl From<&Version> for Shape {
             reader_costs: (tree.tables())
                 .map(|table| (table.meta.number, table.reader_cost()))
                 .filter(|(_, cost)| *cost > 0)
+                .collect(),
+            hidden_bytes: (tree.tables())
+                .filter_map(|table| Some((table.meta.number, *table.hidden_bytes.get()?)))
                 .collect(),
         });
         let uses = uses_of(version.tables().map(|table| &*table.meta));

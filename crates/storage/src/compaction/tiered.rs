@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use super::gain::Beneath;
+use super::gain::{Gain, is_cheap};
 use super::picker::{Scored, Target, View, is_share};
 use super::{Choice, CompactionOptions, Reason, TreeShape};
 use crate::manifest::TableMeta;
@@ -19,6 +19,10 @@ use crate::manifest::TableMeta;
 /// Smallest number of runs of similar size that are merged: fewer would write each entry more
 /// often.
 const RUNS_MIN: usize = 4;
+
+/// All runs are merged for so many tombstones in a hundred entries. That is fewer than in a leveled
+/// tree, where scans that have to pass them cause a merge, too.
+const TOMBSTONES_PERCENT: u64 = 1;
 
 /// Returns how many of the first runs are of similar size: none is larger than twice the sum of
 /// those before it.
@@ -86,13 +90,12 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
     if rewritten.is_some() {
         return rewritten;
     }
-    let is_dense = |table: &Arc<TableMeta>| {
-        view.is_settled(table) && is_share(table.tombstones, table.entries, 2 * percent)
-    };
-    let dense = view.tree.tables(0).filter(|table| is_dense(table));
-    let tombstones = dense.map(|table| table.tombstones).sum();
-    let is_due =
-        tombstones > 0 && Beneath::of(view.tree.tables(0)).is_worth(tombstones, view.options);
+    let dense = view.tree.tables(0).filter(|table| view.is_dense(table));
+    let tombstones: u64 = dense.map(|table| table.tombstones).sum();
+    let gain = (tombstones > 0).then(|| gain(view))?;
+    let is_due = is_cheap(gain.all.bytes, view.options)
+        || is_share(tombstones, gain.all.entries, TOMBSTONES_PERCENT)
+        || gain.frees_enough(&gain.all);
     is_due.then(|| merge_all(view, Reason::Garbage))?
 }
 
@@ -101,8 +104,14 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     let sizes = run_sizes(view.tree);
     let (&oldest, newer) = sizes.split_last()?;
     let is_aged = view.tree.tables(0).all(|table| view.is_aged(table));
-    let is_cheap = view.is_in_proportion(newer.iter().sum(), oldest);
-    (is_aged && is_cheap).then(|| merge_all(view, Reason::Age))?
+    let is_due = is_aged
+        && !newer.is_empty()
+        && view.is_in_proportion(gain(view).hidden_bytes.max(newer.iter().sum()), oldest);
+    is_due.then(|| merge_all(view, Reason::Age))?
+}
+
+fn gain(view: &View<'_>) -> Gain {
+    Gain::of(view, &Vec::from_iter(view.tree.tables(0).cloned()))
 }
 
 /// Returns the bytes of runs beyond the allowed number.

@@ -40,6 +40,8 @@ pub(super) struct Compactions {
     in_progress: InProgress,
     /// When damage was last met, in milliseconds of the wall clock.
     damage_ms: u64,
+    /// A thread is in [`Engine::measure_hidden`].
+    is_measuring: bool,
 }
 
 impl Compactions {
@@ -95,7 +97,7 @@ impl Engine {
             if self.is_at_rest() { &self.compaction.while_idle() } else { &self.compaction };
         let is_held = || self.holds_compactions.load(Ordering::Acquire);
         let mut pace = |progress| if is_held() { ControlFlow::Break(()) } else { pace(progress) };
-        let (version, choice) = {
+        let (version, choice) = loop {
             let mut compactions = lock(&self.compacting);
             if is_held() {
                 return Ok(Compacted::Stopped);
@@ -114,8 +116,19 @@ impl Engine {
             let choice = pick(&shape, options, in_progress, watermark, now_ms);
             if let Some(plan) = choice.plan() {
                 compactions.in_progress.begin(plan);
+                break (version, choice);
             }
-            (version, choice)
+            let unmeasured =
+                compaction::unmeasured(&shape, options, in_progress, watermark, now_ms);
+            if unmeasured.is_empty() || std::mem::replace(&mut compactions.is_measuring, true) {
+                break (version, choice);
+            }
+            drop((compactions, version));
+            let measured = self.measure_hidden(&unmeasured, &mut pace);
+            lock(&self.compacting).is_measuring = false;
+            if measured.is_break() {
+                return Ok(Compacted::Stopped);
+            }
         };
         let Some(plan) = choice.plan() else {
             // A long read may have ended since the last change, so that old files are no longer in

@@ -24,6 +24,8 @@ pub struct LiveTable {
     /// Its large values in groups of neighbours: the first key of each, and their bytes. Found when
     /// the table is first measured.
     pub(crate) apart: OnceLock<Vec<(Bytes, u64)>>,
+    /// See [`crate::compaction::TreeShape::hidden_bytes`].
+    pub(crate) hidden_bytes: OnceLock<u64>,
 }
 
 impl LiveTable {
@@ -34,6 +36,7 @@ impl LiveTable {
             table,
             reader_cost: AtomicU64::new(0),
             apart: OnceLock::new(),
+            hidden_bytes: OnceLock::new(),
         }
     }
 
@@ -50,7 +53,10 @@ impl LiveTable {
 
     /// Returns the same file with another level or run.
     pub(crate) fn moved(&self, meta: TableMeta) -> LiveTable {
-        LiveTable::new(meta, self.table.clone())
+        LiveTable {
+            hidden_bytes: self.hidden_bytes.clone(),
+            ..LiveTable::new(meta, self.table.clone())
+        }
     }
 
     /// Moves the file to the graveyard once no reader has it any more.
