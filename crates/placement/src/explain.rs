@@ -41,7 +41,9 @@ pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
 /// Says which nodes vote for a shard, and which leads it.
 pub fn say_place(group: u64, voters: &[NodeId], leader: Option<NodeId>) -> String {
     match (voters, leader) {
-        ([], _) => format!("no node says that it leads shard {group}: most of its nodes are away"),
+        ([], _) => format!(
+            "no node says that it leads shard {group}: if that lasts, most of its nodes are away"
+        ),
         (_, Some(leader)) => {
             format!("shard {group} is on {}, and node {leader} leads it", names(voters))
         }
@@ -263,7 +265,7 @@ mod tests {
         check(4, |layout, _| drained(layout, 1), &[place, moves, load]);
         let ordered = |_: &mut Layout, shard: &mut Placed| {
             let nodes = shard.voters.clone();
-            shard.plan = Some(Plan { was: nodes.clone(), nodes, why: Reason::Order });
+            shard.plan = Some(Plan { was: nodes.clone(), nodes, why: Reason::Order, newest: None });
             shard.missing = vec![NodeId(3)];
         };
         check(4, ordered, &[place, "an operator has moved it", "node 3 lacked data", load]);

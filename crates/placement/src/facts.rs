@@ -10,6 +10,7 @@
 //!   | is damaged | hands over | copies | settings | is cut off | is full | write ms
 //!   | judges links | unsteady: count | node | … | distance ms | chosen: term, 0 for none | node
 //!   | unheard: count | node | … | newest member | has a broken link
+//!   | begun orders: count | group | its newest replica then | …
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
@@ -23,6 +24,7 @@ use std::collections::BTreeMap;
 
 use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use bytes::Bytes;
+use raft::ReplicaId;
 
 use crate::addresses::NodeId;
 use crate::plan::{Plan, Reason, Room};
@@ -100,7 +102,7 @@ impl Facts {
             put_varint(&mut out, *started);
         }
         put_varint(&mut out, self.plans.len() as u64);
-        for (group, Plan { was, nodes, why }) in &self.plans {
+        for (group, Plan { was, nodes, why, .. }) in &self.plans {
             put_varint(&mut out, *group);
             let why = Reason::ALL.iter().position(|reason| reason == why);
             put_varint(&mut out, why.unwrap_or_default() as u64);
@@ -123,6 +125,10 @@ impl Facts {
                 put_nodes(&mut out, &links.unheard);
                 put_varint(&mut out, links.newest.0);
                 out.push(links.is_end.into());
+                let begun =
+                    self.plans.iter().filter_map(|(group, it)| Some([*group, it.newest?.0]));
+                put_varint(&mut out, begun.clone().count() as u64);
+                begun.flatten().for_each(|number| put_varint(&mut out, number));
             }
         }
         Bytes::from(out)
@@ -149,7 +155,7 @@ impl Facts {
             let (was, nodes) = (read_nodes(reader)?, read_nodes(reader)?);
             // A reason of a newer program: the shard moves all the same.
             let why = Reason::ALL.get(why as usize).copied().unwrap_or(Reason::Load);
-            plans.insert(group, Plan { was, nodes, why });
+            plans.insert(group, Plan { was, nodes, why, newest: None });
         }
         let usage = (!reader.rest().is_empty()).then(|| Usage::decode(reader)).transpose()?;
         let mut facts = Facts { zone, room, drained, plans, usage, ..Facts::default() };
@@ -172,6 +178,10 @@ impl Facts {
         self.chosen = Some((reader.varint()?, NodeId(reader.varint()?))).filter(|it| it.0 > 0);
         let (unheard, newest) = (read_nodes(reader)?, NodeId(reader.varint()?));
         self.links = Some(LinkFacts { unheard, newest, is_end: reader.u8()? == 1 });
+        for _ in 0..reader.varint()? {
+            let (group, newest) = (reader.varint()?, ReplicaId(reader.varint()?));
+            self.plans.entry(group).and_modify(|plan| plan.newest = Some(newest));
+        }
         Ok(())
     }
 }
@@ -193,7 +203,8 @@ mod tests {
     #[test]
     fn announcements_survive_the_way_and_no_cut_does() {
         let ids = |nodes: [u64; 3]| nodes.map(NodeId).to_vec();
-        let plan = Plan { was: ids([1, 2, 3]), nodes: ids([2, 3, 700]), why: Reason::Order };
+        let plan =
+            Plan { was: ids([1, 2, 3]), nodes: ids([2, 3, 700]), why: Reason::Order, newest: None };
         let drained = BTreeMap::from([(NodeId(1), 1 << 40)]);
         let (zone, plans) = ("a".to_string(), BTreeMap::from([(900, plan)]));
         let older = Facts { zone, room: Room::Scarce, drained, plans, ..Facts::default() };
@@ -224,7 +235,8 @@ mod tests {
         assert_eq!(Facts::decode(&stopping.encode()), Some(stopping));
         let links =
             Some(LinkFacts { unheard: ids([1, 2, 700]), newest: NodeId(900), is_end: true });
-        let whole = Facts { links, ..facts };
+        let mut whole = Facts { links, ..facts };
+        whole.plans.entry(900).and_modify(|plan| plan.newest = Some(ReplicaId(3 << 32 | 2)));
         assert_eq!(Facts::decode(&[&whole.encode()[..], b"more"].concat()), Some(whole));
     }
 }

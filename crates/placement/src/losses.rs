@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn a_node_is_needed_by_a_shard_that_is_on_its_way_there() {
         let [was, nodes] = [[2, 3, 4], [2, 4, 5]].map(|nodes| nodes.map(NodeId).to_vec());
-        let plan = Some(Plan { was: was.clone(), nodes, why: Reason::Order });
+        let plan = Some(Plan { was: was.clone(), nodes, why: Reason::Order, newest: None });
         let shard = Placed { voters: was, plan, ..Placed::default() };
         let layout = Layout { shards: [(7, shard)].into(), ..Layout::default() };
         let is_needed = |away| needs(&layout, NodeId(5), |it| it.0 != away, |_| false).is_some();

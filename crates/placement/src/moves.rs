@@ -158,7 +158,13 @@ impl Placement {
 
     /// Has the leader of a shard carry a plan out.
     pub(crate) fn order(&mut self, group: u64, plan: Plan, now: Ticks) {
-        self.is_new |= self.facts.plans.get(&group) != Some(&plan);
+        // The operator wants it now, however old the same order is that some node still announces.
+        let leads = self.layout.shards.get(&group).is_some_and(|it| it.leader == Some(self.own));
+        let known = self.facts.plans.get(&group);
+        let same = known.filter(|it| leads && it.was == plan.was && it.nodes == plan.nodes);
+        let plan = Plan { newest: same.and_then(|it| it.newest), ..plan };
+        self.is_new |= known != Some(&plan);
+        self.is_stale |= known != Some(&plan);
         self.hold(group, plan, now);
     }
 
@@ -191,7 +197,10 @@ impl Placement {
             let has_plans = heard.chain([&self.facts]).any(|facts| !facts.plans.is_empty());
             self.look_at_nodes(first, addresses, now);
             if std::mem::take(&mut self.has_new_usage) || is_stale || has_plans {
+                let config = |group| Some(&**led(group)?.raft().current_config().1);
+                self.drop_undone_orders(config);
                 self.look_at_shards(all, |group| led(group).is_some(), now);
+                self.mark_orders(config);
             }
         }
         let (mut balance, mut requests) = (Vec::new(), Vec::new());
@@ -345,6 +354,7 @@ impl Placement {
         if voters == plan.nodes {
             // Only an operator's is kept from now on.
             plan.was.clone_from(&plan.nodes);
+            plan.newest = None;
             return Some(plan).filter(|plan| plan.why == Reason::Order);
         }
         let is_usable =
@@ -516,7 +526,7 @@ mod tests {
         let up = |node| (NodeId(node), Candidate { is_up: true, ..Candidate::default() });
         placement.layout.nodes = (2..=5).map(up).collect();
         let is_kept = |was: &[u64], nodes: &[u64], voters: &[u64]| {
-            let plan = Plan { was: ids(was), nodes: ids(nodes), why: Reason::Load };
+            let plan = Plan { was: ids(was), nodes: ids(nodes), why: Reason::Load, newest: None };
             placement.still(plan, &ids(voters)).is_some()
         };
         assert!(is_kept(&[1, 2, 3], &[1, 2, 4], &[1, 2, 3]), "it has its vote already");
@@ -542,7 +552,9 @@ mod tests {
     /// Returns true if the plan to move a copy from node 3 to node 4 is kept.
     fn is_move_kept(why: Reason, change: fn(&mut Layout)) -> bool {
         let [was, nodes] = [[1, 2, 3], [1, 2, 4]].map(|nodes| nodes.map(NodeId).to_vec());
-        five_nodes(change).still(Plan { was: was.clone(), nodes, why }, &was).is_some()
+        five_nodes(change)
+            .still(Plan { was: was.clone(), nodes, why, newest: None }, &was)
+            .is_some()
     }
 
     #[test]
@@ -566,7 +578,8 @@ mod tests {
     #[test]
     fn a_plan_for_fewer_copies_is_void_once_one_that_it_keeps_is_silent() {
         let was = [1, 2, 3, 4, 5].map(NodeId);
-        let plan = Plan { was: was.into(), nodes: was[..3].into(), why: Reason::First };
+        let plan =
+            Plan { was: was.into(), nodes: was[..3].into(), why: Reason::First, newest: None };
         let is_kept = |change| five_nodes(change).still(plan.clone(), &was).is_some();
         assert!(is_kept(|it| node(it, 4).is_up = false));
         assert!(!is_kept(|it| node(it, 3).is_up = false));
@@ -582,6 +595,7 @@ mod tests {
             was: was.to_vec(),
             nodes: nodes.to_vec(),
             why: Reason::Order,
+            newest: None,
         };
         let plan = |it: &mut Placement, voters| it.plan_of(7, voters, Vec::new(), true, Ticks(0));
         let mut placement = five_nodes(|_| {});

@@ -31,6 +31,8 @@ mod relief;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use raft::ReplicaId;
+
 use self::balance::is_clearly_more;
 use self::partners::{Partners, sort_along_ring};
 pub(crate) use self::relief::{BUSY, GIVEN_AT_ONCE, Relief};
@@ -71,6 +73,8 @@ pub(crate) struct Plan {
     /// The voters that it leads to, sorted.
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) why: Reason,
+    /// The newest replica of the group when a leader took it up; only of an open order.
+    pub(crate) newest: Option<ReplicaId>,
 }
 
 impl Plan {
@@ -273,7 +277,7 @@ impl Layout {
             () if !voters.iter().all(stays) => Reason::Drained,
             () => Reason::First,
         };
-        Next::Go(Plan { was: voters.to_vec(), nodes, why })
+        Next::Go(Plan { was: voters.to_vec(), nodes, why, newest: None })
     }
 
     /// Adds nodes without a copy until there are enough, or no others. Returns true if busy ones
@@ -467,7 +471,7 @@ pub(crate) fn replaced(voters: &[NodeId], from: NodeId, to: NodeId, why: Reason)
     let mut nodes: Vec<_> = voters.iter().copied().filter(|node| *node != from).collect();
     nodes.push(to);
     nodes.sort_unstable();
-    Plan { was: voters.to_vec(), nodes, why }
+    Plan { was: voters.to_vec(), nodes, why, newest: None }
 }
 
 /// Mixes the numbers of a group and a node, as SplitMix64 does.

@@ -1,15 +1,18 @@
 //! Orders that a node must not announce any more. While it was suspended or cut off, the operator
 //! may have finished the move through another node, and moved the shard back.
 //!
-//! An operator who still waits repeats the order.
+//! The leader of the shard marks an order with the newest replica of the group. A node that gets
+//! the shard back has a newer one, so each later leader sees that the order is old.
 //!
-//! # Limits
-//! An order does not say for which configuration it was. So a leader of the shard that is cut off
-//! for less than [`super::HELD_MS`] may still bring one back.
+//! The node that an operator has asked may have no replica, and its order has no mark. It withdraws
+//! that when it was suspended, or does not lead the cluster any more. An operator who still waits
+//! repeats the order.
 
-use raft::Ticks;
+use cluster::node_of;
+use raft::{Config, Ticks};
 
 use super::{PLAN_MS, Placement};
+use crate::addresses::NodeId;
 use crate::plan::Plan;
 
 /// Time without a look at the shards after which a node counts as suspended. It has a
@@ -28,7 +31,27 @@ impl Placement {
         }
     }
 
-    /// Marks the orders of other nodes that are carried out. One that is silent does not say so.
+    /// Marks the open orders for the groups that this node leads, of which `led` has the members.
+    pub(super) fn mark_orders<'c>(&mut self, led: impl Fn(u64) -> Option<&'c Config>) {
+        for (group, plan) in self.facts.plans.iter_mut().filter(|(_, it)| it.is_open_order()) {
+            plan.newest = plan.newest.or_else(|| Some(led(*group)?.highest_id));
+        }
+    }
+
+    /// Forgets the orders for these groups that would remove a replica newer than themselves.
+    pub(super) fn drop_undone_orders<'c>(&mut self, led: impl Fn(u64) -> Option<&'c Config>) {
+        let is_undone = |group: u64, plan: &Plan| {
+            let Some((newest, config)) = plan.newest.zip(led(group)) else { return false };
+            let mut newer = config.voters.iter().filter(|id| **id > newest);
+            newer.any(|id| !plan.nodes.contains(&NodeId(node_of(*id).0)))
+        };
+        let heard = self.heard.values_mut().flat_map(|heard| &mut heard.facts);
+        for facts in heard.chain([&mut self.facts]) {
+            facts.plans.retain(|group, plan| !is_undone(*group, plan));
+        }
+    }
+
+    /// Closes the orders of other nodes that are carried out. One that is silent does not say so.
     pub(super) fn close_heard_orders(&mut self) {
         let told = self.heard.values_mut().flat_map(|heard| &mut heard.facts);
         for (group, plan) in told.flat_map(|facts| &mut facts.plans) {
@@ -55,7 +78,6 @@ impl Placement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::addresses::NodeId;
     use crate::moves::tests::five_nodes;
 
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -76,6 +98,38 @@ mod tests {
         assert_eq!(order(&mut node, 5001), None);
         assert_eq!(node.plan_of(7, &VOTERS, vec![plan], true, Ticks(5001)), None);
         assert_eq!([6000, 6001].map(|now| order(&mut node, now).is_some()), [false, true]);
+    }
+
+    /// A leader that was cut off for some seconds undid a later move.
+    #[test]
+    fn an_order_does_not_remove_a_replica_that_is_newer() {
+        let [mut old, mut next] = [(); 2].map(|()| five_nodes(|_| {}));
+        order(&mut old, 1).unwrap();
+        let begun = Config::new(&[1, 2, 3], &[]);
+        old.mark_orders(|_| Some(&begun));
+        next.heard.entry(NodeId(2)).or_default().facts = Some(old.facts.clone());
+        let again = |node: u64| 1 << 32 | node;
+        for (voters, count) in [([1, 2, 4], 1), ([1, 3, again(2)], 1), ([1, 2, again(3)], 0)] {
+            let config = Config::new(&voters, &[]);
+            for node in [&mut old, &mut next] {
+                node.drop_undone_orders(|_| Some(&config));
+                node.mark_orders(|_| Some(&config));
+            }
+            let heard = next.facts_of(NodeId(2)).unwrap();
+            assert_eq!([old.facts.plans.len(), heard.plans.len()], [count; 2], "{voters:?}");
+        }
+    }
+
+    #[test]
+    fn an_order_that_is_given_again_loses_its_mark_except_at_the_leader() {
+        for leader in [1, 2] {
+            let (mut node, config) = (five_nodes(|_| {}), Config::new(&[1, 2, 3], &[]));
+            order(&mut node, 1).unwrap();
+            node.mark_orders(|_| Some(&config));
+            let shard = node.layout.shards.get_mut(&7).unwrap();
+            (shard.leader, shard.plan) = (Some(NodeId(leader)), node.facts.plans.get(&7).cloned());
+            assert_eq!(order(&mut node, 2).unwrap().newest.is_some(), leader == 1);
+        }
     }
 
     #[test]

@@ -304,7 +304,12 @@ fn load_moves_what_an_operator_has_not_placed_and_no_copy_to_a_zone_that_has_one
             layout.shards.insert(group, Placed { voters: ids(voters), ..placed() });
         }
         let order = |voters: &[NodeId]| {
-            Some(Plan { was: voters.to_vec(), nodes: voters.to_vec(), why: Reason::Order })
+            Some(Plan {
+                was: voters.to_vec(),
+                nodes: voters.to_vec(),
+                why: Reason::Order,
+                newest: None,
+            })
         };
         let moves = layout.balance();
         let shown: Vec<_> = moves.iter().map(|(group, plan)| (*group, &plan.nodes[..])).collect();
