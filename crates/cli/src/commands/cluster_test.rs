@@ -24,6 +24,7 @@ mod native;
 mod network;
 mod shards;
 mod sockets;
+mod upgrades;
 mod watches;
 
 use std::io::Write;
@@ -72,6 +73,11 @@ pub(crate) struct Args {
     /// under load, before the faults begin.
     #[arg(long, value_name = "PROGRAM", value_parser = paths::parser())]
     from: Option<PathBuf>,
+
+    /// The faults come during the upgrade: the nodes get this program one by one, in the course
+    /// of the test.
+    #[arg(long, requires = "from", conflicts_with = "fill")]
+    mixed: bool,
 
     /// Lets the clients use the API of etcd, which every node serves.
     #[arg(long, conflicts_with_all = ["from", "fill"])]
@@ -172,8 +178,8 @@ struct Cluster {
     replicas: u32,
     /// Counts directories: an erased node gets a new one.
     directories: Vec<u32>,
-    /// The older program, until all nodes run this one.
-    from: Option<PathBuf>,
+    /// The older program of each node, until it runs this one.
+    from: Vec<Option<PathBuf>>,
     /// Whether disks and clocks can fail, and nodes compare their data all the time.
     has_faults: bool,
     /// Where the nodes serve the API of etcd, if the clients use that.
@@ -192,7 +198,7 @@ async fn start(args: &Args, directory: &Path) -> Result<(Cluster, Database)> {
         can_lose: (replicas - 1) / 2,
         replicas,
         directories: vec![0; count],
-        from: args.from.clone(),
+        from: vec![args.from.clone(); count],
         has_faults: args.fill.is_none(),
         hardship: Hardship::default(),
         etcd: args.etcd.then(|| Arc::new(Mutex::new(vec![String::new(); count]))),
@@ -216,7 +222,9 @@ async fn test(args: &Args, directory: &Path) -> Result<Counts> {
     let (mut cluster, db) = start(args, directory).await?;
     let until = Instant::now() + Duration::from_secs_f64(args.minutes * 60.0);
     let mut counts = Counts::default();
-    if cluster.from.take().is_some() {
+    if args.mixed {
+        cluster.upgrade_among_faults(args, &db, &mut counts).await?;
+    } else if args.from.is_some() {
         cluster.upgrade(&db, &mut counts).await?;
     }
     while counts.rounds == 0 || Instant::now() < until {
@@ -238,8 +246,8 @@ impl Cluster {
             advertise: Some(addresses[at].clone()),
             replicas: self.replicas,
             join: if self.nodes.is_empty() { Vec::new() } else { addresses.clone() },
-            program: self.from.clone(),
-            has_faults: self.has_faults && self.from.is_none(),
+            program: self.from[at].clone(),
+            has_faults: self.has_faults && self.from[at].is_none(),
             has_etcd: self.etcd.is_some(),
         })?;
         self.network.set_target(at, &node.address, node.id());
@@ -310,26 +318,6 @@ impl Cluster {
 
     fn directory_of(&self, at: usize) -> PathBuf {
         self.directory.join(format!("node{}-{}", at + 1, self.directories[at]))
-    }
-
-    /// Restarts one node after the other with this program. No transaction may fail.
-    async fn upgrade(&mut self, db: &Database, counts: &mut Counts) -> Result {
-        let seed = self.random.next_u64();
-        let workload = Workload::start(db, &self.network.addresses, counts.rounds, seed).await?;
-        for at in 0..self.nodes.len() {
-            tracing_line(&format!("node {} gets this program", at + 1));
-            self.nodes[at].stop();
-            self.nodes[at] = self.start(at)?;
-            self.whole().await?;
-        }
-        workload.end(counts).await?;
-        match counts.unknown {
-            0 => Ok(()),
-            unknown => {
-                let what = format!("{unknown} commits were in doubt while nodes were upgraded");
-                Err(Failure::new(what))
-            }
-        }
     }
 
     /// Runs clients while faults happen, then checks their histories.
