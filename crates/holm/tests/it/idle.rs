@@ -339,8 +339,10 @@ fn short_rows_between_long_ones_are_looked_up_once_and_cause_no_merge() {
     let world = settled(Options::new(), false, &[]);
     world.put_each(8, (1..6000).step_by(2));
     assert!(world.merged_within(700) < world.table_bytes() / 4);
-    let operations = world.disk.operations();
-    assert_eq!((world.merged_within(3 * 3600), world.disk.operations()), (0, operations));
+    let looked_up = || world.db.stats().engine.table_reads.filter_negatives;
+    let before = looked_up();
+    assert_eq!((world.merged_within(3 * 3600), looked_up()), (0, before));
+    assert!(before > 2000, "{before}");
 }
 
 /// Only the newest version of a key was looked at, which never passed the retention.
@@ -354,4 +356,24 @@ fn a_key_that_is_written_again_and_again_gives_its_large_value_back() {
         world.wait(20);
     }
     assert!(world.table_bytes() < 256 << 10, "{}", world.table_bytes());
+}
+
+#[test]
+fn keys_that_could_not_be_looked_up_are_tried_again_later() {
+    let world = settled(Options::new(), false, &HUGE);
+    world.shorten(true, HUGE);
+    world.merged_within(1);
+    let mut tables = world.disk.files();
+    tables
+        .retain(|(path, bytes)| path.extension().is_some_and(|it| it == "table") && *bytes < 2000);
+    let flip = || tables.iter().for_each(|(path, _)| world.disk.flip_bit(path, 20, 0).unwrap());
+    let values_after = |seconds| {
+        world.wait(seconds);
+        world.db.stats().engine.values.bytes >> 18
+    };
+    flip();
+    assert_eq!(values_after(20), 8);
+    assert!(world.db.stats().damage.is_some());
+    flip();
+    assert_eq!([values_after(20), values_after(600)], [8, 0]);
 }

@@ -8,6 +8,10 @@
 //!   tombstones, or short rows     a sample is. It may miss a huge value, so those are guessed
 //!   any other table               hides about its own length; huge values are guessed
 //! ```
+//!
+//! # Limits
+//! An entry that hides a huge value several levels down may end up among many others on its way.
+//! It moves on only with those, or by hand.
 
 use std::sync::Arc;
 
@@ -27,6 +31,9 @@ const CHEAP_TABLES: u64 = 4;
 
 /// More are if the tombstones free this percentage of their rows or bytes.
 const FREED_PERCENT: u64 = 5;
+
+/// The same if the disk is nearly full.
+const FREED_PERCENT_IF_FULL: u64 = 1;
 
 /// Tables are rewritten for other entries that may replace values of so many times their length.
 const REPLACED_TIMES: u64 = 4;
@@ -92,7 +99,7 @@ impl Gain {
         let hidden = settled().filter_map(|table| tree.hidden_bytes.get(&table.number).copied());
         Gain {
             tombstones: settled().map(|table| table.tombstones).sum(),
-            hidden_bytes: hidden.fold(0, u64::saturating_add),
+            hidden_bytes: hidden.sum(),
             unseen_entries: unseen().map(|table| table.entries).sum(),
             has_unseen_tombstones: unseen().any(|table| view.is_dense(table)),
             all: Beneath::of(tables.iter().chain(deeper)),
@@ -100,11 +107,11 @@ impl Gain {
     }
 
     /// Returns true if the tombstones are worth the next merge, which rewrites these tables.
-    pub(super) fn frees_enough(&self, next: &Beneath) -> bool {
-        is_share(self.tombstones, next.entries, FREED_PERCENT)
-            || is_share(self.hidden_bytes, self.all.bytes, FREED_PERCENT)
-            || self.has_unseen_tombstones
-                && is_share(self.all.value_bytes, next.bytes, FREED_PERCENT)
+    pub(super) fn frees_enough(&self, next: &Beneath, is_full: bool) -> bool {
+        let percent = if is_full { FREED_PERCENT_IF_FULL } else { FREED_PERCENT };
+        is_share(self.tombstones, next.entries, percent)
+            || is_share(self.hidden_bytes, next.bytes, percent)
+            || self.has_unseen_tombstones && is_share(self.all.value_bytes, next.bytes, percent)
     }
 }
 
@@ -117,17 +124,17 @@ fn is_small(table: &TableMeta, options: &CompactionOptions) -> bool {
     table.distinct_keys <= LOOKED_UP_MAX && table.bytes <= options.table_bytes / SMALL_PART
 }
 
-/// Returns the numbers of the tables that wait for a measurement.
+/// Returns the numbers of the tables to measure next.
 pub(super) fn unmeasured(view: &View<'_>) -> Vec<u64> {
     let TreeShape { levels, hidden_bytes, .. } = view.tree;
     let runs = Vec::from_iter(levels.iter().flatten());
-    let mut numbers = Vec::new();
+    let mut all = Vec::new();
     for (at, run) in runs.iter().enumerate().take(runs.len().saturating_sub(1)) {
-        let may_hide_much = |table: &TableMeta| {
+        let may_hide_much = |table: &Arc<TableMeta>| {
             let keys = (table.first_key().clone(), table.last_key().clone());
             let older = runs[at + 1..].iter().flat_map(|run| overlapped(run, &keys));
             let beneath = Beneath::of(older);
-            let has_short_rows = beneath.row_bytes() >= 2 * table.bytes / table.entries.max(1);
+            let has_short_rows = beneath.row_bytes() >= 2 * Beneath::of([table]).row_bytes();
             beneath.entries > 0
                 && (has_short_rows || view.is_dense(table) || is_small(table, view.options))
         };
@@ -137,9 +144,14 @@ pub(super) fn unmeasured(view: &View<'_>) -> Vec<u64> {
                 && !view.busy.has(table.number)
                 && may_hide_much(table)
         });
-        numbers.extend(due.map(|table| table.number));
+        all.extend(due);
     }
-    numbers
+    // Their merges must not wait for the others: the database may be open only for a moment.
+    let is_urgent = |table: &&Arc<TableMeta>| view.is_dense(table) || is_small(table, view.options);
+    if all.iter().any(is_urgent) {
+        all.retain(is_urgent);
+    }
+    all.iter().map(|table| table.number).collect()
 }
 
 #[cfg(test)]
@@ -154,7 +166,7 @@ mod tests {
                 let (tombstones, hidden_bytes, unseen_entries) = (count, 0, count);
                 let gain =
                     Gain { tombstones, hidden_bytes, unseen_entries, has_unseen_tombstones, all };
-                (gain.frees_enough(&gain.all), gain.all.has_values_for(count))
+                (gain.frees_enough(&gain.all, false), gain.all.has_values_for(count))
             })
         };
         assert_eq!(judge(0, 0, true), [(false, false), (true, false)]);

@@ -272,7 +272,7 @@ fn descend(
     })
 }
 
-/// Returns the choice to compact only for garbage. If the disk `is_full`, tombstones do not wait.
+/// Returns the choice to compact only for garbage. If the disk `is_full`, level 0 does not wait.
 pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
     let View { tree, options, .. } = view;
     let percent = options.garbage_percent;
@@ -289,10 +289,11 @@ pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
         let found = descend(view, level, Reason::Garbage, |table, lower| {
             let is_worth_it = || {
                 is_cheap(bytes_of(lower), options)
-                    || Gain::of(view, slice::from_ref(table)).frees_enough(&Beneath::of(lower))
+                    || Gain::of(view, slice::from_ref(table))
+                        .frees_enough(&Beneath::of(lower), is_full)
             };
             // Some piece of a wide one may be worth it.
-            view.is_dense(table) && (is_full || steps::is_wide(lower, options) || is_worth_it())
+            view.is_dense(table) && (steps::is_wide(lower, options) || is_worth_it())
         });
         if found.is_some() {
             return found;
@@ -304,7 +305,7 @@ pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
     let are_cheap = is_full || is_cheap(dense.iter().map(|it| it.base_bytes).sum(), options);
     let frees_enough = |tables: &[Arc<TableMeta>]| {
         let next = Beneath::of(tables.iter().chain(tree.overlapped(base, &keys_of(tables))));
-        Gain::of(view, tables).frees_enough(&next)
+        Gain::of(view, tables).frees_enough(&next, is_full)
     };
     let mut due = dense.into_iter().map(|it| it.tables).filter(|it| are_cheap || frees_enough(it));
     due.find_map(|tables| column_down(view, tables, base, Reason::Garbage))
@@ -318,8 +319,7 @@ pub(crate) fn aged(view: &View<'_>) -> Option<Choice> {
     let is_small = (0..LEVELS).map(|level| tree.bytes(level)).sum::<u64>() <= options.base_bytes;
     let is_worth_it = |upper: &[Arc<TableMeta>], lower: &[Arc<TableMeta>]| {
         let (gain, next) = (Gain::of(view, upper), Beneath::of(lower));
-        view.is_in_proportion(bytes_of(upper), next.bytes)
-            || view.is_in_proportion(gain.hidden_bytes, gain.all.bytes)
+        view.is_in_proportion(bytes_of(upper).max(gain.hidden_bytes), next.bytes)
             || is_share(gain.tombstones, next.entries, options.garbage_percent)
             || next.has_values_for(gain.unseen_entries)
             || is_small && gain.unseen_entries > 0 && next.has_much_in_values(options)

@@ -103,7 +103,7 @@ fn most_overdue<'a>(views: impl Iterator<Item = View<'a>>) -> Option<Choice> {
 fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
     match view.tree.style {
         Style::Leveled => leveled::garbage(view, is_full),
-        Style::Tiered => tiered::garbage(view),
+        Style::Tiered => tiered::garbage(view, is_full),
     }
 }
 

@@ -83,7 +83,7 @@ fn merge_all(view: &View<'_>, reason: Reason) -> Option<Choice> {
 }
 
 /// Returns the choice to compact only for garbage.
-pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
+pub(crate) fn garbage(view: &View<'_>, is_full: bool) -> Option<Choice> {
     let percent = view.options.garbage_percent;
     let mut tables = view.tree.tables(0);
     let rewritten = tables.find_map(|table| view.rewrite(table, percent, Reason::Garbage));
@@ -95,7 +95,7 @@ pub(crate) fn garbage(view: &View<'_>) -> Option<Choice> {
     let gain = (tombstones > 0).then(|| gain(view))?;
     let is_due = is_cheap(gain.all.bytes, view.options)
         || is_share(tombstones, gain.all.entries, TOMBSTONES_PERCENT)
-        || gain.frees_enough(&gain.all);
+        || gain.frees_enough(&gain.all, is_full);
     is_due.then(|| merge_all(view, Reason::Garbage))?
 }
 

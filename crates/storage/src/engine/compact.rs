@@ -42,12 +42,24 @@ pub(super) struct Compactions {
     damage_ms: u64,
     /// A thread is in [`Engine::measure_hidden`].
     is_measuring: bool,
+    /// When that has failed, if it did the last time.
+    unmeasured_ms: Option<u64>,
 }
 
 impl Compactions {
     /// Returns the running compactions.
     pub(super) fn busy(&self) -> &InProgress {
         &self.in_progress
+    }
+
+    /// Returns false if a measurement is under way, or one has failed a short while ago.
+    fn begin_measuring(&mut self, now_ms: u64) -> bool {
+        self.unmeasured_ms.is_none_or(|failed_ms| now_ms.abs_diff(failed_ms) >= DAMAGE_PAUSE_MS)
+            && !std::mem::replace(&mut self.is_measuring, true)
+    }
+
+    fn end_measuring(&mut self, failed_ms: Option<u64>) {
+        (self.is_measuring, self.unmeasured_ms) = (false, failed_ms);
     }
 }
 
@@ -120,13 +132,13 @@ impl Engine {
             }
             let unmeasured =
                 compaction::unmeasured(&shape, options, in_progress, watermark, now_ms);
-            if unmeasured.is_empty() || std::mem::replace(&mut compactions.is_measuring, true) {
+            if unmeasured.is_empty() || !compactions.begin_measuring(now_ms) {
                 break (version, choice);
             }
             drop((compactions, version));
             let measured = self.measure_hidden(&unmeasured, &mut pace);
-            lock(&self.compacting).is_measuring = false;
-            if measured.is_break() {
+            lock(&self.compacting).end_measuring(measured.is_err().then_some(now_ms));
+            if measured?.is_break() {
                 return Ok(Compacted::Stopped);
             }
         };

@@ -30,12 +30,12 @@ const LOOK_UP_BYTES: u64 = 4 << 10;
 
 impl Engine {
     /// Measures the tables with these numbers, until a flush or a merge changes what is due.
-    /// Breaks if `pace` does.
+    /// Breaks if `pace` does. An error with one table leaves the others measured.
     pub(super) fn measure_hidden(
         &self,
         numbers: &[u64],
         mut pace: impl FnMut(Progress) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
+    ) -> Result<ControlFlow<()>> {
         let (mut read_bytes, mut told_bytes) = (0, 0);
         let mut count = |bytes| {
             read_bytes += bytes;
@@ -46,20 +46,22 @@ impl Engine {
             pace(Progress { read_bytes, written_bytes: 0 })
         };
         let version = self.version();
-        for runs in version.trees().iter().map(|tree| tree.runs()) {
-            for (at, run) in runs.iter().enumerate() {
-                for table in run.tables().iter().filter(|it| numbers.contains(&it.meta.number)) {
-                    let measured = hidden_bytes(table, &runs[at + 1..], &mut count);
-                    // A merge then reports the error, and is tried again.
-                    let bytes = measured.unwrap_or(ControlFlow::Continue(u64::MAX))?;
-                    table.hidden_bytes.get_or_init(|| bytes);
-                    if !Arc::ptr_eq(&version, &self.version()) {
-                        return ControlFlow::Continue(());
-                    }
-                }
+        let tables = version.trees().iter().flat_map(|tree| {
+            let runs = tree.runs().iter().zip(1..).map(|(run, next)| (run, &tree.runs()[next..]));
+            runs.flat_map(|(run, older)| run.tables().iter().map(move |table| (table, older)))
+        });
+        let mut outcome = Ok(ControlFlow::Continue(()));
+        for (table, older) in tables.filter(|(it, _)| numbers.contains(&it.meta.number)) {
+            match hidden_bytes(table, older, &mut count) {
+                Ok(ControlFlow::Continue(bytes)) => _ = table.hidden_bytes.set(bytes),
+                Ok(ControlFlow::Break(())) => return Ok(ControlFlow::Break(())),
+                Err(error) => outcome = Err(error),
+            }
+            if !Arc::ptr_eq(&version, &self.version()) {
+                break;
             }
         }
-        ControlFlow::Continue(())
+        outcome
     }
 }
 
