@@ -158,11 +158,8 @@ impl Placement {
 
     /// Has the leader of a shard carry a plan out.
     pub(crate) fn order(&mut self, group: u64, plan: Plan, now: Ticks) {
-        // The operator wants it now, however old the same order is that some node still announces.
-        let leads = self.layout.shards.get(&group).is_some_and(|it| it.leader == Some(self.own));
+        let plan = Plan { newest: self.mark_at_leader(group, &plan), ..plan };
         let known = self.facts.plans.get(&group);
-        let same = known.filter(|it| leads && it.was == plan.was && it.nodes == plan.nodes);
-        let plan = Plan { newest: same.and_then(|it| it.newest), ..plan };
         self.is_new |= known != Some(&plan);
         self.is_stale |= known != Some(&plan);
         self.hold(group, plan, now);

@@ -4,12 +4,16 @@
 //! The leader of the shard marks an order with the newest replica of the group. A node that gets
 //! the shard back has a newer one, so each later leader sees that the order is old.
 //!
-//! The node that an operator has asked may have no replica, and its order has no mark. It withdraws
-//! that when it was suspended, or does not lead the cluster any more. An operator who still waits
-//! repeats the order.
+//! The node that an operator has asked may have no replica, and takes the mark from the leader.
+//! Until then its order has none, so it also withdraws that when it was suspended, or stops to lead
+//! the cluster during the call. An operator who still waits repeats the order.
+//!
+//! # Limits
+//! Older programs neither set marks nor look at them. Nodes that do not lead the shard show an old
+//! order for as long as it is announced: up to [`super::HELD_MS`].
 
 use cluster::node_of;
-use raft::{Config, Ticks};
+use raft::{Config, ReplicaId, Ticks};
 
 use super::{PLAN_MS, Placement};
 use crate::addresses::NodeId;
@@ -34,8 +38,17 @@ impl Placement {
     /// Marks the open orders for the groups that this node leads, of which `led` has the members.
     pub(super) fn mark_orders<'c>(&mut self, led: impl Fn(u64) -> Option<&'c Config>) {
         for (group, plan) in self.facts.plans.iter_mut().filter(|(_, it)| it.is_open_order()) {
-            plan.newest = plan.newest.or_else(|| Some(led(*group)?.highest_id));
+            if let Some(config) = led(*group).filter(|_| plan.newest.is_none()) {
+                (plan.newest, self.is_new) = (Some(config.highest_id), true);
+            }
         }
+    }
+
+    /// Returns the mark of the same order at the shard's leader. That of another node may be old,
+    /// and the operator wants the move now.
+    pub(super) fn mark_at_leader(&self, group: u64, order: &Plan) -> Option<ReplicaId> {
+        let begun = self.facts_of(self.layout.shards.get(&group)?.leader?)?.plans.get(&group)?;
+        begun.newest.filter(|_| begun.was == order.was && begun.nodes == order.nodes)
     }
 
     /// Forgets the orders for these groups that would remove a replica newer than themselves.
@@ -121,14 +134,15 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_is_given_again_loses_its_mark_except_at_the_leader() {
-        for leader in [1, 2] {
+    fn an_order_that_is_given_again_has_the_mark_of_the_leader() {
+        for leader in [1, 2, 3] {
             let (mut node, config) = (five_nodes(|_| {}), Config::new(&[1, 2, 3], &[]));
             order(&mut node, 1).unwrap();
             node.mark_orders(|_| Some(&config));
+            node.heard.entry(NodeId(2)).or_default().facts = Some(node.facts.clone());
             let shard = node.layout.shards.get_mut(&7).unwrap();
             (shard.leader, shard.plan) = (Some(NodeId(leader)), node.facts.plans.get(&7).cloned());
-            assert_eq!(order(&mut node, 2).unwrap().newest.is_some(), leader == 1);
+            assert_eq!(order(&mut node, 2).unwrap().newest.is_some(), leader < 3);
         }
     }
 
