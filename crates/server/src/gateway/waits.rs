@@ -17,10 +17,11 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::KeyspaceId;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use holm::TxnId;
-use protocol::v1::{RunningTransaction, TransactionsRequest, TransactionsResponse};
+use protocol::v1::{Anchor, RunningTransaction, TransactionsRequest, TransactionsResponse};
 use tokio::time::{sleep, timeout};
 
 use self::search::Question;
@@ -91,7 +92,21 @@ impl Gateway {
             all.deadlocks.extend(answer.deadlocks);
         }
         keep_last(&mut all);
+        // The numbers are shown while the first shard does not answer.
+        let _ = timeout(ANSWER_TIME, self.name_keyspaces(&mut all.transactions)).await;
         all
+    }
+
+    /// Finds the names of the keyspaces that a leader knows by number only: those of undecided
+    /// commits that it has taken over.
+    async fn name_keyspaces(&self, all: &mut [RunningTransaction]) {
+        for Anchor { keyspace, .. } in all.iter_mut().flat_map(|it| &mut it.blocks) {
+            if let Some(id) = keyspace.strip_prefix('/').and_then(|id| id.parse().ok())
+                && let Ok(Some(name)) = self.name_of(KeyspaceId(id)).await
+            {
+                *keyspace = name;
+            }
+        }
     }
 
     /// The same for the shards that this node leads.
