@@ -41,6 +41,12 @@ pub const LIFETIME_BY_TIME: u8 = b't';
 /// The name of the keyspace in which the API of etcd counts its revisions.
 pub const ETCD_REVISIONS: &str = "etcd-revisions";
 
+/// The name of the hold that keeps the past of these revisions.
+pub const ETCD_HOLD: &str = "etcd";
+
+/// The name of the keyspace whose keys are the names of the keyspaces that are being restored.
+pub const RESTORES: &str = "holm.restores";
+
 /// The beginning of the rows of the catalogue that are accounts of users.
 pub const ACCOUNTS: &[u8] = b"/hold//user/";
 

@@ -74,18 +74,38 @@ impl Seen {
 
 /// Gives up the past that is not needed now.
 async fn look(store: &Store, writer: &Writer, keep: Option<Duration>) -> Result<(), String> {
+    hold_again(store, writer).await?;
     if let Some(keep) = keep
         && let Some(revision) = due(store, keep).await.map_err(|error| error.to_string())?
     {
-        match compact(store, writer, Caller::Server, revision).await {
-            // Unless another server was quicker.
-            Err(status) if status.code() != tonic::Code::OutOfRange => {
-                return Err(status.message().to_string());
-            }
-            _ => {}
-        }
+        compact_unasked(store, writer, revision).await?;
     }
     follow_time(store).await.map_err(|error| error.to_string())
+}
+
+async fn compact_unasked(store: &Store, writer: &Writer, revision: i64) -> Result<(), String> {
+    match compact(store, writer, Caller::Server, revision).await {
+        // Unless another server was quicker.
+        Err(status) if status.code() != tonic::Code::OutOfRange => Err(status.message().into()),
+        _ => Ok(()),
+    }
+}
+
+/// Takes the release of the hold for a compaction of all revisions but the newest. That sets the
+/// hold again, once the database has the past of the newest one.
+async fn hold_again(store: &Store, writer: &Writer) -> Result<(), String> {
+    let text = |error: Error| error.to_string();
+    let head = store.head(&store.db.snapshot().await.map_err(text)?).await.map_err(text)?;
+    if !head.has_past() || store.kept_from().await.map_err(text)?.is_some() {
+        return Ok(());
+    }
+    let what = "the hold etcd was released, so earlier revisions are compacted";
+    tracing::warn!(event = "etcd_hold_released", revision = head.revision, "{what}");
+    compact_unasked(store, writer, head.revision).await?;
+    match store.forget_before(head.revision).await {
+        Err(Error::TooOld { .. }) => Ok(()),
+        done => done.map_err(text),
+    }
 }
 
 /// Returns the state of some time ago; `None` if that is no longer kept.

@@ -7,22 +7,25 @@
 //!
 //! The same holds after a time without a leader, in which no lease could be renewed: a lease is
 //! over only if its whole time lies in one period of [contact](crate::contact). Nor does the
-//! time count in which a read has waited for a leader.
+//! time count in which a read has waited for a leader. In several shards, contact says nothing of
+//! those with the rows of a lease, so they are read before its end is asked for.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join};
 use holm_client::{Result, Watch, WatchFrom};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::contact::{Contact, Period};
 use crate::feed::is_over;
+use crate::line::HasShards;
 use crate::login::Caller;
 use crate::relay::Relay;
 use crate::row::Lease;
+use crate::span::row_key;
 use crate::store::{Store, read};
 use crate::turn::{Ask, Reply};
 use crate::writer::Writer;
@@ -45,10 +48,26 @@ const TOGETHER_MAX: usize = 512;
 /// The number doubles as long as they take less than this. Leases with many keys take longer.
 const TOGETHER_TIME: Duration = Duration::from_millis(200);
 
+/// Time within which the rows of a lease are read, if their shards have leaders.
+const READ_TIME: Duration = Duration::from_secs(2);
+
 #[derive(Clone, Copy)]
 struct Known {
     lease: Lease,
     until: Instant,
+    /// Its rows could not be read when its time was over.
+    was_away: bool,
+}
+
+/// Reads from the shards that the renewal of a lease needs, and from that of its first key.
+async fn read_rows(store: &Store, id: i64) -> Result<()> {
+    let now = store.db.snapshot().await?;
+    let mut keys = now.scan(&store.attached, typed::prefix(&id)).limit(1);
+    let (_, first) = try_join(store.lease(&now, id), keys.try_next()).await?;
+    if let Some((_, key)) = first.and_then(|row| typed::decode::<(i64, Vec<u8>)>(row.key()).ok()) {
+        now.get(&store.rows, row_key(&key)).await?;
+    }
+    Ok(())
 }
 
 fn time_of(lease: Lease) -> Duration {
@@ -75,9 +94,16 @@ impl Leases {
     }
 
     /// Begins to follow the leases, and to end those that are over.
-    pub(crate) fn start(&self, store: Store, changes: Watch, writer: Writer, contact: &Contact) {
-        tokio::spawn(self.clone().follow(store, changes));
-        tokio::spawn(self.clone().end_some(writer, contact.period()));
+    pub(crate) fn start(
+        &self,
+        store: Store,
+        changes: Watch,
+        writer: Writer,
+        contact: &Contact,
+        has_shards: HasShards,
+    ) {
+        tokio::spawn(self.clone().follow(store.clone(), changes));
+        tokio::spawn(self.clone().end_some(store, has_shards, writer, contact.period()));
     }
 
     /// Begins to follow the leases from now on: all of them have their whole time.
@@ -99,7 +125,7 @@ impl Leases {
         match lease {
             Some(lease) => {
                 let until = Instant::now() + time_of(lease);
-                known.insert(id, Known { lease, until });
+                known.insert(id, Known { lease, until, was_away: false });
             }
             None => {
                 if known.remove(&id).is_some_and(|it| it.until.elapsed() > LEFT_TO_LEADER / 2) {
@@ -168,7 +194,13 @@ impl Leases {
         due
     }
 
-    async fn end_some(self, writer: Writer, mut period: watch::Receiver<Period>) {
+    async fn end_some(
+        self,
+        store: Store,
+        has_shards: HasShards,
+        writer: Writer,
+        mut period: watch::Receiver<Period>,
+    ) {
         while period.changed().await.is_ok() {
             let newest = *period.borrow_and_update();
             let follows = writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
@@ -176,7 +208,9 @@ impl Leases {
             let (mut due, mut together) = (due.into_iter(), TOGETHER_MIN);
             while due.len() > 0 {
                 let began = Instant::now();
-                join_all(due.by_ref().take(together).map(|it| self.end(&writer, it))).await;
+                let sharded = has_shards().then_some(&store);
+                join_all(due.by_ref().take(together).map(|it| self.end(sharded, &writer, it)))
+                    .await;
                 together =
                     if began.elapsed() < TOGETHER_TIME { 2 * together } else { together / 2 };
                 together = together.clamp(TOGETHER_MIN, TOGETHER_MAX);
@@ -186,10 +220,29 @@ impl Leases {
         }
     }
 
-    async fn end(&self, writer: &Writer, (id, lease): (i64, Lease)) {
+    /// Returns true if a lease that is due could have been renewed, by a `read` of its rows. If
+    /// not, it has its whole time again once they can be read.
+    async fn was_there(&self, id: i64, read: impl Future<Output = Result<()>>) -> bool {
+        let is_there = matches!(tokio::time::timeout(READ_TIME, read).await, Ok(Ok(())));
+        let mut all = self.lock();
+        let Some(known) = all.get_mut(&id) else { return false };
+        let was_away = std::mem::replace(&mut known.was_away, !is_there);
+        if is_there && was_away {
+            known.until = Instant::now() + time_of(known.lease);
+        }
+        is_there && !was_away
+    }
+
+    async fn end(&self, sharded: Option<&Store>, writer: &Writer, (id, lease): (i64, Lease)) {
         // The watch may tell of its end or its renewal, while those before it end, and this one.
         let is_as_known = || self.lock().get(&id).is_some_and(|known| known.lease == lease);
         if !is_as_known() {
+            return;
+        }
+        // Its end would also hold up all writes.
+        if let Some(store) = sharded
+            && !self.was_there(id, read_rows(store, id)).await
+        {
             return;
         }
         let expire = Ask::Expire { id, renewals: lease.renewals };
@@ -280,6 +333,27 @@ mod tests {
         let mut period = Contact::start(read).period();
         period.wait_for(|period| !leases.due(*period, Duration::ZERO).is_empty()).await.unwrap();
         assert_eq!(start.elapsed().as_secs(), 12);
+    }
+
+    /// It ended as soon as that shard was back.
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_has_its_whole_time_again_after_a_shard_with_its_rows_was_away() {
+        for (back, expected) in [(0, 10), (25, 35)] {
+            let (start, leases) = (Instant::now(), Leases::default());
+            leases.set(1, Some(Lease::new(10)));
+            let mut period = Contact::start(|| std::future::ready(Some(Renewals::Here))).period();
+            let read = async || {
+                tokio::time::sleep_until(start + Duration::from_secs(back)).await;
+                Ok(())
+            };
+            loop {
+                period.wait_for(|it| !leases.due(*it, Duration::ZERO).is_empty()).await.unwrap();
+                if leases.was_there(1, read()).await {
+                    break;
+                }
+            }
+            assert_eq!(start.elapsed().as_secs(), expected);
+        }
     }
 
     /// An imported lease could end a moment after the first write, although it had just been

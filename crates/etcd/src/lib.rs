@@ -65,6 +65,7 @@ mod reattach;
 mod recovery;
 mod refusal;
 mod relay;
+mod restored;
 mod row;
 mod services;
 mod snapshot;

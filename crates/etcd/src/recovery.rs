@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use base::Timestamp;
 use holm_client::{Batch, Result};
 use tracing::warn;
 
@@ -100,15 +101,12 @@ impl Store {
         let mut head = Head { recovery: plan, recovery_before: before.recovery, ..before };
         let mut batch = Batch::new().check(&self.revisions, &key, bytes.as_deref());
         if jumps {
-            // The microseconds since 1970 are above any revision, also after earlier jumps.
-            let micros = now.timestamp().wall_ms() as i64 * 1000;
-            let last = if micros > before.revision { micros } else { before.revision + LEFT_OUT };
+            head = head.jumped(now.timestamp());
+            let last = head.revision;
             if bytes.is_none() && now.get(&self.accounts, user_row(ROOT)).await?.is_some() {
                 // Whether a login was needed is lost with the head, and root can switch it off.
                 head = Head { guarded: true, accounts: last, ..head };
             }
-            // Nor is the count of histories known, if the head was lost.
-            head = Head { revision: last, compacted: last, restored: last, replaced: last, ..head };
             head.unmatched += 1;
             let row = write(&Revisions { last, deleted: Vec::new() })?;
             batch = batch.put(&self.revisions, typed::encode(&(last as u64)), row);
@@ -128,6 +126,15 @@ impl Store {
 }
 
 impl Head {
+    /// Returns the head of a new history, whose revisions are above all that were ever given.
+    pub(crate) fn jumped(self, now: Timestamp) -> Head {
+        // The microseconds since 1970 are above any revision, also after earlier jumps.
+        let micros = now.wall_ms() as i64 * 1000;
+        let last = if micros > self.revision { micros } else { self.revision + LEFT_OUT };
+        // The count of histories may be lost, too.
+        Head { revision: last, compacted: last, restored: last, replaced: last, ..self }
+    }
+
     fn follows(self, plan: i64) -> bool {
         [self.recovery, self.recovery_before].contains(&plan)
     }

@@ -152,6 +152,9 @@ pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) peer: String,
     pub(crate) client: String,
+    /// A part of the id of its database; zero from an older program. A backup has these rows, too.
+    #[serde(default)]
+    pub(crate) database: i64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks like this")]

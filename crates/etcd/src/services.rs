@@ -107,7 +107,9 @@ impl Api {
         let (read_from, told) = (store.clone(), feed.clone());
         let contact = Contact::start(move || probe(read_from.clone(), told.clone()));
         tokio::spawn(compaction::resume(store.clone()));
-        leases.start(store.clone(), renewals, writer.clone(), &contact);
+        let has_shards = server.as_ref().map(|server| server.has_shards.clone());
+        let has_shards = has_shards.unwrap_or_else(|| Arc::new(|| false));
+        leases.start(store.clone(), renewals, writer.clone(), &contact, has_shards);
         tokio::spawn(feed.clone().follow(store.clone()));
         let cluster_id = store.db.id() as u64;
         let request_kb = Arc::new(Semaphore::new(REQUEST_KB_MAX));

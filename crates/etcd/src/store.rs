@@ -19,7 +19,7 @@ use crate::row::{Head, Lease, Node, Record, Revisions};
 use crate::span::{is_too_long, row_key};
 
 /// The name of the hold that keeps the past.
-pub(crate) const HOLD: &str = "etcd";
+pub(crate) const HOLD: &str = base::key::ETCD_HOLD;
 
 /// The key of the newest revision, before those of all transactions.
 pub(crate) const HEAD: u64 = 0;
@@ -66,32 +66,11 @@ impl Store {
         // First: another server sets the hold before it writes.
         let now = store.db.snapshot().await?;
         if store.kept_from().await?.is_none() {
+            store.check_restored(&now).await?;
             store.begin_past(&now).await?;
             store.keep_from(now.timestamp()).await?;
         }
         Ok(store)
-    }
-
-    /// Has all revisions but the newest count as compacted. Rows without the hold were restored or
-    /// copied, so their timestamps do not tell which revision they are of.
-    async fn begin_past(&self, now: &Snapshot) -> Result<()> {
-        let key = typed::encode(&HEAD);
-        let Some(bytes) = now.get(&self.revisions, &key).await? else { return Ok(()) };
-        let head: Head = read(&bytes)?;
-        if head.revision == Head::default().revision {
-            return Ok(());
-        }
-        let (last, deleted) = (head.revision, Vec::new());
-        // If the check fails, another server has done this.
-        let batch = Batch::new()
-            .check(&self.revisions, &key, Some(&bytes[..]))
-            .put(
-                &self.revisions,
-                typed::encode(&(last as u64)),
-                write(&Revisions { last, deleted })?,
-            )
-            .put(&self.revisions, &key, write(&Head { compacted: last, restored: last, ..head })?);
-        self.db.execute(batch).await.map(drop)
     }
 
     /// Finds the keyspaces, or makes them.
@@ -265,7 +244,8 @@ impl Store {
         let batch = same.fold(Batch::new(), |batch, (other, _)| {
             batch.delete(&self.members, typed::encode(&other))
         });
-        let node = write(&Node { name, peer, client: client.clone() })?;
+        let database = self.db.id() as i64;
+        let node = write(&Node { name, peer, client: client.clone(), database })?;
         self.db.execute(batch.put(&self.members, typed::encode(&id), node)).await?;
         Ok(())
     }

@@ -7,7 +7,7 @@ use holm_backup::time;
 use serde_json::{Value, json};
 
 use super::Context;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::table;
 use crate::when::{self, When};
 
@@ -62,6 +62,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                 return Err(Failure::new(format!(
                     "there is no hold {name:?}: `holm holds` lists them"
                 )));
+            }
+            if name == base::key::ETCD_HOLD {
+                say("if the API of etcd is in use, its earlier revisions are given up, and its \
+                     revision may jump at the next start: `etcdctl compact` only frees space");
             }
             acknowledge(context, &name, None)
         }

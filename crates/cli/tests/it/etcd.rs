@@ -52,7 +52,7 @@ fn a_node_without_a_quorum_answers_serializable_reads_under_its_own_id() {
     }
 }
 
-/// All revisions had the newest values.
+/// All revisions had the newest values, and those after the backup were given again.
 #[test]
 fn in_a_restored_database_earlier_revisions_are_compacted() {
     let bed = Bed::new();
@@ -73,12 +73,14 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
     for name in ["new", "used"] {
         bed.ok(&["--db", name, "restore", "target"]);
         let (_restored, address) = serve(name);
-        assert_eq!(put(&address, "Mw==")["header"]["revision"], "4");
+        let next = put(&address, "Mw==");
+        let next: u64 = next["header"]["revision"].as_str().unwrap().parse().unwrap();
+        assert!(next > 1 << 40, "{name}: {next}");
         let at = |revision: u64| {
             post(&address, "kv/range", &json!({"key": "YQ==", "revision": revision}))
         };
         assert!(at(2).to_string().contains("has been compacted"), "{name}: {}", at(2));
-        assert_eq!([3, 4].map(|it| at(it)["kvs"][0]["value"].clone()), ["Mg==", "Mw=="]);
+        assert_eq!([next - 1, next].map(|it| at(it)["kvs"][0]["value"].clone()), ["Mg==", "Mw=="]);
     }
 }
 

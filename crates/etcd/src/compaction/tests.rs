@@ -147,3 +147,18 @@ async fn the_past_of_the_database_is_only_kept_for_earlier_revisions() {
     timed.api.writer.ask(Caller::Server, Ask::Compact(3)).await.unwrap();
     timed.rest(None).await;
 }
+
+/// All later revisions went with the retention, and watches were not told from where to go on.
+#[tokio::test]
+async fn a_hold_that_was_released_is_set_again() {
+    let timed = Timed::open().await;
+    timed.put().await;
+    timed.put().await;
+    timed.db.release_hold(HOLD).unwrap();
+    for time in [Duration::from_secs(1), HOUR, HOUR] {
+        timed.pass(time, None).await;
+        timed.put().await;
+    }
+    assert_eq!(timed.api.head().await.unwrap().compacted, 3);
+    assert_eq!(timed.versions().await, [None, None, Some(2), Some(3), Some(4), Some(5)]);
+}

@@ -20,6 +20,7 @@ impl Api {
     async fn members(&self) -> std::result::Result<(Vec<pb::Member>, u64), Status> {
         let nodes = async { self.store.nodes(&self.store.db.snapshot().await?).await };
         let mut nodes = nodes.await.map_err(|error| failed(&error))?;
+        nodes.retain(|(_, node)| [0, self.store.db.id() as i64].contains(&node.database));
         let mut leader = 0;
         if let Some(Server { admin, .. }) = &self.server
             && let Ok(cluster) = admin.cluster().await

@@ -1,0 +1,113 @@
+//! The first opening of rows without the hold: they were restored or copied.
+//!
+//! Their timestamps do not tell which revision they are of, so they have no past. And clients may
+//! remember later revisions of the original, so the revision jumps as after a
+//! [recovery](crate::recovery).
+
+use base::key::RESTORES;
+use holm_client::{Batch, Error, Result, Snapshot};
+
+use crate::row::{Head, Revisions};
+use crate::store::{HEAD, Store, read, write};
+
+impl Store {
+    /// Fails while a restore has not ended. The row that says whether clients have to log in may be
+    /// among those that are missing.
+    pub(crate) async fn check_restored(&self, now: &Snapshot) -> Result<()> {
+        let noted = async {
+            let Some(notes) = self.db.find_keyspace(RESTORES).await? else { return Ok(None) };
+            now.get(&notes, self.revisions.name()).await
+        };
+        match noted.await {
+            // Its user may have rights for its own keyspaces only.
+            Ok(None) | Err(Error::Denied(_)) => Ok(()),
+            Ok(Some(_)) => Err(Error::Invalid(
+                "the keyspaces of etcd are restored only in part: let `holm restore` end, run it \
+                 again, or restore into a new directory"
+                    .into(),
+            )),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Has all revisions so far count as compacted.
+    pub(crate) async fn begin_past(&self, now: &Snapshot) -> Result<()> {
+        let key = typed::encode(&HEAD);
+        let Some(bytes) = now.get(&self.revisions, &key).await? else { return Ok(()) };
+        let before: Head = read(&bytes)?;
+        let from = before.revision;
+        if from == Head::default().revision {
+            return Ok(());
+        }
+        let head = match before.is_as_imported() {
+            // The next import goes on from this revision.
+            true => Head { compacted: from, restored: from, ..before },
+            false => before.jumped(now.timestamp()),
+        };
+        let to = head.revision;
+        let row = write(&Revisions { last: to, deleted: Vec::new() })?;
+        // If the check fails, another server has done this.
+        let batch = Batch::new()
+            .check(&self.revisions, &key, Some(&bytes[..]))
+            .put(&self.revisions, typed::encode(&(to as u64)), row)
+            .put(&self.revisions, &key, write(&head)?);
+        if self.db.execute(batch).await?.is_committed() && to > from {
+            let what = "the rows were restored or copied: earlier revisions count as compacted";
+            tracing::warn!(event = "etcd_revision_jumps", from, to, "{what}");
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::key::ETCD_REVISIONS;
+    use tonic::Request;
+
+    use super::*;
+    use crate::compaction::tests::Timed;
+    use crate::proto::etcdserverpb::cluster_server::Cluster;
+    use crate::row::Node;
+    use crate::store::HOLD;
+
+    /// Clients needed no login, and saw some of the keys.
+    #[tokio::test]
+    async fn nothing_is_served_until_a_restore_has_ended() {
+        let db = Timed::open().await.api.store.db.clone();
+        let notes = db.keyspace(RESTORES).await.unwrap();
+        for keyspace in ["other", ETCD_REVISIONS] {
+            db.put(&notes, keyspace, "{}").await.unwrap();
+        }
+        db.release_hold(HOLD).await.unwrap();
+        let refused = Store::open(db.clone()).await.err().unwrap();
+        assert!(refused.to_string().contains("restored only in part"), "{refused}");
+        db.delete(&notes, ETCD_REVISIONS).await.unwrap();
+        assert!(Store::open(db).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn the_revision_jumps_unless_an_import_can_go_on_from_it() {
+        let store = Timed::open().await.api.store.clone();
+        for (imported, jumps) in [(7, false), (6, true)] {
+            let head = write(&Head { revision: 7, imported, ..Head::default() }).unwrap();
+            store.db.put(&store.revisions, typed::encode(&HEAD), head).await.unwrap();
+            store.db.release_hold(HOLD).await.unwrap();
+            Store::open(store.db.clone()).await.unwrap();
+            let head = store.head(&store.db.snapshot().await.unwrap()).await.unwrap();
+            assert_eq!((head.revision > 1 << 40, head.compacted), (jumps, head.revision));
+        }
+    }
+
+    /// Clients of the copy were sent to the original.
+    #[tokio::test]
+    async fn members_of_another_database_are_not_listed() {
+        let api = Timed::open().await.api;
+        for (id, name, database) in [(2_u64, "original", 7), (3, "older", 0)] {
+            let node = Node { name: name.into(), peer: name.into(), client: name.into(), database };
+            let row = write(&node).unwrap();
+            api.store.db.put(&api.store.members, typed::encode(&id), row).await.unwrap();
+        }
+        let listed = api.member_list(Request::new(Default::default())).await.unwrap().into_inner();
+        assert_eq!(Vec::from_iter(listed.members.iter().map(|it| &it.name)), ["holm-1", "older"]);
+    }
+}
