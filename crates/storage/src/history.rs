@@ -110,6 +110,13 @@ impl History {
         self.branches.last().map_or(Timestamp::ZERO, |branch| branch.until)
     }
 
+    /// Returns the timestamp up to which the database was filled with the rows of another one; zero
+    /// if it was not.
+    pub fn filled_until(&self) -> Timestamp {
+        let filled = self.branches.first().filter(|branch| branch.after == Timestamp::ZERO);
+        filled.map_or(Timestamp::ZERO, |branch| branch.until)
+    }
+
     /// If `ts` belongs to another copy, returns the timestamp from which this copy has a history
     /// again.
     pub fn elsewhere_until(&self, ts: Timestamp) -> Option<Timestamp> {

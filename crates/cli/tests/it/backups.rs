@@ -63,6 +63,10 @@ fn a_watch_of_the_original_does_not_go_on_in_a_restored_directory() {
         let resumed = db.watch(&keys, .., holm::WatchFrom::After(position));
         assert!(matches!(resumed, Err(holm::Error::TooOld { .. })), "{:?}", resumed.err());
     }
+    // Nor does the copy know which named transactions its rows are from.
+    let mut txn = db.transaction().id(holm::TxnId { start: before, home: 1, nonce: 1 }).begin();
+    txn.put(&keys, "again", "1").unwrap();
+    assert!(matches!(txn.commit(), Err(holm::Error::TooOld { .. })));
     db.watch(&keys, .., holm::WatchFrom::After(db.now())).unwrap();
 }
 

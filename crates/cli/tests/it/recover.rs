@@ -86,6 +86,8 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
         txn.put(&rows, "a", "read z").unwrap();
         (db.watch(&rows, .., WatchFrom::Now).await.unwrap(), txn)
     });
+    let idle = runtime.block_on(Database::open(&url)).unwrap();
+    ok(&["holds", "set", "early"]);
     ok(&["backup", "saved"]);
     kill(&mut nodes[2]);
 
@@ -93,6 +95,8 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     ok(&["cluster", "recover", "apply"]);
     let identity = String::from_utf8(bed.read("n1/NODE")).unwrap();
     assert!(identity.contains(" for-good 2 3\n"), "{identity}");
+    // Its first name is from before the recovery.
+    assert!(runtime.block_on(idle.release_hold("early")).unwrap());
     // They may have seen commits that only the lost nodes had.
     let committed = runtime.block_on(txn.commit());
     match committed {

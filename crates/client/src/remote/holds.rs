@@ -19,8 +19,7 @@ impl Remote {
         lasting: Option<Duration>,
         only_forward: bool,
     ) -> Boxed<'a, Result<()>> {
-        Box::pin(async move {
-            let id = self.new_plain_name().await?;
+        Box::pin(self.under_plain_name(move |id| async move {
             let to_ms = |lasting: Duration| u64::try_from(lasting.as_millis()).unwrap_or(u64::MAX);
             let request = v1::SetHoldRequest {
                 route: None,
@@ -36,13 +35,12 @@ impl Remote {
             };
             let pending = self.begin_call("set_hold");
             self.commit(pending, (id, None), send, |_| v1::SetHoldResponse {}).await.map(|_| ())
-        })
+        }))
     }
 
     /// Releases a hold; returns false if there was none with this name.
     pub(crate) fn release_hold<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<bool>> {
-        Box::pin(async move {
-            let id = self.new_plain_name().await?;
+        Box::pin(self.under_plain_name(move |id| async move {
             let request = v1::ReleaseHoldRequest {
                 route: None,
                 id: Some(to_wire(id)),
@@ -56,7 +54,7 @@ impl Remote {
             let answer_at = |_| v1::ReleaseHoldResponse { was_there: true };
             let pending = self.begin_call("release_hold");
             Ok(self.commit(pending, (id, None), send, answer_at).await?.was_there)
-        })
+        }))
     }
 
     /// Returns all holds.

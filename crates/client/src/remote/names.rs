@@ -55,11 +55,19 @@ impl Remote {
         Ok(self.name_from(self.newest()))
     }
 
-    /// As [`Remote::new_name`], for a change that writes no key of a client, and so has no anchor.
-    pub(super) async fn new_plain_name(&self) -> Result<TxnId> {
-        let TxnId { start, home, nonce } = self.new_name().await?;
+    /// Makes a change that writes no key of a client, and so has no anchor, under a new id.
+    pub(super) async fn under_plain_name<A, F: Future<Output = Result<A>>>(
+        &self,
+        change: impl Fn(TxnId) -> F,
+    ) -> Result<A> {
         // No longer one that servers recognise as that of a client.
-        Ok(TxnId { start, home: home ^ 1 << 63, nonce })
+        let plain = |id: TxnId| TxnId { home: id.home ^ 1 << 63, ..id };
+        let id = self.new_name().await?;
+        let answer = change(plain(id)).await;
+        match self.renamed(id, &answer) {
+            Some(new) => change(plain(new)).await,
+            None => answer,
+        }
     }
 
     pub(super) fn name_from(&self, start: Timestamp) -> TxnId {
@@ -67,7 +75,8 @@ impl Remote {
     }
 
     /// Returns a new id for a transaction that was refused because its id is older than the shards
-    /// of the database. It has not committed under the old one, and never will.
+    /// of the database, or than a recovery. It has not committed under the old one, and never
+    /// will.
     pub(crate) fn renamed<A>(&self, id: TxnId, answer: &Result<A>) -> Option<TxnId> {
         match answer {
             Err(Error::TooOld { asked, oldest }) if *asked == id.start => {

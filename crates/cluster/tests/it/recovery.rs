@@ -140,6 +140,10 @@ fn those_that_may_have_seen_a_lost_commit_do_not_go_on() {
         assert!(ends_watch(&mut nodes, group, lost) && !ends_watch(&mut nodes, group, kept));
         let refused = nodes.ask(group, Request::Commit(late.clone()));
         assert!(matches!(refused, Response::Refused(Refusal::TooOld { .. })), "{refused:?}");
+        // Nor with new reads, as a batch is repeated: other groups may have its first writes.
+        let again = Commit { txn: late.txn, ..nodes.writing(group, name, "late") };
+        let refused = nodes.ask(group, Request::Commit(again));
+        assert!(matches!(refused, Response::Refused(Refusal::TooOld { .. })), "{refused:?}");
         // A client is not told that it was aborted: other groups may have parts of it.
         let shard = nodes.up[&1].replica(group).and_then(Replica::shard).unwrap();
         let settled = shard.give_up(&late.txn, late.anchor.as_deref(), WALL_MS);

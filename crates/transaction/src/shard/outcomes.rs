@@ -89,6 +89,16 @@ impl Shard {
         if id.start < oldest { Err(Error::TooOld { asked: id.start, oldest }) } else { Ok(()) }
     }
 
+    /// Fails if a transaction without a record may have read the writes of its own earlier attempt:
+    /// a recovery can lose the record and keep other shards' rows, and a restore brings only rows.
+    pub(crate) fn check_is_no_repetition(&self, id: &TxnId, read_ts: Timestamp) -> Result<()> {
+        let ends = [self.log.gap().until, self.engine.history().filled_until()];
+        match ends.into_iter().filter(|end| id.start < *end && *end <= read_ts).max() {
+            Some(oldest) => Err(Error::TooOld { asked: id.start, oldest }),
+            None => Ok(()),
+        }
+    }
+
     /// Returns a transaction that, once it commits, keeps the one with this id from committing.
     ///
     /// # Errors

@@ -133,9 +133,11 @@ impl Transaction {
         // read. Earlier ones are found here.
         if let Some(id) = self.options.id
             && id.start < read_ts
-            && let Some(ended) = self.shard.record(&id, self.options.anchor.as_deref())?
         {
-            return self.ended_before(ended).map(Ordered::Pending);
+            match self.shard.record(&id, self.options.anchor.as_deref())? {
+                Some(ended) => return self.ended_before(ended).map(Ordered::Pending),
+                None => self.shard.check_is_no_repetition(&id, read_ts)?,
+            }
         }
         let anchor = self.options.anchor.clone();
         let records = self.shard.log().records();
