@@ -251,6 +251,14 @@ impl Store {
         }
     }
 
+    /// Returns the id of the database.
+    pub(crate) fn id(&self) -> u128 {
+        match self {
+            Store::Directory(db) => u128::from_be_bytes(db.id()),
+            Store::Server(server) => server.db.id(),
+        }
+    }
+
     /// Returns all holds, sorted by name.
     pub(crate) fn holds(&self) -> Result<Vec<Hold>> {
         match self {

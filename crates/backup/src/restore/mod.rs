@@ -15,7 +15,7 @@ mod notes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::key::ETCD_REVISIONS;
+use base::key::{ETCD_HOLD, ETCD_REVISIONS};
 use base::{KeyRange, Timestamp};
 use futures_util::{StreamExt, stream};
 use holm_client::{Database, Durability, Keyspace, KeyspaceOptions};
@@ -25,14 +25,12 @@ pub use self::notes::half_restored;
 use self::notes::{Claim, Note, has_rows, noted};
 pub(crate) use self::notes::{NOTES, in_part_at};
 use crate::backups::Backups;
+use crate::chain::is_recovered_since;
 use crate::error::{Error, Result, invalid};
 use crate::lifetimes::Lifetimes;
 use crate::part::Record;
 use crate::save::new_id;
 use crate::set::{Kind, Set, lead};
-
-/// The hold whose presence tells the API of etcd that the database has the past of its revisions.
-const ETCD_HOLD: &str = "etcd";
 
 /// Transactions at once, where no key is written twice.
 const BATCHES_AT_ONCE: usize = 4;
@@ -109,6 +107,7 @@ impl Backups {
         let end = way.last().map_or(Timestamp::ZERO, |set| set.through);
         let timestamp = to.map_or(end, |to| to.min(end));
         let targets = self.targets(db, options, &way, timestamp).await?;
+        // The hold would tell the API of etcd that the database has the past of its revisions.
         // Only who may administer the server can release a hold.
         if targets.values().any(|target| target.name == ETCD_REVISIONS)
             && db.holds().await?.iter().any(|hold| *hold.name == *ETCD_HOLD)
@@ -117,10 +116,19 @@ impl Backups {
         }
         let durability = if options.is_new { Durability::None } else { Durability::Sync };
         let mut filler = Filler::new(db, durability, options.progress);
-        let mut at = None;
+        let (began, mut at) = (db.now().await?, None);
         let span = (base, timestamp);
         while !self.apply_all(span, &mut at, &targets, &mut filler).await? {}
-        db.sync().await?;
+        if options.is_new {
+            // Other commits are durable already, and this would wait for all shards.
+            db.sync().await?;
+        } else if is_recovered_since(db, began).await? {
+            return invalid(
+                "the cluster was recovered meanwhile, and may have lost rows of this restore: run \
+                 it again"
+                    .to_string(),
+            );
+        }
         let claims: Vec<_> = targets.values().filter_map(|it| it.claim.as_deref()).collect();
         notes::release(db, &claims).await?;
         // Within a log, only its beginning and its end are known.

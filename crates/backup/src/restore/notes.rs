@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result, invalid};
 
 /// The keyspace with the notes. Its prefix is reserved for keyspaces of the program itself.
-pub(crate) const NOTES: &str = "holm.restores";
+pub(crate) const NOTES: &str = base::key::RESTORES;
 
 /// Notes that are read at the same time: a log may have rows of 500 keyspaces in one transaction.
 const READ_AT_ONCE: usize = 64;

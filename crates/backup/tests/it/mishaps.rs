@@ -178,6 +178,26 @@ async fn keyspaces_that_are_restored_in_part_are_named() {
     assert!(holm_backup::half_restored(&db).await.unwrap().is_empty());
 }
 
+/// It succeeded without the rows that were lost, and could not be repeated.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_across_a_recovery_has_to_be_run_again() {
+    let (world, backups, _) = saved(5).await;
+    let db = Database::open(&world.target("restored")).await.unwrap();
+    let recover = |_| {
+        let noted = async {
+            // A recovery moves the time of the database on.
+            db.hold("time", db.now().await?, None).await?;
+            holm_backup::note_recovery(&db).await
+        };
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(noted)).unwrap();
+    };
+    let options = RestoreOptions { progress: Some(&recover), ..RestoreOptions::default() };
+    let said = backups.restore(&db, &options).await.unwrap_err().to_string();
+    assert!(said.contains("was recovered meanwhile"), "{said}");
+    backups.restore(&db, &RestoreOptions::default()).await.unwrap();
+    assert!(rows(&db, None).await == rows(&world.db, None).await);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn stray_files_are_no_descriptions() {
     let (world, backups, _) = saved(8).await;

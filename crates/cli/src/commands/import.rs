@@ -391,6 +391,7 @@ impl Import<'_> {
         let stay = match self.sink {
             Sink::Batches(mut batch, keys) => {
                 batch.commit(Durability::Sync, |txn| self.notes.remove(txn))?;
+                self.notes.check_nothing_is_lost()?;
                 keys.finish().unwrap_or(read)
             }
             Sink::Bulk(bulk) => {

@@ -516,6 +516,11 @@ fn an_import_from_before_a_recovery_is_not_continued() {
     bed.ok(&["delete", "b"]);
     bed.ok(&["holds", "set", "cluster-recovered", "--for", "1s"]);
     bed.write("t.csv", "id,n\na,1\nb,2\nc,3\n");
+    // A backup has the note, and not the hold.
+    bed.ok(&["backup", "target"]);
+    bed.ok(&["--db", "copy", "restore", "target"]);
+    bed.ok(&[&import[..], &["--continue", "--db", "copy"]].concat());
+    assert_eq!(bed.ok(&["--db", "copy", "get", "b"]), "2\n");
     let said = bed.holm(&[&import[..], &["--continue"]].concat(), b"");
     assert!(said.code == 0 && said.err.contains("was recovered"), "{said:?}");
     assert_eq!(bed.ok(&["scan"]), "a\t1\nb\t2\nc\t3\n");

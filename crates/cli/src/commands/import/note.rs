@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::ValueEnum;
-use holm::{Durability, Error};
+use holm::{Durability, Error, Timestamp};
 use serde_json::{Value, json};
 
 use super::header::Header;
@@ -80,7 +80,7 @@ impl Note {
         self.shape.key.is_some()
     }
 
-    fn encode(&self) -> String {
+    fn encode(&self) -> Value {
         let dialect = self.header.as_ref().map_or(Dialect::COMMAS, |header| header.dialect);
         json!({
             "offset": self.place.offset,
@@ -98,7 +98,6 @@ impl Note {
             "value": self.shape.value,
             "quotes": self.shape.quotes.map(Quotes::name),
         })
-        .to_string()
     }
 
     fn decode(bytes: &[u8]) -> Option<Note> {
@@ -138,6 +137,8 @@ pub(super) struct Notes<'a> {
     /// `None` if the user has no right to write notes.
     keyspace: Option<Keyspace>,
     key: String,
+    /// When this run has begun.
+    began: Timestamp,
 }
 
 impl<'a> Notes<'a> {
@@ -158,7 +159,7 @@ impl<'a> Notes<'a> {
             Err(Error::Denied(_)) => None,
             keyspace => Some(keyspace?),
         };
-        Ok(Notes { db, keyspace, key })
+        Ok(Notes { db, keyspace, key, began: db.now()? })
     }
 
     /// Returns true if notes are stored, so that the import can be continued.
@@ -170,9 +171,16 @@ impl<'a> Notes<'a> {
         let Some(keyspace) = &self.keyspace else { return Ok(None) };
         let found = self.db.snapshot()?.get_versioned(keyspace, self.key.as_bytes())?;
         let Some((written, bytes)) = found else { return Ok(None) };
-        // The rows may be in other shards than the note.
-        let holds = self.db.holds()?;
-        if holds.iter().any(|it| *it.name == *holm_backup::RECOVERED && it.from > written) {
+        // Notes of older versions say neither where nor when their run has begun.
+        let run: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        if run["database"].as_str().is_some_and(|id| id != self.db.id().to_string()) {
+            crate::exit::say(
+                "the last import was into the database of which this is a copy: that one cannot be \
+                 continued",
+            );
+            return Ok(None);
+        }
+        if self.is_recovered_since(run["began"].as_u64().map_or(written, Timestamp::from_raw))? {
             crate::exit::say(
                 "the cluster was recovered, and may have lost rows of the last import: that one \
                  cannot be continued",
@@ -190,7 +198,27 @@ impl<'a> Notes<'a> {
 
     pub(super) fn write(&self, txn: &mut Transaction, note: &Note) -> Result {
         let Some(keyspace) = &self.keyspace else { return Ok(()) };
-        Ok(txn.put(keyspace, self.key.as_bytes(), note.encode().as_bytes())?)
+        let mut note = note.encode();
+        note["database"] = self.db.id().to_string().into();
+        note["began"] = self.began.raw().into();
+        Ok(txn.put(keyspace, self.key.as_bytes(), note.to_string().as_bytes())?)
+    }
+
+    /// Fails if rows may be lost that this run has written.
+    pub(super) fn check_nothing_is_lost(&self) -> Result {
+        match self.is_recovered_since(self.began)? {
+            false => Ok(()),
+            true => Err(Failure::new(
+                "the cluster was recovered meanwhile, and may have lost rows of this import: run \
+                 it again",
+            )),
+        }
+    }
+
+    /// The rows may be in other shards than the note.
+    fn is_recovered_since(&self, moment: Timestamp) -> Result<bool> {
+        let holds = self.db.holds()?;
+        Ok(holds.iter().any(|it| *it.name == *holm_backup::RECOVERED && it.from > moment))
     }
 
     pub(super) fn remove(&self, txn: &mut Transaction) -> Result {
@@ -224,7 +252,7 @@ mod tests {
         let columns = vec!["id".to_string(), "name".to_string()];
         note.header = Some(Header { dialect: Dialect::of(b';'), columns });
         note.place = Place { offset: 1 << 40, crc: u32::MAX, line: 7 };
-        assert_eq!(Note::decode(note.encode().as_bytes()), Some(note.clone()));
+        assert_eq!(Note::decode(note.encode().to_string().as_bytes()), Some(note.clone()));
         assert_eq!(Note::decode(b"{}"), None);
 
         let released = br#"{"offset":9,"crc32c":5,"line":2,"records":0,"bad":0,"columns":["id"],
