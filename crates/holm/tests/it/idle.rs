@@ -377,3 +377,15 @@ fn keys_that_could_not_be_looked_up_are_tried_again_later() {
     flip();
     assert_eq!([values_after(20), values_after(600)], [8, 0]);
 }
+
+/// They replace a fifth of the long rows, and one of three is looked up.
+#[test]
+fn a_sample_of_many_short_rows_stands_for_all() {
+    let world = settled(Options::new(), true, &[]);
+    let before = world.table_bytes();
+    world.put_each(8, (0..6000).step_by(10).chain(6000..17_000));
+    world.merged_within(20);
+    assert!(world.table_bytes() < before * 11 / 10, "their own length is no reason for a merge");
+    world.wait(600);
+    assert!(world.table_bytes() < before * 9 / 10, "{} of {before}", world.table_bytes());
+}
