@@ -23,7 +23,9 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
 use super::link::prefetch;
-use super::sync::{AtomicBool, AtomicUsize, Mutex, Ordering, Padded, STRIPES, thread_number};
+use super::sync::{
+    AtomicBool, AtomicUsize, Mutex, MutexGuard, Ordering, Padded, STRIPES, thread_number,
+};
 
 /// Largest block, in bytes; larger requests are separate allocations, whose cost is small beside
 /// copying a value of that length. Tools that detect use after free see only allocations, so under
@@ -57,6 +59,12 @@ pub(super) struct Arena {
     /// Bytes of all idle blocks.
     idle_bytes: AtomicUsize,
     has_separate: AtomicBool,
+}
+
+/// Makes several allocations under one lock. Drop it before any other lock is taken.
+pub(super) struct Allocator<'a> {
+    arena: &'a Arena,
+    stripe: Option<MutexGuard<'a, Stripe>>,
 }
 
 /// Chunks that one thread fills.
@@ -105,39 +113,15 @@ impl Arena {
         self.is_chunked && layout.size() <= BLOCK_BYTES_MAX
     }
 
-    /// Allocates a block for a layout that is not empty and aligned to [`GRAIN`] at most. The block
-    /// belongs to the caller alone until it is freed, or the arena is dropped.
-    pub(super) fn allocate(&self, layout: Layout) -> NonNull<u8> {
-        debug_assert!(layout.size() > 0 && layout.align() <= GRAIN);
-        if !self.is_block(layout) {
-            if self.is_pure() {
-                self.has_separate.store(true, Ordering::Relaxed);
-            }
-            return allocate(layout);
-        }
-        let bytes = layout.size().next_multiple_of(GRAIN);
-        let mut stripe = self.stripes[thread_number() % STRIPES].0.lock();
-        if stripe.left < bytes {
-            if self.idle_bytes() > 0
-                && let Some(block) = self.take_idle(bytes)
-            {
-                return block;
-            }
-            stripe.begin_chunk();
-        }
-        let block = stripe.cut(bytes);
-        // The next lock after a write to memory that is in no cache would wait for it.
-        for line in (0..bytes.min(AHEAD_BYTES)).step_by(64) {
-            prefetch(block.as_ptr().wrapping_add(AHEAD_BYTES + line));
-        }
-        block
+    /// Returns an allocator for this thread.
+    pub(super) fn allocator(&self) -> Allocator<'_> {
+        Allocator { arena: self, stripe: None }
     }
 
     /// Frees a block that was allocated with this layout.
     ///
     /// # Safety
-    /// The block came from [`Arena::allocate`] of this arena, is freed once, and is not used any
-    /// more.
+    /// The block came from an [`Allocator`] of this arena, is freed once, and is not used any more.
     pub(super) unsafe fn free(&self, at: NonNull<u8>, layout: Layout) {
         if !self.is_block(layout) {
             // SAFETY: `allocate` made a separate allocation, by the same test.
@@ -163,6 +147,41 @@ impl Arena {
         *first = unsafe { block.cast::<Option<NonNull<u8>>>().read() };
         self.idle_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Some(block)
+    }
+}
+
+impl Allocator<'_> {
+    /// Allocates a block for a layout that is not empty and aligned to [`GRAIN`] at most. The block
+    /// belongs to the caller alone until it is freed, or the arena is dropped.
+    #[inline]
+    pub(super) fn allocate(&mut self, layout: Layout) -> NonNull<u8> {
+        debug_assert!(layout.size() > 0 && layout.align() <= GRAIN);
+        let arena = self.arena;
+        if !arena.is_block(layout) {
+            // Filling it may take long.
+            self.stripe = None;
+            if arena.is_pure() {
+                arena.has_separate.store(true, Ordering::Relaxed);
+            }
+            return allocate(layout);
+        }
+        let bytes = layout.size().next_multiple_of(GRAIN);
+        let lock = || arena.stripes[thread_number() % STRIPES].0.lock();
+        let stripe = self.stripe.get_or_insert_with(lock);
+        if stripe.left < bytes {
+            if arena.idle_bytes() > 0
+                && let Some(block) = arena.take_idle(bytes)
+            {
+                return block;
+            }
+            stripe.begin_chunk();
+        }
+        let block = stripe.cut(bytes);
+        // The next lock after a write to memory that is in no cache would wait for it.
+        for line in (0..bytes.min(AHEAD_BYTES)).step_by(64) {
+            prefetch(block.as_ptr().wrapping_add(AHEAD_BYTES + line));
+        }
+        block
     }
 }
 
@@ -219,7 +238,7 @@ mod tests {
         let mut blocks = Vec::new();
         for n in 0..2_000_usize {
             let layout = layout(1 + n % 150);
-            let at = arena.allocate(layout);
+            let at = arena.allocator().allocate(layout);
             // SAFETY: room of that length.
             unsafe { at.write_bytes(n as u8, layout.size()) };
             blocks.push((at, layout, n as u8));
@@ -239,7 +258,7 @@ mod tests {
         for _ in 0..5 {
             for n in 0..500 {
                 let layout = layout(1 + n % 150);
-                let at = arena.allocate(layout);
+                let at = arena.allocator().allocate(layout);
                 // SAFETY: freed once.
                 unsafe { arena.free(at, layout) };
             }

@@ -37,7 +37,7 @@ use std::slice;
 use base::Timestamp;
 
 use self::shortcuts::has_shortcut;
-use super::arena::Arena;
+use super::arena::{Allocator, Arena};
 use super::link::{Guard, prefetch};
 use super::sync::{AtomicPtr, AtomicU8, Mutex, MutexGuard, Ordering};
 use crate::Value;
@@ -153,7 +153,7 @@ unsafe impl Sync for EntryRef<'_> {}
 impl<'g> EntryRef<'g> {
     /// Makes an entry with one version. It lives until it is freed, or the arena is dropped.
     pub(super) fn new(
-        arena: &Arena,
+        allocator: &mut Allocator<'_>,
         key: &[u8],
         ts: Timestamp,
         value: Value<'_>,
@@ -164,7 +164,7 @@ impl<'g> EntryRef<'g> {
         let embed = value_len <= EMBEDDED_VALUE_BYTES_MAX;
         let embedded = if embed { VALUE_AT + value_len } else { 0 };
         let (layout, version_at) = EntryHeader::layout(key.len(), embedded);
-        let room = arena.allocate(layout);
+        let room = allocator.allocate(layout);
         let version = if embed {
             // SAFETY: the layout has `embedded` bytes from `version_at` on, and it is aligned.
             unsafe {
@@ -173,7 +173,7 @@ impl<'g> EntryRef<'g> {
                 version
             }
         } else {
-            VersionRef::new(arena, ts, value, 0, guard).at
+            VersionRef::new(allocator, ts, value, 0, guard).at
         };
         let header = EntryHeader {
             head: AtomicPtr::new(version.as_ptr()),
@@ -376,14 +376,14 @@ unsafe impl Sync for VersionRef<'_> {}
 impl<'g> VersionRef<'g> {
     /// Makes a version. It lives until it is freed, or the arena is dropped.
     pub(super) fn new(
-        arena: &Arena,
+        allocator: &mut Allocator<'_>,
         ts: Timestamp,
         value: Value<'_>,
         number: u16,
         _: &'g Guard,
     ) -> VersionRef<'g> {
         let layout = VersionHeader::layout(value.as_put().map_or(0, <[u8]>::len), number);
-        let at = arena.allocate(layout).cast();
+        let at = allocator.allocate(layout).cast();
         // SAFETY: allocated with that layout just now.
         unsafe { VersionHeader::write(at, ts, value, false, number) };
         VersionRef { at, guard: PhantomData }

@@ -70,6 +70,7 @@ mod cursor;
 mod entry;
 mod hash;
 mod hash_index;
+mod insert;
 mod link;
 mod pin;
 mod pins;
@@ -312,19 +313,7 @@ impl Memtable {
         guard: &'g Guard,
         index: impl FnOnce(EntryRef<'g>),
     ) -> bool {
-        self.put_hashed(self.hash_of(key), key, ts, value, guard, index)
-    }
-
-    /// As [`Memtable::put`], with the key's hash.
-    fn put_hashed<'g>(
-        &self,
-        hash: u64,
-        key: &[u8],
-        ts: Timestamp,
-        value: Value<'_>,
-        guard: &'g Guard,
-        index: impl FnOnce(EntryRef<'g>),
-    ) -> bool {
+        let hash = self.hash_of(key);
         let mut found = self.hash.find(hash, key, guard);
         loop {
             if let Some(entry) = found
@@ -353,10 +342,15 @@ impl Memtable {
         }
     }
 
-    /// Puts a new entry into the ordered index.
+    /// Puts new entries, whose keys rise, into the ordered index.
     #[inline]
-    fn index<'g>(&self, entry: EntryRef<'_>, finger: &mut Finger<'g>, guard: &'g Guard) {
-        self.apply(self.tree.insert(entry, finger, guard));
+    fn index<'e, 'g>(
+        &self,
+        entries: impl IntoIterator<Item = EntryRef<'e>>,
+        finger: &mut Finger<'g>,
+        guard: &'g Guard,
+    ) {
+        self.apply(self.tree.insert(entries, finger, guard));
     }
 
     /// Counts the bytes that a change of the tree added, and retires the nodes it replaced.
@@ -417,7 +411,7 @@ impl Memtable {
         value: Value<'_>,
         guard: &'g Guard,
     ) -> EntryRef<'g> {
-        let entry = EntryRef::new(&self.memory.arena, key, ts, value, guard);
+        let entry = EntryRef::new(&mut self.memory.arena.allocator(), key, ts, value, guard);
         self.memory.counters.add(0, (entry.bytes() + entry.head().bytes()) as isize);
         entry
     }
@@ -441,7 +435,7 @@ impl Memtable {
     ) -> Option<bool> {
         // Allocated before the lock, which is then held for a few instructions.
         let number = entry.head().next_number();
-        let version = VersionRef::new(&self.memory.arena, ts, value, number, guard);
+        let version = VersionRef::new(&mut self.memory.arena.allocator(), ts, value, number, guard);
         self.memory.counters.add(0, version.bytes() as isize);
         let lock = entry.lock();
         let dead = entry.is_dead();

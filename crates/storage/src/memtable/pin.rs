@@ -13,9 +13,6 @@ use super::tree::{Finger, Walk};
 use super::{Memtable, TooOld};
 use crate::{Direction, Value};
 
-/// Number of keys of a batch whose slots in the hash index are prefetched ahead.
-const HASHES_AHEAD: usize = 16;
-
 /// A registered reader or writer. While it lives, no memory it can reach is freed, and no version
 /// visible at its timestamp is trimmed. All access goes through a pin, and results borrow from it.
 ///
@@ -129,36 +126,18 @@ impl<H: Holder> Pin<H> {
         let table = self.table();
         let mut finger = Finger::default();
         table.put(key, ts, value, &self.guard, |entry| {
-            table.index(entry, &mut finger, &self.guard);
+            table.index([entry], &mut finger, &self.guard);
         })
     }
 
     /// Adds a version to each of some keys, in rising order, as [`Pin::insert`] does to one. Faster
-    /// than as many calls: the next keys' slots in the hash index are prefetched while one is
-    /// inserted, and the search in the ordered index begins at the previous key.
+    /// than as many calls, because the keys share locks and wait for memory together.
     pub fn insert_all<'w>(
         &self,
         ts: Timestamp,
         writes: impl Iterator<Item = (&'w [u8], Value<'w>)> + Clone,
     ) {
-        let (table, guard) = (self.table(), &self.guard);
-        let mut hashes = [0; HASHES_AHEAD];
-        let mut ahead = writes.clone().enumerate().map(|(at, (key, _))| {
-            let hash = table.hash_of(key);
-            table.hash.prefetch(hash, guard);
-            (at % HASHES_AHEAD, hash)
-        });
-        ahead.by_ref().take(HASHES_AHEAD).for_each(|(slot, hash)| hashes[slot] = hash);
-        let mut finger = Finger::default();
-        for (at, (key, value)) in writes.enumerate() {
-            let hash = hashes[at % HASHES_AHEAD];
-            table.put_hashed(hash, key, ts, value, guard, |entry| {
-                table.index(entry, &mut finger, guard);
-            });
-            if let Some((slot, hash)) = ahead.next() {
-                hashes[slot] = hash;
-            }
-        }
+        self.table().put_all(ts, writes, &self.guard);
     }
 
     /// Returns the newest version at or below this pin's timestamp; `None` if there is none or it

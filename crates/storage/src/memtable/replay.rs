@@ -49,8 +49,7 @@ impl Replay {
         let guard = pin.guard();
         let new = sort(new.iter().map(|claim| claim.entry(guard)).collect());
         if new.len() * REBUILD_SHARE < table.len() {
-            let mut finger = Finger::default();
-            new.into_iter().for_each(|entry| table.index(entry, &mut finger, guard));
+            table.index(new, &mut Finger::default(), guard);
         } else {
             let entries = merge(&table.tree.entries(guard), &new);
             table.apply(table.tree.rebuild(&entries, guard));

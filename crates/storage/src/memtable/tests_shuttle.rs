@@ -28,7 +28,12 @@ fn key(n: u64) -> [u8; 8] {
 }
 
 fn put(table: &Memtable, n: u64, at: u64) {
-    table.pin_writer().insert(&key(n), ts(at), Value::Put(&at.to_be_bytes()));
+    put_all(table, &[n], at);
+}
+
+fn put_all(table: &Memtable, numbers: &[u64], at: u64) {
+    let (keys, value): (Vec<_>, _) = (numbers.iter().copied().map(key).collect(), at.to_be_bytes());
+    table.pin_writer().insert_all(ts(at), keys.iter().map(|key| (&key[..], Value::Put(&value))));
 }
 
 fn get(table: &Memtable, n: u64, at: u64) -> Option<u64> {
@@ -210,5 +215,26 @@ fn two_writers_of_one_new_key() {
         writers.into_iter().for_each(|writer| writer.join().unwrap());
         assert_eq!((get(&table, 7, 1), get(&table, 7, 2)), (Some(1), Some(2)));
         Arc::try_unwrap(table).unwrap().check_invariants();
+    });
+}
+
+#[test]
+fn two_commits_with_common_new_keys_while_a_leaf_splits() {
+    check(|| {
+        let table = Arc::new(Memtable::new(1, Tombstones::Dropped));
+        put_all(&table, &[10, 20, 30, 40, 50, 60], 1);
+        let writers = [(2, [5, 15, 25, 35]), (3, [15, 20, 35, 65])].map(|(at, keys)| {
+            let table = Arc::clone(&table);
+            thread::spawn(move || {
+                put_all(&table, &keys, at);
+                let seen = scan(&table, at, Direction::Forward);
+                assert!(keys.iter().all(|key| seen.contains(key)), "{keys:?} in {seen:?}");
+            })
+        });
+        writers.into_iter().for_each(|writer| writer.join().unwrap());
+        assert_eq!((get(&table, 35, 2), get(&table, 35, 3)), (Some(2), Some(3)));
+        let mut table = Arc::try_unwrap(table).unwrap();
+        table.check_invariants();
+        assert_eq!(table.len(), 11);
     });
 }

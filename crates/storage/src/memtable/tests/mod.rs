@@ -37,6 +37,18 @@ fn keys<'p>(rows: impl Iterator<Item = Row<'p>>) -> Vec<Vec<u8>> {
     rows.map(|row| row.key.to_vec()).collect()
 }
 
+/// The second write finds the entry of the first in the hash index, as if another writer had won.
+#[test]
+fn a_key_that_a_commit_writes_twice_keeps_the_first_value() {
+    let mut table = Memtable::new(1, Tombstones::Kept);
+    let writes = [("a", "1"), ("a", "2"), ("b", "3"), ("b", "4")];
+    let writes = writes.map(|(key, value)| (key.as_bytes(), Value::Put(value.as_bytes())));
+    table.pin_writer().insert_all(ts(5), writes.into_iter());
+    assert_eq!([b"a", b"b"].map(|key| value_at(&table, key, 5).unwrap()), [b"1", b"3"]);
+    assert_eq!(table.len(), 2);
+    table.check_invariants();
+}
+
 #[test]
 fn a_reader_sees_the_newest_version_at_its_timestamp() {
     let table = Memtable::new(1, Tombstones::Dropped);

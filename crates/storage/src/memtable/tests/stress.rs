@@ -50,11 +50,12 @@ impl Bank {
             (state.1 - 1, [(from, state.0[from]), (to, state.0[to])])
         };
         let writer = self.table.pin_writer();
-        for (account, amount) in balances {
-            let bytes = balance(amount, account);
-            let value = if amount == 0 { Value::Tombstone } else { Value::Put(&bytes) };
-            writer.insert(&key(account), ts(at), value);
-        }
+        let mut rows = balances.map(|(account, sum)| (key(account), sum, balance(sum, account)));
+        rows.sort();
+        let writes = rows.iter().map(|(key, amount, bytes)| {
+            (&key[..], if *amount == 0 { Value::Tombstone } else { Value::Put(bytes) })
+        });
+        writer.insert_all(ts(at), writes);
         drop(writer);
         let mut done = self.done.lock();
         done.insert(at, ());
@@ -242,11 +243,16 @@ fn writers_of_one_key_agree_with_the_scan() {
         for thread in 0..4 {
             let table = &table;
             scope.spawn(move || {
-                for n in 0..3000 {
-                    let pin = table.pin_writer();
-                    assert!(pin.insert(&key(n), ts(1 + thread), Value::Put(&[1; 8])));
-                    let row = pin.scan(&key(n), None, Direction::Forward).next();
-                    assert_eq!(row.map(|row| row.key), Some(&key(n)[..]));
+                let keys: Vec<_> = (0..3000).map(key).collect();
+                // Groups of different lengths, so that they overlap in part.
+                for keys in keys.chunks(1 + 2 * thread as usize) {
+                    let (pin, value) = (table.pin_writer(), Value::Put(&[1; 8]));
+                    match keys {
+                        [key] => assert!(pin.insert(key, ts(1 + thread), value)),
+                        _ => pin.insert_all(ts(1 + thread), keys.iter().map(|key| (&**key, value))),
+                    }
+                    let rows = pin.scan(&keys[0], None, Direction::Forward).take(keys.len());
+                    assert!(rows.map(|row| row.key).eq(keys));
                 }
             });
         }

@@ -121,6 +121,34 @@ impl Inner {
         Inner { prefix, heads, ends, bytes: bytes.into(), children }
     }
 
+    /// Returns a copy with one more leaf, which is not the first, without looking at the other
+    /// separators. Returns `None` if the node is full, or its prefix would change.
+    pub(super) fn with_leaf(
+        &self,
+        child: usize,
+        separator: &[u8],
+        leaf: Shared<'_, Leaf>,
+        guard: &Guard,
+    ) -> Option<Inner> {
+        let Children::Leaves(old) = &self.children else { return None };
+        let len = old.len();
+        if !(2..FANOUT).contains(&len) || !separator.starts_with(&self.prefix) {
+            return None;
+        }
+        let (mut heads, mut ends) = (self.heads, self.ends);
+        heads.copy_within(child - 1..len - 1, child);
+        heads[child - 1] = head_of(separator, self.prefix.len());
+        ends.copy_within(child - 1..len, child);
+        ends[child..=len].iter_mut().for_each(|end| *end += separator.len() as u32);
+        let (before, after) = self.bytes.split_at(self.ends[child - 1] as usize);
+        let bytes = [before, separator, after].concat().into();
+        let mut leaves = Vec::with_capacity(len + 1);
+        leaves.extend(old.iter().map(|link| Link::new(link.load(guard))));
+        leaves.insert(child, Link::to(leaf));
+        let (prefix, children) = (self.prefix.clone(), Children::Leaves(leaves));
+        Some(Inner { prefix, heads, ends, bytes, children })
+    }
+
     pub(super) fn len(&self) -> usize {
         match &self.children {
             Children::Leaves(leaves) => leaves.len(),

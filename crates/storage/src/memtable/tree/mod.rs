@@ -156,31 +156,35 @@ impl Tree {
         (leaf, lock)
     }
 
-    /// Adds an entry, in the place of a dead one with the same key if there is one. Entries
+    /// Adds entries, each in the place of a dead one with the same key if there is one. Entries
     /// inserted with one finger must come in rising order.
-    pub(super) fn insert<'g>(
+    pub(super) fn insert<'e, 'g>(
         &self,
-        entry: EntryRef<'_>,
+        entries: impl IntoIterator<Item = EntryRef<'e>>,
         finger: &mut Finger<'g>,
         guard: &'g Guard,
     ) -> Outcome {
         let mut outcome = Outcome::default();
-        let key = entry.key();
-        loop {
-            let (leaf, lock) = self.lock_leaf_near(key, finger, guard);
-            let place = leaf.end_for(key, guard).unwrap_or_else(|| leaf.place(key, guard));
-            if place.found {
-                leaf.replace(place.at, entry);
-                return outcome;
+        // A leaf stays locked while the keys belong to it.
+        let mut held: Option<(Shared<'g, Leaf>, MutexGuard<'g, ()>)> = None;
+        for entry in entries {
+            let key = entry.key();
+            held = held.filter(|(leaf, _)| leaf.high_cmp(key, guard).is_gt());
+            loop {
+                let (leaf, _) = held.get_or_insert_with(|| self.lock_leaf_near(key, finger, guard));
+                let place = leaf.end_for(key, guard).unwrap_or_else(|| leaf.place(key, guard));
+                if place.found {
+                    break leaf.replace(place.at, entry);
+                }
+                if leaf.count() < LEAF_SLOTS {
+                    break leaf.insert(place.at, entry);
+                }
+                // The structure lock must be taken before the leaf's.
+                held = None;
+                self.split(key, guard, &mut outcome);
             }
-            if leaf.count() < LEAF_SLOTS {
-                leaf.insert(place.at, entry);
-                return outcome;
-            }
-            // The structure lock must be taken before the leaf's.
-            drop(lock);
-            self.split(key, guard, &mut outcome);
         }
+        outcome
     }
 
     /// Splits the leaf of a key, if it is full.
@@ -203,9 +207,14 @@ impl Tree {
 
         let path = self.path(separator, guard);
         let (parent, at) = *path.last().expect("a path begins at the root");
+        outcome.bytes += size_of::<Leaf>();
+        if let Some(node) = parent.with_leaf(at + 1, separator, right, guard) {
+            outcome.bytes += size_of::<Inner>();
+            self.publish(path.iter().nth_back(1), Shared::new(node, guard));
+            return outcome.retired.push(Retired::inner(parent));
+        }
         let mut parts = parent.get().parts(guard);
         parts.insert(at + 1, &fence.get().0, Child::Leaf(right));
-        outcome.bytes += size_of::<Leaf>();
         self.grow(path, parts, guard, outcome);
     }
 

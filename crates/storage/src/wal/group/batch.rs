@@ -12,6 +12,10 @@ use crate::{Error, Result};
 /// Commits that are not synced are written when they have a little more than half of this.
 const SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
 
+/// A new buffer has room for as many bytes as the last batch had, up to this: what commits that are
+/// not synced may be ahead of the disk.
+const EXPECTED_BYTES_MAX: usize = 4 << 20;
+
 /// Records that will be written together.
 pub(super) struct Batch {
     pub(super) pieces: Vec<Piece>,
@@ -59,7 +63,9 @@ impl Batch {
     pub(super) fn successor(&mut self, spare: Option<AlignedBuffer>) -> Batch {
         let last = self.last_piece();
         let whole = last.buffer.len() - last.buffer.len() % WRITE_ALIGN;
-        let mut buffer = spare.unwrap_or_default();
+        // Growing would copy it again and again, under the lock of commits.
+        let expected = last.buffer.len().min(EXPECTED_BYTES_MAX);
+        let mut buffer = spare.unwrap_or_else(|| AlignedBuffer::with_capacity(expected));
         buffer.clear();
         buffer.extend_from_slice(&last.buffer.as_slice()[whole..]);
         let segment = last.segment.clone();
