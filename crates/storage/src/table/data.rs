@@ -203,8 +203,9 @@ struct RawEntry<'a> {
     rest: &'a [u8],
     ts: Timestamp,
     kind: Kind,
-    value_start: usize,
-    value_end: usize,
+    /// The value or its handle, and where that ends in the contents.
+    value: &'a [u8],
+    end: usize,
 }
 
 /// The meaning of the bytes behind the key.
@@ -364,34 +365,7 @@ impl DataBlock {
 
     #[inline(always)]
     fn entry(&self, number: usize) -> Decoded<RawEntry<'_>> {
-        self.entry_between(self.offset(number), self.offset(number + 1))
-    }
-
-    /// Splits the entry at this position into its parts.
-    #[inline(always)]
-    fn entry_between(&self, start: usize, end: usize) -> Decoded<RawEntry<'_>> {
-        let flaw = || does_not_fit(start);
-        let entry = self.contents.get(start..end).ok_or_else(flaw)?;
-        // Nearly all entries have two one-byte numbers, and a scan spends its time here.
-        let (shared, rest_and_kind, tail) = match entry {
-            [shared, rest, tail @ ..] if (shared | rest) < 0x80 => {
-                (u64::from(*shared), u64::from(*rest), tail)
-            }
-            _ => long_numbers(entry).ok_or_else(flaw)?,
-        };
-        let (ts, tail) = tail.split_first_chunk::<TS_BYTES>().ok_or_else(flaw)?;
-        let rest_len = usize::try_from(rest_and_kind >> 2).map_err(|_| flaw())?;
-        let (rest, value) = tail.split_at_checked(rest_len).ok_or_else(flaw)?;
-        let kind = match rest_and_kind & 3 {
-            KIND_PUT => Kind::Put,
-            KIND_TOMBSTONE if value.is_empty() => Kind::Tombstone,
-            KIND_APART => Kind::Apart,
-            kind => return Err(unknown_kind(start, kind)),
-        };
-        let shared = usize::try_from(shared).map_err(|_| flaw())?;
-        let ts = Timestamp::from_raw(u64::from_le_bytes(*ts));
-        let value_start = end - value.len();
-        Ok(RawEntry { shared, rest, ts, kind, value_start, value_end: end })
+        entry_between(&self.contents, self.offset(number), self.offset(number + 1))
     }
 
     /// Returns the user key of a base.
@@ -482,7 +456,47 @@ impl DataBlock {
 
 impl RawEntry<'_> {
     fn hit(&self) -> Hit {
-        Hit { ts: self.ts, kind: self.kind, value: self.value_start..self.value_end }
+        Hit { ts: self.ts, kind: self.kind, value: self.value_range() }
+    }
+
+    #[inline(always)]
+    fn value_range(&self) -> Range<usize> {
+        self.end - self.value.len()..self.end
+    }
+}
+
+/// Splits the entry at this position of a block's contents into its parts.
+#[inline(always)]
+fn entry_between(contents: &[u8], start: usize, end: usize) -> Decoded<RawEntry<'_>> {
+    let flaw = || does_not_fit(start);
+    let entry = contents.get(start..end).ok_or_else(flaw)?;
+    // Nearly all entries have two one-byte numbers, and a scan spends its time here.
+    let (shared, rest_and_kind, tail) = match entry {
+        [shared, rest, tail @ ..] if (shared | rest) < 0x80 => {
+            (u64::from(*shared), u64::from(*rest), tail)
+        }
+        _ => long_numbers(entry).ok_or_else(flaw)?,
+    };
+    let (ts, tail) = tail.split_first_chunk::<TS_BYTES>().ok_or_else(flaw)?;
+    let rest_len = usize::try_from(rest_and_kind >> 2).map_err(|_| flaw())?;
+    let (rest, value) = tail.split_at_checked(rest_len).ok_or_else(flaw)?;
+    let kind = match rest_and_kind & 3 {
+        KIND_PUT => Kind::Put,
+        kind => other_kind(kind, value).ok_or_else(|| unknown_kind(start, kind))?,
+    };
+    let shared = usize::try_from(shared).map_err(|_| flaw())?;
+    let ts = Timestamp::from_raw(u64::from_le_bytes(*ts));
+    Ok(RawEntry { shared, rest, ts, kind, value, end })
+}
+
+/// Decodes a kind other than a put. Not inlined, because all kinds would then take an indirect
+/// jump.
+#[inline(never)]
+fn other_kind(kind: u64, value: &[u8]) -> Option<Kind> {
+    match kind {
+        KIND_TOMBSTONE if value.is_empty() => Some(Kind::Tombstone),
+        KIND_APART => Some(Kind::Apart),
+        _ => None,
     }
 }
 

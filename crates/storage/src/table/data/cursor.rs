@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Range};
 use base::Timestamp;
 use base::order::compare;
 
-use super::{DataBlock, Kind, PREFETCH_MAX, RawEntry};
+use super::{DataBlock, Kind, RawEntry, entry_between};
 use crate::Stored;
 use crate::memtable::prefetch;
 use crate::table::Entry;
@@ -16,6 +16,10 @@ use crate::values::ValueHandle;
 /// Number of versions of a key that are skipped one by one before a seek, which costs as much as
 /// some dozens of steps.
 pub(crate) const STEPS_MAX: usize = 16;
+
+/// Cache lines of the next block that are prefetched with each row. The processor continues longer
+/// rows by itself.
+const ROW_LINES: usize = 3;
 
 /// The read timestamp of a visit, and its state within the current key.
 #[derive(Debug, Clone, Copy)]
@@ -187,59 +191,75 @@ impl DataCursor {
         (end, next_block): (Option<&[u8]>, Option<usize>),
         take: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Decoded<Seen> {
-        let DataCursor { block, key, number, .. } = self;
-        let mut start = block.offset(*number);
-        let mut next_base = number.next_multiple_of(usize::from(block.interval));
-        // How many of the first bytes of `key` equal those of the base.
-        let mut intact = 0;
-        // The next block is prefetched as fast as this one is read: all of it at once would stall.
-        let mut fetched = 0;
-        while *number < block.count() {
-            let next = block.offset(*number + 1);
-            while let Some(address) = next_block
-                && fetched < next.min(64 * PREFETCH_MAX)
-            {
-                prefetch(std::ptr::without_provenance::<u8>(address + fetched));
-                fetched += 64;
-            }
-            let entry = block.entry_between(start, next)?;
-            let is_base = *number == next_base;
-            if is_base {
-                (intact, next_base) = (0, next_base + usize::from(block.interval));
-            }
-            // After the first decoded entry, the shared prefix only shrinks.
-            let is_same = match entry.shared <= intact {
-                true => key.set_rest(&entry, &block.contents),
-                false => key.set(block.with_prefix(*number)?.0, entry.rest),
+        let DataCursor { block, key: buffer, .. } = self;
+        // In variables of their own, because the compiler would load them again after each `take`.
+        let (contents, entries_end) = (&block.contents[..], block.entries_end as usize);
+        let (narrow, _) = block.offsets();
+        let (mut number, count, mut seen) = (self.number, block.count(), *sight);
+        let ahead = next_block.unwrap_or(block.address());
+        let mut start = block.offset(number);
+        // The last key, if it shares nothing and so was not copied to the buffer.
+        let mut whole = None;
+        // How many of the first bytes of the buffer are those of the base, for entries before the
+        // next base.
+        let (mut intact, mut next_base) = (0, 0);
+        let ended = loop {
+            let next = match narrow.get(number + 1) {
+                Some(next) => usize::from(u16::from_le_bytes(*next)),
+                None if number + 1 == count => entries_end,
+                None if number < count => block.offset(number + 1),
+                None => break Seen::All,
             };
-            intact = if is_base { key.len } else { entry.shared };
-            let key = if entry.shared == 0 { entry.rest } else { key.get() };
-            if is_same {
-                sight.steps += 1;
+            // The next block is prefetched as fast as this one is read: all of it would stall.
+            for line in 0..ROW_LINES {
+                prefetch(std::ptr::without_provenance::<u8>(ahead + start + 64 * line));
+            }
+            let entry = entry_between(contents, start, next)?;
+            let (key, is_same) = if entry.shared == 0 {
+                intact = 0;
+                let last = whole.replace(entry.rest).unwrap_or_else(|| buffer.get());
+                (entry.rest, is_same(last, entry.rest))
             } else {
-                (sight.is_decided, sight.steps) = (false, 0);
-                if end.is_some_and(|end| compare(key, end).is_ge()) {
-                    return Ok(Seen::Stop);
-                }
-            }
-            let ts = sight.ts_override.unwrap_or(entry.ts);
-            if !sight.is_decided && (ts <= sight.ts || sight.steps <= 1) {
-                sight.is_decided = ts <= sight.ts;
-                let (start, end) = (entry.value_start, entry.value_end);
-                let value = match entry.kind {
-                    Kind::Put => Stored::Put(block.contents.get(start..end).unwrap_or_default()),
-                    Kind::Apart => Stored::Apart(block.handle_at(start, end)?),
-                    Kind::Tombstone => Stored::Tombstone,
+                // Within an interval, the shared prefix only shrinks.
+                let is_same = if entry.shared <= intact && number < next_base {
+                    buffer.set_rest(&entry, contents)
+                } else {
+                    next_base = block.base_of(number) + usize::from(block.interval);
+                    buffer.set_after(whole.take(), block.with_prefix(number)?.0, entry.rest)
                 };
-                if take(Entry { key, ts, value }).is_break() {
-                    return Ok(Seen::Stop);
+                intact = entry.shared;
+                (buffer.get(), is_same)
+            };
+            let ts = seen.ts_override.unwrap_or(entry.ts);
+            let is_taken = if is_same {
+                seen.steps += 1;
+                !seen.is_decided && (ts <= seen.ts || seen.steps <= 1)
+            } else if end.is_some_and(|end| compare(key, end).is_ge()) {
+                break Seen::Stop;
+            } else {
+                seen.steps = 0;
+                true
+            };
+            if is_taken {
+                seen.is_decided = ts <= seen.ts;
+                // A call of its own for plain values spares them the checks for other kinds.
+                let flow = match entry.kind {
+                    Kind::Put => take(Entry { key, ts, value: Stored::Put(entry.value) }),
+                    _ => block.take_other(key, ts, (entry.kind, entry.value_range()), take)?,
+                };
+                if flow.is_break() {
+                    break Seen::Stop;
                 }
-            } else if sight.steps >= STEPS_MAX {
-                return Ok(Seen::Crowd);
+            } else if seen.steps >= STEPS_MAX {
+                break Seen::Crowd;
             }
-            (*number, start) = (*number + 1, next);
+            (number, start) = (number + 1, next);
+        };
+        if let Some(whole) = whole {
+            buffer.set(&[], whole);
         }
-        Ok(Seen::All)
+        (self.number, *sight) = (number, seen);
+        Ok(ended)
     }
 
     /// Leaves the block.
@@ -279,11 +299,29 @@ impl DataCursor {
         self.number = number;
         self.ts = entry.ts;
         self.kind = entry.kind;
-        self.value = entry.value_start..entry.value_end;
+        self.value = entry.value_range();
         if entry.kind == Kind::Apart {
-            self.handle = Some(self.block.handle_at(entry.value_start, entry.value_end)?);
+            self.handle = Some(self.block.handle_at(self.value.start, self.value.end)?);
         }
         Ok(())
+    }
+}
+
+impl DataBlock {
+    /// Calls `take` with a tombstone, or with the handle of a value.
+    #[inline(never)]
+    fn take_other(
+        &self,
+        key: &[u8],
+        ts: Timestamp,
+        (kind, handle): (Kind, Range<usize>),
+        take: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
+    ) -> Decoded<ControlFlow<()>> {
+        let value = match kind {
+            Kind::Apart => Stored::Apart(self.handle_at(handle.start, handle.end)?),
+            _ => Stored::Tombstone,
+        };
+        Ok(take(Entry { key, ts, value }))
     }
 }
 
@@ -315,7 +353,7 @@ impl Key {
     /// Becomes the key of an entry, whose shared bytes it has already. Returns true if it was.
     #[inline(always)]
     fn set_rest(&mut self, entry: &RawEntry<'_>, contents: &[u8]) -> bool {
-        let RawEntry { shared, rest, value_start, .. } = *entry;
+        let (RawEntry { shared, rest, .. }, value_start) = (*entry, entry.value_range().start);
         if is_same(self.get().get(shared..).unwrap_or_default(), rest) {
             return true;
         }
@@ -336,6 +374,13 @@ impl Key {
         self.copy(0, prefix);
         self.len = prefix.len() + rest.len();
         was
+    }
+
+    /// As [`Key::set`], but compares with `last` if that was the key before.
+    #[inline(never)]
+    fn set_after(&mut self, last: Option<&[u8]>, prefix: &[u8], rest: &[u8]) -> bool {
+        let was = self.set(prefix, rest);
+        last.map_or(was, |last| is_same(last, self.get()))
     }
 
     fn copy(&mut self, at: usize, part: &[u8]) {
