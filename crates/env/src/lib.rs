@@ -33,6 +33,7 @@
 
 mod descriptors;
 mod disk;
+mod mapped;
 
 pub mod clock;
 pub mod file_size;
@@ -50,7 +51,7 @@ pub use disk::{
 };
 pub use overlay::Overlay;
 pub use random::SeededRandom;
-pub use real::RealDisk;
+pub use real::{MappingDisk, RealDisk};
 pub use sim::{CrashMode, SimDisk};
 
 #[cfg(test)]

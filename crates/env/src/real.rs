@@ -5,6 +5,7 @@
 //! | promise | call |
 //! |---|---|
 //! | [`OpenMode::ReadRandom`], [`File::will_read`] | `posix_fadvise`, `RANDOM` and `WILLNEED` |
+//! | short reads of a [`MappingDisk`] | none: `mmap` once, and a copy for each |
 //! | [`File::will_sync`] | `sync_file_range`, `WRITE` alone: it neither waits nor takes an error |
 //! | [`File::sync`] | `fdatasync`: the bytes and the length, not the times |
 //! | [`File::write_durable`] | one `pwrite` on a second descriptor with `O_DIRECT` and `O_DSYNC` |
@@ -39,7 +40,7 @@
 //!   belongs to the open file, and closing one of several descriptors would leave it locked.
 //!
 //! # Not here
-//! Windows; `mmap`; retries of anything but interrupted calls.
+//! Windows; retries of anything but interrupted calls.
 
 use std::fs::{self, TryLockError};
 use std::io::{self, ErrorKind, Read};
@@ -56,6 +57,7 @@ use rustix::io::retry_on_intr;
 
 use crate::disk::{AlignedBuffer, Disk, File, FileIdentity, LockGuard, OpenMode, WRITE_ALIGN};
 use crate::file_size;
+use crate::mapped::Mapping;
 
 /// The permissions of a new folder: only for its owner, because a database may hold confidential
 /// data. An existing folder keeps its permissions.
@@ -68,9 +70,15 @@ const FILE_MODE: u32 = 0o666;
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealDisk;
 
+/// As [`RealDisk`], but files that are opened with [`OpenMode::ReadRandom`] are mapped into memory,
+/// so that short reads need no system call. The first of them installs a handler for `SIGBUS`.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct MappingDisk;
+
 /// The file system of the machine, with held folders that do not depend on their paths.
 struct HoldingDisk {
     held: Vec<Arc<HeldFolder>>,
+    maps: bool,
 }
 
 /// A folder with an open descriptor.
@@ -84,12 +92,21 @@ struct HeldFolder {
 
 /// A disk on the file system of the machine, with its held folders.
 trait Holding: Send + Sync + 'static {
-    fn held(&self) -> &[Arc<HeldFolder>];
-}
-
-impl Holding for RealDisk {
     fn held(&self) -> &[Arc<HeldFolder>] {
         &[]
+    }
+
+    /// Returns true if files for random reads are mapped.
+    fn maps(&self) -> bool {
+        false
+    }
+}
+
+impl Holding for RealDisk {}
+
+impl Holding for MappingDisk {
+    fn maps(&self) -> bool {
+        true
     }
 }
 
@@ -97,11 +114,15 @@ impl Holding for HoldingDisk {
     fn held(&self) -> &[Arc<HeldFolder>] {
         &self.held
     }
+
+    fn maps(&self) -> bool {
+        self.maps
+    }
 }
 
 impl<T: Holding> Disk for T {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        Place::of(path, self.held()).open(mode)
+        Place::of(path, self.held()).open(mode, self.maps())
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -141,7 +162,7 @@ impl<T: Holding> Disk for T {
     }
 
     fn hold_folder(&self, path: &Path) -> io::Result<Option<Arc<dyn Disk>>> {
-        hold(path, self.held())
+        hold(path, self.held(), self.maps())
     }
 
     fn is_in_place(&self, path: &Path) -> io::Result<bool> {
@@ -164,12 +185,12 @@ impl<T: Holding> Disk for T {
 }
 
 /// Returns a disk that holds one more folder.
-fn hold(path: &Path, held: &[Arc<HeldFolder>]) -> io::Result<Option<Arc<dyn Disk>>> {
+fn hold(path: &Path, held: &[Arc<HeldFolder>], maps: bool) -> io::Result<Option<Arc<dyn Disk>>> {
     let folder = Place::of(path, held).open_folder()?;
     let full_path = std::path::absolute(folder_or_here(path))?;
     let mut held = held.to_vec();
     held.push(Arc::new(HeldFolder { path: path.to_path_buf(), full_path, folder }));
-    Ok(Some(Arc::new(HoldingDisk { held })))
+    Ok(Some(Arc::new(HoldingDisk { held, maps })))
 }
 
 fn create_folders(path: &Path, held: &[Arc<HeldFolder>]) -> io::Result<()> {
@@ -220,7 +241,7 @@ impl<'a> Place<'a> {
         self.open_with(OFlags::RDONLY | OFlags::DIRECTORY)
     }
 
-    fn open(self, mode: OpenMode) -> io::Result<Box<dyn File>> {
+    fn open(self, mode: OpenMode, maps: bool) -> io::Result<Box<dyn File>> {
         let flags = match mode {
             OpenMode::Read | OpenMode::ReadRandom => OFlags::RDONLY,
             OpenMode::Write | OpenMode::WriteDurable => OFlags::RDWR,
@@ -234,7 +255,9 @@ impl<'a> Place<'a> {
         if mode == OpenMode::ReadRandom {
             advise(&buffered, 0, 0, Advice::Random);
         }
-        Ok(Box::new(RealFile { buffered, direct, syncing: Mutex::default() }))
+        let is_mapped = maps && mode == OpenMode::ReadRandom;
+        let mapping = is_mapped.then(|| Mapping::of(&buffered)).flatten();
+        Ok(Box::new(RealFile { buffered, mapping, direct, syncing: Mutex::default() }))
     }
 
     fn is_folder(self) -> bool {
@@ -420,6 +443,8 @@ fn advise(_file: &fs::File, _offset: u64, _len: u64, _advice: Advice) {}
 
 struct RealFile {
     buffered: fs::File,
+    /// Only for [`OpenMode::ReadRandom`] on a [`MappingDisk`].
+    mapping: Option<Mapping>,
     /// Only for [`OpenMode::WriteDurable`], and only if the file system supports direct writes.
     direct: Option<DirectFile>,
     /// Held from a durable write that is not direct to its sync. The system reports a failure once
@@ -429,6 +454,11 @@ struct RealFile {
 
 impl File for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        // A mapping does not tell whether a read will wait for the disk.
+        let mapping = self.mapping.as_ref().filter(|_| crate::waiting::may_wait());
+        if mapping.is_some_and(|mapping| mapping.copy_to(buf, offset)) {
+            return Ok(buf.len());
+        }
         let mut read = 0;
         while read < buf.len() {
             match crate::waiting::read_at(&self.buffered, &mut buf[read..], offset + read as u64) {
@@ -581,7 +611,8 @@ mod tests {
         let path = folder.path.join("a");
         let mut options = OpenOptions::new();
         let buffered = options.read(true).write(true).create_new(true).open(&path).unwrap();
-        let mut file = RealFile { buffered, direct: None, syncing: Mutex::default() };
+        let mut file =
+            RealFile { buffered, mapping: None, direct: None, syncing: Mutex::default() };
         write_durable_and_read(&file, 1);
         let direct =
             DirectFile { file: fs::File::open(&path).unwrap(), is_refused: AtomicBool::new(true) };
@@ -597,7 +628,8 @@ mod tests {
         // Opened for reading, so each write to it fails, but not because it is direct.
         let direct =
             DirectFile { file: fs::File::open(&path).unwrap(), is_refused: AtomicBool::new(false) };
-        let file = RealFile { buffered, direct: Some(direct), syncing: Mutex::default() };
+        let file =
+            RealFile { buffered, mapping: None, direct: Some(direct), syncing: Mutex::default() };
         let mut buffer = AlignedBuffer::default();
         buffer.pad_to(WRITE_ALIGN);
         assert!(file.write_durable(&buffer, 0).is_err());

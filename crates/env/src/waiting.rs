@@ -45,6 +45,11 @@ pub fn without_waiting<R>(work: impl FnOnce() -> R) -> Option<R> {
     matches!(MANNER.get(), Manner::GivesUp).then_some(done)
 }
 
+/// Returns true if this thread waits for the disk by itself.
+pub(crate) fn may_wait() -> bool {
+    matches!(MANNER.get(), Manner::Waits)
+}
+
 /// Reads some bytes at an offset, in the manner of this thread; none only at the end of the file.
 pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     read_by(buffer, |buffer| read_cached(file, buffer, offset), |it| file.read_at(it, offset))

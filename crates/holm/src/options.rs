@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use env::{Clock, Disk, RealDisk, SystemClock};
+use env::{Clock, Disk, MappingDisk, RealDisk, SystemClock};
 use storage::compaction::CompactionOptions;
 use storage::directory::Directory;
 use storage::table::{Compression, TableOptions};
@@ -85,6 +85,7 @@ pub struct Options {
     pub(crate) buffered_bytes: u64,
     pub(crate) log_bytes: u64,
     pub(crate) is_log_cached: bool,
+    are_tables_mapped: bool,
     pub(crate) compaction: Option<CompactionOptions>,
     pub(crate) create: bool,
     pub(crate) is_read_only: bool,
@@ -111,6 +112,7 @@ impl Options {
             buffered_bytes: BUFFERED_BYTES_DEFAULT,
             log_bytes: LOG_BYTES_DEFAULT,
             is_log_cached: false,
+            are_tables_mapped: false,
             compaction: None,
             create: true,
             is_read_only: false,
@@ -223,6 +225,20 @@ impl Options {
         self
     }
 
+    /// Sets whether tables are mapped into memory. Off by default. A get whose block is in the
+    /// system's cache, and not in that of the database, then needs no system call.
+    ///
+    /// Blocks are checked as always, and a failing disk is an error as always. For that, the
+    /// process gets a handler for `SIGBUS`, which passes other faults on to the handler before it.
+    /// A program must not block that signal, nor replace the handler by one that passes nothing on.
+    ///
+    /// Pages that were read count as resident, beside the memory budget, although the system takes
+    /// them back when it needs them. [`Options::open_in`] ignores this: its disk decides.
+    pub fn mapped_tables(mut self, are_mapped: bool) -> Options {
+        self.are_tables_mapped = are_mapped;
+        self
+    }
+
     /// Sets whether a database is created if there is none. On by default.
     pub fn create_if_missing(mut self, creates: bool) -> Options {
         self.create = creates;
@@ -269,7 +285,11 @@ impl Options {
     /// # Errors
     /// As [`Db::open`].
     pub fn open(self, path: impl AsRef<Path>) -> Result<Db> {
-        self.open_in(Environment::system(), path)
+        let mut environment = Environment::system();
+        if self.are_tables_mapped {
+            environment.disk = Arc::new(MappingDisk);
+        }
+        self.open_in(environment, path)
     }
 
     /// Opens a database on the given disk and clock, for example simulated ones.

@@ -7,8 +7,8 @@
 //!
 //! `holm` keeps no old versions and uses no compression, because the peers do not either. Variants
 //! run only when they are named: `holm-defaults` has default settings except for the memory,
-//! `holm-norow` answers hot reads without the row cache, and `holm-cached` does not sync the log
-//! unless a commit asks for it, as the peers.
+//! `holm-norow` answers hot reads without the row cache, `holm-cached` does not sync the log
+//! unless a commit asks for it, as the peers, and `holm-mapped` maps its tables, as LMDB.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -20,7 +20,7 @@ use crate::lane::Lane;
 use crate::peer::{Peer, Role};
 use crate::store::{Change, Durability, Reader, Result, Row, Session, Setup, Store};
 
-pub(crate) const PEERS: [Peer; 4] = [
+pub(crate) const PEERS: [Peer; 5] = [
     Peer {
         name: "holm",
         role: Role::Ours,
@@ -44,6 +44,12 @@ pub(crate) const PEERS: [Peer; 4] = [
         role: Role::Variant,
         settings: "as holm, with the log of unsynced commits in the system's cache",
         open: |setup| open(setup, plain(setup).cached_log(true)),
+    },
+    Peer {
+        name: "holm-mapped",
+        role: Role::Variant,
+        settings: "as holm, with tables that are mapped into memory",
+        open: |setup| open(setup, plain(setup).mapped_tables(true)),
     },
 ];
 

@@ -15,6 +15,7 @@ mod idle;
 mod keyspaces;
 mod lifetimes;
 mod list_append;
+mod mapped;
 mod named;
 mod queue;
 mod readers;
