@@ -51,8 +51,9 @@ pub(crate) const FRAME_BYTES_MAX: usize = base::limits::TRANSACTION_BYTES_MAX + 
 /// group, which may be those of several large transactions.
 const MESSAGE_BYTES_MAX: usize = 16 * base::limits::TRANSACTION_BYTES_MAX;
 
-/// Bytes of a frame that are read at a time, because its length may be wrong.
-const READ_BYTES: usize = 1 << 20;
+/// Bytes of a frame that are read at a time, because its length may be wrong. A chunk of a snapshot
+/// fits.
+const READ_BYTES: usize = 2 << 20;
 
 /// Introduces the node that connects.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -40,6 +40,7 @@
 mod apply;
 mod bad_disk;
 mod changes;
+mod chunk;
 mod commits;
 mod copies;
 mod digest;

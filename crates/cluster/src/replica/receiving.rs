@@ -22,8 +22,7 @@ use raft::{Body, Message, ReplicaId, SnapshotMeta, Ticks};
 use storage::{Engine, IncomingSnapshot, Value};
 
 use super::Replica;
-use super::snapshots::decode_chunk;
-use crate::command::as_value;
+use super::chunk::ChunkReader;
 use crate::node::Output;
 use crate::state::{ReplicaState, state_key};
 
@@ -76,7 +75,7 @@ struct Written {
     /// The state has not been added yet, because its key lies behind the last one.
     owes_state: bool,
     /// The last row: key and timestamp.
-    last: Option<(Bytes, Timestamp)>,
+    last: Option<(Vec<u8>, Timestamp)>,
     floor: Timestamp,
     /// None after an error.
     snapshot: Option<IncomingSnapshot>,
@@ -121,28 +120,30 @@ impl Written {
         Written { state: None, owes_state: false, last: None, floor: Timestamp::ZERO, snapshot }
     }
 
-    fn add(&mut self, group: u64, chunk: &Bytes) -> Result<(), String> {
+    fn add(&mut self, group: u64, chunk: &[u8]) -> Result<(), String> {
         if self.snapshot.is_none() {
             return Ok(());
         }
-        let (state, floor, rows) = decode_chunk(chunk)?;
-        self.floor = self.floor.max(floor);
-        if let Some(state) = state {
+        let mut chunk = ChunkReader::open(chunk)?;
+        self.floor = self.floor.max(chunk.floor);
+        if let Some(state) = chunk.state.take() {
             self.owes_state = !cfg!(mutant = "installs_the_state_apart");
             self.state = Some(state);
         }
-        for (key, ts, value) in &rows {
-            if self.owes_state && **key > *state_key(group) {
+        let (state_key, earlier) = (state_key(group), self.last.take());
+        let mut last = earlier.as_ref().map(|(key, ts)| (&key[..], *ts));
+        while let Some((key, ts, value)) = chunk.next_row()? {
+            if self.owes_state && *key > *state_key {
                 self.add_state(group)?;
             }
             let Some(snapshot) = &mut self.snapshot else { break };
-            let is_next = |(last, before): &(Bytes, Timestamp)| last != key || before > ts;
-            if !self.last.as_ref().is_none_or(is_next) {
+            if last.is_some_and(|(last, before)| before <= ts && last == key) {
                 return Err("a version of a key comes twice, or too late".into());
             }
-            self.last = Some((key.clone(), *ts));
-            snapshot.add(key, *ts, as_value(value)).map_err(|error| error.to_string())?;
+            last = Some((key, ts));
+            snapshot.add(key, ts, value).map_err(|error| error.to_string())?;
         }
+        self.last = last.map(|(key, ts)| (key.to_vec(), ts));
         Ok(())
     }
 

@@ -1,13 +1,6 @@
 //! Snapshots of the state, which a leader sends in chunks.
 //!
 //! ```text
-//!   chunk   +--------+-----------+---------------+---------------+- - -+---------+
-//!           | format | state len | state         | rows: varint  | row | crc32c  |
-//!           |  1     |           | (first chunk) |               |     | of all  |
-//!           +--------+-----------+---------------+---------------+- - -+---------+
-//!             2: the oldest timestamp that can be read follows, a varint; from version 4 on
-//!   row     | key len | key | timestamp | kind: 1 put, 2 deleted | value len | value (put) |
-//!
 //!   rows    a@9  a@7  a@2  b@8  c@4  c@1         of each key all versions above the garbage
 //!           '─ chunk 1 ─┘└─ chunk 2 ───┘         watermark, and the one that is visible at it
 //!           0            812        1630         each can be made alone
@@ -21,26 +14,23 @@
 //! snapshot. Reading takes milliseconds, so a driver with threads does it on another one
 //! ([`crate::Node::begin_chunk`]).
 //!
-//! The other side: [`super::receiving`].
+//! The bytes of a chunk: [`super::chunk`]. The other side: [`super::receiving`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use base::codec::{Reader, Truncated, put_bytes, put_u32, put_varint};
 use base::key::anchored_record_start;
-use base::{KeyRange, Timestamp, checksum};
+use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{LogIndex, Other, ReplicaId, SnapshotMeta, Ticks};
 use storage::{Place, ReadPin, Visit};
 
 use super::Replica;
+use super::chunk::ChunkBuilder;
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::state::{ReplicaState, parts_of};
 use crate::version::SPLITS;
-
-/// The formats without and with the oldest timestamp.
-const FORMATS: [u8; 2] = [1, 2];
 
 /// Election timeouts without a message after which a receiver is given up, and between two checks
 /// for that: a minute. Its snapshot keeps the old versions of all groups of the node.
@@ -396,7 +386,9 @@ impl ChunkRead {
     /// Those of the disk.
     pub fn run(&self) -> storage::Result<Chunk> {
         let Source { state, parts, oldest, newest, .. } = &*self.source;
-        let mut rows = Vec::new();
+        let floor = (state.version >= SPLITS).then_some(oldest.ts());
+        let state = if self.offset == 0 { state.encode() } else { Vec::new() };
+        let mut chunk = ChunkBuilder::new(&state, floor, self.bytes_max);
         let mut bytes = 0;
         let mut next = Some(self.from.clone());
         let is_behind = |key: &[u8], ts: Timestamp| match self.end.as_deref() {
@@ -426,9 +418,8 @@ impl ChunkRead {
                     if is_expired || cfg!(mutant = "snapshots_lack_the_past") && ts <= oldest.ts() {
                         return Visit::Next;
                     }
-                    let value = value.as_put().map(Bytes::copy_from_slice);
-                    bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-                    rows.push((Bytes::copy_from_slice(key), ts, value));
+                    bytes += key.len() + value.as_put().map_or(0, <[u8]>::len);
+                    chunk.add((key, ts, value));
                     match self.end.is_some() || bytes < self.bytes_max {
                         true => Visit::Next,
                         false => Visit::Stop,
@@ -436,10 +427,8 @@ impl ChunkRead {
                 })?;
             next = stop.or_else(|| part.end.clone().map(Place::before));
         }
-        let state = if self.offset == 0 { state.encode() } else { Vec::new() };
-        let floor = (self.source.state.version >= SPLITS).then_some(oldest.ts());
         let next = self.end.as_deref().cloned().unwrap_or(next);
-        Ok(Chunk { data: encode_chunk(&state, floor, &rows), next })
+        Ok(Chunk { data: chunk.finish(), next })
     }
 
     /// Returns the approximate number of bytes that it reads.
@@ -457,84 +446,5 @@ impl std::fmt::Debug for ChunkRead {
 impl std::fmt::Debug for Chunk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Chunk").field("bytes", &self.data.len()).finish_non_exhaustive()
-    }
-}
-
-/// A version of a key; no value if it was deleted.
-type Row = (Bytes, Timestamp, Option<Bytes>);
-
-fn encode_chunk(state: &[u8], floor: Option<Timestamp>, rows: &[Row]) -> Bytes {
-    let mut out = vec![FORMATS[usize::from(floor.is_some())]];
-    floor.iter().for_each(|floor| put_varint(&mut out, floor.raw()));
-    put_bytes(&mut out, state);
-    put_varint(&mut out, rows.len() as u64);
-    for (key, ts, value) in rows {
-        put_bytes(&mut out, key);
-        put_varint(&mut out, ts.raw());
-        match value {
-            Some(value) => {
-                out.push(1);
-                put_bytes(&mut out, value);
-            }
-            None => out.push(2),
-        }
-    }
-    let crc = checksum::of(&[&out]);
-    put_u32(&mut out, crc);
-    Bytes::from(out)
-}
-
-/// The state, if it is the first chunk, the oldest timestamp that can be read, and the rows.
-type Decoded = (Option<ReplicaState>, Timestamp, Vec<Row>);
-
-pub(super) fn decode_chunk(bytes: &Bytes) -> Result<Decoded, String> {
-    let cut = |_: Truncated| "the chunk is cut short".to_string();
-    let body = bytes.len().checked_sub(4).ok_or("the chunk is cut short")?;
-    let crc = Reader::new(&bytes[body..]).u32().map_err(cut)?;
-    if crc != checksum::of(&[&bytes[..body]]) {
-        return Err("the chunk has a bad checksum".into());
-    }
-    let mut reader = Reader::new(&bytes[..body]);
-    let format = reader.u8().map_err(cut)?;
-    if !FORMATS.contains(&format) {
-        return Err(format!("the chunk has format {format}, this program reads 1 and 2"));
-    }
-    let floor = if format == FORMATS[1] { reader.varint().map_err(cut)? } else { 0 };
-    let state = reader.bytes().map_err(cut)?;
-    let state = if state.is_empty() { None } else { Some(ReplicaState::decode(state)?) };
-    let count = reader.varint().map_err(cut)?;
-    let mut rows = Vec::new();
-    for _ in 0..count {
-        let key = bytes.slice_ref(reader.bytes().map_err(cut)?);
-        let ts = Timestamp::from_raw(reader.varint().map_err(cut)?);
-        let value = match reader.u8().map_err(cut)? {
-            1 => Some(bytes.slice_ref(reader.bytes().map_err(cut)?)),
-            2 => None,
-            kind => return Err(format!("a row has the unknown kind {kind}")),
-        };
-        rows.push((key, ts, value));
-    }
-    Ok((state, Timestamp::from_raw(floor), rows))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_bit_of_a_chunk_can_change() {
-        let key = |name: &'static str| Bytes::from_static(name.as_bytes());
-        let ts = Timestamp::from_raw;
-        let sent = [(key("a"), ts(9), None), (key("a"), ts(3), Some(key("old")))];
-        let old = encode_chunk(&[], None, &sent);
-        assert_eq!(decode_chunk(&old).unwrap(), (None, Timestamp::ZERO, sent.to_vec()));
-        let chunk = encode_chunk(&[], Some(ts(5)), &sent);
-        assert_eq!(decode_chunk(&chunk).unwrap(), (None, ts(5), sent.to_vec()));
-        for at in 0..chunk.len() {
-            let mut bad = chunk.to_vec();
-            bad[at] ^= 4;
-            assert!(decode_chunk(&Bytes::from(bad)).is_err(), "byte {at}");
-            assert!(decode_chunk(&chunk.slice(..at)).is_err(), "cut at {at}");
-        }
     }
 }
