@@ -15,8 +15,9 @@
 //!
 //! # Invariants
 //! * No reference to mapped bytes exists, so they may change at any time.
-//! * A mapping is marked before it has zeros, and each copy checks the mark at its end. So zeros
-//!   are never returned, on whichever thread.
+//! * A mapping is marked before it has zeros, and each copy checks the mark at its end. So these
+//!   zeros are never returned, on whichever thread. If a file is cut, the system shows the rest of
+//!   its last page as zeros, without a fault: the callers' checksums find that.
 //!
 //! # Not here
 //! Reading in place. Callers verify checksums, and only a copy stays what was verified.
@@ -156,14 +157,18 @@ unsafe extern "C" fn on_fault(signal: c_int, info: *mut libc::siginfo_t, context
         let Some(earlier) = EARLIER.get() else { return };
         match earlier.sa_sigaction {
             libc::SIG_IGN if !is_fault => {}
-            libc::SIG_DFL | libc::SIG_IGN => {
-                libc::signal(signal, libc::SIG_DFL);
-                libc::raise(signal);
-            }
+            libc::SIG_DFL | libc::SIG_IGN => _ = libc::signal(signal, libc::SIG_DFL),
             handler if earlier.sa_flags & libc::SA_SIGINFO != 0 => {
                 std::mem::transmute::<usize, Handler>(handler)(signal, info, context);
             }
             handler => std::mem::transmute::<usize, unsafe extern "C" fn(c_int)>(handler)(signal),
+        }
+        // That of the standard library restores the default, and counts on the fault coming again.
+        // After a signal that was sent, the process would go on without any handler.
+        let mut now = std::mem::zeroed::<libc::sigaction>();
+        if libc::sigaction(signal, ptr::null(), &mut now) == 0 && now.sa_sigaction == libc::SIG_DFL
+        {
+            libc::raise(signal);
         }
     }
 }
@@ -221,18 +226,31 @@ mod tests {
 
     #[test]
     fn a_fault_outside_of_a_copy_still_ends_the_process() {
-        const CHILD: &str = "HOLM_TEST_FAULTS";
-        if std::env::var_os(CHILD).is_some() {
-            let (file, mapping) = mapped("foreign");
+        assert_dies("a_fault_outside_of_a_copy", |file, mapping| {
             file.set_len(0).unwrap();
-            let no_core = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
-            rustix::process::setrlimit(rustix::process::Resource::Core, no_core).unwrap();
             // SAFETY: the address is mapped. The fault is what is tested.
             unsafe { mapping.start.read_volatile() };
-            return;
+        });
+    }
+
+    /// The process went on, and the next failure of the disk ended it.
+    #[test]
+    fn a_signal_that_was_sent_does_not_just_remove_the_handler() {
+        // SAFETY: sending a signal touches no memory.
+        assert_dies("a_signal_that_was_sent", |_, _| _ = unsafe { libc::raise(libc::SIGBUS) });
+    }
+
+    /// Runs a test again in a process of its own, which `act` has to end with `SIGBUS`.
+    fn assert_dies(test: &str, act: impl FnOnce(&File, &Mapping)) {
+        const CHILD: &str = "HOLM_TEST_FAULTS";
+        if std::env::var_os(CHILD).is_some() {
+            let (file, mapping) = mapped(test);
+            let no_core = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
+            rustix::process::setrlimit(rustix::process::Resource::Core, no_core).unwrap();
+            return act(&file, &mapping);
         }
         let mut child = Command::new(std::env::current_exe().unwrap());
-        let ended = child.arg("a_fault_outside_of_a_copy").env(CHILD, "1").output().unwrap();
+        let ended = child.arg(test).env(CHILD, "1").output().unwrap();
         assert_eq!(ended.status.signal(), Some(libc::SIGBUS));
     }
 }

@@ -225,8 +225,8 @@ impl Options {
         self
     }
 
-    /// Sets whether tables are mapped into memory. Off by default. A get whose block is in the
-    /// system's cache, and not in that of the database, then needs no system call.
+    /// Sets whether tables are mapped into memory. Off by default. A read of up to 8 KiB that
+    /// is in the system's cache, and not in that of the database, then needs no system call.
     ///
     /// Blocks are checked as always, and a failing disk is an error as always. For that, the
     /// process gets a handler for `SIGBUS`, which passes other faults on to the handler before it.
