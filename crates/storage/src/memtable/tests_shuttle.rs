@@ -27,8 +27,12 @@ fn key(n: u64) -> [u8; 8] {
     n.to_be_bytes()
 }
 
+/// Writes one key, alone or as a group, as the schedule chooses.
 fn put(table: &Memtable, n: u64, at: u64) {
-    put_all(table, &[n], at);
+    if shuttle::rand::Rng::gen_bool(&mut shuttle::rand::thread_rng(), 0.5) {
+        return put_all(table, &[n], at);
+    }
+    table.pin_writer().insert(&key(n), ts(at), Value::Put(&at.to_be_bytes()));
 }
 
 fn put_all(table: &Memtable, numbers: &[u64], at: u64) {
