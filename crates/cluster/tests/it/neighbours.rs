@@ -314,6 +314,22 @@ fn a_full_disk_takes_deletes_of_long_keys_and_no_promises_of_rows() {
     assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
 }
 
+/// The key of its record was refused as too long, so parts in other groups waited for ever.
+#[test]
+fn a_transaction_whose_anchor_is_the_longest_key_can_be_aborted() {
+    let mut nodes = alone();
+    for (nonce, letter) in [(1, "a"), (2, "\0")] {
+        let txn = TxnId { start: nodes.begin(), home: 7, nonce };
+        let anchor = Some(key(&letter.repeat(base::limits::KEY_BYTES_MAX)));
+        for abort_if_absent in [true, false] {
+            let status = Request::Status { txn, anchor: anchor.clone(), abort_if_absent };
+            let answer = nodes.call(FIRST_GROUP, status);
+            assert_eq!(answer, Some(Response::Ended(Some(cluster::Outcome::Aborted))));
+            nodes.nodes[0].flush(&mut Vec::new()).unwrap();
+        }
+    }
+}
+
 /// Parts of commits in several shards come as such requests, and no client is slowed down for them.
 #[test]
 fn a_leader_whose_flush_hangs_does_not_fill_its_memory() {

@@ -109,7 +109,8 @@ impl Shard {
         txn.after = id.start;
         let key = self.log.records().key(id, anchor);
         txn.note_read(key.clone());
-        txn.put(key, Bytes::from(Outcome::Aborted.encode()))?;
+        // Not a put: with its anchor, the key may be twice as long as a user's.
+        txn.writes.write_with_record(key, Some(Bytes::from(Outcome::Aborted.encode())))?;
         Ok(txn)
     }
 
