@@ -56,6 +56,10 @@ const SLICE_BYTES: usize = 1 << 20;
 /// The gRPC status of an unknown method; generated services give no details.
 const UNIMPLEMENTED: &str = "12";
 
+/// Longest hint at a shard, in bytes. Libraries of gRPC fail a call whose answer has more than
+/// 8 KiB of headers, even if it has committed.
+const SHARD_HEADER_BYTES_MAX: usize = 4 << 10;
+
 /// The service for cluster administration. The leader answers its calls if there is one, because it
 /// knows most.
 pub(crate) const CLUSTER: &str = "holm.v1.Cluster";
@@ -209,8 +213,7 @@ impl Dispatch {
             }
             let (mut head, body) = answer.into_parts();
             let room = head.extensions.remove::<Room>();
-            if let Some(shard) = head.extensions.remove::<LedShard>() {
-                let shard = BinaryMetadataValue::from_bytes(&shard.encode_to_vec());
+            if let Some(shard) = head.extensions.remove().and_then(shard_header) {
                 let mut metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
                 metadata.insert_bin(protocol::SHARD, shard);
                 head.headers = metadata.into_headers();
@@ -218,6 +221,12 @@ impl Dispatch {
             http::Response::from_parts(head, ResponseBody::new(body, room, host).of(operation))
         })
     }
+}
+
+/// Returns the header that says where a shard is, unless its keys are too long for one.
+fn shard_header(shard: LedShard) -> Option<BinaryMetadataValue> {
+    let fits = shard.encoded_len() <= SHARD_HEADER_BYTES_MAX;
+    fits.then(|| BinaryMetadataValue::from_bytes(&shard.encode_to_vec()))
 }
 
 /// Passes a call to the database of this server.
@@ -489,6 +498,17 @@ fn timeout(header: &HeaderValue) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_header_of_a_shard_leaves_room_in_the_limit_of_other_libraries() {
+        let lengths = (0..=16).map(|steps| {
+            let (start, leader) = (Bytes::from(vec![3; 500 * steps]), "10.0.0.1:4656".into());
+            let header = shard_header(LedShard { end: Some(start.clone()), start, leader });
+            header.map(|header| header.as_encoded_bytes().len())
+        });
+        let sent: Vec<usize> = lengths.flatten().collect();
+        assert!(sent.len() == 5 && sent.iter().all(|bytes| *bytes < 6 << 10), "{sent:?}");
+    }
 
     #[test]
     fn deadlines_are_read_as_grpc_writes_them() {
