@@ -53,6 +53,8 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
     let listed = bed.ok(&["--db", &urls[0], "cluster", "shards"]);
     assert!(listed.contains("events/ in bucket 56"), "{listed}");
     assert!(listed.contains(&format!("events/{} in bucket", key(200))), "{listed}");
+    let again = bed.ok(&[&["--db", &urls[0]][..], &create].concat());
+    assert_eq!(again, "events was there already\nits 64 buckets are in 9 shards\n");
     assert_eq!(events(&urls[2], &["scan"]), rows);
     assert_eq!(events(&urls[1], &["export", "-"]).lines().count(), 400);
     let copy = bed.path.join("copy").display().to_string();

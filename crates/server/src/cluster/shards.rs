@@ -48,7 +48,9 @@ pub(super) async fn names(route: &Route, here: bool) -> HashMap<u32, String> {
     }
     if let Some(service) = route.service() {
         let all = service.db.keyspaces();
-        return all.iter().map(|keyspace| (keyspace.id(), keyspace.name().to_string())).collect();
+        let listed = all.iter().map(|keyspace| (keyspace.id(), keyspace.name().to_string()));
+        let lifetimes = service.db.id_of(LIFETIMES).map(|id| (id, LIFETIMES.to_string()));
+        return listed.chain(lifetimes).collect();
     }
     let now = Arc::clone(&route.now());
     let (Served::Split(split), false) = (&*now, here) else { return HashMap::new() };

@@ -85,6 +85,10 @@ impl Gateway {
                 self.names.insert(&keyspace.name, identifier(&keyspace)?, now);
             }
         }
+        if self.names.name_of(id).is_none() {
+            // It is in no list, and may not be there.
+            let _ = self.keyspace(base::key::LIFETIMES).await;
+        }
         Ok(self.names.name_of(id).map(|name| name.to_string()))
     }
 

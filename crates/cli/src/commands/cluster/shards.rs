@@ -9,6 +9,9 @@ use crate::exit::Result;
 use crate::form::insert_bytes;
 use crate::table::{self, grouped};
 
+/// Characters of a key that are shown: the longest one widens all rows. JSON has whole keys.
+const KEY_CHARS_MAX: usize = 100;
+
 pub(super) fn list(context: &mut Context, shards: &[Shard]) -> Result {
     if context.output.is_json() {
         let shards: Vec<_> = shards.iter().map(to_json).collect();
@@ -65,7 +68,7 @@ pub(crate) fn gaps(shards: &[Shard]) -> impl Iterator<Item = String> {
 
 fn place(Anchor { keyspace, key }: &Anchor, bucket: Option<u32>) -> String {
     let bucket = bucket.map(|bucket| format!(" in bucket {bucket}"));
-    format!("{keyspace}/{}{}", text::escape(key), bucket.unwrap_or_default())
+    format!("{keyspace}/{}{}", text::escape_short(key, KEY_CHARS_MAX), bucket.unwrap_or_default())
 }
 
 fn to_json(shard: &Shard) -> Value {

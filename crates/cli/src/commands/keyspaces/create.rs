@@ -102,18 +102,21 @@ fn split_buckets(context: &mut Context, db: &Store, keyspace: &str, buckets: u32
     let Store::Server(server) = db else { return Ok(()) };
     let nodes = server.wait(server.admin.cluster())?.members.len();
     let first = first_buckets(buckets, nodes);
-    for bucket in first.iter().copied() {
+    let is_own = |shard: &&_| first_key(shard).is_some_and(|(name, _)| name == keyspace);
+    let mut made = shards.iter().filter(is_own).count();
+    for bucket in first {
         let begins = |shard: &holm_client::Shard| {
             shard.bucket == Some(bucket) && first_key(shard) == Some((keyspace, b""))
         };
         if !shards.iter().any(begins) {
             db.split_bucket(keyspace, bucket)?;
+            made += 1;
         }
     }
     match context.output.is_json() {
-        true => context.output.json(&json!({ "keyspace": keyspace, "shards": first.len() })),
+        true => context.output.json(&json!({ "keyspace": keyspace, "shards": made })),
         false => {
-            let shards = count(first.len() as u64, "shard");
+            let shards = count(made as u64, "shard");
             context.output.line(&format!("its {buckets} buckets are in {shards}"))
         }
     }
