@@ -5,8 +5,9 @@
 use bytes::Bytes;
 use holm_client::{KeyRange, Keyspace, Result, Scan, Transaction};
 
+use crate::read::record_of;
 use crate::row::Record;
-use crate::store::{Store, read, write};
+use crate::store::{Store, write};
 
 /// A keyspace of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -58,7 +59,7 @@ impl Values {
             rows.push(match self {
                 Values::Needed => row.into_parts(),
                 Values::Unneeded => {
-                    let record = Record { value: Vec::new(), ..read(row.value())? };
+                    let record = Record { value: Vec::new(), ..record_of(row.key(), row.value())? };
                     // A copy, because the key may share its memory with values.
                     (Bytes::copy_from_slice(row.key()), write(&record)?.into())
                 }
@@ -73,7 +74,7 @@ pub(crate) trait Access {
     /// Returns a row, with the writes of this transaction.
     async fn get(&mut self, place: Place, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Returns the rows of a range.
+    /// Returns the rows of a range; those of [`Place::Attached`] [checked](crate::attached).
     async fn scan(&mut self, range: Range) -> Result<Vec<(Bytes, Bytes)>>;
 
     /// Returns how many of these reads found nothing because the rows are not known yet.
@@ -108,7 +109,11 @@ impl Access for Locked<'_> {
     }
 
     async fn scan(&mut self, (place, keys, values): Range) -> Result<Vec<(Bytes, Bytes)>> {
-        values.collect(self.txn.scan(self.store.keyspace(place), keys)).await
+        let mut rows = values.collect(self.txn.scan(self.store.keyspace(place), keys)).await?;
+        if place == Place::Attached {
+            self.store.mark_outdated(rows.iter_mut().collect()).await?;
+        }
+        Ok(rows)
     }
 
     fn unknown(&self) -> usize {

@@ -31,7 +31,8 @@ use crate::ahead::Ahead;
 use crate::interests::Interests;
 use crate::proto::mvccpb::KeyValue;
 use crate::read::user_key;
-use crate::row::{Head, Record};
+use crate::row::{Head, Record, Revisions};
+use crate::span::Span;
 use crate::store::{Store, read};
 
 /// Bytes of changes that are kept.
@@ -164,12 +165,8 @@ impl Store {
         }
         if !deleted.is_empty() {
             match ahead.revisions_at(self, changes.ts).await? {
-                // Too many to be listed: they all have the one revision.
                 Some(revisions) if revisions.deleted.is_empty() => {
-                    let last = revisions.last;
-                    events.extend(
-                        deleted.into_iter().map(|key| Event::of_delete(key, last, i64::MAX)),
-                    );
+                    events.extend(unlisted_deletes(deleted, &revisions));
                 }
                 Some(revisions) => {
                     // A watch of a part of the keys gets these alone.
@@ -193,6 +190,20 @@ impl Store {
             previous_bytes: 0.into(),
         }))
     }
+}
+
+/// Returns the events of deleted keys that are too many to be listed: they all have the one
+/// revision, and each has the place of the first deletion that covers it.
+fn unlisted_deletes(mut keys: Vec<Vec<u8>>, revisions: &Revisions) -> impl Iterator<Item = Event> {
+    keys.sort_unstable();
+    let mut orders = vec![i64::MAX; keys.len()];
+    for deletion in revisions.deletions.iter().rev() {
+        let span = Span::new(&deletion.key, &deletion.range_end);
+        let first = keys.partition_point(|key| *key < span.start);
+        let count = keys[first..].partition_point(|key| span.contains(key));
+        orders[first..first + count].fill(deletion.order);
+    }
+    keys.into_iter().zip(orders).map(|(key, order)| Event::of_delete(key, revisions.last, order))
 }
 
 #[derive(Default)]
@@ -304,7 +315,7 @@ impl Feed {
         }
     }
 
-    /// Follows the changes until some are missing.
+    /// Follows the changes until one is not the next.
     async fn follow_to_gap(&self, store: &Store, mut watch: holm_client::Watch) {
         let mut ahead = Ahead::at(*self.news.borrow() + 1);
         loop {
@@ -319,7 +330,8 @@ impl Feed {
             };
             let expected = *self.news.borrow() + 1;
             match next {
-                Ok(Some(commit)) if commit.events[0].row.mod_revision > expected => return,
+                // An older one is a row that another program has written again.
+                Ok(Some(commit)) if commit.events[0].row.mod_revision != expected => return,
                 Ok(Some(commit)) => self.add(commit),
                 Ok(None) => {}
                 Err(error) if is_over(&error) => {
@@ -435,7 +447,7 @@ mod tests {
     async fn streams_are_woken_before_changes_of_other_keys_are_given_up() {
         let feed = Feed::default();
         let wake = Arc::<crate::interests::Bell>::default();
-        let _interest = feed.interests.add(&crate::span::Span::new(b"x", b""), &wake);
+        let _interest = feed.interests.add(&Span::new(b"x", b""), &wake);
         let woken = [2, 3].map(|last| {
             let (events, ts) = (Events::new(vec![Event::put("other")]), Timestamp::ZERO);
             feed.add(Commit { events, last, ts, bytes: BYTES_MAX / 5, previous_bytes: 0.into() });
@@ -471,6 +483,28 @@ mod tests {
             assert!(feed.after(unheard).is_none(), "the changes are still kept");
             tokio::time::resume();
         }
+    }
+
+    /// The feed went back to the row's revision, and watches waited in vain for their progress.
+    #[tokio::test]
+    async fn an_old_row_that_another_program_writes_again_is_no_event() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let store = Store::open(db).await.unwrap();
+        let (writer, feed) = (Writer::start(store.clone()), Feed::default());
+        let put = async |key: &str| {
+            let put = PutRequest { key: key.into(), ..PutRequest::default() };
+            writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        };
+        put("a").await;
+        put("b").await;
+        let watch = feed.begin_anew(&store).await.unwrap();
+        let key = crate::span::row_key(b"a");
+        let row = store.db.get(&store.rows, &key).await.unwrap().unwrap();
+        store.db.put(&store.rows, key, row).await.unwrap();
+        put("c").await;
+        feed.follow_to_gap(&store, watch).await;
+        assert_eq!(*feed.news().borrow(), 3);
     }
 
     /// Each took four calls, and a node that does not lead fell further and further behind.

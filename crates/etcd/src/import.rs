@@ -26,7 +26,7 @@ use std::time::Instant;
 use base::Portion;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use holm_client::limits::KEY_BYTES_MAX;
+use holm_client::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use holm_client::{Batch, Database, Durability, Snapshot};
 use serde::{Deserialize, Serialize};
 
@@ -395,7 +395,9 @@ impl Target<'_> {
                 lease: row.lease,
                 imported: true,
             };
-            batch = batch.put(&store.rows, row_key(&key), write(&record)?);
+            let value = write(&record)?;
+            check_length("the value of the key", &key, value.len(), VALUE_BYTES_MAX)?;
+            batch = batch.put(&store.rows, row_key(&key), value);
         }
         Ok(batch)
     }
@@ -450,7 +452,7 @@ impl Target<'_> {
                 replaced,
                 ..head
             };
-            let revisions = Revisions { last: revision, deleted: Vec::new() };
+            let revisions = Revisions::until(revision);
             let batch = batch
                 .delete_range(&store.revisions, revisions_between(1, i64::MAX - 1))
                 .put(&store.revisions, typed::encode(&(revision as u64)), write(&revisions)?)
@@ -473,14 +475,18 @@ impl Target<'_> {
 /// Refuses a key that is too long for its row, or for the one that attaches it to its lease.
 fn check_key(key: &[u8], lease: i64) -> Result<()> {
     let stored = if lease == 0 { row_key(key) } else { typed::encode(&(lease, key.to_vec())) };
-    if stored.len() <= KEY_BYTES_MAX {
+    check_length("the key", key, stored.len(), KEY_BYTES_MAX)
+}
+
+/// Refuses a part of a row that is too long, and names the key.
+fn check_length(part: &str, key: &[u8], bytes: usize, limit: usize) -> Result<()> {
+    if bytes <= limit {
         return Ok(());
     }
     let start = String::from_utf8_lossy(&key[..key.len().min(80)]);
     Err(ImportError::Source(format!(
-        "the key that begins with {start:?} takes {} bytes, and Holm's limit is {KEY_BYTES_MAX}: \
-         delete or shorten it in etcd, and import again",
-        stored.len()
+        "{part} that begins with {start:?} takes {bytes} bytes, and Holm's limit is {limit}: \
+         delete or shorten it in etcd, and import again"
     )))
 }
 

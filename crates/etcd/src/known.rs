@@ -170,7 +170,9 @@ impl Known {
             for (place, keys, values) in some {
                 scans.push(values.collect(now.scan(store.keyspace(*place), keys.clone())));
             }
-            let rows = try_join_all(scans).await?;
+            let mut rows = try_join_all(scans).await?;
+            let lists = some.iter().zip(&mut rows).filter(|(range, _)| range.0 == Place::Attached);
+            store.mark_outdated(lists.flat_map(|(_, rows)| rows).collect()).await?;
             self.scanned += rows.iter().map(Vec::len).sum::<usize>();
             self.ranges.extend(some.iter().cloned().zip(rows));
         }

@@ -41,6 +41,7 @@
 mod access;
 mod accounts;
 mod ahead;
+mod attached;
 mod auth;
 mod bolt;
 pub mod client;

@@ -88,6 +88,7 @@ impl Api {
 
     async fn give_up(&self, caller: Caller, key: Vec<u8>) -> Result<i64, Status> {
         let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        crate::validate::delete(&delete)?;
         match self.writer.ask(caller, Ask::Delete(delete)).await? {
             Reply::Delete(done) => Ok(done.header.map_or(0, |header| header.revision)),
             _ => Ok(0),

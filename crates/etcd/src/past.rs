@@ -12,7 +12,7 @@ use holm_client::{Answer, Batch, Result, Snapshot};
 use tonic::Status;
 
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
-use crate::read::{Selection, user_key};
+use crate::read::{Selection, record_of, user_key};
 use crate::refusal::{self, failed};
 use crate::row::{Deleted, Head, Record};
 use crate::span::{Span, is_too_long, row_key};
@@ -33,7 +33,8 @@ impl Store {
         let head: Head = next().map_or(Ok(Head::default()), |bytes| read(&bytes))?;
         let mut selection = Selection::new(request);
         if let Some(bytes) = next() {
-            selection.add(|| Ok(request.key.clone()), || read(&bytes))?;
+            let record = || record_of(&row_key(&request.key), &bytes);
+            selection.add(|| Ok(request.key.clone()), record)?;
         }
         Ok((head, selection.answer(head.revision)))
     }
@@ -142,7 +143,7 @@ impl Store {
                 }
             }
             let (Some(row), Some(key)) = (row, key) else { break };
-            let record = match read::<Record>(row.value())? {
+            let record = match record_of(row.key(), row.value())? {
                 record if record.modified <= revision => Some(record),
                 _ => self.record(&earlier, &key).await?,
             };

@@ -194,7 +194,10 @@ pub(crate) fn record_of(row_key: &[u8], value: &[u8]) -> Result<Record> {
 
 fn foreign_row(row_key: &[u8], error: &typed::TypeError) -> holm_client::Error {
     let key = base::text::escape_short(row_key, 80);
-    foreign(&format!("delete the key {key} in Holm's keyspace etcd ({error})"))
+    foreign(&format!(
+        "delete the key {key} in Holm's keyspace etcd; earlier revisions keep it until they are \
+         compacted ({error})"
+    ))
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ impl Store {
                 head = Head { guarded: true, accounts: last, ..head };
             }
             head.unmatched += 1;
-            let row = write(&Revisions { last, deleted: Vec::new() })?;
+            let row = write(&Revisions::until(last))?;
             batch = batch.put(&self.revisions, typed::encode(&(last as u64)), row);
         }
         let done = self.db.execute(batch.put(&self.revisions, &key, write(&head)?)).await?;

@@ -45,7 +45,7 @@ impl Store {
             false => before.jumped(now.timestamp()),
         };
         let to = head.revision;
-        let row = write(&Revisions { last: to, deleted: Vec::new() })?;
+        let row = write(&Revisions::until(to))?;
         // If the check fails, another server has done this.
         let batch = Batch::new()
             .check(&self.revisions, &key, Some(&bytes[..]))

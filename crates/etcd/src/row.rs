@@ -116,6 +116,27 @@ pub(crate) struct Revisions {
     pub(crate) last: i64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deleted: Vec<Deleted>,
+    /// The deletions in their order, if their keys are too many to be listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) deletions: Vec<Deletion>,
+}
+
+impl Revisions {
+    /// Returns the row of a transaction that has deleted nothing.
+    pub(crate) fn until(last: i64) -> Revisions {
+        Revisions { last, deleted: Vec::new(), deletions: Vec::new() }
+    }
+}
+
+/// A key or a range that was deleted, as its request has named it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Deletion {
+    #[serde(with = "octets")]
+    pub(crate) key: Vec<u8>,
+    #[serde(with = "octets")]
+    pub(crate) range_end: Vec<u8>,
+    /// The place of its first key among the changes of its revision.
+    pub(crate) order: i64,
 }
 
 /// A key that was deleted.

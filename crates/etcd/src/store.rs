@@ -12,6 +12,7 @@ use crate::Member;
 use crate::accounts::Accounts;
 use crate::ahead::SharedRows;
 use crate::pages::Pages;
+use crate::read::record_of;
 use crate::recovery::Recoveries;
 use crate::refusal::foreign;
 use crate::relay::Rivals;
@@ -119,7 +120,8 @@ impl Store {
         if is_too_long(key) {
             return Ok(None);
         }
-        at.get(&self.rows, row_key(key)).await?.map(|bytes| read(&bytes)).transpose()
+        let key = row_key(key);
+        at.get(&self.rows, &key).await?.map(|bytes| record_of(&key, &bytes)).transpose()
     }
 
     /// Returns the transaction with a revision, or the last one before it: its first revision, its

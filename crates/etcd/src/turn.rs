@@ -36,7 +36,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::KeyValue;
 use crate::read::{Selection, record_of, user_key};
 use crate::refusal;
-use crate::row::{Deleted, Head, Lease, Record, Revisions};
+use crate::row::{Deleted, Deletion, Head, Lease, Record, Revisions};
 use crate::span::{Span, is_too_long, row_key};
 use crate::store::{HEAD, Store, read, write};
 
@@ -210,6 +210,7 @@ pub(crate) struct Turn<'t, A> {
     changed: HashSet<Vec<u8>>,
     changing: Vec<Vec<u8>>,
     deleted: Vec<Deleted>,
+    deletions: Vec<Deletion>,
     /// True if the last request is done in part. The next transaction goes on with it, before all
     /// others.
     is_partial: bool,
@@ -229,6 +230,7 @@ impl<'t, A: Access> Turn<'t, A> {
             changed: HashSet::new(),
             changing: Vec::new(),
             deleted: Vec::new(),
+            deletions: Vec::new(),
             is_partial: false,
             ended_max: usize::MAX,
         };
@@ -241,7 +243,8 @@ impl<'t, A: Access> Turn<'t, A> {
 
     /// Carries out a request; `None` if the next transaction has to do it, or to go on with it.
     pub(crate) async fn answer(&mut self, asked: &Asked) -> Done<Option<Result<Reply, Status>>> {
-        let (mark, before) = (self.rows.mark(), self.deleted.len());
+        let (mark, before, deletions) =
+            (self.rows.mark(), self.deleted.len(), self.deletions.len());
         if before > DELETED_MAX || self.is_partial || self.has_changed(&asked.ask) {
             return Ok(None);
         }
@@ -268,6 +271,7 @@ impl<'t, A: Access> Turn<'t, A> {
         };
         self.rows.back_to(mark)?;
         self.deleted.truncate(before);
+        self.deletions.truncate(deletions);
         self.is_partial = false;
         self.changing.clear();
         reply
@@ -284,22 +288,31 @@ impl<'t, A: Access> Turn<'t, A> {
 
     /// Writes the revisions of the transaction, and returns its rows.
     pub(crate) fn end(self) -> Result<A, Error> {
-        let Turn { mut rows, head, began, deleted, .. } = self;
+        let Turn { mut rows, head, began, deleted, deletions, .. } = self;
         if head != began {
             rows.set(Place::Revisions, typed::encode(&HEAD), Some(write(&head)?))?;
         }
         if head.revision > began.revision {
             let first = typed::encode(&(began.revision as u64 + 1));
-            let deleted = if deleted.len() > DELETED_MAX { Vec::new() } else { deleted };
-            let revisions = write(&Revisions { last: head.revision, deleted })?;
-            rows.set(Place::Revisions, first, Some(revisions))?;
+            let revisions = match deleted.len() > DELETED_MAX {
+                true => Revisions { deletions, ..Revisions::until(head.revision) },
+                false => Revisions { deleted, ..Revisions::until(head.revision) },
+            };
+            rows.set(Place::Revisions, first, Some(write(&revisions)?))?;
         }
         Ok(rows)
     }
 
     async fn carry_out(&mut self, ask: &Ask) -> Done<Reply> {
         match ask {
-            Ask::Put(request) => self.put(request).await.map(Reply::Put),
+            Ask::Put(request) => {
+                // Outside a transaction, etcd misses the lease before it misses the key.
+                let names_both = request.ignore_value && request.lease != 0;
+                if names_both && self.lease(request.lease).await?.is_none() {
+                    return Err(refusal::LEASE_NOT_FOUND.into());
+                }
+                self.put(request).await.map(Reply::Put)
+            }
             Ask::Delete(request) => self.delete(request).await.map(Reply::Delete),
             Ask::Txn(request) => {
                 let before = self.rows.unknown();
@@ -385,8 +398,9 @@ impl<'t, A: Access> Turn<'t, A> {
         if is_too_long(key) {
             return Ok(None);
         }
-        let row = self.rows.get(Place::Rows, &row_key(key)).await?;
-        Ok(row.map(|bytes| read(&bytes)).transpose()?)
+        let key = row_key(key);
+        let row = self.rows.get(Place::Rows, &key).await?;
+        Ok(row.map(|bytes| record_of(&key, &bytes)).transpose()?)
     }
 
     /// Returns the rows of a range, in order.
@@ -465,6 +479,10 @@ impl<'t, A: Access> Turn<'t, A> {
         let records = self.records(&span, Values::needed_if(request.prev_kv)).await?;
         let mut response =
             DeleteRangeResponse { deleted: records.len() as i64, ..DeleteRangeResponse::default() };
+        if !records.is_empty() {
+            let (key, range_end) = (request.key.clone(), request.range_end.clone());
+            self.deletions.push(Deletion { key, range_end, order: self.changing.len() as i64 });
+        }
         for (key, record) in records {
             self.remove(key.clone(), record.lease)?;
             if request.prev_kv {

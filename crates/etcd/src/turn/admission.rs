@@ -32,9 +32,8 @@ impl<A: Access> Turn<'_, A> {
             }
             // The request decides when it ends, with all its keys.
             let keys = self.attached(lease).await?;
-            let may_end =
-                |key: &Vec<u8>| accounts.permits(user, Right::Write, &Span::new(key, b""));
-            is_permitted = keys.iter().all(may_end);
+            let may_end = |key| accounts.permits(user, Right::Write, &Span::new(key, b""));
+            is_permitted = keys.iter().all(|(key, _)| may_end(key));
         }
         if is_permitted { Ok(()) } else { Err(refusal::DENIED.into()) }
     }

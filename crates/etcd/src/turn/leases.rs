@@ -2,6 +2,7 @@
 
 use super::{Done, Turn};
 use crate::access::{Access, Place, Values};
+use crate::attached::OUTDATED;
 use crate::row::Lease;
 use crate::store::{read, write};
 
@@ -27,17 +28,22 @@ impl<A: Access> Turn<'_, A> {
         Ok(self.lease(id).await?.filter(|lease| !lease.is_ending))
     }
 
-    /// Returns the keys that end with a lease.
-    pub(super) async fn attached(&mut self, lease: i64) -> Done<Vec<Vec<u8>>> {
+    /// Returns the keys that a lease lists, and for each whether it has that lease.
+    pub(super) async fn attached(&mut self, lease: i64) -> Done<Vec<(Vec<u8>, bool)>> {
         let rows = self.rows.scan((Place::Attached, typed::prefix(&lease), Values::Needed)).await?;
-        let keys = rows.into_iter().map(|(key, _)| typed::decode::<(i64, Vec<u8>)>(&key));
-        Ok(keys.flatten().map(|(_, key)| key).collect())
+        let keys = rows.into_iter().filter_map(|(row, mark)| {
+            let (_, key) = typed::decode::<(i64, Vec<u8>)>(&row).ok()?;
+            // The check has not seen this transaction. The request then waits for the next one.
+            let has_lease = mark != OUTDATED || self.changed.contains(&key);
+            Some((key, has_lease))
+        });
+        Ok(keys.collect())
     }
 
     /// Ends a lease, and deletes its keys before, in several transactions if they are too many.
     pub(super) async fn end_lease(&mut self, id: i64) -> Done<()> {
         let mut bytes = 0;
-        for (count, key) in self.attached(id).await?.into_iter().enumerate() {
+        for (count, (key, has_lease)) in self.attached(id).await?.into_iter().enumerate() {
             bytes += key.len() + ENDED_KEY_BYTES;
             if bytes > ENDED_BYTES_MAX || count == self.ended_max {
                 self.is_partial = true;
@@ -45,7 +51,7 @@ impl<A: Access> Turn<'_, A> {
                 let ending = ending.as_ref().map(write).transpose()?;
                 return Ok(self.rows.set(Place::Leases, typed::encode(&id), ending)?);
             }
-            match self.head.unmatched == 0 || self.has_lease(&key, id).await? {
+            match has_lease {
                 true => self.remove(key, id)?,
                 false => self.detach(id, &key)?,
             }

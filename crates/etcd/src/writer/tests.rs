@@ -137,6 +137,38 @@ async fn a_lease_that_has_lost_some_keys_is_over() {
     assert!(refused.message().contains("lease not found"), "{refused:?}");
 }
 
+/// The key ended with the lease that it had before another program deleted it.
+#[tokio::test]
+async fn a_lease_ends_only_keys_that_still_have_it() {
+    for is_locked in [false, true] {
+        let (_directory, store, writer) = start().await;
+        let ask = async |ask| writer.ask(Caller::Server, ask).await.unwrap();
+        for id in [7, 8] {
+            ask(Ask::Grant { id, ttl: 60 }).await;
+        }
+        let keys = Vec::from_iter((0..40).map(|number| format!("k{number:02}")));
+        join_all(keys.iter().map(|key| ask(put(key, 7)))).await;
+        let other_server = Writer::start(store.clone());
+        for (key, lease) in [("k01", 0), ("k38", 8)] {
+            store.db.delete(&store.rows, crate::span::row_key(key.as_bytes())).await.unwrap();
+            other_server.ask(Caller::Server, put(key, lease)).await.unwrap();
+        }
+        if is_locked {
+            // The check of the list does not see this put.
+            let both = [put("new", 7), Ask::Revoke(7)].map(|ask| job(ask).request);
+            assert!(run_locked(&store, &both, usize::MAX).await.unwrap()[1].is_none());
+            run_locked(&store, &both[1..], usize::MAX).await.unwrap();
+        } else {
+            ask(Ask::Revoke(7)).await;
+        }
+        let now = store.db.snapshot().await.unwrap();
+        let rows = now.scan(&store.rows, ..).collect().await.unwrap();
+        let left = rows.iter().map(|row| crate::read::user_key(row.key()).unwrap());
+        assert_eq!(Vec::from_iter(left), [b"k01", b"k38"]);
+        assert!(store.keys_of(&now, 7).await.unwrap().is_empty());
+    }
+}
+
 #[tokio::test]
 async fn a_lease_ends_in_parts_if_its_keys_are_in_too_many_shards() {
     let (_directory, store, writer) = start().await;
@@ -467,6 +499,30 @@ async fn many_deletions_have_one_revision() {
     let revision = done.header.unwrap().revision;
     let is_it = |event: &Event| event.is_delete && event.row.mod_revision == revision;
     assert!(commit.events.iter().all(is_it));
+}
+
+/// They came after all puts of their transaction, and in the order of their keys.
+#[tokio::test]
+async fn many_deletions_keep_their_places_among_the_operations() {
+    let (_directory, store, writer) = start().await;
+    let keys = Vec::from_iter((0..=DELETED_MAX).map(|number| format!("k{number:04}")));
+    join_all(keys.iter().map(|key| writer.ask(Caller::Server, put(key, 0)))).await;
+    let mut watch = store.db.watch(&store.rows, .., WatchFrom::Now).await.unwrap();
+    let delete = |key: &str, end: &str| {
+        let delete = DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
+        op(request_op::Request::RequestDeleteRange(delete))
+    };
+    let mark = |key: &str| {
+        op(request_op::Request::RequestPut(PutRequest { key: key.into(), ..Default::default() }))
+    };
+    let success = vec![delete("k0007", ""), mark("between"), delete("k", "l"), mark("after")];
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+    writer.ask(Caller::Server, Ask::Txn(txn)).await.unwrap();
+    let changes = watch.next_change().await.unwrap();
+    let commit = store.commit(changes, &mut crate::ahead::Ahead::at(1)).await.unwrap().unwrap();
+    let rest = keys.iter().map(String::as_str).filter(|key| *key != "k0007");
+    let expected = ["k0007", "between"].into_iter().chain(rest).chain(["after"]);
+    assert!(commit.events.iter().map(|event| &event.row.key[..]).eq(expected.map(str::as_bytes)));
 }
 
 /// Each page counted all the rest, unless this server had answered the one before.

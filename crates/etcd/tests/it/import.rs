@@ -225,6 +225,12 @@ async fn a_key_that_the_api_has_not_written_is_passed_over_or_named() {
     let said = with_key(b"\x01zoo").await.call("kv/range", None, all).await;
     assert_eq!(said["code"], 9, "clients would repeat what is unavailable: {said}");
     assert!(said["message"].as_str().unwrap().contains("zoo"), "{said}");
+    // Only its value is foreign.
+    let server = with_key(b"\x01zoo\0").await;
+    for path in ["kv/range", "kv/put", "kv/deleterange"] {
+        let said = server.call(path, None, json!({ "key": "zoo" })).await;
+        assert!(said["message"].as_str().unwrap().contains("zoo"), "{path}: {said}");
+    }
 }
 
 /// Only the changes after the last import were taken, and the rows were of two histories.

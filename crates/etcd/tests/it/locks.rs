@@ -44,6 +44,8 @@ async fn a_lock_goes_to_who_waits_next_and_not_to_who_gave_up() {
     gives_up.abort();
     wait_for(&server, "l/", 2).await;
     assert!(!waits.is_finished());
+    let without_key = server.call("lock/unlock", None, json!({})).await;
+    assert_eq!(without_key["message"], "etcdserver: key is not provided");
     server.call("lock/unlock", None, json!({ "key": "l/1" })).await;
     assert_eq!(waits.await.unwrap()["key"], "l/3");
     wait_for(&server, "l/", 1).await;

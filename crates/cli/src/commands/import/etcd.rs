@@ -10,6 +10,7 @@ use crate::commands::Context;
 use crate::exit::{Failure, Result};
 use crate::progress;
 use crate::table::{count, grouped};
+use crate::target::DEFAULT_KEYSPACE;
 
 /// The beginning of the address of a running etcd.
 const SCHEME: &str = "etcd://";
@@ -17,6 +18,10 @@ const SCHEME: &str = "etcd://";
 pub(super) fn run(context: &mut Context, from: &str) -> Result {
     if from.contains("://") && from.contains('@') && !from.starts_with("file:") {
         let what = "--from takes no user and password: set ETCDCTL_USER and ETCDCTL_PASSWORD";
+        return Err(Failure::usage(what));
+    }
+    if ![DEFAULT_KEYSPACE, "etcd"].contains(&context.target.keyspace.as_str()) {
+        let what = "the keys of an etcd always go to the keyspace etcd: leave out --keyspace";
         return Err(Failure::usage(what));
     }
     let source = match from.strip_prefix(SCHEME) {
