@@ -347,3 +347,39 @@ impl Replica {
         self.settle(out);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use env::SimDisk;
+
+    use super::super::chunk::ChunkBuilder;
+    use super::*;
+    use crate::ReplicaOptions;
+
+    /// The builder of tables would panic.
+    #[test]
+    fn a_version_that_comes_twice_or_too_late_is_refused_in_any_chunk() {
+        let options = ReplicaOptions::new(ReplicaId(1), &[1], 1).engine();
+        let disk = Arc::new(SimDisk::new());
+        let (engine, _) =
+            Engine::open_replicated(disk, Path::new("db"), options, &mut |_| Ok(())).unwrap();
+        let engine = Arc::new(engine);
+        let add = |chunks: &[&[u64]]| {
+            let mut written = Written::begin(&engine);
+            chunks.iter().try_for_each(|versions| {
+                let mut chunk = ChunkBuilder::new(&[], None, 100);
+                for ts in *versions {
+                    chunk.add((b"k", Timestamp::from_raw(*ts), Value::Put(b"1")));
+                }
+                written.add(2, &chunk.finish())
+            })
+        };
+        assert_eq!(add(&[&[9, 7], &[], &[5]]), Ok(()));
+        let wrong: [&[&[u64]]; 4] = [&[&[7, 7]], &[&[7, 9]], &[&[7], &[7]], &[&[7], &[], &[9]]];
+        for chunks in wrong {
+            assert!(add(chunks).unwrap_err().contains("twice, or too late"), "{chunks:?}");
+        }
+    }
+}
