@@ -1,7 +1,8 @@
 //! The order of keys, for loops that compare a key for each row.
 //!
 //! Comparing slices calls `memcmp`, and for keys of some dozen bytes the call takes longer than the
-//! comparison: it was a tenth of the time of a compaction.
+//! comparison: it was a tenth of the time of a compaction. With an empty key the call is slowest of
+//! all on some processors, which stall on its masked load from an address without memory.
 
 use std::cmp::Ordering;
 

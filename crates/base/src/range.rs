@@ -5,6 +5,8 @@ use std::ops::{Range, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToIncl
 
 use bytes::Bytes;
 
+use crate::order::compare;
+
 use crate::text;
 
 /// A contiguous range of keys.
@@ -39,12 +41,13 @@ impl KeyRange {
 
     /// Returns true if the key lies in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
-        key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
+        compare(key, &self.start).is_ge()
+            && self.end.as_ref().is_none_or(|end| compare(key, end).is_lt())
     }
 
     /// Returns true if no key can lie in the range.
     pub fn is_empty(&self) -> bool {
-        self.end.as_ref().is_some_and(|end| end <= &self.start)
+        self.end.as_ref().is_some_and(|end| compare(end, &self.start).is_le())
     }
 
     /// Returns true if every key of the other range lies in this one.

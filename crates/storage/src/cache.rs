@@ -232,6 +232,17 @@ impl<V: Clone> Shard<V> {
         }
     }
 
+    /// Prefetches the slot of a hash, unless another one has its place in the index: the second
+    /// step.
+    pub(crate) fn prefetch_slot(&self, hash: u64) {
+        let place = tag_of(hash) as usize & self.index.len().wrapping_sub(1);
+        let at = self.index.get(place).map_or(NONE, |entry| (*entry as u32).wrapping_sub(1));
+        if let Some(slot) = self.slots.get(at as usize) {
+            let slot = std::ptr::from_ref(slot).cast::<u8>();
+            (0..size_of::<Slot<V>>()).step_by(64).for_each(|at| prefetch(slot.wrapping_add(at)));
+        }
+    }
+
     /// Returns a value, without counting that as its use.
     pub(crate) fn peek(&self, hash: u64, matches: impl Fn(&V) -> bool) -> Option<&V> {
         self.slots[self.find(hash, matches)?.1 as usize].value.as_ref()

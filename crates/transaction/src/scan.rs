@@ -194,7 +194,7 @@ impl Batch {
 impl<'t> Scan<'t> {
     pub(crate) fn new(source: Source<'t>, range: KeyRange, direction: Direction) -> Scan<'t> {
         // A range that ends before it starts is empty; the engine need not handle such ranges.
-        let end = if range.is_empty() { Some(range.start.clone()) } else { range.end.clone() };
+        let end = if range.is_empty() { Some(range.start.clone()) } else { range.end };
         let range = KeyRange { start: range.start, end };
         let ts = source.pin.ts();
         let rest = source.emptied.and_then(|it| it.borrow().rest_of(&range, direction, ts));

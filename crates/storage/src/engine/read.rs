@@ -232,7 +232,7 @@ impl Rows<'_> {
     /// Visits rows until `take` stops the batch; returns true if there are no more.
     ///
     /// # Errors
-    /// As [`ReadPin::get`]. Rows visited before the error are not visited again.
+    /// As [`ReadPin::get`]. The next batch then begins where this one began.
     pub fn visit(
         &mut self,
         mut take: impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
@@ -246,13 +246,18 @@ impl Rows<'_> {
                 break;
             }
             engine.counters.scans.fetch_add(1, Ordering::Relaxed);
-            let mut stop = Stop::new(&mut self.range, self.direction, steps_max);
+            let mut stop = Stop::new(&self.range, self.direction, steps_max);
             self.pin.visit_until(&mut stop, self.expected, &mut take)?;
-            self.is_done = !stop.is_stopped;
-            if let Some(gap) = stop.gap {
+            let Stop { bound, gap, pause, .. } = stop;
+            match (bound, self.direction) {
+                (None, _) => self.is_done = true,
+                (Some(start), Direction::Forward) => self.range.start = start,
+                (end, Direction::Reverse) => self.range.end = end,
+            }
+            if let Some(gap) = gap {
                 engine.gaps.found(gap, self.pin.ts, |range| self.pin.has_rows_since(range))?;
             }
-            steps_max = match stop.pause {
+            steps_max = match pause {
                 None => break,
                 Some(Pause::BehindRows) => STEPS_MAX,
                 // So a long range of deleted keys takes few seeks.
@@ -270,10 +275,9 @@ impl ReadPin {
         if self.newest_in_range(range, self.ts)?.is_some() {
             return Ok(true);
         }
-        let mut range = range.clone();
-        let mut stop = Stop::new(&mut range, Direction::Forward, usize::MAX);
+        let mut stop = Stop::new(range, Direction::Forward, usize::MAX);
         self.visit_until(&mut stop, 1, &mut |_, _, _| Visit::Stop)?;
-        Ok(stop.is_stopped)
+        Ok(stop.bound.is_some())
     }
 
     /// Visits the rows of a batch, of which `expected` are taken.
@@ -289,7 +293,7 @@ impl ReadPin {
         if view.sealed.is_empty() && runs.is_empty() {
             // Everything is in one memtable: nothing to merge.
             let pin = view.active.pin_reader(self.ts);
-            let range = stop.range.clone();
+            let range = stop.range;
             let mut rows = pin.scan(&range.start, range.end.as_deref(), stop.direction);
             while let Some(next) = rows.next_within(stop.steps_max) {
                 let Ok(row) = next.map_err(|key| stop.pause_at(key)) else { break };
@@ -307,9 +311,10 @@ impl ReadPin {
 
 /// Remembers where a batch ended.
 struct Stop<'r> {
-    range: &'r mut KeyRange,
+    range: &'r KeyRange,
     direction: Direction,
-    is_stopped: bool,
+    /// Where the next batch begins: the new start of the range, in reverse its new end.
+    bound: Option<Bytes>,
     /// A gap found at the beginning of the batch.
     gap: Option<(Bytes, Bytes)>,
     has_begun: bool,
@@ -326,9 +331,8 @@ enum Pause {
 }
 
 impl Stop<'_> {
-    fn new(range: &mut KeyRange, direction: Direction, steps_max: usize) -> Stop<'_> {
-        let (is_stopped, has_begun) = (false, false);
-        Stop { range, direction, is_stopped, gap: None, has_begun, steps_max, pause: None }
+    fn new(range: &KeyRange, direction: Direction, steps_max: usize) -> Stop<'_> {
+        Stop { range, direction, bound: None, gap: None, has_begun: false, steps_max, pause: None }
     }
 
     /// Has the batch go on later with a deleted key, the last of `steps_max` in a row.
@@ -353,7 +357,7 @@ impl Stop<'_> {
 
     #[cold]
     fn note_gap(&mut self, first: Option<&[u8]>) {
-        let KeyRange { start, end } = &*self.range;
+        let KeyRange { start, end } = self.range;
         // The gap must not exceed the range, because not everything outside of it was checked.
         self.gap = match (self.direction, end, first) {
             (Direction::Forward, Some(end), Some(first)) if first < end => {
@@ -377,13 +381,10 @@ impl Stop<'_> {
             Visit::Stop => true,
             Visit::StopBefore => false,
         };
-        self.is_stopped = true;
-        match (self.direction, is_taken) {
-            (Direction::Forward, true) => self.range.start = base::range::successor(key),
-            (Direction::Forward, false) => self.range.start = Bytes::copy_from_slice(key),
-            (Direction::Reverse, true) => self.range.end = Some(Bytes::copy_from_slice(key)),
-            (Direction::Reverse, false) => self.range.end = Some(base::range::successor(key)),
-        }
+        self.bound = Some(match (self.direction, is_taken) {
+            (Direction::Forward, true) | (Direction::Reverse, false) => base::range::successor(key),
+            (Direction::Forward, false) | (Direction::Reverse, true) => Bytes::copy_from_slice(key),
+        });
         true
     }
 }
@@ -531,12 +532,12 @@ fn visit_forward(
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
-    let KeyRange { start, end } = stop.range.clone();
+    let KeyRange { start, end } = stop.range;
     // The number of deleted keys since the last row.
     let (mut deleted, mut failed) = (0, None);
     rows.visit(
         oldest,
-        (&start, end.as_deref()),
+        (start, end.as_deref()),
         #[inline(always)]
         |Entry { key, ts, value }| {
             if value.is_tombstone() {
@@ -566,10 +567,10 @@ fn visit_reverse(
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
-    let KeyRange { start, end } = stop.range.clone();
-    let mut rows = rows.down_to(start);
+    let KeyRange { start, end } = stop.range;
+    let mut rows = rows.down_to(start.clone());
     rows.pause_after(stop.steps_max);
-    let mut is_valid = match &end {
+    let mut is_valid = match end {
         Some(end) => rows.seek_before(end)?,
         None => rows.seek_last()?,
     };

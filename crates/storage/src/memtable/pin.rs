@@ -135,7 +135,7 @@ impl<H: Holder> Pin<H> {
     pub fn insert_all<'w>(
         &self,
         ts: Timestamp,
-        writes: impl Iterator<Item = (&'w [u8], Value<'w>)> + Clone,
+        writes: impl Iterator<Item = (&'w [u8], Value<'w>)>,
     ) {
         self.table().put_all(ts, writes, &self.guard);
     }

@@ -120,13 +120,15 @@ impl BlockCache {
         let next = next.iter().take(found.len()).map(|next| next.offset).take_while(is_near);
         let mut shard = self.cache.shard(first);
         next.clone().for_each(|offset| shard.prefetch_index(hash(table, offset)));
+        let offsets = [handle.offset].into_iter().chain(next.clone());
+        offsets.clone().for_each(|offset| shard.prefetch_slot(hash(table, offset)));
         let is_cached = |offset: &u64| {
             let cached = shard.peek(hash(table, *offset), |cached| cached.is(table, *offset));
             let Some(Cached { block: CachedBlock::Data(block), .. }) = cached else { return false };
             block.prefetch();
             true
         };
-        let cached = [handle.offset].into_iter().chain(next.clone()).take_while(is_cached).count();
+        let cached = offsets.take_while(is_cached).count();
         let mut get =
             |offset| shard.get(hash(table, offset), |cached| cached.is(table, offset))?.into_data();
         let Some(block) = get(handle.offset) else {

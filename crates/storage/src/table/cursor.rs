@@ -236,11 +236,11 @@ impl TableCursor {
         take: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>> {
         let bounds = self.table.properties().bounds.as_ref();
-        let end = end.filter(|end| bounds.is_none_or(|bounds| &bounds.last_key[..] >= *end));
+        let end = end.filter(|end| bounds.is_none_or(|bounds| is_at_end(&bounds.last_key, end)));
         let mut sight = Sight { ts, ts_override, is_decided: false, steps: 0 };
         let mut is_valid = self.data.is_valid();
         while is_valid {
-            if end.is_some_and(|end| self.data.position().key >= end) {
+            if end.is_some_and(|end| is_at_end(self.data.position().key, end)) {
                 return Ok(ControlFlow::Break(()));
             }
             match self.visit_blocks(&mut sight, end, take) {
@@ -272,7 +272,8 @@ impl TableCursor {
             // `end`.
             let separator =
                 || self.index.as_ref().map(|index| index.separators.get(self.index_number));
-            let end_here = end.filter(|end| separator().is_none_or(|last| last.key >= *end));
+            let end_here =
+                end.filter(|end| separator().is_none_or(|last| is_at_end(last.key, end)));
             let next = self.ahead.slot(self.index_number + 1).and_then(|next| next.as_ref());
             let seen = self.data.visit(sight, (end_here, next.map(DataBlock::address)), take);
             let seen = seen.map_err(at(self.table.inner.path(), self.data_at))?;
@@ -444,6 +445,12 @@ impl TableCursor {
     fn damaged(&self, offset: u64, what: &str) -> Error {
         Error::damaged(self.table.inner.path(), offset, what)
     }
+}
+
+/// Returns true if a key is the end of a range, or behind it.
+#[inline]
+fn is_at_end(key: &[u8], end: &[u8]) -> bool {
+    base::order::compare(key, end).is_ge()
 }
 
 /// The entries of a range of keys, in order.

@@ -16,6 +16,8 @@
 //! An entry added to the leaf after the copy is not seen. Its versions are newer than any read
 //! timestamp handed out before, so a reader at its pin's timestamp misses nothing.
 
+use base::order::compare;
+
 use super::super::entry::EntryRef;
 use super::super::link::{Guard, Shared};
 use super::Tree;
@@ -109,7 +111,7 @@ impl<'g> Walk<'g> {
 
     fn restart(&mut self) {
         (self.at, self.len, self.rest) = (0, 0, Rest::Nothing);
-        if self.end.as_ref().is_some_and(|end| *end <= self.start) {
+        if self.end.as_ref().is_some_and(|end| compare(end, &self.start).is_le()) {
             return;
         }
         match self.direction {
