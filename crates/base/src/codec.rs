@@ -66,6 +66,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Truncated`] if fewer are left; nothing is taken then.
+    #[inline]
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], Truncated> {
         let (head, rest) = self.rest.split_at_checked(len).ok_or(Truncated)?;
         self.rest = rest;
@@ -76,6 +77,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Truncated`] at the end.
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, Truncated> {
         let (&byte, rest) = self.rest.split_first().ok_or(Truncated)?;
         self.rest = rest;
@@ -106,6 +108,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Truncated`] if it does not end, or does not fit 64 bits.
+    #[inline]
     pub fn varint(&mut self) -> Result<u64, Truncated> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
@@ -126,6 +129,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`Truncated`] if the length is missing or points past the end.
+    #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], Truncated> {
         let len = usize::try_from(self.varint()?).map_err(|_| Truncated)?;
         self.take(len)

@@ -195,7 +195,6 @@ fn write_from(
         grandparents: &plan.grandparents,
         grandparent_bytes: 0,
         rising: Rising::default(),
-        last_key: Vec::new(),
     };
     let mut written = Ok(());
     for range in &plan.ranges {
@@ -265,8 +264,6 @@ struct Writer<'a, F, P> {
     /// Bytes of the grandparents that the current table has passed.
     grandparent_bytes: u64,
     rising: Rising,
-    /// The last key that was written.
-    last_key: Vec<u8>,
 }
 
 impl<F, P> Writer<'_, F, P>
@@ -297,7 +294,8 @@ where
             });
             if fate == Fate::Keep {
                 self.entries_written += 1;
-                if self.builder.is_none() || compare(entry.key, &self.last_key).is_ne() {
+                let last = self.builder.as_ref().and_then(|(_, builder)| builder.last_key());
+                if last.is_none_or(|last| compare(entry.key, last).is_ne()) {
                     self.begin_key(entry.key, entry.ts)?;
                 }
                 let value = self.placed(entry.key, entry.value)?;
@@ -390,8 +388,6 @@ where
             self.grandparent_bytes = 0;
         }
         self.keys_written += 1;
-        self.last_key.clear();
-        self.last_key.extend_from_slice(key);
         Ok(())
     }
 

@@ -19,6 +19,7 @@
 
 use std::sync::Arc;
 
+use base::order::compare;
 use base::{KeyRange, Timestamp};
 
 use super::Engine;
@@ -144,7 +145,7 @@ impl IncomingSnapshot {
     /// # Errors
     /// Those of the disk, `DiskFull` among them: the snapshot cannot be installed then.
     pub fn add(&mut self, key: &[u8], ts: Timestamp, value: Value<'_>) -> Result<()> {
-        if self.writing.as_ref().is_some_and(|writing| key < writing.last_key()) {
+        if self.writing.as_ref().is_some_and(|writing| compare(key, writing.last_key()).is_lt()) {
             self.write_out()?;
         }
         let writing = self.writing.get_or_insert_with(|| {

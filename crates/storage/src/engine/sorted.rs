@@ -23,7 +23,6 @@ pub(super) struct SortedWriter {
     apart: ValueWriter,
     written: Vec<TableMeta>,
     created: Vec<FileId>,
-    last_key: Vec<u8>,
 }
 
 impl SortedWriter {
@@ -35,13 +34,12 @@ impl SortedWriter {
             apart: ValueWriter::new(engine.tables.run_options(Timestamp::ZERO).table),
             written: Vec::new(),
             created: Vec::new(),
-            last_key: Vec::new(),
         }
     }
 
     /// Returns the key that was added last; empty if there was none.
     pub(super) fn last_key(&self) -> &[u8] {
-        &self.last_key
+        self.builder.as_ref().and_then(|(.., builder)| builder.last_key()).unwrap_or_default()
     }
 
     /// Adds a version of a key that belongs to a tree. Keys must not descend, and the versions of a
@@ -56,11 +54,12 @@ impl SortedWriter {
         ts: Timestamp,
         value: Value<'_>,
     ) -> Result<()> {
-        let SortedWriter { engine, builder, apart, created, last_key, .. } = self;
-        let is_full = |(_, of, builder): &(u64, TreeId, TableBuilder)| {
-            *of != tree || builder.bytes() >= engine.compaction.table_bytes
+        let SortedWriter { engine, builder, apart, created, .. } = self;
+        let ends_here = |(_, of, builder): &(u64, TreeId, TableBuilder)| {
+            let is_full = *of != tree || builder.bytes() >= engine.compaction.table_bytes;
+            is_full && builder.last_key() != Some(key)
         };
-        if *last_key != key && builder.as_ref().is_some_and(is_full) {
+        if builder.as_ref().is_some_and(ends_here) {
             self.finish_table()?;
             return self.add(tree, key, ts, value);
         }
@@ -84,10 +83,7 @@ impl SortedWriter {
             Value::Put(value) => Stored::Put(value),
             Value::Tombstone => Stored::Tombstone,
         };
-        builder.add(key, ts, value)?;
-        last_key.clear();
-        last_key.extend_from_slice(key);
-        Ok(())
+        builder.add(key, ts, value)
     }
 
     /// Completes the tables and makes them durable. Returns the edit that adds them, on level 0.

@@ -6,6 +6,7 @@
 //!   visited         a@7  a@3       b@8            b@2
 //! ```
 
+use base::order::compare;
 use base::{KeyRange, Timestamp, range};
 use bytes::Bytes;
 
@@ -65,7 +66,7 @@ impl ReadPin {
         let mut cursor = Merge::new(memtables.chain(tables).collect());
         let mut is_valid = cursor.seek(&from.key, from.ts.min(through))?;
         while is_valid && let Some(Entry { key, ts, value }) = cursor.entry() {
-            if !range.contains(key) {
+            if end.is_some_and(|end| compare(key, end).is_ge()) {
                 break;
             }
             if ts > through {

@@ -201,13 +201,15 @@ impl TableBuilder {
             "an entry of {} bytes is larger than a table takes",
             key.len() + value_len
         );
-        let last = self.data.last();
-        assert!(
-            last.is_none_or(|last| last < position),
-            "entries of a table come in order, and {} at {ts} comes after {last:?}",
-            text::escape_short(key, 64)
-        );
-        let is_new_key = last.is_none_or(|last| compare(last.key, key).is_ne());
+        let is_new_key = self.data.last().is_none_or(|last| {
+            let keys = compare(last.key, key);
+            assert!(
+                keys.then(ts.cmp(&last.ts())).is_lt(),
+                "entries of a table come in order, and {} at {ts} comes after {last:?}",
+                text::escape_short(key, 64)
+            );
+            keys.is_ne()
+        });
 
         // Each entry has two small numbers, an offset and a tag beside key and value.
         let len_max = key.len() + SUFFIX_BYTES + value_len + 16;
@@ -234,7 +236,14 @@ impl TableBuilder {
         Ok(())
     }
 
+    /// Returns the key that was added last.
+    #[inline]
+    pub(crate) fn last_key(&self) -> Option<&[u8]> {
+        self.data.last().map(|last| last.key)
+    }
+
     /// Returns the length of the file so far, without the blocks under construction.
+    #[inline]
     pub fn bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }

@@ -90,9 +90,12 @@ pub(crate) struct DataBlockBuilder {
     interval: u8,
     has_tags: bool,
     base_key: Vec<u8>,
-    /// The encoded position added last. `finish` keeps it, because the table builder compares
-    /// positions across blocks.
-    last: Vec<u8>,
+    /// The position added last. `finish` keeps it, because the table builder compares positions
+    /// across blocks.
+    last_key: Vec<u8>,
+    last_ts: Option<Timestamp>,
+    /// Number of entries before the next base.
+    until_base: u8,
 }
 
 impl DataBlockBuilder {
@@ -104,21 +107,25 @@ impl DataBlockBuilder {
             interval: interval.clamp(1, 255) as u8,
             has_tags,
             base_key: Vec::new(),
-            last: Vec::new(),
+            last_key: Vec::new(),
+            last_ts: None,
+            until_base: 0,
         }
     }
 
     /// Appends an entry, which must come after all others.
+    #[inline]
     pub(crate) fn add(&mut self, position: Position<'_>, hash: u64, value: Stored<'_>) {
-        let shared = if self.offsets.len().is_multiple_of(usize::from(self.interval)) {
-            self.base_key.clear();
-            self.base_key.extend_from_slice(position.key);
+        let shared = if self.until_base == 0 {
+            self.until_base = self.interval;
+            position.key.clone_into(&mut self.base_key);
             0
         } else {
             Some(common_prefix(&self.base_key, position.key))
                 .filter(|&shared| shared >= SHARED_MIN)
                 .unwrap_or(0)
         };
+        self.until_base -= 1;
         let rest = position.key.get(shared..).unwrap_or_default();
         let (kind, bytes) = match value {
             Stored::Put(bytes) => (KIND_PUT, bytes),
@@ -135,8 +142,8 @@ impl DataBlockBuilder {
         if let Stored::Apart(handle) = value {
             handle.encode(&mut self.bytes);
         }
-        self.last.clear();
-        position.encode(&mut self.last);
+        position.key.clone_into(&mut self.last_key);
+        self.last_ts = Some(position.ts());
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -149,8 +156,9 @@ impl DataBlockBuilder {
     }
 
     /// Returns the position added last, also after `finish`; `None` before the first.
+    #[inline]
     pub(crate) fn last(&self) -> Option<Position<'_>> {
-        Position::decode(&self.last)
+        self.last_ts.map(|ts| Position::new(&self.last_key, ts))
     }
 
     fn offset_bytes(&self) -> usize {
@@ -182,6 +190,7 @@ impl DataBlockBuilder {
         self.bytes.clear();
         self.offsets.clear();
         self.tags.clear();
+        self.until_base = 0;
     }
 }
 
@@ -273,6 +282,7 @@ impl DataBlock {
         Ok(block)
     }
 
+    #[inline]
     pub(crate) fn count(&self) -> usize {
         self.count as usize
     }

@@ -33,6 +33,7 @@ impl PartialOrd for Position<'_> {
 }
 
 impl<'a> Position<'a> {
+    #[inline]
     pub(crate) fn new(key: &'a [u8], ts: Timestamp) -> Position<'a> {
         Position { key, inverted_ts: !ts.raw() }
     }
@@ -48,6 +49,7 @@ impl<'a> Position<'a> {
         out.extend_from_slice(&self.inverted_ts.to_be_bytes());
     }
 
+    #[inline]
     pub(crate) fn ts(self) -> Timestamp {
         Timestamp::from_raw(!self.inverted_ts)
     }
