@@ -319,4 +319,19 @@ mod tests {
             assert!(is_whole, "a crash at operation {operation}: {found:?}");
         }
     }
+
+    /// Tables of one run may not overlap.
+    #[test]
+    fn the_versions_of_a_key_stay_in_one_table() {
+        let (engine, _) = open(&SimDisk::new());
+        let mut random = env::SeededRandom::new(1);
+        let value = Vec::from_iter((0..1000).map(|_| random.below(256) as u8));
+        let versions = (1..=8 * engine.compaction.table_bytes / 1000).rev();
+        let mut rows = Vec::from_iter(versions.map(|ts| ("a", ts, Value::Put(&value))));
+        rows.push(("b", 1, Value::Put(&value)));
+        let mut snapshot = snapshot(&engine, &rows);
+        snapshot.write_out().unwrap();
+        let keys = snapshot.written.0.added.iter().map(|it| [it.first_key(), it.last_key()]);
+        assert_eq!(Vec::from_iter(keys), [["a", "a"], ["b", "b"]]);
+    }
 }
