@@ -444,7 +444,9 @@ impl Replica {
                 if matches!(message.body, Body::Snapshot { .. }) {
                     self.drop_unfinished_snapshot();
                 }
-                out.push(Output::Trouble("the disk takes nothing: entries are dropped".into()));
+                let what = "the disk is full, or behind with its writes: entries are dropped, and \
+                            the leader sends them again";
+                out.push(Output::Trouble(what.into()));
             }
             Ok(message) if node_of(message.from) == from => {
                 is_bare = match &message.body {
