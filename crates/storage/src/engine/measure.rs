@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::Engine;
 use crate::Result;
 use crate::iterator::{Cursor, LiveCursor};
-use crate::table::Parts;
+use crate::table::{Parts, common_prefix};
 use crate::value::Stored;
 use crate::version::LiveTable;
 
@@ -25,6 +25,10 @@ const BLOCKS_MIN: usize = 16;
 /// larger than this: a size can be wrong by one group at each end.
 const GROUPS: u64 = 256;
 const GROUP_BYTES_MAX: u64 = 1 << 20;
+
+/// A longer key in the middle of a range is cut, in bytes. As the border of a shard it would be in
+/// each list of shards.
+const BORDER_BYTES: usize = 128;
 
 /// Bytes that are read at a time of a whole table.
 const READ_BYTES: usize = 256 << 10;
@@ -45,7 +49,7 @@ impl Engine {
     }
 
     /// Returns a key of a range with about half of the bytes before it; `None` if there are too few
-    /// keys.
+    /// keys. Of a long key it returns only the beginning that sets it apart.
     ///
     /// # Errors
     /// Disk errors.
@@ -68,7 +72,7 @@ impl Engine {
             cursor.seek(&part.end, Timestamp::MAX)?;
             let found = cursor.entry().map(|entry| Bytes::copy_from_slice(entry.key));
             if let Some(found) = found.filter(|key| *key > range.start && range.contains(key)) {
-                return Ok(Some(found));
+                return shortened(found, tables[part.table], range).map(Some);
             }
         }
         let sized = tables.iter().map(|table| Ok((bytes_of(table, range)?, *table)));
@@ -76,7 +80,7 @@ impl Engine {
         sized.sort_by_key(|(bytes, _)| Reverse(*bytes));
         for (_, table) in sized {
             if let Some(key) = middle_row(table, range)? {
-                return Ok(Some(key));
+                return shortened(key, table, range).map(Some);
             }
         }
         Ok(None)
@@ -189,6 +193,19 @@ fn halving(parts: &mut [Part]) -> Option<&Part> {
         before >= half
     })?;
     (found.end < parts.last()?.end).then_some(found)
+}
+
+/// Cuts a long key of a table so that it stays behind the key before it, and in the range.
+fn shortened(key: Bytes, table: &LiveTable, range: &KeyRange) -> Result<Bytes> {
+    if key.len() <= BORDER_BYTES {
+        return Ok(key);
+    }
+    let mut cursor = table.cursor();
+    cursor.seek_before(&key, Timestamp::MAX)?;
+    // Before its first key, other tables may have any number of similar ones.
+    let Some(before) = cursor.entry() else { return Ok(key) };
+    let shared = common_prefix(before.key.max(&range.start), &key);
+    Ok(Bytes::copy_from_slice(&key[..(shared + 1).max(BORDER_BYTES)]))
 }
 
 /// Returns the middle one of the keys that a table has in a range. A large value counts as a row

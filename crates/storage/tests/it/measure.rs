@@ -42,6 +42,22 @@ fn small_ranges_are_measured_in_tables_with_all_keys() {
     assert!((104..=106).contains(&middle), "{middle}");
 }
 
+/// Whole keys of 16 KiB became the borders of shards, and nodes sent those each second.
+#[test]
+fn a_long_key_in_the_middle_is_cut_behind_its_difference() {
+    for (rows, shared, expected) in [(200, 0, 128), (4, 0, 128), (200, 1000, 1003)] {
+        let engine = engine(&SimDisk::new());
+        let key = |number: u64| format!("{}{number:03}{}", "k".repeat(shared), "x".repeat(5000));
+        (0..rows).for_each(|number| _ = write(&engine, number + 2, &key(number), Value::Put(b"1")));
+        flush(&engine, rows + 1).unwrap();
+        let middle = engine.middle(&KeyRange::all()).unwrap().unwrap();
+        let before =
+            (0..rows).filter(|number| key(*number).as_bytes() < &middle[..]).count() as u64;
+        assert!(before.abs_diff(rows / 2) <= rows / 10, "{before} of {rows}");
+        assert!((expected - 2..=expected).contains(&middle.len()), "{}", middle.len());
+    }
+}
+
 /// Their bytes were counted for the small rows, whose shard was split instead of theirs.
 #[test]
 fn large_values_count_for_their_own_keyspace() {
