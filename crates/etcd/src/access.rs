@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use holm_client::{KeyRange, Keyspace, Result, Scan, Transaction};
 
+use crate::attached::next_part;
 use crate::read::record_of;
 use crate::row::Record;
 use crate::store::{Store, write};
@@ -45,6 +46,10 @@ pub(crate) enum Values {
     Needed,
     /// Records may come without them. Only for [`Place::Rows`].
     Unneeded,
+    /// [Marks](crate::attached) in their place. Only for [`Place::Attached`].
+    Marks {
+        keys_max: usize,
+    },
 }
 
 impl Values {
@@ -57,7 +62,7 @@ impl Values {
         let mut rows = Vec::new();
         while let Some(row) = scan.try_next().await? {
             rows.push(match self {
-                Values::Needed => row.into_parts(),
+                Values::Needed | Values::Marks { .. } => row.into_parts(),
                 Values::Unneeded => {
                     let record = Record { value: Vec::new(), ..record_of(row.key(), row.value())? };
                     // A copy, because the key may share its memory with values.
@@ -74,7 +79,7 @@ pub(crate) trait Access {
     /// Returns a row, with the writes of this transaction.
     async fn get(&mut self, place: Place, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Returns the rows of a range; those of [`Place::Attached`] [checked](crate::attached).
+    /// Returns the rows of a range.
     async fn scan(&mut self, range: Range) -> Result<Vec<(Bytes, Bytes)>>;
 
     /// Returns how many of these reads found nothing because the rows are not known yet.
@@ -110,8 +115,8 @@ impl Access for Locked<'_> {
 
     async fn scan(&mut self, (place, keys, values): Range) -> Result<Vec<(Bytes, Bytes)>> {
         let mut rows = values.collect(self.txn.scan(self.store.keyspace(place), keys)).await?;
-        if place == Place::Attached {
-            self.store.mark_outdated(rows.iter_mut().collect()).await?;
+        if let Values::Marks { keys_max } = values {
+            self.store.mark_outdated(next_part(&mut rows, keys_max)?).await?;
         }
         Ok(rows)
     }

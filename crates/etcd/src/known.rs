@@ -21,7 +21,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use holm_client::{Answer, Batch, Result};
 
-use crate::access::{Access, Place, Range};
+use crate::access::{Access, Place, Range, Values};
+use crate::attached::next_part;
 use crate::store::{HEAD, Store};
 
 /// Bytes of rows that are remembered.
@@ -171,8 +172,13 @@ impl Known {
                 scans.push(values.collect(now.scan(store.keyspace(*place), keys.clone())));
             }
             let mut rows = try_join_all(scans).await?;
-            let lists = some.iter().zip(&mut rows).filter(|(range, _)| range.0 == Place::Attached);
-            store.mark_outdated(lists.flat_map(|(_, rows)| rows).collect()).await?;
+            let mut ending = Vec::new();
+            for ((.., values), rows) in some.iter().zip(&mut rows) {
+                if let Values::Marks { keys_max } = values {
+                    ending.extend(next_part(rows, *keys_max)?);
+                }
+            }
+            store.mark_outdated(ending).await?;
             self.scanned += rows.iter().map(Vec::len).sum::<usize>();
             self.ranges.extend(some.iter().cloned().zip(rows));
         }

@@ -2,13 +2,13 @@
 //!
 //! | what is found | without a mend | the mend |
 //! |---|---|---|
-//! | a lease lists a key that has another one, or none | the key ends with it | off the list |
+//! | a lease lists a key that has another one, or none | the lease shows it | off the list |
 //! | a key is not on the list of its lease | it never ends | on the list |
 //! | the lease of a key is not there | it never ends | the lease is granted anew |
 //!
-//! The row of the key counts. Finding these reads all rows, so requests go on meanwhile, and a
-//! lease that ends looks at each of its keys first. The head says so until all is done, which also
-//! has the work begin again after a restart.
+//! The row of the key counts. Finding these reads all rows, so requests go on meanwhile: a lease
+//! that ends [looks at its keys](crate::attached) in any case. The head tells of the work until all
+//! is done, which has it begin again after a restart.
 
 use std::collections::HashSet;
 

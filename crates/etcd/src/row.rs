@@ -116,7 +116,7 @@ pub(crate) struct Revisions {
     pub(crate) last: i64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deleted: Vec<Deleted>,
-    /// The deletions in their order, if their keys are too many to be listed.
+    /// In place of `deleted`, if the keys are too many: the operations that have deleted them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deletions: Vec<Deletion>,
 }

@@ -306,7 +306,7 @@ impl<'t, A: Access> Turn<'t, A> {
     async fn carry_out(&mut self, ask: &Ask) -> Done<Reply> {
         match ask {
             Ask::Put(request) => {
-                // Outside a transaction, etcd misses the lease before it misses the key.
+                // Outside a transaction, etcd reports a missing lease before a missing key.
                 let names_both = request.ignore_value && request.lease != 0;
                 if names_both && self.lease(request.lease).await?.is_none() {
                     return Err(refusal::LEASE_NOT_FOUND.into());

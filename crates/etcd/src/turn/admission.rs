@@ -31,7 +31,7 @@ impl<A: Access> Turn<'_, A> {
                 break;
             }
             // The request decides when it ends, with all its keys.
-            let keys = self.attached(lease).await?;
+            let keys = self.attached(lease, Values::Needed).await?;
             let may_end = |key| accounts.permits(user, Right::Write, &Span::new(key, b""));
             is_permitted = keys.iter().all(|(key, _)| may_end(key));
         }

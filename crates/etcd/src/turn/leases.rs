@@ -1,21 +1,16 @@
 //! The rows of leases, and the lists of the keys that end with them.
 
+use bytes::Bytes;
+
 use super::{Done, Turn};
 use crate::access::{Access, Place, Values};
-use crate::attached::OUTDATED;
+use crate::attached::{LATER, OUTDATED};
 use crate::row::Lease;
 use crate::store::{read, write};
 
 /// Seconds of a lease that a recovery has lost, but not its keys. Its own time is not known, and
 /// ending too late is the lesser harm.
 const LOST_LEASE: i64 = 3600;
-
-/// Bytes of keys that are deleted in one transaction when their lease ends. It may write 64 MB, and
-/// each key is written twice, up to twice as long.
-const ENDED_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 12 << 20 };
-
-/// What each key counts more, for the keyspaces and the lease in front of it.
-const ENDED_KEY_BYTES: usize = 8;
 
 impl<A: Access> Turn<'_, A> {
     pub(super) async fn lease(&mut self, id: i64) -> Done<Option<Lease>> {
@@ -28,30 +23,29 @@ impl<A: Access> Turn<'_, A> {
         Ok(self.lease(id).await?.filter(|lease| !lease.is_ending))
     }
 
-    /// Returns the keys that a lease lists, and for each whether it has that lease.
-    pub(super) async fn attached(&mut self, lease: i64) -> Done<Vec<(Vec<u8>, bool)>> {
-        let rows = self.rows.scan((Place::Attached, typed::prefix(&lease), Values::Needed)).await?;
-        let keys = rows.into_iter().filter_map(|(row, mark)| {
-            let (_, key) = typed::decode::<(i64, Vec<u8>)>(&row).ok()?;
-            // The check has not seen this transaction. The request then waits for the next one.
-            let has_lease = mark != OUTDATED || self.changed.contains(&key);
-            Some((key, has_lease))
-        });
-        Ok(keys.collect())
+    /// Returns the keys that a lease lists, each with the value of its row.
+    pub(super) async fn attached(
+        &mut self,
+        lease: i64,
+        values: Values,
+    ) -> Done<Vec<(Vec<u8>, Bytes)>> {
+        let rows = self.rows.scan((Place::Attached, typed::prefix(&lease), values)).await?;
+        let key_of = |row: &[u8]| Some(typed::decode::<(i64, Vec<u8>)>(row).ok()?.1);
+        Ok(rows.into_iter().filter_map(|(row, value)| Some((key_of(&row)?, value))).collect())
     }
 
     /// Ends a lease, and deletes its keys before, in several transactions if they are too many.
     pub(super) async fn end_lease(&mut self, id: i64) -> Done<()> {
-        let mut bytes = 0;
-        for (count, (key, has_lease)) in self.attached(id).await?.into_iter().enumerate() {
-            bytes += key.len() + ENDED_KEY_BYTES;
-            if bytes > ENDED_BYTES_MAX || count == self.ended_max {
+        for (key, mark) in self.attached(id, Values::Marks { keys_max: self.ended_max }).await? {
+            if mark == LATER {
                 self.is_partial = true;
                 let ending = self.lease(id).await?.map(|lease| Lease { is_ending: true, ..lease });
                 let ending = ending.as_ref().map(write).transpose()?;
                 return Ok(self.rows.set(Place::Leases, typed::encode(&id), ending)?);
             }
-            match has_lease {
+            // Marks do not know this transaction's writes. A key that it has changed counts as
+            // attached, which defers the request to the next one.
+            match mark != OUTDATED || self.changed.contains(&key) {
                 true => self.remove(key, id)?,
                 false => self.detach(id, &key)?,
             }

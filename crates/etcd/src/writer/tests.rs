@@ -169,6 +169,17 @@ async fn a_lease_ends_only_keys_that_still_have_it() {
     }
 }
 
+#[test]
+fn only_the_keys_of_the_next_part_of_a_lease_are_looked_at() {
+    let row = |key: u8| (typed::encode(&(7i64, vec![key; 92])).into(), bytes::Bytes::new());
+    for (keys_max, expected) in [(3, 3), (usize::MAX, 10)] {
+        let mut list = Vec::from_iter((1..=20).map(row));
+        assert_eq!(crate::attached::next_part(&mut list, keys_max).unwrap().len(), expected);
+        let later = list.iter().map(|(_, mark)| mark == crate::attached::LATER);
+        assert!(later.eq((0..20).map(|at| at >= expected)));
+    }
+}
+
 #[tokio::test]
 async fn a_lease_ends_in_parts_if_its_keys_are_in_too_many_shards() {
     let (_directory, store, writer) = start().await;
