@@ -232,8 +232,7 @@ impl<V: Clone> Shard<V> {
         }
     }
 
-    /// Prefetches the slot of a hash, unless another one has its place in the index: the second
-    /// step.
+    /// Prefetches the slot that the first index entry of a hash points to: the second step.
     pub(crate) fn prefetch_slot(&self, hash: u64) {
         let place = tag_of(hash) as usize & self.index.len().wrapping_sub(1);
         let at = self.index.get(place).map_or(NONE, |entry| (*entry as u32).wrapping_sub(1));

@@ -72,7 +72,7 @@ impl Engine {
             cursor.seek(&part.end, Timestamp::MAX)?;
             let found = cursor.entry().map(|entry| Bytes::copy_from_slice(entry.key));
             if let Some(found) = found.filter(|key| *key > range.start && range.contains(key)) {
-                return shortened(found, tables[part.table], range).map(Some);
+                return shortened(found, &tables, range).map(Some);
             }
         }
         let sized = tables.iter().map(|table| Ok((bytes_of(table, range)?, *table)));
@@ -80,7 +80,7 @@ impl Engine {
         sized.sort_by_key(|(bytes, _)| Reverse(*bytes));
         for (_, table) in sized {
             if let Some(key) = middle_row(table, range)? {
-                return shortened(key, table, range).map(Some);
+                return shortened(key, &tables, range).map(Some);
             }
         }
         Ok(None)
@@ -195,16 +195,17 @@ fn halving(parts: &mut [Part]) -> Option<&Part> {
     (found.end < parts.last()?.end).then_some(found)
 }
 
-/// Cuts a long key of a table so that it stays behind the key before it, and in the range.
-fn shortened(key: Bytes, table: &LiveTable, range: &KeyRange) -> Result<Bytes> {
+/// Cuts a long key so that it stays in the range, and behind the keys that tables have before it.
+fn shortened(key: Bytes, tables: &[&Arc<LiveTable>], range: &KeyRange) -> Result<Bytes> {
     if key.len() <= BORDER_BYTES {
         return Ok(key);
     }
-    let mut cursor = table.cursor();
-    cursor.seek_before(&key, Timestamp::MAX)?;
-    // Before its first key, other tables may have any number of similar ones.
-    let Some(before) = cursor.entry() else { return Ok(key) };
-    let shared = common_prefix(before.key.max(&range.start), &key);
+    let mut shared = common_prefix(&range.start, &key);
+    for table in tables {
+        let mut cursor = table.cursor();
+        cursor.seek_before(&key, Timestamp::MAX)?;
+        shared = shared.max(cursor.entry().map_or(0, |before| common_prefix(before.key, &key)));
+    }
     Ok(Bytes::copy_from_slice(&key[..(shared + 1).max(BORDER_BYTES)]))
 }
 

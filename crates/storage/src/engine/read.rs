@@ -232,7 +232,7 @@ impl Rows<'_> {
     /// Visits rows until `take` stops the batch; returns true if there are no more.
     ///
     /// # Errors
-    /// As [`ReadPin::get`]. The next batch then begins where this one began.
+    /// As [`ReadPin::get`]. Rows visited before the error may be visited again.
     pub fn visit(
         &mut self,
         mut take: impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
