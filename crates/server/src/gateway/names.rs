@@ -86,8 +86,8 @@ impl Gateway {
             }
         }
         if self.names.name_of(id).is_none() {
-            // It is in no list, and may not be there.
-            let _ = self.keyspace(base::key::LIFETIMES).await;
+            // The keyspace of lifetimes is not listed.
+            self.find_lifetimes().await?;
         }
         Ok(self.names.name_of(id).map(|name| name.to_string()))
     }

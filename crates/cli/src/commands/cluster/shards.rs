@@ -33,7 +33,7 @@ pub(super) fn list(context: &mut Context, shards: &[Shard]) -> Result {
 }
 
 fn row(shard: &Shard) -> Vec<String> {
-    let start = shard.start.as_ref().map(|start| place(start, shard.bucket));
+    let start = shard.start.as_ref().map(|start| place(start, shard.bucket, KEY_CHARS_MAX));
     let leader = match shard.leader {
         0 => "none".to_string(),
         leader => format!("node {leader}"),
@@ -52,23 +52,25 @@ fn row(shard: &Shard) -> Vec<String> {
 
 /// Returns the row for the keys behind a shard, if no shard has them.
 fn gap_row(shard: &Shard) -> Option<Vec<String>> {
-    let start = place(shard.gap.as_ref()?, shard.gap_bucket);
+    let start = place(shard.gap.as_ref()?, shard.gap_bucket, KEY_CHARS_MAX);
     Some(["?", &start, "?", "?", "none", ""].map(str::to_string).to_vec())
 }
 
 /// Returns the ranges of keys that no shard has, in words.
 pub(crate) fn gaps(shards: &[Shard]) -> impl Iterator<Item = String> {
-    shards.iter().enumerate().filter_map(|(at, shard)| {
-        let start = place(shard.gap.as_ref()?, shard.gap_bucket);
+    // A byte takes four characters at most.
+    let whole = |start: &Anchor, bucket| place(start, bucket, 4 * start.key.len());
+    shards.iter().enumerate().filter_map(move |(at, shard)| {
+        let start = whole(shard.gap.as_ref()?, shard.gap_bucket);
         let end =
-            shards.get(at + 1).and_then(|next| Some(place(next.start.as_ref()?, next.bucket)));
+            shards.get(at + 1).and_then(|next| Some(whole(next.start.as_ref()?, next.bucket)));
         Some(format!("from {start} to {}", end.as_deref().unwrap_or("the end")))
     })
 }
 
-fn place(Anchor { keyspace, key }: &Anchor, bucket: Option<u32>) -> String {
+fn place(Anchor { keyspace, key }: &Anchor, bucket: Option<u32>, chars_max: usize) -> String {
     let bucket = bucket.map(|bucket| format!(" in bucket {bucket}"));
-    format!("{keyspace}/{}{}", text::escape_short(key, KEY_CHARS_MAX), bucket.unwrap_or_default())
+    format!("{keyspace}/{}{}", text::escape_short(key, chars_max), bucket.unwrap_or_default())
 }
 
 fn to_json(shard: &Shard) -> Value {
