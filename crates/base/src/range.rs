@@ -97,6 +97,15 @@ pub fn successor(key: &[u8]) -> Bytes {
     Bytes::from(next)
 }
 
+/// Returns a border between two keys, of which `before` is the lower: `key`, or the beginning that
+/// sets it apart if it is long. The borders of shards are in each list of them.
+pub fn border<'k>(before: &[u8], key: &'k [u8]) -> &'k [u8] {
+    /// A border of up to so many bytes stays whole, so that people recognise it.
+    const WHOLE_BYTES: usize = 128;
+    let shared = before.iter().zip(key).take_while(|(a, b)| a == b).count();
+    &key[..(shared + 1).max(WHOLE_BYTES).min(key.len())]
+}
+
 /// Returns the smallest key after all keys that begin with `prefix`; `None` if there is none
 /// (the prefix is empty or all `0xff`).
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
@@ -162,6 +171,15 @@ impl From<RangeFull> for KeyRange {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_border_ends_where_it_differs_from_the_key_before() {
+        let long = [7; 1000];
+        assert_eq!(border(b"a", b"bcd"), b"bcd");
+        for (before, bytes) in [(0, 128), (127, 128), (128, 129), (999, 1000)] {
+            assert_eq!(border(&long[..before], &long).len(), bytes);
+        }
+    }
 
     #[test]
     fn a_prefix_range_ends_before_the_next_prefix() {

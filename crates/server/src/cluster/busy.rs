@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use base::range::border;
 use bytes::Bytes;
 
 /// Number of looks at which a shard has to be too busy.
@@ -58,7 +59,7 @@ impl Busy {
     }
 }
 
-/// Returns the key from which on there are about as many keys as before it.
+/// Returns the border from which on there are about as many keys as before it.
 fn halving(keys: &mut [Bytes]) -> Option<Bytes> {
     keys.sort_unstable();
     let half = keys.len() / 2;
@@ -67,7 +68,7 @@ fn halving(keys: &mut [Bytes]) -> Option<Bytes> {
         (keys.partition_point(|key| key < middle), keys.partition_point(|key| key <= middle));
     // The calls of one key stay together.
     let at = if half - begin <= end - half { begin } else { end };
-    keys.get(at).filter(|_| is_half(at, keys.len())).cloned()
+    is_half(at, keys.len()).then(|| keys[at].slice_ref(border(&keys[at - 1], &keys[at])))
 }
 
 fn is_half(part: usize, all: usize) -> bool {
@@ -125,6 +126,13 @@ mod tests {
             assert_eq!(hot_key(&done(2, 1, keys).keys).cloned(), hot.map(Bytes::from), "{keys}");
         }
         assert_eq!(hot_key(&done(2, 1, "a").keys[..KEYS_MIN - 1]), None);
+    }
+
+    #[test]
+    fn a_long_key_is_cut_where_it_halves_the_same_calls() {
+        let long = |n: usize| Bytes::from([vec![b'k'; 200], vec![n as u8; 16_000]].concat());
+        let at = halving(&mut Vec::from_iter((0..KEYS_MIN).map(long))).unwrap();
+        assert_eq!(at, long(KEYS_MIN / 2)[..201]);
     }
 
     #[test]

@@ -5,13 +5,14 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use base::range::border;
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
 
 use super::Engine;
 use crate::Result;
 use crate::iterator::{Cursor, LiveCursor};
-use crate::table::{Parts, common_prefix};
+use crate::table::Parts;
 use crate::value::Stored;
 use crate::version::LiveTable;
 
@@ -25,10 +26,6 @@ const BLOCKS_MIN: usize = 16;
 /// larger than this: a size can be wrong by one group at each end.
 const GROUPS: u64 = 256;
 const GROUP_BYTES_MAX: u64 = 1 << 20;
-
-/// A longer key in the middle of a range is cut, in bytes. As the border of a shard it would be in
-/// each list of shards.
-const BORDER_BYTES: usize = 128;
 
 /// Bytes that are read at a time of a whole table.
 const READ_BYTES: usize = 256 << 10;
@@ -197,16 +194,16 @@ fn halving(parts: &mut [Part]) -> Option<&Part> {
 
 /// Cuts a long key so that it stays in the range, and behind the keys that tables have before it.
 fn shortened(key: Bytes, tables: &[&Arc<LiveTable>], range: &KeyRange) -> Result<Bytes> {
-    if key.len() <= BORDER_BYTES {
-        return Ok(key);
-    }
-    let mut shared = common_prefix(&range.start, &key);
+    let mut bytes = border(&range.start, &key).len();
     for table in tables {
+        if bytes == key.len() {
+            break;
+        }
         let mut cursor = table.cursor();
         cursor.seek_before(&key, Timestamp::MAX)?;
-        shared = shared.max(cursor.entry().map_or(0, |before| common_prefix(before.key, &key)));
+        bytes = bytes.max(cursor.entry().map_or(0, |before| border(before.key, &key).len()));
     }
-    Ok(Bytes::copy_from_slice(&key[..(shared + 1).max(BORDER_BYTES)]))
+    Ok(Bytes::copy_from_slice(&key[..bytes]))
 }
 
 /// Returns the middle one of the keys that a table has in a range. A large value counts as a row
