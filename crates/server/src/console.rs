@@ -26,7 +26,7 @@ mod asked;
 mod report;
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use hyper::StatusCode;
 use protocol::v1;
@@ -41,6 +41,7 @@ use crate::http::{Page, Visit};
 use crate::identity::Users;
 use crate::one_thread::OneThread;
 use crate::pages::Figures;
+use crate::system::now_ms;
 use crate::telemetry::Telemetry;
 
 /// Headers of everything that the console consists of. The browser loads nothing from elsewhere,
@@ -171,7 +172,6 @@ impl Console {
             ask!(keyspaces, ask_keyspaces, &for_space),
         );
         let now = std::time::Instant::now();
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let known = Known {
             checks: self.health.checks(now),
             node: calls.upgrade().and_then(|calls| calls.node()),
@@ -186,7 +186,7 @@ impl Console {
             holds,
             keyspaces,
             now,
-            now_ms: now_ms as u64,
+            now_ms: now_ms(),
         };
         // Its maps have text as keys, without which JSON could not be written.
         serde_json::to_string(&report(&known)).unwrap_or_default()

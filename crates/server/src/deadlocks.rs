@@ -6,9 +6,10 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use protocol::v1::{ResolvedDeadlock, RunningTransaction, TransactionsResponse, TxnId};
+
+use crate::system::now_ms;
 
 /// Number of deadlocks that are kept.
 const KEPT_MAX: usize = 16;
@@ -26,12 +27,11 @@ impl Deadlocks {
             cycle = shown(&cycle),
             "transactions waited for each other, and the first was ended",
         );
-        let at_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if kept.len() == KEPT_MAX {
             kept.pop_front();
         }
-        kept.push_back(ResolvedDeadlock { at_ms: at_ms as u64, cycle });
+        kept.push_back(ResolvedDeadlock { at_ms: now_ms(), cycle });
     }
 
     pub(crate) fn last(&self) -> Vec<ResolvedDeadlock> {

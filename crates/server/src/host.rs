@@ -19,6 +19,7 @@ use tonic::{Request, Status};
 use transaction::{SpareRoom, WAITING_BYTES_MAX};
 
 use crate::admission::{Permit, Semaphore};
+use crate::blocked;
 use crate::connections::Connections;
 use crate::deadlocks::Deadlocks;
 use crate::gateway::{Copying, Gaps, Gateway, NodeFeeds};
@@ -30,6 +31,7 @@ use crate::options::{Holding, Limits, ServerOptions};
 use crate::precedence::Precedences;
 use crate::relay::Relayed;
 use crate::service::Service;
+use crate::system::now_ms;
 
 /// Ticks of the connection clock per lease of a lock.
 const TICKS_PER_LEASE: u32 = 10;
@@ -337,7 +339,7 @@ impl Host {
         self.semaphores.requests.inside() > self.semaphores.watches.inside()
     }
 
-    /// Adds what the observer knows to a status, and the shards that do not answer.
+    /// Adds what the observer knows to a status, and the keys that do not answer.
     pub(crate) fn complete(&self, status: &mut v1::StatusResponse) {
         self.observer.iter().for_each(|observer| observer.report(status));
         let node = self.node.get().and_then(Weak::upgrade).map(|node| node.status());
@@ -345,6 +347,10 @@ impl Host {
         let weakest = node.filter(|node| node.leader.is_some()).and_then(|node| node.weakest);
         if let Some(stopped) = weakest.map(|it| it.stopped as u64).filter(|stopped| *stopped > 0) {
             status.problems.push(unled(stopped));
+        }
+        if let Some(gateway) = self.gateway() {
+            let undecided = Vec::from_iter(gateway.services().flat_map(|it| it.all_undecided()));
+            status.problems.extend(blocked::problem(&undecided, now_ms()));
         }
     }
 

@@ -24,7 +24,7 @@ mod token;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use holm::{Accounts, Error};
@@ -41,6 +41,7 @@ pub(crate) use self::asks::Asks;
 use self::rights::Table;
 use crate::observe::Operation;
 use crate::route::{HANDED_ON, no_leader};
+use crate::system::now_ms;
 
 /// The header by which nodes prove what they are.
 pub(crate) const NODE: &str = "holm-node";
@@ -411,10 +412,6 @@ fn denied(what: String) -> Status {
 /// Returns the refusal after which a client logs in again.
 fn ended(what: &str) -> Status {
     status(Code::Unauthenticated, what.to_string(), Kind::Denied(what.to_string()))
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// Decodes an account; one that is damaged has no password and no rights.

@@ -31,6 +31,7 @@ pub mod users;
 
 mod options;
 
+mod blocked;
 mod calls;
 mod cluster;
 mod connection;

@@ -1,11 +1,16 @@
-//! Values that the system reports about this process and its disk.
+//! Values that the system reports about this process, its disk and the time.
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
+
+/// Returns the time of the system's clock, in milliseconds since 1970.
+pub(crate) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
 
 /// Returns the CPU time of all threads, in user and kernel mode.
 pub(crate) fn cpu_time() -> Duration {

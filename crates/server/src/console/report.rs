@@ -13,6 +13,7 @@ use protocol::v1;
 use serde::Serialize;
 
 use super::asked::Answer;
+use crate::blocked;
 use crate::cluster::leader_of;
 use crate::health::{Check, Finding};
 use crate::host::unled;
@@ -305,10 +306,13 @@ fn ages(known: &Known) -> BTreeMap<&'static str, Option<u64>> {
 fn health(known: &Known) -> Health<'_> {
     let mut findings: Vec<_> = known.checks.iter().filter_map(found).collect();
     // The status has the same problems, and some more. A number in a text may have changed since.
-    for text in known.status.iter().flat_map(|status| &status.value.problems) {
-        if !findings.iter().any(|found| words(&found.text).eq(words(text))) {
-            let (state, text) = (State::Warning, text.into());
-            findings.push(Found { about: "database", state, text, next: "" });
+    let problems = known.status.iter().flat_map(|status| &status.value.problems).map(Cow::from);
+    // It knows only the commits in the shards that this node leads.
+    let running = known.transactions.as_ref();
+    let blocked = running.and_then(|all| blocked::problem(&all.value, known.now_ms));
+    for text in blocked.map(Cow::from).into_iter().chain(problems) {
+        if !findings.iter().any(|found| words(&found.text).eq(words(&text))) {
+            findings.push(Found { about: "database", state: State::Warning, text, next: "" });
         }
     }
     let shards = known.shards.iter().flat_map(|shards| shards.value.iter());
@@ -536,6 +540,8 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
+    use std::slice;
+
     use super::*;
 
     fn known() -> Known {
@@ -605,6 +611,18 @@ mod tests {
             "attention",
             2,
         );
+        let blocked = |it: &mut Known| {
+            let commit = v1::RunningTransaction { is_undecided: true, ..Default::default() };
+            let problems = Vec::from_iter(blocked::problem(slice::from_ref(&commit), 50_000));
+            it.status = answer(v1::StatusResponse { problems, ..Default::default() });
+            it.transactions = answer(vec![commit]);
+        };
+        check(blocked, State::Warning, "attention", 1);
+        let elsewhere = |it: &mut Known| {
+            let commit = v1::RunningTransaction { is_undecided: true, ..Default::default() };
+            it.transactions = answer(vec![commit]);
+        };
+        check(elsewhere, State::Warning, "attention", 1);
         let stopping = |it: &mut Known| {
             it.checks.push(("draining", Finding::Problem("the server is being stopped".into())));
         };

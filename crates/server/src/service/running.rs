@@ -42,8 +42,12 @@ impl Service {
             let (id, age_ts) = (Some(id_to_wire(id)), read_ts.raw());
             v1::RunningTransaction { id, age_ts, shard, ..Default::default() }
         });
-        let undecided = self.db.late_promises().into_iter().map(|it| self.undecided(&it));
-        locking.chain(reading).chain(undecided).collect()
+        locking.chain(reading).chain(self.all_undecided()).collect()
+    }
+
+    /// Returns the commits that block keys here, and should have been decided.
+    pub(crate) fn all_undecided(&self) -> Vec<v1::RunningTransaction> {
+        self.db.late_promises().iter().map(|it| self.undecided(it)).collect()
     }
 
     fn undecided(&self, Promise { since, part }: &Promise) -> v1::RunningTransaction {
