@@ -20,12 +20,12 @@ mod current;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
@@ -256,8 +256,8 @@ pub(crate) struct Watchers {
     caller: Caller,
     out: Out,
     watchers: Current,
-    /// Watches that catch up, and whether each was cancelled.
-    behind: BTreeMap<i64, Arc<AtomicBool>>,
+    /// The tasks of the watches that catch up.
+    behind: BTreeMap<i64, JoinHandle<()>>,
     caught_up: (mpsc::Sender<Caught>, mpsc::Receiver<Caught>),
     /// The revision up to which all of `watchers` were served.
     seen: i64,
@@ -272,6 +272,10 @@ pub(crate) struct Watchers {
 
 /// A watch that has caught up; or its id, if what it asks for is not kept.
 type Caught = Result<Watcher, i64>;
+
+fn id_of(caught: &Caught) -> i64 {
+    caught.as_ref().map_or_else(|id| *id, |watcher| watcher.id)
+}
 
 impl Watchers {
     pub(crate) fn new(api: Api, caller: Caller, out: Sender) -> Watchers {
@@ -336,18 +340,7 @@ impl Watchers {
     async fn asked(&mut self, request: WatchRequest, head: &OnceCell<Head>) -> Result<(), Gone> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request, head).await,
-            Some(RequestUnion::CancelRequest(request)) => {
-                let id = request.watch_id;
-                self.skip_quiet();
-                self.wake.ring(self.seen);
-                if self.watchers.remove(id) {
-                    return self.cancelled(id, self.seen, 0).await;
-                }
-                if let Some(is_cancelled) = self.behind.get(&id) {
-                    is_cancelled.store(true, Ordering::Relaxed);
-                }
-                Ok(())
-            }
+            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => {
                 // The feed may lack a write that the client has just been told of.
                 let head = timeout(HEAD_TIME, self.api.head()).await.ok().and_then(Result::ok);
@@ -358,6 +351,28 @@ impl Watchers {
             }
             None => Ok(()),
         }
+    }
+
+    /// Ends a watch before the next request is read, which may use its id again.
+    async fn cancel(&mut self, id: i64) -> Result<(), Gone> {
+        self.skip_quiet();
+        self.wake.ring(self.seen);
+        if let Some(task) = self.behind.remove(&id) {
+            // Not between two fragments.
+            let turn = self.out.turn.lock().await;
+            task.abort();
+            let _ = task.await;
+            drop(turn);
+            // It may have ended by itself just before.
+            while let Ok(caught) = self.caught_up.1.try_recv() {
+                if id_of(&caught) != id {
+                    self.take_over(caught).await?;
+                }
+            }
+        } else if !self.watchers.remove(id) {
+            return Ok(());
+        }
+        self.cancelled(id, self.seen, 0).await
     }
 
     /// Tells that a watch has ended; if it asked for what is compacted, where it could go on.
@@ -472,19 +487,18 @@ impl Watchers {
         let replaced = self.api.feed.began().replaced;
         while watcher.next <= self.seen && self.api.feed.began().replaced == replaced {
             let Some(commits) = portion_after(&self.api, watcher.next - 1) else {
-                let is_cancelled = Arc::new(AtomicBool::new(false));
-                self.behind.insert(watcher.id, is_cancelled.clone());
-                let (api, out, done) =
-                    (self.api.clone(), self.out.clone(), self.caught_up.0.clone());
-                tokio::spawn(async move {
+                let (id, api, out, done) =
+                    (watcher.id, self.api.clone(), self.out.clone(), self.caught_up.0.clone());
+                let task = tokio::spawn(async move {
                     let caught = tokio::select! {
                         () = out.sender.closed() => None,
-                        caught = catch_up(&api, &out, watcher, &is_cancelled) => caught,
+                        caught = catch_up(&api, &out, watcher) => caught,
                     };
                     if let Some(caught) = caught {
                         let _ = done.send(caught).await;
                     }
                 });
+                self.behind.insert(id, task);
                 return Ok(());
             };
             let seen = commits.partition_point(|commit| commit.last <= self.seen);
@@ -498,13 +512,8 @@ impl Watchers {
     }
 
     async fn take_over(&mut self, caught: Caught) -> Result<(), Gone> {
-        let id = match &caught {
-            Ok(watcher) => watcher.id,
-            Err(id) => *id,
-        };
-        let is_cancelled = self.behind.remove(&id).is_none_or(|it| it.load(Ordering::Relaxed));
+        self.behind.remove(&id_of(&caught));
         match caught {
-            _ if is_cancelled => self.cancelled(id, self.seen, 0).await,
             Ok(watcher) => self.add(watcher).await,
             Err(id) => {
                 let compacted = self.api.head().await.map_or(0, Head::first_event);

@@ -5,7 +5,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holm_client::{Error, WatchFrom};
@@ -44,19 +43,13 @@ enum Replayed {
 }
 
 /// Sends a watch what it has missed, from the database's past. `None` if the client is gone.
-pub(super) async fn catch_up(
-    api: &Api,
-    out: &Out,
-    mut watcher: Watcher,
-    is_cancelled: &AtomicBool,
-) -> Option<Caught> {
+pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Option<Caught> {
     // Before its turn, so that what others read until then is kept.
     let mut ahead = api.store.replayed.ahead(watcher.next);
     let _place = out.catching_up.acquire().await.ok()?;
-    let is_wanted = || !is_cancelled.load(Ordering::Relaxed) && !out.sender.is_closed();
     let mut refusals = 0;
-    while is_wanted() {
-        let replayed = match replay(api, out, &mut watcher, &mut ahead, &is_wanted).await {
+    while !out.sender.is_closed() {
+        let replayed = match replay(api, out, &mut watcher, &mut ahead).await {
             Err(Error::TooOld { .. }) => tell_oldest(api, out, &mut watcher).await,
             replayed => replayed,
         };
@@ -79,7 +72,7 @@ pub(super) async fn catch_up(
             Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
         }
     }
-    Some(Ok(watcher))
+    None
 }
 
 /// Sends the oldest revision that is kept, if the watch is at that.
@@ -107,13 +100,12 @@ pub(super) async fn tell(
     watcher.tell_some(api, out, &commits).await
 }
 
-/// Sends everything up to now, as long as it is wanted.
+/// Sends everything up to now.
 async fn replay(
     api: &Api,
     out: &Out,
     watcher: &mut Watcher,
     ahead: &mut Ahead,
-    is_wanted: &(dyn Fn() -> bool + Sync),
 ) -> holm_client::Result<Replayed> {
     let place = api.replays.acquire().await;
     let (began, mut waited) = (Instant::now(), Duration::ZERO);
@@ -136,7 +128,7 @@ async fn replay(
         let mut watch = store.db.watch(&store.rows, range, WatchFrom::After(from)).await?;
         ahead.next = watcher.next;
         let mut has_more = true;
-        while has_more && is_wanted() {
+        while has_more {
             let (mut commits, mut room) = (Vec::new(), GATHERED_MAX);
             while room > 0 {
                 let Some(changes) = watch.next_change_until(until).await? else {

@@ -12,7 +12,7 @@ use tokio::task::unconstrained;
 use super::*;
 use crate::Member;
 use crate::locks::operation;
-use crate::proto::etcdserverpb::{PutRequest, TxnRequest, request_op};
+use crate::proto::etcdserverpb::{PutRequest, TxnRequest, WatchCancelRequest, request_op};
 use crate::proto::mvccpb;
 use crate::turn::Ask;
 
@@ -77,9 +77,10 @@ async fn a_transaction_with_many_revisions_has_several_answers() {
     let (first, revisions, _) = api.store.transaction_of(&now, 10).await.unwrap().unwrap();
     assert!(revisions.last > first + 5, "the requests shared no transaction");
     let (out, mut answers) = mpsc::channel(64);
-    let caught = tokio::spawn(async move {
-        catch_up(&api, &Out::new(out), watcher(&api, 1), &false.into()).await.is_some()
-    });
+    let caught =
+        tokio::spawn(
+            async move { catch_up(&api, &Out::new(out), watcher(&api, 1)).await.is_some() },
+        );
     let mut keys = Vec::new();
     while let Some(Ok(answer)) = answers.recv().await {
         let answer = answer.decoded();
@@ -104,9 +105,9 @@ async fn nothing_comes_between_the_fragments_of_a_revision() {
     let txn = TxnRequest { success: (0..6).map(put).collect(), ..TxnRequest::default() };
     api.writer.ask(Caller::Server, Ask::Txn(txn)).await.unwrap();
     let (out, mut answers) = mpsc::channel(1);
-    let (out, is_cancelled) = (Out::new(out), AtomicBool::new(false));
+    let out = Out::new(out);
     let watchers = [1, 2].map(|id| Watcher { wants_fragments: true, ..watcher(&api, id) });
-    let told = join_all(watchers.map(|watcher| catch_up(&api, &out, watcher, &is_cancelled)));
+    let told = join_all(watchers.map(|watcher| catch_up(&api, &out, watcher)));
     let read = async {
         let mut ids = Vec::new();
         while ids.len() < 12 {
@@ -170,7 +171,7 @@ async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing
     }
     let _others = api.replays.acquire_many(REPLAYS_MAX as u32 - 1).await.unwrap();
     let (out, mut answers) = mpsc::channel(1);
-    let (out, is_cancelled) = (Out::new(out), AtomicBool::new(false));
+    let out = Out::new(out);
     let read = async {
         let mut next =
             async || revision_of(&answers.recv().await.unwrap().unwrap().decoded().events[0]);
@@ -180,9 +181,43 @@ async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing
         tokio::time::resume();
         assert_eq!([next().await, next().await, next().await], [3, 4, 5]);
     };
-    let (caught, ()) = tokio::join!(catch_up(&api, &out, watcher(&api, 1), &is_cancelled), read);
+    let (caught, ()) = tokio::join!(catch_up(&api, &out, watcher(&api, 1)), read);
     assert!(caught.is_some_and(|it| it.is_ok_and(|watcher| watcher.next == 6)));
     assert!(answers.is_empty());
+}
+
+/// The id stayed taken until the task of the watch had ended, and the new watch was refused.
+#[tokio::test]
+async fn the_id_of_a_watch_that_catches_up_is_free_once_it_is_cancelled() {
+    for has_caught_up in [false, true] {
+        let (_directory, api) = api().await;
+        put(&api, "a").await;
+        let _listener = api.feed.listen().await;
+        api.feed.news().wait_for(|last| *last == 2).await.unwrap();
+        let places = if has_caught_up { 0 } else { REPLAYS_MAX as u32 };
+        let _others = api.replays.acquire_many(places).await.unwrap();
+        let (out, mut answers) = mpsc::channel(16);
+        let mut stream = Watchers::new(api.clone(), Caller::Server, out);
+        let ask = |request| Ok(WatchRequest { request_union: Some(request) });
+        let create = |watch_id, start_revision| {
+            let request = WatchCreateRequest { watch_id, start_revision, ..Default::default() };
+            ask(RequestUnion::CreateRequest(WatchCreateRequest { key: "a".into(), ..request }))
+        };
+        assert!(stream.asked_all(vec![create(7, 2), create(8, 2)]).await.is_ok());
+        assert_eq!(stream.behind.len(), 2);
+        while has_caught_up && stream.caught_up.1.len() < 2 {
+            tokio::task::yield_now().await;
+        }
+        while answers.try_recv().is_ok() {}
+
+        let cancel = ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 7 }));
+        assert!(stream.asked_all(vec![cancel, create(7, 0)]).await.is_ok());
+        let told = std::iter::from_fn(|| Some(answers.try_recv().ok()?.unwrap().decoded()));
+        let told = Vec::from_iter(told.map(|it| (it.watch_id, it.created, it.canceled)));
+        assert_eq!(told, [(7, false, true), (7, true, false)]);
+        assert!(stream.caught_up.1.is_empty());
+        assert_eq!(stream.watchers.all().contains_key(&8), has_caught_up);
+    }
 }
 
 /// Ten streams whose clients did not read took a gigabyte.

@@ -12,8 +12,7 @@ async fn events_from(api: &Api, next: i64) -> Result<Vec<String>, i64> {
     let (out, mut answers) = mpsc::channel(64);
     let mut stream = Watchers::new(api.clone(), Caller::Server, out);
     let watcher = Watcher { next, wants_previous: true, ..watcher(api, 1) };
-    let caught = catch_up(api, &stream.out, watcher, &false.into()).await.unwrap();
-    stream.behind.insert(1, Arc::default());
+    let caught = catch_up(api, &stream.out, watcher).await.unwrap();
     assert!(stream.take_over(caught).await.is_ok());
     let mut events = Vec::new();
     while let Ok(Ok(answer)) = answers.try_recv() {
