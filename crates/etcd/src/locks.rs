@@ -27,9 +27,9 @@ use crate::proto::v3electionpb::{
 use crate::proto::v3lockpb::{
     LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server,
 };
-use crate::refusal;
 use crate::services::Api;
 use crate::turn::{Ask, Reply};
+use crate::{refusal, validate};
 
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
@@ -88,11 +88,35 @@ impl Api {
 
     async fn give_up(&self, caller: Caller, key: Vec<u8>) -> Result<i64, Status> {
         let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        crate::validate::delete(&delete)?;
+        validate::length(&delete)?;
+        validate::delete(&delete)?;
         match self.writer.ask(caller, Ask::Delete(delete)).await? {
             Reply::Delete(done) => Ok(done.header.map_or(0, |header| header.revision)),
             _ => Ok(0),
         }
+    }
+
+    /// Changes the key of a leader, and not that of a later term with the same lease. Returns
+    /// whether it has, and the revision.
+    async fn change_leader(
+        &self,
+        caller: Caller,
+        leader: Option<LeaderKey>,
+        change: impl FnOnce(LeaderKey) -> request_op::Request,
+    ) -> Result<(bool, i64), Status> {
+        let leader =
+            leader.ok_or_else(|| Status::invalid_argument("\"leader\" field must be provided"))?;
+        let txn = TxnRequest {
+            compare: vec![is_created(&leader.key, leader.rev)],
+            success: vec![operation(change(leader))],
+            failure: Vec::new(),
+        };
+        validate::length(&txn)?;
+        validate::txn(&txn)?;
+        let Reply::Txn(done) = self.writer.ask(caller, Ask::Txn(txn)).await? else {
+            return Err(refusal::STOPPED.into());
+        };
+        Ok((done.succeeded, done.header.map_or(0, |header| header.revision)))
     }
 }
 
@@ -138,22 +162,16 @@ impl election_server::Election for Api {
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Answer<ProclaimResponse> {
         let caller = Caller::of(&request);
         let ProclaimRequest { leader, value } = request.into_inner();
-        let leader =
-            leader.ok_or_else(|| Status::invalid_argument("\"leader\" field must be provided"))?;
-        let LeaderKey { key, rev, lease, .. } = leader;
-        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        let txn = TxnRequest {
-            compare: vec![is_created(&key, rev)],
-            success: vec![operation(request_op::Request::RequestPut(put))],
-            failure: Vec::new(),
+        let put = |LeaderKey { key, lease, .. }| {
+            // Without a lease the key would lead for ever.
+            let ignore_lease = lease == 0;
+            let put = PutRequest { key, value, lease, ignore_lease, ..PutRequest::default() };
+            request_op::Request::RequestPut(put)
         };
-        let Reply::Txn(done) = self.writer.ask(caller, Ask::Txn(txn)).await? else {
-            return Err(refusal::STOPPED.into());
-        };
-        if !done.succeeded {
+        let (leads, revision) = self.change_leader(caller, leader, put).await?;
+        if !leads {
             return Err(Status::unknown("election: not leader"));
         }
-        let revision = done.header.map_or(0, |header| header.revision);
         Ok(Response::new(ProclaimResponse { header: Some(self.header(revision)) }))
     }
 
@@ -180,21 +198,11 @@ impl election_server::Election for Api {
 
     async fn resign(&self, request: Request<ResignRequest>) -> Answer<ResignResponse> {
         let caller = Caller::of(&request);
-        let leader = request.into_inner().leader;
-        let leader =
-            leader.ok_or_else(|| Status::invalid_argument("\"leader\" field must be provided"))?;
-        let delete =
-            DeleteRangeRequest { key: leader.key.clone(), ..DeleteRangeRequest::default() };
-        // Not a later term with the same lease.
-        let txn = TxnRequest {
-            compare: vec![is_created(&leader.key, leader.rev)],
-            success: vec![operation(request_op::Request::RequestDeleteRange(delete))],
-            failure: Vec::new(),
+        let delete = |LeaderKey { key, .. }| {
+            let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+            request_op::Request::RequestDeleteRange(delete)
         };
-        let revision = match self.writer.ask(caller, Ask::Txn(txn)).await? {
-            Reply::Txn(done) => done.header.map_or(0, |header| header.revision),
-            _ => 0,
-        };
+        let (_, revision) = self.change_leader(caller, request.into_inner().leader, delete).await?;
         Ok(Response::new(ResignResponse { header: Some(self.header(revision)) }))
     }
 }

@@ -13,10 +13,10 @@ use super::{AGAIN_AFTER, is_created, new_id, operation};
 use crate::login::Caller;
 use crate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, TxnRequest, request_op};
-use crate::refusal;
 use crate::services::Api;
 use crate::span::Span;
 use crate::turn::{Ask, Reply};
+use crate::{refusal, validate};
 
 /// How often the key of a caller that has given up is tried to be deleted: for an hour or more.
 const LEAVING_ATTEMPTS: u32 = 720;
@@ -70,13 +70,15 @@ impl Api {
             return Err(refusal::STOPPED.into());
         }
         let (is_own, lease) = (lease == 0, if lease == 0 { new_id() } else { lease });
-        if is_own {
-            self.writer.ask(caller.clone(), Ask::Grant { id: lease, ttl: OWN_LEASE }).await?;
-        }
-        let key = [name, format!("/{lease:x}").as_bytes()].concat();
+        let sign = if lease < 0 { "-" } else { "" };
+        let key = [name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat();
         let (value, own) = (value.to_vec(), key.clone());
         // With `prev_kv` the caller needs the right to read, too.
         let put = PutRequest { key: own, value, lease, prev_kv: true, ..PutRequest::default() };
+        validate::length(&put)?;
+        if is_own {
+            self.writer.ask(caller.clone(), Ask::Grant { id: lease, ttl: OWN_LEASE }).await?;
+        }
         let (api, queue) = (self.clone(), self.queues.of(name));
         let waits = Arc::new(());
         let client = Some(Arc::downgrade(&waits));

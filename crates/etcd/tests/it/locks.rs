@@ -98,6 +98,40 @@ async fn who_resigns_hands_over_and_an_old_term_ends_no_new_one() {
     again.abort();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_proclaims_without_naming_its_lease_still_ends_with_it() {
+    let server = server_with_leases().await;
+    server.call("lease/grant", None, json!({ "ID": "-20", "TTL": "1000" })).await;
+    let request = json!({ "name": "e", "lease": "-20" });
+    let first = server.call("election/campaign", None, request).await["leader"].take();
+    assert_eq!(first["key"], "e/-14");
+    let request = json!({ "leader": { "key": first["key"], "rev": first["rev"] }, "value": "new" });
+    server.call("election/proclaim", None, request).await;
+    let leader = || server.call("election/leader", None, json!({ "name": "e" }));
+    assert_eq!(leader().await["kv"]["value"], "new");
+    server.call("lease/revoke", None, json!({ "ID": "-20" })).await;
+    assert_eq!(leader().await["message"], "election: no leader");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_and_elections_write_nothing_that_a_put_could_not() {
+    let server = Server::start().await;
+    let long = "x".repeat(1_600_000);
+    let (no_key, too_large) = ("key is not provided", "request is too large");
+    for (call, request, refusal) in [
+        ("election/proclaim", json!({ "leader": {} }), no_key),
+        ("election/resign", json!({ "leader": {} }), no_key),
+        ("election/proclaim", json!({ "leader": { "key": "e/1" }, "value": long }), too_large),
+        ("election/campaign", json!({ "name": "e", "value": long }), too_large),
+        ("lock/unlock", json!({ "key": long }), too_large),
+    ] {
+        let answer = server.call(call, None, request).await;
+        assert_eq!(answer["message"], format!("etcdserver: {refusal}"), "{call}");
+    }
+    let leases = server.call("lease/leases", None, json!({})).await;
+    assert_eq!((&leases["header"]["revision"], &leases["leases"]), (&json!("1"), &Value::Null));
+}
+
 /// Found by `scripts/etcd-clients`: the server read only the newest value after a change, and so
 /// skipped those that were replaced meanwhile.
 #[tokio::test(flavor = "multi_thread")]
