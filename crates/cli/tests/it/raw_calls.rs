@@ -73,6 +73,19 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
         });
         assert_eq!(reached.await.unwrap(), ["", "h"]);
 
+        // One shard is read from a copy. The pause is longer than a copy rests after an error.
+        for (start, end) in [("a", "h"), ("h", "z")] {
+            let range = v1::KeyRange { start: start.into(), end: Some(end.into()) };
+            let since = Some(now(&mut client).await + (1 << 50));
+            let scan = v1::ScanRequest { since, range: Some(range), ..scan.clone() };
+            let refused = patiently(async || {
+                tokio::time::sleep(Duration::from_millis(250)).await;
+                client.scan(scan.clone()).await?.into_inner().message().await
+            });
+            let refused = refused.await.unwrap_err();
+            assert!(refused.message().contains("lies in the future"), "{refused:?}");
+        }
+
         let start = now(&mut client).await;
         let ends = |key: &'static str| v1::Write { key: key.into(), value: Some("1".into()) };
         let writes = ["default/b", "default/r", "default/missing"].map(ends).into();

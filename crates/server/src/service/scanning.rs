@@ -74,6 +74,8 @@ impl Service {
         let behind = request.behind.clone();
         let from = behind.map(|behind| successor(&engine_key(&keyspace, &behind)));
         let since = request.since.map(|since| Since { since: Timestamp::from_raw(since), from });
+        // Checked before the stream begins, because a copy turns an error in it into a retry.
+        since.iter().try_for_each(|since| since.keep(&self.db).map(drop))?;
         Ok(Rows {
             read_ts: snapshot.timestamp(),
             view: View::Own(snapshot),
@@ -134,12 +136,18 @@ struct Since {
     from: Option<Bytes>,
 }
 
+impl Since {
+    /// Keeps the versions from then on. Without them, deletions may be missing.
+    fn keep(&self, db: &Db) -> Result<Option<Snapshot>> {
+        (self.since > Timestamp::ZERO).then(|| db.at(self.since)).transpose()
+    }
+}
+
 impl Plan {
     /// Reads the next rows: one batch, even without rows, and at most `count`.
     fn read(&mut self, db: &Db, snapshot: &Snapshot, count: usize) -> Result<Vec<Batch>> {
+        let _kept = self.since.as_ref().map(|since| since.keep(db)).transpose()?;
         if let Some(Since { since, from }) = &mut self.since {
-            // Without the versions from then on, deletions may be missing.
-            let _kept = (*since > Timestamp::ZERO).then(|| db.at(*since)).transpose()?;
             let range = &self.range;
             let mut changes = snapshot.changes_from(&self.keyspace, range, *since, from.as_ref());
             let page = changes.next_piece()?;
