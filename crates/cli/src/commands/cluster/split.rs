@@ -47,6 +47,24 @@ pub(crate) async fn split_at(
     Ok(())
 }
 
+/// Keeps the borders at some keys. The cluster may have made them, and would merge them away.
+pub(crate) async fn keep_at(admin: &Admin, keyspace: &str, keys: Vec<Vec<u8>>) -> Result {
+    for keys in keys.chunks(AT_ONCE) {
+        let answers = join_all(keys.iter().map(|key| admin.split_shard(keyspace, key))).await;
+        answers.into_iter().try_for_each(kept)?;
+    }
+    Ok(())
+}
+
+/// Checks the answer to a split at a border that was there. A user who may not split can still
+/// repeat the command that has made a keyspace.
+pub(crate) fn kept(answer: holm_client::Result<u64>) -> Result {
+    match answer {
+        Ok(_) | Err(Error::Denied(_)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Returns the keys of each round.
 fn rounds<K: Ord>(mut keys: Vec<K>) -> Vec<Vec<K>> {
     if keys.len() <= AT_ONCE {

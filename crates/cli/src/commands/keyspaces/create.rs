@@ -92,8 +92,7 @@ fn first_buckets(buckets: u32, nodes: usize) -> Vec<u32> {
     first
 }
 
-/// Splits the buckets into shards for all nodes, if the database has shards. Leaves out those that
-/// are there, so that the command can be repeated.
+/// Splits the buckets into shards for all nodes, if the database has shards.
 fn split_buckets(context: &mut Context, db: &Store, keyspace: &str, buckets: u32) -> Result {
     let shards = db.shards()?;
     if shards.is_empty() {
@@ -108,8 +107,11 @@ fn split_buckets(context: &mut Context, db: &Store, keyspace: &str, buckets: u32
         let begins = |shard: &holm_client::Shard| {
             shard.bucket == Some(bucket) && first_key(shard) == Some((keyspace, b""))
         };
-        if !shards.iter().any(begins) {
-            db.split_bucket(keyspace, bucket)?;
+        let split = db.split_bucket(keyspace, bucket);
+        if shards.iter().any(begins) {
+            split::kept(split)?;
+        } else {
+            split?;
             made += 1;
         }
     }
@@ -122,8 +124,7 @@ fn split_buckets(context: &mut Context, db: &Store, keyspace: &str, buckets: u32
     }
 }
 
-/// Splits a keyspace at its beginning, and at some keys. Leaves out those that are the first of a
-/// shard already, so that the command can be repeated.
+/// Splits a keyspace at its beginning, and at some keys. Prints only the shards that are new.
 fn split_keys(context: &mut Context, db: &Store, keyspace: &str, split_at: Vec<Text>) -> Result {
     let shards = db.shards()?;
     if shards.is_empty() {
@@ -134,9 +135,10 @@ fn split_keys(context: &mut Context, db: &Store, keyspace: &str, split_at: Vec<T
     keys.sort();
     keys.dedup();
     let known: HashSet<_> = shards.iter().filter_map(first_key).collect();
-    keys.retain(|key| !known.contains(&(keyspace, &key[..])));
+    let (old, new) = keys.into_iter().partition(|key| known.contains(&(keyspace, &key[..])));
     let Store::Server(server) = db else { return Ok(()) };
-    server.wait(split::split_at(context, &server.admin, keyspace, keys))
+    server.wait(split::keep_at(&server.admin, keyspace, old))?;
+    server.wait(split::split_at(context, &server.admin, keyspace, new))
 }
 
 #[cfg(test)]
