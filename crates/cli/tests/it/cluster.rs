@@ -374,6 +374,8 @@ fn a_node_is_replaced_and_the_leadership_moves() {
     until(&bed, &nodes[0], |it| it["members"][1]["is_there"] == false && can_lose(1)(it));
     let said = bed.holm(&["--db", &nodes[0].url(), "cluster", "remove", "9"], b"");
     assert!(said.err.contains("there is no node 9: there are 1, 2, "), "{said:?}");
+    let said = try_to_lead(&bed, &nodes[0], "0");
+    assert!(said.err.contains("there is no node 0"), "{said:?}");
 }
 
 /// Damages the tables of a node, and has it notice that.

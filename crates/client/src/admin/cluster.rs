@@ -38,6 +38,10 @@ impl Admin {
     /// # Errors
     /// `Invalid` if that node cannot lead; network errors.
     pub async fn lead(&self, node: Option<u64>) -> Result<()> {
+        // In the request, that number means any node.
+        if node == Some(0) {
+            return Err(Error::Invalid("there is no node 0: `holm cluster` lists them".into()));
+        }
         let request = v1::LeadRequest { node: node.unwrap_or(0) };
         let before = if node.is_none() { self.cluster().await?.leader } else { 0 };
         let call = || async {
