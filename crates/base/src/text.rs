@@ -116,6 +116,16 @@ pub fn count(number: u64, thing: &str) -> String {
     format!("{number} {}", plural(number, thing))
 }
 
+/// Returns names for a message, of which there may be thousands: "a, b, c and 990 more".
+pub fn some_of(names: &[impl AsRef<str>]) -> String {
+    const NAMED_MAX: usize = 20;
+    let named = Vec::from_iter(names.iter().take(NAMED_MAX).map(AsRef::as_ref)).join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
 /// Returns the form of a noun after a number.
 pub fn plural(number: u64, thing: &str) -> String {
     if number == 1 {
@@ -154,6 +164,12 @@ mod tests {
     fn check(bytes: &[u8], text: &str) {
         assert_eq!(escape(bytes), text);
         assert_eq!(unescape(text).unwrap(), bytes);
+    }
+
+    #[test]
+    fn of_many_names_only_the_first_are_listed() {
+        assert_eq!(some_of(&["a", "b"]), "a, b");
+        assert_eq!(some_of(&["a"; 1000]), format!("{}a and 980 more", "a, ".repeat(19)));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use base::text;
 use holm::{Db, Options};
 use holm_client::Place;
 use server::paths;
@@ -245,7 +246,7 @@ impl Target {
             None => {
                 let known = match &db.keyspaces()?[..] {
                     [] => "it has none yet".to_string(),
-                    names => format!("it has {}", names.join(", ")),
+                    names => format!("it has {}", text::some_of(names)),
                 };
                 Err(Failure::new(format!(
                     "{}: there is no keyspace {:?} in the database: {known}",

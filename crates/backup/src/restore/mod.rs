@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::key::{ETCD_HOLD, ETCD_REVISIONS};
-use base::{KeyRange, Timestamp};
+use base::{KeyRange, Timestamp, text};
 use futures_util::{StreamExt, stream};
 use holm_client::{Database, Durability, Keyspace, KeyspaceOptions};
 
@@ -228,7 +228,7 @@ impl Backups {
             return invalid(format!(
                 "there was no keyspace {:?} then: there were {}",
                 only.keyspace,
-                known.join(", ")
+                text::some_of(&known)
             ));
         }
         let wanted = buckets.into_iter().filter_map(|(name, buckets)| match &options.only {
