@@ -307,9 +307,10 @@ fn health(known: &Known) -> Health<'_> {
     let mut findings: Vec<_> = known.checks.iter().filter_map(found).collect();
     // The status has the same problems, and some more. A number in a text may have changed since.
     let problems = known.status.iter().flat_map(|status| &status.value.problems).map(Cow::from);
-    // It knows only the commits in the shards that this node leads.
-    let running = known.transactions.as_ref();
-    let blocked = running.and_then(|all| blocked::problem(&all.value, known.now_ms));
+    // The status has only the commits in the shards that this node leads.
+    let blocked = known.transactions.as_ref().and_then(|all| {
+        blocked::problem(&all.value, known.now_ms.saturating_sub(all.age.as_millis() as u64))
+    });
     for text in blocked.map(Cow::from).into_iter().chain(problems) {
         if !findings.iter().any(|found| words(&found.text).eq(words(&text))) {
             findings.push(Found { about: "database", state: State::Warning, text, next: "" });
@@ -623,6 +624,12 @@ mod tests {
             it.transactions = answer(vec![commit]);
         };
         check(elsewhere, State::Warning, "attention", 1);
+        let seen_long_ago = |it: &mut Known| {
+            let commit = v1::RunningTransaction { is_undecided: true, ..Default::default() };
+            it.transactions =
+                Some(Answer { age: Duration::from_secs(998), value: vec![commit].into() });
+        };
+        check(seen_long_ago, State::Well, "All is well", 0);
         let stopping = |it: &mut Known| {
             it.checks.push(("draining", Finding::Problem("the server is being stopped".into())));
         };
