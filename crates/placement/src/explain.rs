@@ -145,8 +145,8 @@ fn zones(layout: &Layout, shard: &Placed) -> Option<String> {
         ([], [zone]) => format!("all its copies are in zone {zone}"),
         ([], _) => format!("its copies are in the zones {}{stops}", list(&zones)),
         (without, _) => format!(
-            "copies are only moved to other zones once each node has told its own (--zone): {} has \
-             not",
+            "copies are only moved to other zones once each node has told its own (--zone): it is \
+             missing at {}",
             names(without)
         ),
     })
@@ -272,7 +272,7 @@ mod tests {
         let is_in_a = |layout: &mut Layout, _: &mut Placed| {
             layout.nodes.entry(NodeId(1)).and_modify(|node| node.zone = "a".into());
         };
-        check(4, is_in_a, &[place, "it stays there", "nodes 2, 3 and 4 has not", load]);
+        check(4, is_in_a, &[place, "it stays there", "missing at nodes 2, 3 and 4", load]);
         let is_used = |layout: &mut Layout, shard: &mut Placed| {
             for node in layout.nodes.values_mut() {
                 (node.capacity_bytes, node.processors) = (1 << 30, Some(420_000));

@@ -81,7 +81,8 @@ enum Change {
     /// Moves a copy of a shard from one node to another, and waits until its data is there.
     ///
     /// It stays there: neither zones nor load move it again, but a node that leaves or is drained
-    /// does. If this command is ended, the move goes on.
+    /// does. If this command is ended, the move goes on. If the copy was there already, zones and
+    /// load may still move it.
     Move {
         /// The number of the shard, as `holm cluster shards` shows it.
         shard: u64,
