@@ -7,8 +7,8 @@
 //! | the lease of a key is not there | it never ends | the lease is granted anew |
 //!
 //! The row of the key counts. Finding these reads all rows, so requests go on meanwhile: a lease
-//! that ends [looks at its keys](crate::attached) in any case. The head tells of the work until all
-//! is done, which has it begin again after a restart.
+//! that ends [looks at its keys](crate::attached) in any case. The head records the work until it
+//! is done, so it begins again after a restart.
 
 use std::collections::HashSet;
 

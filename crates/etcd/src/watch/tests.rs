@@ -94,16 +94,19 @@ async fn a_transaction_with_many_revisions_has_several_answers() {
     assert!(caught.await.unwrap());
 }
 
-/// The client of Go drops the answers of other watches while it puts fragments together.
-#[tokio::test]
-async fn nothing_comes_between_the_fragments_of_a_revision() {
-    let (_directory, api) = api().await;
+fn six_fragments() -> TxnRequest {
     let put = |key| {
         let put = PutRequest { key: vec![key], value: vec![0; 1 << 20], ..PutRequest::default() };
         operation(request_op::Request::RequestPut(put))
     };
-    let txn = TxnRequest { success: (0..6).map(put).collect(), ..TxnRequest::default() };
-    api.writer.ask(Caller::Server, Ask::Txn(txn)).await.unwrap();
+    TxnRequest { success: (0..6).map(put).collect(), ..TxnRequest::default() }
+}
+
+/// The client of Go drops the answers of other watches while it puts fragments together.
+#[tokio::test]
+async fn nothing_comes_between_the_fragments_of_a_revision() {
+    let (_directory, api) = api().await;
+    api.writer.ask(Caller::Server, Ask::Txn(six_fragments())).await.unwrap();
     let (out, mut answers) = mpsc::channel(1);
     let out = Out::new(out);
     let watchers = [1, 2].map(|id| Watcher { wants_fragments: true, ..watcher(&api, id) });
@@ -218,6 +221,29 @@ async fn the_id_of_a_watch_that_catches_up_is_free_once_it_is_cancelled() {
         assert!(stream.caught_up.1.is_empty());
         assert_eq!(stream.watchers.all().contains_key(&8), has_caught_up);
     }
+}
+
+#[tokio::test]
+async fn a_cancelled_watch_sends_the_rest_of_its_fragments_first() {
+    let (_directory, api) = api().await;
+    api.writer.ask(Caller::Server, Ask::Txn(six_fragments())).await.unwrap();
+    let _listener = api.feed.listen().await;
+    let (out, mut answers) = mpsc::channel(1);
+    let mut stream = Watchers::new(api.clone(), Caller::Server, out);
+    assert!(stream.add(Watcher { wants_fragments: true, ..watcher(&api, 7) }).await.is_ok());
+    assert_eq!(stream.behind.len(), 1);
+    let mut next = async || answers.recv().await.unwrap().unwrap().decoded();
+    assert!(next().await.fragment);
+    let read = async {
+        let mut fragments = Vec::new();
+        loop {
+            match next().await {
+                answer if answer.canceled => return fragments,
+                answer => fragments.push(answer.fragment),
+            }
+        }
+    };
+    assert_eq!(tokio::join!(stream.cancel(7), read).1, [true, true, true, true, false]);
 }
 
 /// Ten streams whose clients did not read took a gigabyte.

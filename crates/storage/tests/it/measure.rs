@@ -58,6 +58,20 @@ fn a_long_key_in_the_middle_is_cut_behind_its_difference() {
     }
 }
 
+#[test]
+fn a_long_key_in_the_middle_stays_behind_the_keys_of_other_tables() {
+    let engine = engine(&SimDisk::new());
+    for (first, end) in [(2, "a".to_string()), (202, "b".repeat(10_000))] {
+        for number in 0..200 {
+            let key = format!("{number:03}{}{end}", "k".repeat(200));
+            write(&engine, first + number, &key, Value::Put(b"1"));
+        }
+        flush(&engine, first + 199).unwrap();
+    }
+    let middle = engine.middle(&KeyRange::all()).unwrap().unwrap();
+    assert_eq!((middle.len(), middle.last()), (204, Some(&b'b')));
+}
+
 /// Their bytes were counted for the small rows, whose shard was split instead of theirs.
 #[test]
 fn large_values_count_for_their_own_keyspace() {
