@@ -61,7 +61,8 @@ pub struct Hold {
 /// The content of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The last commit; all commits up to it are included.
+    /// The last commit; all commits up to it are included. To follow the original, go on from
+    /// here: the newest timestamp of the copy may be later, without the commits in between.
     pub timestamp: Timestamp,
     /// Tables.
     pub tables: u64,
