@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
-use storage::compaction::END_OF_TIME_MS;
-use storage::{BulkTables, Engine, EngineStats, Recovery};
+use storage::{BulkTables, Compacted, Engine, EngineStats, Recovery};
 use transaction::{Interrupt, ReadSnapshot, Room, Shard, ShardStats, TransactionOptions};
 use types::{
     Checkpoint, Error, Hold, Isolation, KeyspaceOptions, Outcome, Result, TxnId, Verified,
@@ -451,23 +450,23 @@ impl Db {
 
     /// Compacts everything older than the retention, whatever it costs, so that reads search the
     /// fewest tables. The background does this a little at a time, as far as it is worth the cost.
+    /// What is written meanwhile is left to the background, and so are the tables beneath it.
     ///
     /// # Errors
     /// Disk errors; nothing is lost then.
     pub fn compact(&self) -> Result<()> {
         // Marks versions past the retention as garbage.
         self.inner.flush_work();
+        let begun = self.inner.shard.engine().begin_by_hand();
         loop {
-            // Tables in a compaction of the background are not available until it has finished.
-            let engine = self.inner.shard.engine();
-            let was_busy = engine.is_compacting();
-            // A snapshot that a node installs stops it.
-            let is_whole = self.inner.compact_all(END_OF_TIME_MS)? == storage::Compacted::Nothing;
-            let is_done = is_whole && !was_busy && !engine.is_compacting();
-            if is_done || self.inner.is_stopping.load(Ordering::Relaxed) {
-                return Ok(());
+            match self.inner.compact_by_hand(begun)? {
+                Compacted::Something => {}
+                // It waits for the background, or for a snapshot that a node installs.
+                Compacted::Stopped if !self.inner.is_stopping.load(Ordering::Relaxed) => {
+                    self.inner.environment.clock.pause(COMPACT_POLL);
+                }
+                Compacted::Stopped | Compacted::Nothing => return Ok(()),
             }
-            self.inner.environment.clock.pause(COMPACT_POLL);
         }
     }
 
@@ -485,7 +484,7 @@ impl Db {
         self.inner.log_work();
         self.inner.flush_work();
         // The error is shown by `stats`.
-        let _ = self.inner.compact_all(self.inner.stamp_ms());
+        let _ = self.inner.compact_all();
     }
 
     /// Returns sizes, and counts since the database was opened. Reads nothing from the disk.

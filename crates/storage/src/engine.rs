@@ -104,7 +104,7 @@ use crate::{Error, Result};
 
 pub use bulk::{BulkTables, BulkWriter};
 
-pub use compact::Compacted;
+pub use compact::{ByHand, Compacted};
 pub use memory::MemoryOptions;
 pub use read::{ReadPin, Rows, Visit};
 pub use recovery::Recovery;

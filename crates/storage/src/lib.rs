@@ -28,8 +28,9 @@ pub mod wal;
 
 pub use cache::CacheStats;
 pub use engine::{
-    BulkTables, BulkWriter, Compacted, Engine, EngineOptions, EngineStats, IncomingSnapshot,
-    LevelStats, LogWrite, MemoryOptions, Place, ReadPin, Recovery, Rows, ValueStats, Visit,
+    BulkTables, BulkWriter, ByHand, Compacted, Engine, EngineOptions, EngineStats,
+    IncomingSnapshot, LevelStats, LogWrite, MemoryOptions, Place, ReadPin, Recovery, Rows,
+    ValueStats, Visit,
 };
 pub use history::mark_filled;
 pub use types::storage::{Error, Result, blames_full_disk};

@@ -41,9 +41,9 @@
 //! an atomic pointer to it (LevelDB's `CURRENT`), has to distinguish a torn last edit, which may be
 //! cut off, from bit rot in an acknowledged one, which may not. That is not always possible,
 //! because nothing after the last edit vouches for it. The price: a table costs some hundred bytes,
-//! so with ten thousand tables (640 GB in files of 64 MB) each edit writes one megabyte, beside the
-//! 64 that the flush before it wrote. Should that ever matter, edits can be appended behind this
-//! same interface.
+//! so with ten thousand tables each edit writes one megabyte. Tables get longer, up to a limit,
+//! before that outweighs a flush (`compaction/growth.rs`). Should that not be enough, edits can be
+//! appended behind this same interface.
 //!
 //! # Invariants
 //! * A table is named only after its file and its folder are durable: see [`Manifest::apply`].
@@ -116,6 +116,14 @@ pub struct TableMeta {
 }
 
 impl TableMeta {
+    /// Returns about how many bytes the table takes in the manifest.
+    pub(crate) fn name_bytes(&self) -> u64 {
+        const NUMBERS_BYTES: usize = 50;
+        const USE_BYTES: usize = 8;
+        let keys = self.bounds.as_ref().map_or(0, |it| it.first_key.len() + it.last_key.len());
+        (NUMBERS_BYTES + keys + USE_BYTES * self.values.len()) as u64
+    }
+
     /// Returns the entry of a new table, in tree 0, and at level 0 in a run of its own.
     pub fn new(number: u64, level: u8, summary: &TableSummary) -> TableMeta {
         let properties = &summary.properties;

@@ -53,6 +53,8 @@ pub(crate) struct Reserve {
     path: PathBuf,
     /// Maximum length without large values, in bytes: that of a memtable.
     bytes_max: u64,
+    /// The length of tables if they have grown with the data; the maximum is at least two of them.
+    grown_table_bytes: AtomicU64,
     /// Current length, in bytes.
     bytes: Mutex<u64>,
     /// The length with which it comes back after it was given up.
@@ -80,6 +82,7 @@ impl Reserve {
             disk,
             path,
             bytes_max,
+            grown_table_bytes: AtomicU64::new(0),
             bytes: Mutex::new(bytes),
             bytes_back,
             is_given_up,
@@ -162,8 +165,13 @@ impl Reserve {
         is_there
     }
 
+    pub(crate) fn set_grown_table(&self, bytes: u64) {
+        self.grown_table_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     fn wanted(&self, table_bytes: u64, value_bytes: u64) -> u64 {
-        (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, self.bytes_max)
+        let most = self.bytes_max.max(2 * self.grown_table_bytes.load(Ordering::Relaxed));
+        (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, most)
             + (value_bytes / SHARE_OF_VALUES).min(MEMTABLES_OF_VALUES * self.bytes_max)
     }
 

@@ -163,7 +163,7 @@ impl Inner {
         } else if self.shard.is_settled() {
             // Otherwise this would write a commit to the disk before its own committer does.
             self.flush_work();
-            let _ = self.compact_all(self.stamp_ms());
+            let _ = self.compact_all();
         }
     }
 

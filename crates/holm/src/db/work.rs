@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{PoisonError, RwLock};
 
 use base::Timestamp;
-use storage::Compacted;
-use storage::compaction::{END_OF_TIME_MS, Progress};
+use storage::compaction::Progress;
+use storage::{ByHand, Compacted};
 use transaction::{Error, Result};
 
 use super::Inner;
@@ -217,8 +217,9 @@ impl Inner {
         }
     }
 
-    /// Compacts until nothing is left to do at the given wall time, or it is stopped.
-    pub(super) fn compact_all(&self, now_ms: u64) -> Result<Compacted> {
+    /// Compacts until nothing is due, or it is stopped.
+    pub(super) fn compact_all(&self) -> Result<Compacted> {
+        let now_ms = self.stamp_ms();
         loop {
             match self.note_compaction(self.compact_next(now_ms))? {
                 Compacted::Something => {}
@@ -227,9 +228,14 @@ impl Inner {
         }
     }
 
-    pub(super) fn compact_next(&self, now_ms: u64) -> Result<Compacted> {
+    pub(super) fn compact_by_hand(&self, begun: ByHand) -> Result<Compacted> {
+        let done = self.shard.engine().compact_by_hand(begun, |_| self.stop_or_go());
+        self.note_compaction(done.map_err(Error::from))
+    }
+
+    fn compact_next(&self, now_ms: u64) -> Result<Compacted> {
         // A node compacts by itself, but for what is asked for by hand.
-        if !self.owns_engine && now_ms != END_OF_TIME_MS {
+        if !self.owns_engine {
             return Ok(Compacted::Nothing);
         }
         Ok(self.shard.engine().compact_next(now_ms, |_| self.stop_or_go())?)

@@ -117,7 +117,9 @@ impl Gain {
 
 /// Returns true if so many bytes are rewritten for any tombstone.
 pub(super) fn is_cheap(bytes: u64, options: &CompactionOptions) -> bool {
-    bytes <= CHEAP_TABLES.saturating_mul(options.table_bytes)
+    // Tables that have grown with the data make a rewrite no cheaper.
+    let table_bytes = options.table_bytes.min(options.flush_bytes.saturating_mul(2));
+    bytes <= CHEAP_TABLES.saturating_mul(table_bytes)
 }
 
 fn is_small(table: &TableMeta, options: &CompactionOptions) -> bool {

@@ -65,6 +65,14 @@ struct Column {
     base_bytes: u64,
 }
 
+impl Column {
+    /// Returns true if it is tiny and overlaps nothing. It waits until it can be merged with
+    /// others, so that the base level does not fill with tiny tables.
+    fn waits(&self, options: &CompactionOptions) -> bool {
+        self.base_bytes == 0 && self.bytes * 4 < options.table_bytes
+    }
+}
+
 fn columns(tree: &TreeShape, base: usize, options: &CompactionOptions) -> Vec<Column> {
     let mut tables: Vec<Arc<TableMeta>> = tree.tables(0).cloned().collect();
     tables.sort_by(|a, b| a.first_key().cmp(b.first_key()));
@@ -120,9 +128,8 @@ fn share_of(column: &Column, options: &CompactionOptions) -> f64 {
         return column.apart_bytes as f64 / cost.max(1) as f64;
     }
     if column.base_bytes == 0 {
-        // No table to rewrite, so the move is free. A tiny column waits until it can be merged with
-        // others, so that the level does not fill with tiny tables.
-        return if column.bytes * 4 >= options.table_bytes { 1e6 } else { 0.0 };
+        // No table to rewrite, so the move is free.
+        return if column.waits(options) { 0.0 } else { 1e6 };
     }
     let share = column.base_bytes as f64 * options.l0_share_percent as f64 / 100.0;
     column.bytes as f64 / share.max(1.0)
@@ -379,8 +386,11 @@ pub(crate) fn debt_bytes(tree: &TreeShape, options: &CompactionOptions) -> u64 {
         column.bytes.saturating_sub(column.base_bytes * options.l0_share_percent / 100)
     };
     let columns = columns(tree, sizes.base, options);
-    let top: u64 = columns.iter().map(over).sum();
-    let levels = (1..LAST).map(|level| tree.bytes(level).saturating_sub(sizes.bytes_max[level]));
+    let top: u64 = columns.iter().filter(|column| !column.waits(options)).map(over).sum();
+    // A level exceeds its limit by whole tables, which may be many flushes long.
+    let slack = options.table_bytes.saturating_sub(options.flush_bytes).saturating_mul(2);
+    let limit = |level: usize| sizes.bytes_max[level].saturating_add(slack);
+    let levels = (1..LAST).map(|level| tree.bytes(level).saturating_sub(limit(level)));
     let runs = columns.iter().map(|column| column.runs).max().unwrap_or(0);
     let runs_over = runs.saturating_sub(2 * options.l0_runs_max) as u64;
     // Recent flushes are not debt yet.

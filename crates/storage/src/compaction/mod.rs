@@ -39,7 +39,7 @@
 //!
 //! Tables that overlap nothing are moved down, not rewritten. So that this holds for keys that rise
 //! in several places, tables end at those (`rising`). `steps` keeps compactions small where tables
-//! are unusually wide or many.
+//! are unusually wide or many, and `growth` makes tables longer before they become too many.
 //!
 //! # Garbage
 //! * Each table records how many of its entries are tombstones or old versions. If they are more
@@ -74,6 +74,7 @@
 
 mod gain;
 pub mod garbage;
+mod growth;
 mod leveled;
 mod picker;
 mod rising;
@@ -93,7 +94,7 @@ use bytes::Bytes;
 
 pub(crate) use gain::LOOKED_UP_MAX;
 pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick, pick_on_full_disk};
-pub(crate) use picker::{is_share, unmeasured};
+pub(crate) use picker::{is_share, pick_settled, unmeasured};
 pub(crate) use run::write_keys;
 pub use run::{Done, Failed, PROGRESS_BYTES, Progress, RunOptions, run, write};
 pub use shape::{InProgress, Shape, TreeShape, ValuesShape};
@@ -109,7 +110,8 @@ pub(crate) const READERS_PERCENT: u64 = 25;
 /// whatever options the existing tables were compacted with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompactionOptions {
-    /// Approximate length of a table.
+    /// Approximate length of a table. If it is that of [`CompactionOptions::for_flush_bytes`],
+    /// tables get longer in a database that has very many.
     pub table_bytes: u64,
     /// Approximate bytes written by a flush: the size of a memtable.
     pub flush_bytes: u64,
@@ -160,9 +162,9 @@ impl CompactionOptions {
     /// | whole flushes, not cut into pieces | 0.2 less | 2.5 times the data at most, not 1.6 |
     /// | 16 pieces | the same | the same |
     pub fn for_flush_bytes(flush_bytes: u64) -> CompactionOptions {
-        let flush_bytes = flush_bytes.max(1 << 10);
+        let flush_bytes = flush_bytes.clamp(1 << 10, 1 << 40);
         CompactionOptions {
-            table_bytes: (flush_bytes / 2).clamp(1 << 10, 32 << 20),
+            table_bytes: (flush_bytes / 2).clamp(1 << 10, growth::TABLE_BYTES_MAX),
             flush_bytes,
             base_bytes: 16 * flush_bytes,
             multiplier: 10,

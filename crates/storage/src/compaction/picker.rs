@@ -58,6 +58,33 @@ pub fn pick(
         .unwrap_or(Choice::Nothing)
 }
 
+/// As [`pick`] at the end of time, but only for tables at or below the watermark, and for value
+/// files with numbers below `next_file`. Writes add to neither, so these choices come to an end.
+/// If the disk `is_full`, the order is that of [`pick_on_full_disk`].
+pub(crate) fn pick_settled(
+    shape: &Shape,
+    options: &CompactionOptions,
+    busy: &InProgress,
+    (watermark, next_file): (Timestamp, u64),
+    is_full: bool,
+) -> Choice {
+    let (values, now_ms) = (&shape.values[..], END_OF_TIME_MS);
+    let old = &values[..values.partition_point(|file| file.number < next_file)];
+    let (worn, small_values_bytes) = match is_full {
+        true => (Vec::from_iter(values::worst(old)), 0),
+        false => (values::worn(old, options, now_ms), options.small_values_bytes),
+    };
+    let (worn, options) = (&worn[..], &CompactionOptions { small_values_bytes, ..options.clone() });
+    let view = |tree| View { tree, options, busy, watermark, now_ms, values, worn };
+    let views = || shape.trees.iter().map(view);
+    views()
+        .find_map(|view| garbage(&view, is_full))
+        .or_else(|| is_full.then(|| values::rewrite(views()))?)
+        .or_else(|| views().find_map(|view| aged(&view)))
+        .or_else(|| values::rewrite(views()))
+        .unwrap_or(Choice::Nothing)
+}
+
 /// As [`pick`], for a disk that is nearly full. What frees space comes first. Values are copied
 /// from one file at a time: there may be no space for more until that file is deleted.
 pub fn pick_on_full_disk(

@@ -11,13 +11,18 @@ impl Engine {
     /// freed in small pieces, so that the allocator should return it.
     pub fn balance_caches(&self) -> bool {
         self.follow_reads();
-        // Not the end of the log: a cluster writes its time there while no row changes.
-        let counts = [&self.counters.user_bytes, &self.counters.applied];
-        let written = counts.iter().map(|count| count.load(Ordering::Relaxed)).sum();
+        let written = self.writes();
         let mut balance = lock(&self.balance);
         let is_idle = balance.is_idle(written) && !self.wants_flush();
         self.tables.account_writes(!is_idle);
         self.tables.has_returned_memory()
+    }
+
+    /// Returns a number that rises with each write of rows. Not the end of the log: a cluster
+    /// writes its time there while no row changes.
+    pub(super) fn writes(&self) -> u64 {
+        let counts = [&self.counters.user_bytes, &self.counters.applied];
+        counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
     /// Divides the memory of the caches between hot rows and blocks, by the hits and misses since
@@ -49,7 +54,7 @@ impl Engine {
         if self.is_read_only || !self.is_at_rest() {
             return false;
         }
-        self.reserve.shrink_to(self.tables.live_bytes(), self.apart_bytes());
+        self.sized_reserve().shrink_to(self.tables.live_bytes(), self.apart_bytes());
         self.remove_spares(0)
     }
 

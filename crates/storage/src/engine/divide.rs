@@ -114,7 +114,7 @@ impl Engine {
             target_level: meta.level,
             target_run: meta.run,
             ranges: kept,
-            cut_bytes: self.compaction.table_bytes,
+            cut_bytes: self.tables.grown(&self.compaction).table_bytes,
             cut_keys: Vec::new(),
             grandparents: Vec::new(),
             grandparent_bytes_max: u64::MAX,

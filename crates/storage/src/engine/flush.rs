@@ -77,7 +77,7 @@ impl Engine {
             // Apart from the flush: tried again, that would take the next memtable, too.
             self.with_reserve(|| self.release_log())?;
             if has_flushed {
-                self.reserve.fit_to(self.tables.live_bytes(), self.apart_bytes());
+                self.sized_reserve().fit_to(self.tables.live_bytes(), self.apart_bytes());
             }
             Ok(has_flushed)
         });

@@ -19,6 +19,9 @@ pub(super) struct SortedWriter {
     engine: Arc<Engine>,
     /// The run of the tables; without one, each is a run.
     run: Option<u64>,
+    /// The length of the next table, and that of all before it.
+    table_bytes: u64,
+    written_bytes: u64,
     builder: Option<(u64, TreeId, TableBuilder)>,
     apart: ValueWriter,
     written: Vec<TableMeta>,
@@ -30,6 +33,8 @@ impl SortedWriter {
         SortedWriter {
             engine: engine.clone(),
             run,
+            table_bytes: engine.tables.grown(&engine.compaction).table_bytes,
+            written_bytes: 0,
             builder: None,
             apart: ValueWriter::new(engine.tables.run_options(Timestamp::ZERO).table),
             written: Vec::new(),
@@ -54,13 +59,16 @@ impl SortedWriter {
         ts: Timestamp,
         value: Value<'_>,
     ) -> Result<()> {
-        let SortedWriter { engine, builder, apart, created, .. } = self;
+        let SortedWriter { engine, builder, apart, created, table_bytes, .. } = self;
         let ends_here = |(_, of, builder): &(u64, TreeId, TableBuilder)| {
-            let is_full = *of != tree || builder.bytes() >= engine.compaction.table_bytes;
+            let is_full = *of != tree || builder.bytes() >= *table_bytes;
             is_full && builder.last_key() != Some(key)
         };
         if builder.as_ref().is_some_and(ends_here) {
             self.finish_table()?;
+            self.written_bytes += self.written.last().map_or(0, |table| table.bytes);
+            let grown = self.engine.tables.grown_by(&self.engine.compaction, self.written_bytes);
+            self.table_bytes = grown.table_bytes;
             return self.add(tree, key, ts, value);
         }
         let mut create = |kind| {

@@ -16,6 +16,7 @@ use base::key::{anchored_record_start, record_start};
 
 use super::Engine;
 use crate::batch::decode_batch;
+use crate::reserve::Reserve;
 use crate::sync::Ordering;
 use crate::wal::Lsn;
 use crate::{Error, Result};
@@ -34,6 +35,13 @@ const VOTE_BYTES: u64 = 80;
 const ELECTION_BYTES: u64 = 512;
 
 impl Engine {
+    /// Returns the reserve, which is told how long tables have grown: it has to hold a new one.
+    pub(super) fn sized_reserve(&self) -> &Reserve {
+        let grown = self.tables.grown(&self.compaction).table_bytes;
+        self.reserve.set_grown_table(if grown > self.compaction.table_bytes { grown } else { 0 });
+        &self.reserve
+    }
+
     /// Runs `f`, and if the disk is full once more with the space of the reserve.
     pub(super) fn with_reserve<T>(&self, mut f: impl FnMut() -> Result<T>) -> Result<T> {
         // One spare segment stays, for the deletes that make room.
@@ -45,7 +53,7 @@ impl Engine {
 
     /// Creates the reserve of a database that was just opened, if it is missing and there is space.
     pub(super) fn restore_reserve(&self) {
-        self.reserve.restore_after_opening(self.tables.live_bytes(), self.apart_bytes());
+        self.sized_reserve().restore_after_opening(self.tables.live_bytes(), self.apart_bytes());
     }
 
     /// Returns the bytes of large values that tables refer to.
@@ -177,7 +185,7 @@ impl Engine {
             self.remove_spares(1);
         }
         if self.reserve.is_given_up() || self.reserve.is_used() {
-            self.reserve.look(self.tables.live_bytes(), self.apart_bytes());
+            self.sized_reserve().look(self.tables.live_bytes(), self.apart_bytes());
         }
         // They may need more space than the reserve did.
         self.wal.write_unwritten(on_durable);

@@ -7,7 +7,7 @@ use base::Timestamp;
 use env::{Disk, OpenMode};
 
 use super::memory::{MEMTABLES, MemoryOptions};
-use crate::compaction::{PROGRESS_BYTES, RunOptions};
+use crate::compaction::{CompactionOptions, PROGRESS_BYTES, RunOptions};
 use crate::directory::{Directory, FileId, FileKind, NewFile};
 use crate::manifest::{Edit, ManifestState, TableMeta};
 use crate::open_files::{self, DataFile};
@@ -46,6 +46,8 @@ pub(super) struct TableStore {
     pub(super) stats: Arc<TableStats>,
     /// Approximate length of all live tables.
     live_bytes: AtomicU64,
+    /// The mean length of what the manifest says of a table.
+    name_bytes: AtomicU64,
     /// Cache memory taken by top indexes, by pinned filters and indexes, and by hot rows.
     top_bytes: AtomicU64,
     pinned_bytes: AtomicU64,
@@ -77,6 +79,7 @@ impl TableStore {
             memory,
             blocks: Arc::new(blocks),
             stats: Arc::default(),
+            name_bytes: AtomicU64::new(0),
             live_bytes: AtomicU64::new(state.tables.values().map(|table| table.bytes).sum()),
             top_bytes: AtomicU64::new(0),
             pinned_bytes: AtomicU64::new(0),
@@ -96,6 +99,11 @@ impl TableStore {
     /// Returns a new, unique file number.
     pub(super) fn new_number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns a number above those of all files so far.
+    pub(super) fn next_number(&self) -> u64 {
+        self.next.load(Ordering::Relaxed)
     }
 
     /// Reserves `count` new, unique file numbers; returns the last.
@@ -194,12 +202,14 @@ impl TableStore {
     /// Updates the sizes for a new set of live tables, and gives the block cache what their
     /// metadata leaves.
     pub(super) fn account(&self, version: &Version) {
-        let (mut bytes, mut top_bytes) = (0, 0);
+        let (mut bytes, mut top_bytes, mut name_bytes, mut count) = (0, 0, 0, 0);
         for table in version.tables() {
+            (name_bytes, count) = (name_bytes + table.meta.name_bytes(), count + 1);
             bytes += table.meta.bytes;
             top_bytes += table.table().top_bytes();
         }
         self.live_bytes.store(bytes, Ordering::Relaxed);
+        self.name_bytes.store(name_bytes / count.max(1), Ordering::Relaxed);
         let warm = version.trees().iter().flat_map(|tree| &tree.levels[1..LEVELS - 1]);
         let has_cold_level = warm.map(|level| level.runs.len()).sum::<usize>() > 0;
         self.has_cold_level.store(has_cold_level, Ordering::Relaxed);
@@ -236,6 +246,16 @@ impl TableStore {
     /// Returns the approximate length of all live tables, in bytes.
     pub(super) fn live_bytes(&self) -> u64 {
         self.live_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the options of compactions for as many tables as there are now.
+    pub(super) fn grown(&self, options: &CompactionOptions) -> CompactionOptions {
+        self.grown_by(options, 0)
+    }
+
+    /// The same once tables of some more bytes are added.
+    pub(super) fn grown_by(&self, options: &CompactionOptions, bytes: u64) -> CompactionOptions {
+        options.grown(self.live_bytes() + bytes, self.name_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns the target length of a block, in bytes.

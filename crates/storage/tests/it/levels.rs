@@ -157,3 +157,57 @@ fn the_memory_for_caches_goes_to_what_is_read() {
     let (rows, blocks) = caches();
     assert!(blocks > blocks_before / 4 * 3, "{blocks_before} {blocks} {rows:?}");
 }
+
+/// Each flush gave it new work, so it ended only when the writers did.
+#[test]
+fn a_compaction_by_hand_ends_while_writes_go_on() {
+    let compaction = CompactionOptions::for_flush_bytes(16 << 10);
+    let options = EngineOptions { compaction, ..options() };
+    let engine = Engine::open(Arc::new(SimDisk::new()), Path::new(PATH), options).unwrap().0;
+    let mut raw = 0;
+    let mut write_all = |prefix: &str| {
+        for key in 0..100 {
+            raw += 1;
+            write(&engine, raw, &format!("{prefix}{key:03}"), Value::Put(&[raw as u8; 100]));
+        }
+        flush(&engine, raw).unwrap();
+        engine.collect(ts(raw));
+    };
+    ["a", "b", "a", "b"].into_iter().for_each(&mut write_all);
+    let begun = engine.begin_by_hand();
+    let ends = (0..20).any(|_| {
+        write_all("c");
+        engine.compact_by_hand(begun, |_| ControlFlow::Continue(())).unwrap() == Compacted::Nothing
+    });
+    assert!(ends);
+    let stats = engine.stats();
+    let last = stats.levels.last().unwrap();
+    assert_eq!((last.level > 0, last.entries), (true, 200), "{stats:?}");
+}
+
+/// Each flush writes the names of all tables, so with tables of one length it got ever slower.
+#[test]
+fn tables_get_longer_in_a_database_that_is_large_beside_its_memtables() {
+    let compaction = CompactionOptions::for_flush_bytes(1 << 10);
+    let options = EngineOptions { compaction, ..options() };
+    let engine = Engine::open(Arc::new(SimDisk::new()), Path::new(PATH), options).unwrap().0;
+    let (engine, mut random, mut value) = (Arc::new(engine), SeededRandom::new(1), [0; 1000]);
+    let tables = || engine.stats().levels.iter().map(|level| level.tables).sum::<u64>();
+    let compact = || engine.compact_next(0, |_| ControlFlow::Continue(())).unwrap();
+    let mut writer = engine.bulk_write();
+    for key in 0..6000 {
+        value.fill_with(|| random.next_u64() as u8);
+        writer.add(format!("a{key:04}").as_bytes(), &value).unwrap();
+    }
+    engine.add_bulk(&mut writer.finish().unwrap(), ts(1)).unwrap();
+    let loaded = tables();
+    assert!(loaded < 1000, "{loaded}");
+    for raw in 2..62 {
+        write(&engine, raw, &format!("b{raw:02}"), Value::Put(&value));
+        flush(&engine, raw).unwrap();
+        while compact() != Compacted::Nothing {}
+        assert_eq!(engine.debt_bytes(), 0);
+    }
+    assert!(tables() < loaded + 20, "{} after {loaded}", tables());
+    assert_eq!(get(&engine, 61, "b02").unwrap(), value);
+}
