@@ -1,9 +1,18 @@
 //! The manifest under edits, crashes, failures and flipped bits.
 
+use std::collections::BTreeMap;
+
+use base::{Timestamp, checksum, codec};
+use bytes::Bytes;
 use env::{CrashMode, SimDisk};
 use proptest::prelude::*;
 
+use super::format::MAGIC;
 use super::*;
+use crate::directory::FileId;
+use crate::table::TableBounds;
+use crate::values::{ValueUse, ValuesMeta};
+use crate::version::{LEVELS, Style, TreeId};
 
 const ID: DatabaseId = DatabaseId([0xab; 16]);
 const ROOT: &str = "db";
