@@ -24,6 +24,7 @@
 //! | ranges without rows, skipped by scans | [`gaps`] |
 //! | the memtable becomes tables | [`flush`] |
 //! | tables become fewer tables | [`compact`] |
+//! | the same for all of them, on request | [`by_hand`] |
 //! | sorted input becomes tables at once | [`bulk`] |
 //! | a copy while it runs | [`checkpoint`] |
 //! | opening, also after a crash | [`recovery`] |
@@ -57,6 +58,7 @@
 mod adapt;
 mod balance;
 mod bulk;
+mod by_hand;
 mod changes;
 mod checkpoint;
 mod compact;
@@ -103,8 +105,8 @@ use crate::wal::{self, Lsn, Wal, WalOptions};
 use crate::{Error, Result};
 
 pub use bulk::{BulkTables, BulkWriter};
-
-pub use compact::{ByHand, Compacted};
+pub use by_hand::ByHand;
+pub use compact::Compacted;
 pub use memory::MemoryOptions;
 pub use read::{ReadPin, Rows, Visit};
 pub use recovery::Recovery;

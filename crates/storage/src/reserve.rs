@@ -44,6 +44,9 @@ const MEMTABLES_OF_VALUES: u64 = 3;
 /// The file is extended only if this many times the added length is free.
 const ROOM_FACTOR: u64 = 2;
 
+/// No longer table counts, in bytes: only a length that was set by hand leads to one.
+const TABLE_BYTES_MAX: u64 = 64 << 20;
+
 /// Bytes per write.
 const CHUNK_BYTES: u64 = 256 << 10;
 
@@ -53,8 +56,8 @@ pub(crate) struct Reserve {
     path: PathBuf,
     /// Maximum length without large values, in bytes: that of a memtable.
     bytes_max: u64,
-    /// The length of tables if they have grown with the data; the maximum is at least two of them.
-    grown_table_bytes: AtomicU64,
+    /// The longest table that a compaction may write, in bytes; the maximum is at least that.
+    longest_table_bytes: AtomicU64,
     /// Current length, in bytes.
     bytes: Mutex<u64>,
     /// The length with which it comes back after it was given up.
@@ -82,7 +85,7 @@ impl Reserve {
             disk,
             path,
             bytes_max,
-            grown_table_bytes: AtomicU64::new(0),
+            longest_table_bytes: AtomicU64::new(0),
             bytes: Mutex::new(bytes),
             bytes_back,
             is_given_up,
@@ -165,12 +168,12 @@ impl Reserve {
         is_there
     }
 
-    pub(crate) fn set_grown_table(&self, bytes: u64) {
-        self.grown_table_bytes.store(bytes, Ordering::Relaxed);
+    pub(crate) fn set_longest_table(&self, bytes: u64) {
+        self.longest_table_bytes.store(bytes.min(TABLE_BYTES_MAX), Ordering::Relaxed);
     }
 
     fn wanted(&self, table_bytes: u64, value_bytes: u64) -> u64 {
-        let most = self.bytes_max.max(2 * self.grown_table_bytes.load(Ordering::Relaxed));
+        let most = self.bytes_max.max(self.longest_table_bytes.load(Ordering::Relaxed));
         (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, most)
             + (value_bytes / SHARE_OF_VALUES).min(MEMTABLES_OF_VALUES * self.bytes_max)
     }

@@ -10,8 +10,8 @@
 //!   256 MiB    8 MiB             160 GiB            320 GiB
 //! ```
 //!
-//! Flushes stay as short as they are. Those that overlap nothing are merged in level 0 until they
-//! are long enough to be moved down.
+//! Flushes are cut at that length, too, so soon not at all. Those that overlap nothing are merged
+//! in level 0 until they are long enough to be moved down.
 
 use super::CompactionOptions;
 

@@ -93,8 +93,8 @@ use base::KeyRange;
 use bytes::Bytes;
 
 pub(crate) use gain::LOOKED_UP_MAX;
-pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick, pick_on_full_disk};
-pub(crate) use picker::{is_share, pick_settled, unmeasured};
+pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick};
+pub(crate) use picker::{RISEN_PART, Scope, is_share, pick_within, unmeasured};
 pub(crate) use run::write_keys;
 pub use run::{Done, Failed, PROGRESS_BYTES, Progress, RunOptions, run, write};
 pub use shape::{InProgress, Shape, TreeShape, ValuesShape};
@@ -256,6 +256,8 @@ pub struct Plan {
     pub beneath: Vec<(Bytes, Bytes)>,
     /// Length at which an output table ends.
     pub cut_bytes: u64,
+    /// Bytes of rising keys behind which an output table ends, whatever its length.
+    pub risen_bytes_min: u64,
     /// Keys at which an output table ends, whatever its length.
     pub cut_keys: Vec<Bytes>,
     /// Last keys and lengths of the tables of the level below the target.

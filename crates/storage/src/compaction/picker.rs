@@ -26,8 +26,22 @@ pub(crate) const LAST: usize = LEVELS - 1;
 /// the cost. Compactions started by hand use it.
 pub const END_OF_TIME_MS: u64 = u64::MAX;
 
+/// Rising keys end a table once they fill this part of its length.
+pub(crate) const RISEN_PART: u64 = 4;
+
 /// A choice with its score: 1 is just due, more is overdue. Of equal ones the first is taken.
 pub(crate) type Scored = (f64, Choice);
+
+/// What narrows the choice of a compaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Scope {
+    /// The disk is nearly full. What frees space comes first, and values are copied from one file
+    /// at a time: there may be no space for more until that file is deleted.
+    pub(crate) is_full: bool,
+    /// Only tables at or below the watermark count, and value files with numbers below this one.
+    /// Writes add to neither, so such choices come to an end.
+    pub(crate) settled_below: Option<u64>,
+}
 
 /// Returns the next choice, beside the plans in progress. `now_ms` is wall time on the clock of
 /// commit timestamps; 0 disables compactions because of age.
@@ -38,72 +52,46 @@ pub fn pick(
     watermark: Timestamp,
     now_ms: u64,
 ) -> Choice {
-    let worn = &values::worn(&shape.values, options, now_ms)[..];
-    let values = &shape.values[..];
-    let view = |tree| View { tree, options, busy, watermark, now_ms, values, worn };
-    let views = || shape.trees.iter().map(view);
-    let costly = || {
-        let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
-        leveled.find_map(|view| leveled::costly(&view))
-    };
-    let rewrite = || values::rewrite(views());
-    // Freeing value files may rewrite all tables, so merges that wear more of them come first.
-    // Merges for age do not while writers are slowed by the garbage in those files.
-    most_overdue(views())
-        .or_else(|| views().find_map(|view| garbage(&view, false)))
-        .or_else(|| (values::debt_bytes(values, options) > 0).then(rewrite)?)
-        .or_else(|| views().find_map(|view| aged(&view)))
-        .or_else(rewrite)
-        .or_else(costly)
-        .unwrap_or(Choice::Nothing)
+    pick_within(Scope::default(), shape, options, busy, watermark, now_ms)
 }
 
-/// As [`pick`] at the end of time, but only for tables at or below the watermark, and for value
-/// files with numbers below `next_file`. Writes add to neither, so these choices come to an end.
-/// If the disk `is_full`, the order is that of [`pick_on_full_disk`].
-pub(crate) fn pick_settled(
-    shape: &Shape,
-    options: &CompactionOptions,
-    busy: &InProgress,
-    (watermark, next_file): (Timestamp, u64),
-    is_full: bool,
-) -> Choice {
-    let (values, now_ms) = (&shape.values[..], END_OF_TIME_MS);
-    let old = &values[..values.partition_point(|file| file.number < next_file)];
-    let (worn, small_values_bytes) = match is_full {
-        true => (Vec::from_iter(values::worst(old)), 0),
-        false => (values::worn(old, options, now_ms), options.small_values_bytes),
-    };
-    let (worn, options) = (&worn[..], &CompactionOptions { small_values_bytes, ..options.clone() });
-    let view = |tree| View { tree, options, busy, watermark, now_ms, values, worn };
-    let views = || shape.trees.iter().map(view);
-    views()
-        .find_map(|view| garbage(&view, is_full))
-        .or_else(|| is_full.then(|| values::rewrite(views()))?)
-        .or_else(|| views().find_map(|view| aged(&view)))
-        .or_else(|| values::rewrite(views()))
-        .unwrap_or(Choice::Nothing)
-}
-
-/// As [`pick`], for a disk that is nearly full. What frees space comes first. Values are copied
-/// from one file at a time: there may be no space for more until that file is deleted.
-pub fn pick_on_full_disk(
+/// As [`pick`], within a scope.
+pub(crate) fn pick_within(
+    Scope { is_full, settled_below }: Scope,
     shape: &Shape,
     options: &CompactionOptions,
     busy: &InProgress,
     watermark: Timestamp,
     now_ms: u64,
 ) -> Choice {
-    let options = &CompactionOptions { small_values_bytes: 0, ..options.clone() };
-    let (values, worst) = (&shape.values[..], values::worst(&shape.values));
-    let views = |worn| {
+    let (values, is_all) = (&shape.values[..], settled_below.is_none());
+    let is_counted = |file: &ValuesShape| settled_below.is_none_or(|end| file.number < end);
+    let counted = &values[..values.partition_point(is_counted)];
+    let (worn, small_values_bytes) = match is_full {
+        true => (Vec::from_iter(values::worst(counted)), 0),
+        false => (values::worn(counted, options, now_ms), options.small_values_bytes),
+    };
+    let options = &CompactionOptions { small_values_bytes, ..options.clone() };
+    let views_with = |worn| {
         let view = move |tree| View { tree, options, busy, watermark, now_ms, values, worn };
         shape.trees.iter().map(view)
     };
-    most_overdue(views(&[]))
-        .or_else(|| views(&[]).find_map(|view| garbage(&view, true)))
-        .or_else(|| values::rewrite(views(worst.as_slice())))
-        .or_else(|| views(&[]).find_map(|view| aged(&view)))
+    // Other merges copy worn values on their way, if there is space.
+    let views = || views_with(if is_full { &[] } else { &worn[..] });
+    let rewrite = || values::rewrite(views_with(&worn));
+    let costly = || {
+        let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
+        leveled.find_map(|view| leveled::costly(&view))
+    };
+    // Freeing value files may rewrite all tables, so merges that wear more of them come first.
+    // Merges for age do not while writers are slowed or stopped by the garbage in those files.
+    let is_pressing = is_full || values::debt_bytes(counted, options) > 0;
+    (is_all.then(|| most_overdue(views())).flatten())
+        .or_else(|| views().find_map(|view| garbage(&view, is_full)))
+        .or_else(|| is_pressing.then(rewrite)?)
+        .or_else(|| views().find_map(|view| aged(&view)))
+        .or_else(|| (!is_pressing).then(rewrite)?)
+        .or_else(|| (is_all && !is_full).then(costly)?)
         .unwrap_or(Choice::Nothing)
 }
 
@@ -170,6 +158,7 @@ pub fn flush_plan(shape: &Shape, tree: TreeId, run: u64, options: &CompactionOpt
         ranges: ranges_of(shape, tree.id),
         beneath: disjoint(beneath),
         cut_bytes: options.table_bytes,
+        risen_bytes_min: risen_bytes_min(options.table_bytes, options.flush_bytes),
         cut_keys: match tree.style {
             Style::Leveled => leveled::cut_keys(tree, options),
             Style::Tiered => Vec::new(),
@@ -179,6 +168,12 @@ pub fn flush_plan(shape: &Shape, tree: TreeId, run: u64, options: &CompactionOpt
         worn: Vec::new(),
         is_coldest: false,
     }
+}
+
+/// Returns [`Plan::risen_bytes_min`] for an output to level 0 of about `bytes`, which may be far
+/// fewer than a table has.
+fn risen_bytes_min(cut_bytes: u64, bytes: u64) -> u64 {
+    cut_bytes.min(bytes / 2) / RISEN_PART
 }
 
 /// Returns the level to which a bulk load can add tables with these keys: the last one if no other
@@ -281,10 +276,15 @@ impl View<'_> {
             }
         };
         let worn = values::gather(self.values, self.worn, &inputs, self.options);
+        let cut_bytes = self.cut_bytes(&inputs, lower_level);
         let plan = Plan {
             tree: self.tree.id,
             reason,
-            cut_bytes: self.cut_bytes(&inputs, lower_level),
+            cut_bytes,
+            risen_bytes_min: match lower_level {
+                0 => risen_bytes_min(cut_bytes, inputs.iter().map(|table| table.bytes).sum()),
+                _ => cut_bytes / RISEN_PART,
+            },
             inputs,
             keys,
             level,

@@ -376,7 +376,7 @@ where
             is_cut |= self.grandparent_bytes > self.plan.grandparent_bytes_max
                 && len >= self.plan.cut_bytes / 8;
             let risen = self.rising.ends_at(key, ts, self.finished_bytes + len);
-            is_cut |= risen.is_some_and(|bytes| bytes >= self.risen_bytes_min());
+            is_cut |= risen.is_some_and(|bytes| bytes >= self.plan.risen_bytes_min);
             if is_cut {
                 self.finish_table()?;
             }
@@ -405,17 +405,6 @@ where
         // Tables of earlier programs do not say how many bytes they have.
         let bytes = (u128::from(left) * u128::from(bytes)).checked_div(u128::from(of));
         bytes.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(u64::MAX)
-    }
-
-    /// Returns the bytes of rising keys behind which a table ends.
-    fn risen_bytes_min(&self) -> u64 {
-        match self.plan.input_bytes() {
-            // A merge of flushes may be much shorter than a table.
-            input_bytes @ 1.. if self.plan.target_level == 0 => {
-                self.plan.cut_bytes.min(input_bytes / 2) / 4
-            }
-            _ => self.plan.cut_bytes / 4,
-        }
     }
 
     fn finish_table(&mut self) -> Result<(), Stop> {

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use base::{KeyspaceId, Timestamp};
 
 use super::Engine;
+use super::by_hand::Settled;
 use crate::compaction::{
-    self, Choice, CompactionOptions, END_OF_TIME_MS, Failed, InProgress, Plan, Progress,
-    READERS_PERCENT, Shape,
+    self, Choice, END_OF_TIME_MS, Failed, InProgress, Plan, Progress, READERS_PERCENT, Scope, Shape,
 };
 use crate::directory::{FileId, FileKind};
 use crate::manifest::{Edit, TableMeta};
@@ -75,15 +75,6 @@ pub enum Compacted {
     Stopped,
 }
 
-/// The state of the engine when a compaction by hand began.
-#[derive(Debug, Clone, Copy)]
-pub struct ByHand {
-    writes: u64,
-    flushes: u64,
-    watermark: Timestamp,
-    next_file: u64,
-}
-
 /// Returns an edit that also gives up the past before a watermark, after a restart as well.
 fn giving_up(watermark: Timestamp, edit: Edit) -> Edit {
     Edit { gc_watermark: Some(watermark), last_ts: Some(watermark), ..edit }
@@ -114,69 +105,40 @@ impl Engine {
         self.compact(now_ms, None, pace)
     }
 
-    /// Marks the beginning of a compaction by hand.
-    pub fn begin_by_hand(&self) -> ByHand {
-        ByHand {
-            writes: self.writes(),
-            flushes: self.counters.flushes.load(Ordering::Relaxed),
-            watermark: self.pins.watermark(),
-            next_file: self.tables.next_number(),
+    /// Returns the next choice, and the tables that would have to be measured for another one.
+    pub(super) fn pick(
+        &self,
+        only: Option<Settled>,
+        shape: &Shape,
+        busy: &InProgress,
+        watermark: Timestamp,
+        now_ms: u64,
+    ) -> (Choice, Vec<u64>) {
+        let options = self.tables.grown(&self.compaction);
+        let options = &if self.is_at_rest() { options.while_idle() } else { options };
+        let scope = Scope {
+            is_full: self.is_short_of_space() || self.reserve.is_used(),
+            settled_below: only.map(|settled| settled.next_file),
+        };
+        let watermark = only.map_or(watermark, |settled| settled.watermark);
+        match compaction::pick_within(scope, shape, options, busy, watermark, now_ms) {
+            Choice::Nothing => {
+                (Choice::Nothing, compaction::unmeasured(shape, options, busy, watermark, now_ms))
+            }
+            choice => (choice, Vec::new()),
         }
     }
 
-    /// Runs the next step of a compaction by hand. Once there were new writes and a flush, it
-    /// takes only what was due at its beginning, because writers would supply work for ever.
-    /// Returns `Nothing` at its end, and `Stopped` also while it has to wait for other compactions.
-    ///
-    /// # Errors
-    /// As [`Engine::compact_next`].
-    pub fn compact_by_hand(
-        &self,
-        begun: ByHand,
-        pace: impl FnMut(Progress) -> ControlFlow<()>,
-    ) -> Result<Compacted> {
-        let now = self.begin_by_hand();
-        let is_written = now.writes != begun.writes && now.flushes != begun.flushes;
-        let only = is_written.then_some(begun);
-        let was_busy = self.is_compacting();
-        let done = self.compact(END_OF_TIME_MS, only, pace)?;
-        // Tables in another compaction are not available until it has finished.
-        let waits = || match only {
-            None => was_busy || self.is_compacting(),
-            Some(begun) => {
-                let (shape, none) = (Shape::from(&*self.version()), InProgress::default());
-                self.pick_settled(begun, &shape, &none).plan().is_some()
-            }
-        };
-        Ok(if done == Compacted::Nothing && waits() { Compacted::Stopped } else { done })
-    }
-
-    fn pick_settled(&self, begun: ByHand, shape: &Shape, busy: &InProgress) -> Choice {
-        let (options, until) = (self.compaction_options(), (begun.watermark, begun.next_file));
-        compaction::pick_settled(shape, &options, busy, until, self.spares_space())
-    }
-
-    /// Returns true if compactions that free space come first.
-    fn spares_space(&self) -> bool {
-        self.is_short_of_space() || self.reserve.is_used()
-    }
-
-    fn compaction_options(&self) -> CompactionOptions {
-        let options = self.tables.grown(&self.compaction);
-        if self.is_at_rest() { options.while_idle() } else { options }
-    }
-
-    fn compact(
+    pub(super) fn compact(
         &self,
         now_ms: u64,
-        only: Option<ByHand>,
+        only: Option<Settled>,
         mut pace: impl FnMut(Progress) -> ControlFlow<()>,
     ) -> Result<Compacted> {
         if self.is_read_only {
             return Ok(Compacted::Nothing);
         }
         let watermark = self.pins.watermark();
-        let options = &self.compaction_options();
         let is_held = || self.holds_compactions.load(Ordering::Acquire);
         let mut pace = |progress| if is_held() { ControlFlow::Break(()) } else { pace(progress) };
         let (version, choice) = loop {
@@ -190,21 +152,12 @@ impl Engine {
             if now_ms.abs_diff(compactions.damage_ms) >= DAMAGE_PAUSE_MS {
                 compactions.in_progress.forget_damage();
             }
-            let in_progress = &compactions.in_progress;
-            let pick = match self.spares_space() {
-                true => compaction::pick_on_full_disk,
-                false => compaction::pick,
-            };
-            let choice = match only {
-                Some(begun) => self.pick_settled(begun, &shape, in_progress),
-                None => pick(&shape, options, in_progress, watermark, now_ms),
-            };
+            let busy = &compactions.in_progress;
+            let (choice, unmeasured) = self.pick(only, &shape, busy, watermark, now_ms);
             if let Some(plan) = choice.plan() {
                 compactions.in_progress.begin(plan);
                 break (version, choice);
             }
-            let settled = only.map_or(watermark, |begun| begun.watermark);
-            let unmeasured = compaction::unmeasured(&shape, options, in_progress, settled, now_ms);
             if unmeasured.is_empty() || !compactions.begin_measuring(now_ms) {
                 break (version, choice);
             }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::Engine;
 use super::flush::Written;
 use crate::Result;
-use crate::compaction::{self, Failed, Plan, Reason};
+use crate::compaction::{self, Failed, Plan, RISEN_PART, Reason};
 use crate::iterator::Cursor;
 use crate::manifest::TableMeta;
 use crate::sync::Ordering;
@@ -103,6 +103,7 @@ impl Engine {
     /// same run.
     fn plan_to_keep(&self, meta: &Arc<TableMeta>, kept: Vec<KeyRange>) -> Plan {
         let keys = (meta.first_key().clone(), meta.last_key().clone());
+        let cut_bytes = self.tables.grown(&self.compaction).table_bytes;
         Plan {
             tree: meta.tree,
             reason: Reason::Garbage,
@@ -114,7 +115,8 @@ impl Engine {
             target_level: meta.level,
             target_run: meta.run,
             ranges: kept,
-            cut_bytes: self.tables.grown(&self.compaction).table_bytes,
+            cut_bytes,
+            risen_bytes_min: cut_bytes / RISEN_PART,
             cut_keys: Vec::new(),
             grandparents: Vec::new(),
             grandparent_bytes_max: u64::MAX,

@@ -173,7 +173,7 @@ pub(super) fn write_memtable(
 ) -> Result<Written> {
     let pin = memtable.pin_reader(watermark);
     let options = store.run_options(watermark);
-    let shape = Shape::from(version);
+    let (shape, compaction) = (Shape::from(version), &store.grown(compaction));
     // Removed after a failure: half-written tables take space, which may be what is missing.
     let mut created = Vec::new();
     let mut edit = Edit::default();

@@ -35,10 +35,13 @@ const VOTE_BYTES: u64 = 80;
 const ELECTION_BYTES: u64 = 512;
 
 impl Engine {
-    /// Returns the reserve, which is told how long tables have grown: it has to hold a new one.
+    /// Returns the reserve, which is told how long tables are: it has to hold a new one. Long ones
+    /// outlive the data that made them grow.
     pub(super) fn sized_reserve(&self) -> &Reserve {
         let grown = self.tables.grown(&self.compaction).table_bytes;
-        self.reserve.set_grown_table(if grown > self.compaction.table_bytes { grown } else { 0 });
+        let grown = if grown > self.compaction.table_bytes { grown } else { 0 };
+        let longest = self.version().tables().map(|table| table.meta.bytes).max().unwrap_or(0);
+        self.reserve.set_longest_table(longest.max(2 * grown));
         &self.reserve
     }
 

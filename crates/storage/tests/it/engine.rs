@@ -73,6 +73,18 @@ pub(crate) fn put(engine: &Engine, raw: u64, key: &str, value: &[u8]) -> Lsn {
     end
 }
 
+/// Adds rows with one value as a bulk load.
+pub(crate) fn load(
+    engine: &Arc<Engine>,
+    raw: u64,
+    keys: impl Iterator<Item = String>,
+    value: &[u8],
+) {
+    let mut writer = engine.bulk_write();
+    keys.for_each(|key| writer.add(key.as_bytes(), value).unwrap());
+    engine.add_bulk(&mut writer.finish().unwrap(), ts(raw)).unwrap();
+}
+
 pub(crate) fn sync(engine: &Engine, position: Lsn) -> Result<()> {
     engine.sync_to_then(position, &|| ())
 }

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base::KeyRange;
-use env::{SeededRandom, SimDisk};
+use env::{Disk, OpenMode, SeededRandom, SimDisk};
 use storage::compaction::CompactionOptions;
 use storage::memtable::Direction;
 use storage::{Compacted, Engine, EngineOptions, MemoryOptions, Value, Visit};
 
-use crate::engine::{PATH, flush, get, options, put, ts, write};
+use crate::engine::{PATH, flush, get, load, options, put, ts, write};
 
 #[test]
 fn what_was_written_to_each_level_adds_up() {
@@ -158,31 +158,69 @@ fn the_memory_for_caches_goes_to_what_is_read() {
     assert!(blocks > blocks_before / 4 * 3, "{blocks_before} {blocks} {rows:?}");
 }
 
-/// Each flush gave it new work, so it ended only when the writers did.
+/// Each flush and each bulk load gave it new work, so it ended only when the writers did.
 #[test]
 fn a_compaction_by_hand_ends_while_writes_go_on() {
-    let compaction = CompactionOptions::for_flush_bytes(16 << 10);
-    let options = EngineOptions { compaction, ..options() };
-    let engine = Engine::open(Arc::new(SimDisk::new()), Path::new(PATH), options).unwrap().0;
-    let mut raw = 0;
-    let mut write_all = |prefix: &str| {
-        for key in 0..100 {
-            raw += 1;
-            write(&engine, raw, &format!("{prefix}{key:03}"), Value::Put(&[raw as u8; 100]));
-        }
-        flush(&engine, raw).unwrap();
-        engine.collect(ts(raw));
+    for is_bulk in [false, true] {
+        let compaction = CompactionOptions::for_flush_bytes(16 << 10);
+        let options = EngineOptions { compaction, ..options() };
+        let engine = Engine::open(Arc::new(SimDisk::new()), Path::new(PATH), options).unwrap().0;
+        let (engine, mut raw) = (Arc::new(engine), 0);
+        let mut write_all = |prefix: &str| {
+            let keys = (0..100).map(|key| format!("{prefix}{key:03}"));
+            if is_bulk && prefix == "c" {
+                raw += 1;
+                load(&engine, raw, keys, &[7; 100]);
+            } else {
+                for key in keys {
+                    raw += 1;
+                    write(&engine, raw, &key, Value::Put(&[raw as u8; 100]));
+                }
+                flush(&engine, raw).unwrap();
+            }
+            engine.collect(ts(raw));
+        };
+        ["a", "b", "a", "b"].into_iter().for_each(&mut write_all);
+        let begun = engine.begin_by_hand();
+        let step = || engine.compact_by_hand(begun, |_| ControlFlow::Continue(())).unwrap();
+        let ends = (0..20).any(|_| {
+            write_all("c");
+            step() == Compacted::Nothing
+        });
+        assert!(ends);
+        let stats = engine.stats();
+        let last = stats.levels.last().unwrap();
+        // The first load overlaps nothing, and goes to the last level at once.
+        assert_eq!(
+            (last.level > 0, last.entries),
+            (true, if is_bulk { 300 } else { 200 }),
+            "{stats:?}"
+        );
+    }
+}
+
+/// The table could not have been rewritten on a full disk.
+#[test]
+fn the_reserve_holds_a_table_that_is_longer_than_new_ones() {
+    let (disk, memory) = (SimDisk::new(), MemoryOptions::of_budget(4 << 20));
+    let open = |table_bytes| {
+        let compaction = CompactionOptions { table_bytes, ..options().compaction };
+        let options = EngineOptions { compaction, memory, ..options() };
+        Arc::new(Engine::open(Arc::new(disk.clone()), Path::new(PATH), options).unwrap().0)
     };
-    ["a", "b", "a", "b"].into_iter().for_each(&mut write_all);
-    let begun = engine.begin_by_hand();
-    let ends = (0..20).any(|_| {
-        write_all("c");
-        engine.compact_by_hand(begun, |_| ControlFlow::Continue(())).unwrap() == Compacted::Nothing
-    });
-    assert!(ends);
-    let stats = engine.stats();
-    let last = stats.levels.last().unwrap();
-    assert_eq!((last.level > 0, last.entries), (true, 200), "{stats:?}");
+    let (engine, mut random, mut value) = (open(1 << 20), SeededRandom::new(1), [0; 1000]);
+    let mut writer = engine.bulk_write();
+    for key in 0..5000 {
+        value.fill_with(|| random.next_u64() as u8);
+        writer.add(format!("a{key:04}").as_bytes(), &value).unwrap();
+    }
+    engine.add_bulk(&mut writer.finish().unwrap(), ts(1)).unwrap();
+    drop(engine);
+    let engine = open(64 << 10);
+    put(&engine, 2, "b", b"");
+    flush(&engine, 2).unwrap();
+    let reserve = disk.open(&Path::new(PATH).join("RESERVE"), OpenMode::Read).unwrap();
+    assert!(reserve.len().unwrap() >= 1 << 20);
 }
 
 /// Each flush writes the names of all tables, so with tables of one length it got ever slower.

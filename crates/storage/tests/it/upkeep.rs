@@ -10,7 +10,7 @@ use storage::compaction::{CompactionOptions, END_OF_TIME_MS};
 use storage::memtable::Direction;
 use storage::{Compacted, Engine, EngineOptions, Error, MemoryOptions, Result, Value, Visit};
 
-use crate::engine::{PATH, engine, flush, get, options, tables, ts, write};
+use crate::engine::{PATH, engine, flush, get, load, options, tables, ts, write};
 
 fn engine_with(disk: &SimDisk, options: EngineOptions) -> Arc<Engine> {
     Arc::new(Engine::open(Arc::new(disk.clone()), Path::new(PATH), options).unwrap().0)
@@ -18,12 +18,6 @@ fn engine_with(disk: &SimDisk, options: EngineOptions) -> Arc<Engine> {
 
 fn compact(engine: &Engine, now_ms: u64) -> Result<Compacted> {
     engine.compact_next(now_ms, |_| ControlFlow::Continue(()))
-}
-
-fn load(engine: &Arc<Engine>, raw: u64, keys: impl Iterator<Item = String>, value: &[u8]) {
-    let mut writer = engine.bulk_write();
-    keys.for_each(|key| writer.add(key.as_bytes(), value).unwrap());
-    engine.add_bulk(&mut writer.finish().unwrap(), ts(raw)).unwrap();
 }
 
 /// Returns the number of rows with a prefix, and the reads of the disk that a scan has taken.

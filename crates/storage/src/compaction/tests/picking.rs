@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::Timestamp;
 use proptest::prelude::*;
 
 use super::model::{ENTRY_BYTES, Model};
-use crate::compaction::{Choice, CompactionOptions, END_OF_TIME_MS, Plan, Reason, debt_bytes};
+use crate::compaction::{
+    Choice, CompactionOptions, END_OF_TIME_MS, Plan, Reason, Scope, debt_bytes, pick_within,
+};
 use crate::version::Style;
 
 /// Memtables of a hundred entries.
@@ -234,6 +237,65 @@ fn short_flushes_of_rising_keys_leave_few_tables() {
         merged(&mut model);
     }
     assert!(model.tables.len() < 50, "{}", model.picture());
+}
+
+#[test]
+fn what_was_settled_is_compacted_to_an_end_beside_a_writer() {
+    let styles = [Style::Leveled, Style::Tiered];
+    for (style, is_full) in styles.into_iter().flat_map(|style| [(style, false), (style, true)]) {
+        let mut model = model(style);
+        model.lag = 1 << 40;
+        write_all(&mut model, scattered(1000), false);
+        write_all(&mut model, scattered(1000).filter(|key| key % 2 == 0), true);
+        model.flush();
+        model.lag = 0;
+        let (scope, settled) = (Scope { is_full, settled_below: Some(0) }, model.ts);
+        let ends = (0..200).any(|step| {
+            (0..10).for_each(|key| model.write(2000 + (key + step) % 15, false));
+            model.flush();
+            let (shape, settled) = (model.shape(), Timestamp::from_raw(settled));
+            let busy = &model.busy;
+            let choice = pick_within(scope, &shape, &options(), busy, settled, END_OF_TIME_MS);
+            !model.apply(&choice)
+        });
+        model.check();
+        assert!(ends, "{style:?} {is_full} {}", model.picture());
+        // A merge of a tiered tree takes the new runs, too, so it is left to the background.
+        let is_gone = |key| model.get(key, model.ts).is_none();
+        assert!(style == Style::Tiered || (0..1000).step_by(2).all(is_gone), "{}", model.picture());
+    }
+}
+
+/// Writers were slowed whenever a table came to a level that was at its limit.
+#[test]
+fn one_long_table_too_many_in_a_level_is_no_debt() {
+    let mut model = model(Style::Leveled);
+    model.options.table_bytes = 8 * FLUSH_BYTES;
+    let mut was_overdue = false;
+    for keys in Vec::from_iter(scattered(10_000)).chunks(100) {
+        keys.iter().for_each(|key| model.write(*key, false));
+        model.flush();
+        while let Some(plan) = model.pick().plan() {
+            if plan.level > 0 && model.tree_shape().bytes(0) == 0 {
+                was_overdue = true;
+                assert_eq!(debt_bytes(&model.shape(), &model.options), 0, "{}", model.picture());
+            }
+            model.apply(&model.pick());
+        }
+    }
+    assert!(was_overdue);
+}
+
+#[test]
+fn a_delete_does_not_have_a_grown_table_rewritten() {
+    let mut model = model(Style::Leveled);
+    model.options.table_bytes = 32 * FLUSH_BYTES;
+    write_all(&mut model, 0..6000, false);
+    model.now_ms = END_OF_TIME_MS;
+    merged(&mut model);
+    model.now_ms = 0;
+    write_all(&mut model, [5], true);
+    assert_eq!(merged(&mut model).1, 0, "{}", model.picture());
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::compaction::{
 };
 use crate::directory::FileId;
 use crate::iterator::{Merge, RunCursor};
-use crate::manifest::Edit;
+use crate::manifest::{Edit, TableMeta};
 use crate::table::{TableOptions, key_hash};
 use crate::version::fixture::{self, Fixture, Versions, position};
 use crate::version::{Run, TreeId};
@@ -73,12 +73,21 @@ fn settle(fixture: &mut Fixture, watermark: u64) {
 
 /// Flushes versions into the fixture's tree.
 fn flush(fixture: &mut Fixture, versions: &Versions, watermark: u64) -> Edit {
+    flush_with(&small(), fixture, versions, watermark)
+}
+
+fn flush_with(
+    options: &CompactionOptions,
+    fixture: &mut Fixture,
+    versions: &Versions,
+    watermark: u64,
+) -> Edit {
     // A table takes the place of the memtable.
     let mut memtable = Fixture::new();
     memtable.add_run(versions, 1);
     let run: Run = memtable.version.tree(TreeId::DEFAULT).unwrap().runs()[0].clone();
     let shape = Shape::from(&fixture.version);
-    let plan = flush_plan(&shape, TreeId::DEFAULT, fixture.next, &small());
+    let plan = flush_plan(&shape, TreeId::DEFAULT, fixture.next, options);
     let cursor = Merge::new(vec![RunCursor::new(run)]);
     let done =
         write(&plan, cursor, &run_options(watermark), |kind| Ok(fixture.create(kind)), proceed);
@@ -280,7 +289,23 @@ fn no_table_lies_across_a_place_where_keys_are_appended() {
         let key = [&[(ts % 3) as u8][..], &ts.to_be_bytes()].concat();
         (position(&key, ts), Some(vec![7]))
     };
-    let tables = flush(&mut Fixture::new(), &(1..6000).map(row).collect(), 0).added;
-    assert_eq!(tables.iter().map(|table| table.entries).sum::<u64>(), 5999);
-    assert!(tables.iter().all(|table| table.first_key()[0] == table.last_key()[0]));
+    let check = |tables: &[TableMeta]| {
+        assert_eq!(tables.iter().map(|table| table.entries).sum::<u64>(), 5999);
+        assert!(tables.iter().all(|table| table.first_key()[0] == table.last_key()[0]));
+    };
+    check(&flush(&mut Fixture::new(), &(1..6000).map(row).collect(), 0).added);
+    // Also if tables have grown far beyond a flush, and in merges of flushes too short to see it.
+    let grown = CompactionOptions { table_bytes: 32 << 20, ..small() };
+    check(&flush_with(&grown, &mut Fixture::new(), &(1..6000).map(row).collect(), 0).added);
+    let mut fixture = Fixture::new();
+    for times in [1..2000, 2000..4000, 4000..6000] {
+        let edit = flush_with(&grown, &mut fixture, &times.map(row).collect(), 0);
+        fixture.apply(&edit);
+    }
+    let (version, none) = (fixture.version.clone(), InProgress::default());
+    let merge = pick(&Shape::from(&version), &grown, &none, Timestamp::ZERO, 0);
+    let create = |kind| Ok(fixture.create(kind));
+    check(
+        &run(merge.plan().unwrap(), &version, &run_options(0), create, proceed).unwrap().edit.added,
+    );
 }
