@@ -179,6 +179,16 @@ fn unary<M: Message + Default + 'static, A: Message + 'static>(
     })
 }
 
+/// Refuses a message that is too long, in the words of etcd's gRPC library.
+pub(crate) fn check_length(len: usize) -> Result<(), Status> {
+    match len > REQUEST_BYTES_MAX {
+        true => Err(Status::resource_exhausted(format!(
+            "grpc: received message larger than max ({len} vs. {REQUEST_BYTES_MAX})"
+        ))),
+        false => Ok(()),
+    }
+}
+
 /// Takes the room for a request of so many bytes, if it is a large one.
 pub(crate) fn room_for(api: &Api, len: usize) -> Result<Option<OwnedSemaphorePermit>, Status> {
     let enter = || api.request_kb.clone().try_acquire_many_owned((len >> 10) as u32);
@@ -196,11 +206,7 @@ async fn receive<M: Message + Default>(
     let message = loop {
         if let Some(head) = bytes.first_chunk::<FRAME_BYTES>() {
             let len = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-            if len > REQUEST_BYTES_MAX {
-                return Err(Status::resource_exhausted(format!(
-                    "grpc: received message larger than max ({len} vs. {REQUEST_BYTES_MAX})"
-                )));
-            }
+            check_length(len)?;
             if head[0] != 0 {
                 return Err(Status::unimplemented(NO_COMPRESSION));
             }

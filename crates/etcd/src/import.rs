@@ -17,9 +17,10 @@
 //! its own way.
 
 mod file;
+mod origin;
 mod server;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -28,24 +29,21 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use holm_client::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use holm_client::{Batch, Database, Durability, Snapshot};
-use serde::{Deserialize, Serialize};
 
+use self::origin::{Newest, Origin};
 pub use self::server::Remote;
 use crate::proto::mvccpb::KeyValue;
 use crate::read::user_key;
 use crate::row::{Head, Lease, Record, Revisions};
 use crate::span::{Span, row_key};
 use crate::store::{HEAD, IMPORTS, ORIGIN, Store, read, revisions_between, write, wrong};
-use crate::turn::LEASE_MIN;
+use crate::turn::{LEASE_MIN, LOST_LEASE};
 
 /// Rows that are written in one call, at most.
 const ROWS_TOGETHER: usize = 1000;
 
 /// Calls at once.
 const CALLS: usize = 8;
-
-/// Keys by which the next import recognizes its source.
-const NEWEST_KEYS: usize = 16;
 
 /// Where the data comes from.
 #[derive(Debug, Clone)]
@@ -129,30 +127,6 @@ pub struct Imported {
     pub is_continued: bool,
 }
 
-/// The etcd that data is from.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Origin {
-    cluster: u64,
-    revision: i64,
-    /// The number of keys at that revision, and those that were written last. They tell an etcd
-    /// that has gone on from one that was restored from an earlier snapshot, and keeps its id.
-    #[serde(default)]
-    keys: i64,
-    #[serde(default)]
-    newest: Newest,
-}
-
-impl Origin {
-    /// Returns the number of keys of the last whole import. After a broken one, `keys` is -1 less
-    /// that number, which no source has.
-    fn last_keys(&self) -> i64 {
-        self.keys.max(-1 - self.keys)
-    }
-}
-
-/// Some keys, each with the revision of its last put.
-type Newest = BTreeSet<(i64, Vec<u8>)>;
-
 /// Imports data. The database may be served meanwhile, but nothing may write through this API.
 ///
 /// # Errors
@@ -179,7 +153,7 @@ pub async fn import(
         is_continued: false,
         attached: HashMap::new(),
         is_empty: false,
-        newest: Newest::new(),
+        newest: Newest::default(),
     };
     match source {
         Source::File(path) => {
@@ -325,7 +299,9 @@ impl Target<'_> {
         if !changes.is_empty() {
             self.begin().await?;
         }
-        changes.iter().for_each(|change| self.note_newest(change));
+        for (key, row) in &changes {
+            self.newest.note(key, row.as_ref().map(|row| row.mod_revision));
+        }
         let mut changes = changes.into_iter();
         while changes.len() > 0 {
             let (mut some, mut bytes) = (Vec::new(), 0);
@@ -355,12 +331,18 @@ impl Target<'_> {
         Ok(())
     }
 
-    fn note_newest(&mut self, (key, row): &Change) {
-        self.newest.retain(|(_, known)| known != key);
-        self.newest.extend(row.as_ref().map(|row| (row.mod_revision, key.clone())));
-        if self.newest.len() > NEWEST_KEYS {
-            self.newest.pop_first();
+    /// Returns the keys that were put last. Reads all rows if those that were known are deleted.
+    async fn take_newest(&mut self) -> Result<Newest> {
+        let mut newest = std::mem::take(&mut self.newest);
+        if newest.last_revision().is_none() {
+            newest = Newest::default();
+            let (now, all) = (self.store.db.snapshot().await?, Span::new(&[0], &[0]));
+            let mut rows = now.scan(&self.store.rows, all.rows());
+            while let Some(row) = rows.try_next().await? {
+                newest.note(&user_key(row.key())?, Some(read::<Record>(row.value())?.modified));
+            }
         }
+        Ok(newest)
     }
 
     fn batch_of(&mut self, changes: Vec<Change>) -> Result<Batch> {
@@ -402,15 +384,14 @@ impl Target<'_> {
         Ok(batch)
     }
 
-    /// Replaces the leases, in parts.
-    async fn write_leases(&self, mut leases: BTreeMap<i64, i64>) -> Result<()> {
+    /// Replaces the leases, in parts. One that only its keys tell of gets `missing_ttl` seconds.
+    async fn write_leases(&self, mut leases: BTreeMap<i64, i64>, missing_ttl: i64) -> Result<()> {
         let store = &self.store;
         let now = store.db.snapshot().await?;
-        // A lease may have ended at the source since its keys were read. They must end here, too.
         let mut attached = now.scan(&store.attached, ..);
         while let Some(row) = attached.try_next().await? {
             let (lease, _) = typed::decode::<(i64, Vec<u8>)>(row.key()).map_err(wrong)?;
-            leases.entry(lease).or_insert(LEASE_MIN);
+            leases.entry(lease).or_insert(missing_ttl);
         }
         let old: BTreeMap<i64, i64> =
             store.leases(&now).await?.into_iter().map(|(id, lease)| (id, lease.ttl)).collect();
@@ -438,7 +419,10 @@ impl Target<'_> {
         leases: &BTreeMap<i64, i64>,
         origin: Option<Origin>,
     ) -> Result<Imported> {
-        self.write_leases(leases.clone()).await?;
+        // At a running source, a lease may have ended since its keys were read, and they must end
+        // here, too. A file is of one moment, so it has lost the lease.
+        let missing_ttl = if origin.is_some() { LEASE_MIN } else { LOST_LEASE };
+        self.write_leases(leases.clone(), missing_ttl).await?;
         let store = &self.store;
         let done = loop {
             let (head, batch) = self.unchanged().await?;

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
@@ -29,7 +29,7 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 /// Length of a request, at most.
-const REQUEST_BYTES_MAX: usize = 4 << 20;
+const TEXT_BYTES_MAX: usize = 4 << 20;
 
 /// Paths and their methods.
 const METHODS: [(&str, &str); 51] = [
@@ -93,18 +93,20 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
         // Any page in a browser on this machine could write otherwise.
         return refuse(&Status::permission_denied("requests of web pages are not answered"));
     }
-    match (request.method(), &path[..]) {
-        (&Method::GET, "/version") => {
+    // Load balancers probe with any of these.
+    let is_read = [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
+    match (is_read, &path[..]) {
+        (true, "/version") => {
             return text(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" }));
         }
-        (&Method::GET, "/metrics") => return plain(StatusCode::OK, metrics::page(api).await),
-        (&Method::GET, "/livez" | "/readyz") => {
+        (true, "/metrics") => return plain(StatusCode::OK, metrics::page(api).await),
+        (true, "/livez" | "/readyz") => {
             return match check_health(api, path == "/readyz").await {
                 Ok(()) => plain(StatusCode::OK, "ok\n".into()),
                 Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", why.message())),
             };
         }
-        (&Method::GET, "/health") => {
+        (true, "/health") => {
             let query = request.uri().query().unwrap_or_default();
             let needs_leader = !query.split('&').any(|it| it == "serializable=true");
             let (status, health) = match check_health(api, needs_leader).await {
@@ -157,12 +159,19 @@ async fn translate(
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
-    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
+    let body = Limited::new(body, TEXT_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| match error.is::<LengthLimitError>() {
+        true => {
+            Status::resource_exhausted(format!("the request has more than {TEXT_BYTES_MAX} bytes"))
+        }
+        false => Status::invalid_argument(error.to_string()),
+    });
+    let body = body?.to_bytes();
     let _room = crate::http2::room_for(api, body.len())?;
     let mut frames = BytesMut::new();
     for message in messages(&method.input(), &body)? {
         let message = message.encode_to_vec();
+        crate::http2::check_length(message.len())?;
         frames.put_u8(0);
         frames.put_u32(message.len() as u32);
         frames.put_slice(&message);
@@ -173,11 +182,15 @@ async fn translate(
         .map_err(|error| Status::internal(error.to_string()))?;
     // They say who the caller is.
     *request.extensions_mut() = head.extensions;
-    if let Some(token) = head.headers.get(header::AUTHORIZATION) {
-        request.headers_mut().insert(header::AUTHORIZATION, token.clone());
-    }
-    if let Some(required) = head.headers.get("grpc-metadata-hasleader") {
-        request.headers_mut().insert(crate::contact::HAS_LEADER, required.clone());
+    for (name, in_call) in [
+        ("authorization", "authorization"),
+        ("grpc-metadata-authorization", "authorization"),
+        ("grpc-metadata-token", "token"),
+        ("grpc-metadata-hasleader", crate::contact::HAS_LEADER),
+    ] {
+        if let Some(value) = head.headers.get(name) {
+            request.headers_mut().insert(in_call, value.clone());
+        }
     }
     let answered = call(api, request).await;
     if let Some(status) = refused(answered.headers()) {

@@ -1,4 +1,5 @@
-//! Keys and leases after a recovery, which may have taken their shards back to different moments.
+//! Keys and leases after a recovery, which may have taken their shards back to different moments,
+//! and after a restore, which may have left out keyspaces.
 //!
 //! | what is found | without a mend | the mend |
 //! |---|---|---|

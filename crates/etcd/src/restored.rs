@@ -7,8 +7,11 @@
 use base::key::RESTORES;
 use holm_client::{Batch, Error, Result, Snapshot};
 
-use crate::row::{Head, Revisions};
+use crate::row::{Head, Record, Revisions};
 use crate::store::{HEAD, Store, read, write};
+
+/// Rows that are looked at if there is no head: another program may have put some of its own.
+const FIRST_ROWS: usize = 1000;
 
 impl Store {
     /// Fails while a restore has not ended. The row that says whether clients have to log in may be
@@ -30,25 +33,38 @@ impl Store {
         }
     }
 
+    /// Returns true if some of the first rows were written through this API.
+    async fn has_records(&self, now: &Snapshot) -> Result<bool> {
+        let mut rows = now.scan(&self.rows, ..).limit(FIRST_ROWS);
+        while let Some(row) = rows.try_next().await? {
+            if read::<Record>(row.value()).is_ok() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Has all revisions so far count as compacted.
     pub(crate) async fn begin_past(&self, now: &Snapshot) -> Result<()> {
         let key = typed::encode(&HEAD);
-        let Some(bytes) = now.get(&self.revisions, &key).await? else { return Ok(()) };
-        let before: Head = read(&bytes)?;
+        let bytes = now.get(&self.revisions, &key).await?;
+        let before: Head = bytes.as_deref().map_or(Ok(Head::default()), read)?;
         let from = before.revision;
-        if from == Head::default().revision {
+        let is_new = from == Head::default().revision;
+        if is_new && (before.is_importing() || !self.has_records(now).await?) {
             return Ok(());
         }
         let head = match before.is_as_imported() {
             // The next import goes on from this revision.
             true => Head { compacted: from, restored: from, ..before },
-            false => before.jumped(now.timestamp()),
+            // Only some of the keyspaces may have been copied.
+            false => Head { unmatched: before.unmatched + 1, ..before.jumped(now.timestamp()) },
         };
         let to = head.revision;
         let row = write(&Revisions::until(to))?;
         // If the check fails, another server has done this.
         let batch = Batch::new()
-            .check(&self.revisions, &key, Some(&bytes[..]))
+            .check(&self.revisions, &key, bytes.as_deref())
             .put(&self.revisions, typed::encode(&(to as u64)), row)
             .put(&self.revisions, &key, write(&head)?);
         if self.db.execute(batch).await?.is_committed() && to > from {
@@ -95,6 +111,20 @@ mod tests {
             Store::open(store.db.clone()).await.unwrap();
             let head = store.head(&store.db.snapshot().await.unwrap()).await.unwrap();
             assert_eq!((head.revision > 1 << 40, head.compacted), (jumps, head.revision));
+        }
+    }
+
+    /// Revisions were given a second time, and keys outlived their leases.
+    #[tokio::test]
+    async fn the_revision_jumps_if_only_the_keys_were_copied() {
+        let store = Timed::open().await.api.store.clone();
+        let record = write(&Record { modified: 9, ..Record::default() }).unwrap();
+        for (value, jumps) in [(b"of another program".to_vec(), false), (record, true)] {
+            store.db.put(&store.rows, crate::span::row_key(b"a"), value).await.unwrap();
+            store.db.release_hold(HOLD).await.unwrap();
+            Store::open(store.db.clone()).await.unwrap();
+            let head = store.head(&store.db.snapshot().await.unwrap()).await.unwrap();
+            assert_eq!((head.revision > 1 << 40, head.unmatched > 0), (jumps, jumps));
         }
     }
 

@@ -24,6 +24,7 @@ use holm_client::Error;
 use tonic::Status;
 
 pub(crate) use self::compare::{holds, holds_for_none};
+pub(crate) use self::leases::LOST_LEASE;
 use crate::access::{Access, Place, Values};
 use crate::accounts::{Accounts, Change};
 use crate::login::Caller;

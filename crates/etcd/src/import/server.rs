@@ -13,7 +13,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Code, Request, Status};
 
 use self::changes::Changes;
-use super::{ImportError, Imported, Origin, Result, Target};
+use super::{Change, ImportError, Imported, Newest, Origin, Result, Target, check_key};
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
@@ -22,6 +22,7 @@ use crate::proto::etcdserverpb::{
 };
 use crate::refusal;
 use crate::span::Span;
+use crate::turn::LOST_LEASE;
 
 /// How long to wait for a connection, and for each answer.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
@@ -81,13 +82,13 @@ impl Etcd<'_> {
             if let Some((certificate, key)) = &remote.identity {
                 tls = tls.identity(Identity::from_pem(certificate, key));
             }
-            endpoint = endpoint.tls_config(tls).map_err(|error| about(error.to_string()))?;
+            endpoint = endpoint.tls_config(tls).map_err(|error| {
+                about(explain(&error, "check ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY"))
+            })?;
         }
         let channel = endpoint.connect().await.map_err(|error| {
-            let first: &dyn std::error::Error = &error;
-            let causes = std::iter::successors(Some(first), |error| error.source());
-            let cause = causes.last().unwrap_or(first);
-            about(format!("no connection: {cause}; is it running, with this address for clients?"))
+            let advice = "is it running, with this address for clients?";
+            about(format!("no connection: {}", explain(&error, advice)))
         })?;
         let etcd = Etcd { remote, channel, token: Mutex::default() };
         *etcd.token.lock().await = etcd.log_in().await?;
@@ -127,6 +128,16 @@ impl Etcd<'_> {
 
     fn failed(&self, status: &Status) -> ImportError {
         let (address, what) = (&self.remote.address, status.message());
+        // Only a failure of the connection has a cause.
+        if let Some(cause) = std::error::Error::source(status) {
+            let advice = match (&self.remote.authority, &self.remote.identity) {
+                (None, _) => "if it has TLS, set ETCDCTL_CACERT",
+                (_, None) => "if it asks for a certificate, set ETCDCTL_CERT and ETCDCTL_KEY",
+                _ => "see that it runs, and takes the certificate in ETCDCTL_CERT",
+            };
+            let why = explain(cause, advice);
+            return ImportError::Source(format!("etcd at {address}: the connection failed: {why}"));
+        }
         let lacks_user = what == Status::from(refusal::USER_EMPTY).message();
         let advice = if lacks_user { ": set ETCDCTL_USER and ETCDCTL_PASSWORD" } else { "" };
         ImportError::Source(format!("etcd at {address}: {what}{advice}"))
@@ -230,6 +241,22 @@ impl Etcd<'_> {
     }
 }
 
+/// Returns the first cause of an error, with what to do about it, or else with `advice`.
+fn explain(error: &(dyn std::error::Error + 'static), advice: &str) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let cause = causes.last().unwrap_or(error).to_string();
+    // The TLS library takes fewer certificates than that of etcd.
+    let known = [
+        ("UnsupportedCertVersion", "make the certificate anew as X.509 version 3"),
+        ("CaUsedAsEndEntity", "its certificate has to be signed by an authority, and be none"),
+        ("UnknownIssuer", "set ETCDCTL_CACERT to the authority that has signed its certificate"),
+    ];
+    match known.iter().find(|(name, _)| cause.contains(name)) {
+        Some((_, advice)) => format!("{cause}; {advice}, or import the file of a snapshot"),
+        None => format!("{cause}; {advice}"),
+    }
+}
+
 fn with_token<M>(message: M, token: Token) -> Request<M> {
     let mut request = Request::new(message);
     if let Some(token) = token {
@@ -300,10 +327,16 @@ pub(super) async fn import(
         if let Some(origin) = known {
             target.break_with(origin).await?;
         }
-        target.newest.clear();
+        // First, for a snapshot of what there is if the source is lost half way.
+        let leases = etcd.leases().await?;
+        if !leases.is_empty() {
+            target.begin().await?;
+            target.write_leases(leases, LOST_LEASE).await?;
+        }
+        target.newest = Newest::default();
         (revision, keys) = all_rows(&etcd, target, revision).await?;
     }
-    let newest = std::mem::take(&mut target.newest);
+    let newest = target.take_newest().await?;
     let origin = Origin { cluster, revision, keys, newest };
     target.end(revision, &etcd.leases().await?, Some(origin)).await
 }
@@ -314,11 +347,26 @@ async fn is_same_history(etcd: &Etcd<'_>, target: &Target<'_>, origin: &Origin) 
     if etcd.count_at(revision).await? != Some(origin.keys) {
         return Ok(false);
     }
+    let Some(last_put) = origin.newest.last_revision() else { return Ok(origin.keys == 0) };
     let now = target.store.db.snapshot().await?;
-    for (_, key) in &origin.newest {
-        let here = target.store.record(&now, key).await?.map(|it| it.into_key_value(key.clone()));
+    let here = async |key: &Vec<u8>| -> Result<_> {
+        // One that is too long was never imported.
+        let row = match check_key(key, 0) {
+            Ok(()) => target.store.record(&now, key).await?,
+            Err(_) => None,
+        };
+        Ok(row.map(|row| row.into_key_value(key.clone())))
+    };
+    for key in origin.newest.keys() {
         let there = RangeRequest { key: key.clone(), revision, ..RangeRequest::default() };
-        if etcd.range_if_kept(there).await?.is_none_or(|there| there.kvs != here.as_slice()) {
+        let Some(there) = etcd.range_if_kept(there).await? else { return Ok(false) };
+        if there.kvs != here(key).await?.as_slice() {
+            return Ok(false);
+        }
+    }
+    let Some(changes) = changes_between(etcd, last_put, revision).await? else { return Ok(false) };
+    for (key, there) in changes {
+        if there != here(&key).await? {
             return Ok(false);
         }
     }
@@ -377,14 +425,23 @@ async fn changes_since(
     if origin.revision == to {
         return Ok(true);
     }
-    let Some(changes) = Changes::after(etcd, origin.revision).await?.until(to).await? else {
-        return Ok(false);
-    };
-    if !etcd.keeps(origin.revision).await? {
-        return Ok(false);
-    }
+    let Some(changes) = changes_between(etcd, origin.revision, to).await? else { return Ok(false) };
     // The source may be restored before the next import, and not have these changes then.
     target.break_with(origin.clone()).await?;
     target.apply(changes).await?;
     Ok(true)
+}
+
+/// Returns the last change of each key after a revision, up to another; `None` if some may be
+/// compacted.
+async fn changes_between(etcd: &Etcd<'_>, after: i64, to: i64) -> Result<Option<Vec<Change>>> {
+    if after == to {
+        return Ok(Some(Vec::new()));
+    }
+    // Also before: the watch would wait in vain for a deletion that is left out.
+    if !etcd.keeps(after).await? {
+        return Ok(None);
+    }
+    let changes = Changes::after(etcd, after).await?.until(to).await?;
+    Ok(if etcd.keeps(after).await? { changes } else { None })
 }

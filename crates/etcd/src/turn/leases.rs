@@ -8,9 +8,9 @@ use crate::attached::{LATER, OUTDATED};
 use crate::row::Lease;
 use crate::store::{read, write};
 
-/// Seconds of a lease that a recovery has lost, but not its keys. Its own time is not known, and
+/// Seconds of a lease that is lost while its keys are not. Its own time is not known, and
 /// ending too late is the lesser harm.
-const LOST_LEASE: i64 = 3600;
+pub(crate) const LOST_LEASE: i64 = 3600;
 
 impl<A: Access> Turn<'_, A> {
     pub(super) async fn lease(&mut self, id: i64) -> Done<Option<Lease>> {

@@ -1,5 +1,6 @@
 //! Requests in forms that etcd takes, and that do not fit a script.
 
+use http::Request;
 use serde_json::{Value, json};
 
 use crate::server::Server;
@@ -78,6 +79,12 @@ async fn versions_and_statuses_of_http_are_those_of_etcd() {
     let version = page("/version").await["etcdserver"].take();
     assert!(version.as_str().unwrap().starts_with("3."), "{version}");
     assert_eq!(server.call("maintenance/status", None, json!({})).await["version"], version);
+    for method in ["HEAD", "OPTIONS"] {
+        assert_eq!(server.status(Request::builder().method(method).uri("/health"), "").await, 200);
+    }
+    // Its code was that of a compacted revision.
+    let long = format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "AAAA".repeat(700_000));
+    assert_eq!(server.status(Request::post("/v3/kv/put"), &long).await, 429);
     for (path, request, status) in [
         ("kv/put", r#"{"key": "YQ=="}"#, 200),
         ("kv/put", "{}", 400),
@@ -91,5 +98,18 @@ async fn versions_and_statuses_of_http_are_those_of_etcd() {
     ] {
         let answer = server.respond(&format!("/v3/{path}"), request).await;
         assert_eq!(answer.status(), status, "{path} {request}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_may_come_as_metadata_of_the_gateway() {
+    let (server, root) = (Server::start().await, json!({ "name": "root", "password": "secret" }));
+    server.call("auth/user/add", None, root.clone()).await;
+    server.call("auth/user/grant", None, json!({ "user": "root", "role": "root" })).await;
+    server.call("auth/enable", None, json!({})).await;
+    let login = server.call("auth/authenticate", None, root).await;
+    for (header, status) in [("grpc-metadata-token", 200), ("other", 400)] {
+        let asked = Request::post("/v3/kv/range").header(header, login["token"].as_str().unwrap());
+        assert_eq!(server.status(asked, r#"{"key": "YQ=="}"#).await, status);
     }
 }

@@ -248,6 +248,33 @@ async fn a_source_that_was_restored_is_imported_anew() {
     assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&source).await));
 }
 
+/// The newest keys were short-lived, and their number was all that was compared.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_source_is_noticed_behind_keys_that_came_and_went() {
+    // Only the first history has changed a key that stays, only the second, or neither.
+    for (lost, new) in [("k1", "lock0"), ("lock0", "k1"), ("lock0", "lock0")] {
+        let (before, source) = (Server::start().await, Server::start().await);
+        let target = Target::new().await;
+        for (server, key) in [(&before, lost), (&source, new)] {
+            fill(server).await;
+            put(server, key, "changed", 0).await;
+            for lock in 0..17 {
+                put(server, &format!("lock{lock}"), "", 0).await;
+            }
+        }
+        target.import(&from(&before)).await.unwrap();
+        for server in [&before, &source] {
+            server
+                .call("kv/deleterange", None, json!({ "key": "lock", "range_end": "locl" }))
+                .await;
+        }
+        assert!(target.import(&from(&before)).await.unwrap().is_continued);
+        take_for_source(&target, &source).await;
+        assert_eq!(target.import(&from(&source)).await.unwrap().is_continued, lost == new);
+        assert_eq!(in_order(&all(&target.serve().await).await), in_order(&all(&source).await));
+    }
+}
+
 /// One put made the rows of several revisions last, and no import was taken any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_key_is_changed_until_an_interrupted_import_has_ended() {
@@ -270,7 +297,10 @@ async fn no_key_is_changed_until_an_interrupted_import_has_ended() {
         let (mut file, other) = (tempfile::NamedTempFile::new().unwrap(), Target::new().await);
         file.write_all(&imported.snapshot().await).unwrap();
         other.import(&Source::File(file.path().to_path_buf())).await.unwrap();
-        assert_eq!(in_order(&all(&other.serve().await).await), in_order(&expected));
+        let saved = other.serve().await;
+        assert_eq!(in_order(&all(&saved).await), in_order(&expected));
+        let lease = saved.call("lease/timetolive", None, json!({ "ID": "7" })).await;
+        assert_eq!(lease["grantedTTL"], "1000", "its keys would end at once");
 
         import(&db, &source, &mut |_| {}).await.unwrap();
         let said = imported.call("kv/put", None, json!({ "key": "k1" })).await;
@@ -332,6 +362,21 @@ async fn a_password_is_no_obstacle_if_the_source_has_no_users() {
     let (server, user) = (Server::start().await, Some(("root".into(), "secret".into())));
     let remote = Remote { address: server.address.to_string(), user, ..Remote::default() };
     Source::Server(remote).check().await.unwrap();
+}
+
+/// All that it said was "transport error".
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_that_hangs_up_is_asked_about_its_tls() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let remote =
+        Remote { address: listener.local_addr().unwrap().to_string(), ..Remote::default() };
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let _ = stream.readable().await;
+        }
+    });
+    let said = Source::Server(remote).check().await.unwrap_err().to_string();
+    assert!(said.contains("ETCDCTL_CACERT") || said.contains("no connection"), "{said}");
 }
 
 /// Its keys stayed for ever.

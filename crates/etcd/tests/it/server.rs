@@ -164,6 +164,12 @@ impl Server {
         self.connect().await.send_request(asked).await.unwrap()
     }
 
+    /// Sends any request; returns the status.
+    pub(crate) async fn status(&self, asked: http::request::Builder, text: &str) -> u16 {
+        let asked = asked.header("host", "test").body(Full::new(text.to_string().into())).unwrap();
+        self.connect().await.send_request(asked).await.unwrap().status().as_u16()
+    }
+
     async fn connect(&self) -> hyper::client::conn::http1::SendRequest<Full<Bytes>> {
         let stream = TcpStream::connect(self.address).await.unwrap();
         let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
