@@ -202,7 +202,8 @@ impl Target {
         open(&directory).map_err(|error| match error.as_storage() {
             Some(storage::Error::NotADatabase { .. }) if is_empty(&directory) => self.missing(),
             Some(storage::Error::NotADatabase { what, .. })
-                if what == storage::directory::NODE_ONLY =>
+                if [storage::directory::NODE_ONLY, storage::directory::NODE_LOST]
+                    .contains(&&what[..]) =>
             {
                 Failure::new(format!("{}: {what}", self.db))
             }

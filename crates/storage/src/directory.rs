@@ -111,6 +111,10 @@ pub struct NewFile {
 pub const NODE_ONLY: &str =
     "it belongs to a node of a cluster: `holm start` serves it, and holm://HOST:PORT reaches it";
 
+/// The same if only its log says so.
+pub const NODE_LOST: &str = "it belongs to a node of a cluster, and its file NODE is missing: move \
+                             the directory away, and let the node join again";
+
 /// A database directory that this process has locked.
 pub struct Directory {
     disk: Arc<dyn Disk>,

@@ -195,6 +195,8 @@ pub struct Engine {
     /// without waiting for a lock.
     log_next: AtomicU64,
     debt_hint: AtomicU64,
+    /// The watermark when no sweep was last due, or one failed: a raw timestamp.
+    swept_until: AtomicU64,
     /// The error of the last flush, if it failed.
     flush_error: Mutex<Option<String>>,
     replaced: Mutex<Replaced>,
@@ -320,7 +322,7 @@ impl Engine {
 
     /// Checks whether the active memtable is full, and sets the position of the next check.
     fn look_at_size(&self, active: &Memtable, end: Lsn) {
-        let room = self.memory.memtable_bytes.saturating_sub(active.memory_bytes());
+        let room = self.seal_bytes().saturating_sub(active.memory_bytes());
         let log_bytes = end.0.saturating_sub(self.active_start.load(Ordering::Relaxed));
         let log_room = self.log_bytes_max.saturating_sub(log_bytes);
         if room == 0 || log_room == 0 {
@@ -444,7 +446,8 @@ impl Engine {
 
     /// Returns the bytes of log to replay after a crash now.
     pub fn log_bytes(&self) -> u64 {
-        self.wal.next().0 - self.log_start.load(Ordering::Relaxed)
+        // A flush may end between the two.
+        self.wal.next().0.saturating_sub(self.log_start.load(Ordering::Relaxed))
     }
 
     /// Returns true if a memtable waits to be flushed.

@@ -15,6 +15,11 @@
 //! without taking space. It is not synced: after a crash it may be shorter or missing, and is
 //! written again.
 //!
+//! # Room for a flush
+//! Deletes reach the tables only behind all earlier writes. If one memtable of those does not fit,
+//! no delete ever frees anything. So on a disk that is getting tight the file has the length of a
+//! flush and a half. Where that would be too much of the disk, memtables are sealed early instead.
+//!
 //! # Not here
 //! Rejecting commits: [`crate::engine`] and [`crate::wal`] check [`Reserve::is_given_up`].
 
@@ -44,6 +49,15 @@ const MEMTABLES_OF_VALUES: u64 = 3;
 /// The file is extended only if this many times the added length is free.
 const ROOM_FACTOR: u64 = 2;
 
+/// A disk is tight if fewer memtables than these fit on it. Another program takes a second or more
+/// to fill that, and the reserve is looked after so often.
+const TIGHT_MEMTABLES: u64 = 64;
+
+/// The room for a flush takes at most this share of what the database can have on a tight disk,
+/// and of its data on any other, as divisors.
+const SHARE_IF_TIGHT: u64 = 4;
+const SHARE_OF_DATA: u64 = 16;
+
 /// No longer table counts, in bytes: only a length that was set by hand leads to one.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
@@ -58,6 +72,10 @@ pub(crate) struct Reserve {
     bytes_max: u64,
     /// The longest table that a compaction may write, in bytes; the maximum is at least that.
     longest_table_bytes: AtomicU64,
+    /// The length that is wanted for a flush, in bytes.
+    flush_bytes: AtomicU64,
+    /// The size of a memtable that is sure to be flushed, in bytes; the maximum unless it is short.
+    memtable_bytes_max: AtomicU64,
     /// Current length, in bytes.
     bytes: Mutex<u64>,
     /// The length with which it comes back after it was given up.
@@ -66,6 +84,8 @@ pub(crate) struct Reserve {
     is_used: AtomicBool,
     /// True if a write has failed although the disk says that it has room, as under a quota.
     is_room_wrong: AtomicBool,
+    /// True if the room for a flush could not be written, since the file was last made.
+    cannot_grow: AtomicBool,
     /// The number of operations under way that may need its space.
     users: AtomicU64,
 }
@@ -86,11 +106,14 @@ impl Reserve {
             path,
             bytes_max,
             longest_table_bytes: AtomicU64::new(0),
+            flush_bytes: AtomicU64::new(0),
+            memtable_bytes_max: AtomicU64::new(u64::MAX),
             bytes: Mutex::new(bytes),
             bytes_back,
             is_given_up,
             is_used,
             is_room_wrong: AtomicBool::new(false),
+            cannot_grow: AtomicBool::new(false),
             users,
         }
     }
@@ -136,7 +159,10 @@ impl Reserve {
         let needed = if self.users.load(Ordering::Relaxed) > 0 { wanted } else { 0 };
         if self.is_given_up() && self.has_room(wanted + needed + BYTES_MIN) {
             match self.write(&mut bytes, wanted) {
-                true => self.is_given_up.store(false, Ordering::Relaxed),
+                true => {
+                    self.is_given_up.store(false, Ordering::Relaxed);
+                    self.cannot_grow.store(false, Ordering::Relaxed);
+                }
                 false => {
                     self.is_room_wrong.store(true, Ordering::Relaxed);
                     // The next attempts have to be cheap.
@@ -151,7 +177,9 @@ impl Reserve {
     /// former length is not known: it gets the least that it has beside this much data.
     pub(crate) fn restore_after_opening(&self, table_bytes: u64, value_bytes: u64) {
         if self.is_given_up() {
-            self.bytes_back.fetch_max(self.wanted(table_bytes, value_bytes) / 2, Ordering::Relaxed);
+            let least = self.wanted(table_bytes, value_bytes) / 2;
+            let least = least.max(self.flush_bytes.load(Ordering::Relaxed));
+            self.bytes_back.fetch_max(least, Ordering::Relaxed);
             self.is_used.store(true, Ordering::Relaxed);
             self.look(table_bytes, value_bytes);
         }
@@ -174,14 +202,56 @@ impl Reserve {
 
     fn wanted(&self, table_bytes: u64, value_bytes: u64) -> u64 {
         let most = self.bytes_max.max(self.longest_table_bytes.load(Ordering::Relaxed));
-        (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, most)
-            + (value_bytes / SHARE_OF_VALUES).min(MEMTABLES_OF_VALUES * self.bytes_max)
+        let for_data = (table_bytes / SHARE_OF_TABLES).clamp(BYTES_MIN, most)
+            + (value_bytes / SHARE_OF_VALUES).min(MEMTABLES_OF_VALUES * self.bytes_max);
+        for_data.max(self.flush_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Keeps room for the flush of a memtable, in a database of `data_bytes` with its log.
+    pub(crate) fn keep_room_for_flush(&self, memtable_bytes: u64, data_bytes: u64) {
+        let mut bytes = lock(&self.bytes);
+        let tight = self.free_bytes().filter(|free| free / TIGHT_MEMTABLES < memtable_bytes);
+        let affordable = match tight {
+            Some(free) => (free + *bytes + data_bytes) / SHARE_IF_TIGHT,
+            None => data_bytes / SHARE_OF_DATA,
+        };
+        let whole = memtable_bytes.saturating_add(memtable_bytes / 2);
+        let wanted = whole.min(affordable);
+        self.flush_bytes.store(wanted, Ordering::Relaxed);
+        if self.is_given_up() {
+            return;
+        }
+        let is_due = if wanted == whole { wanted > *bytes } else { wanted > *bytes + *bytes / 8 };
+        // Under a quota, each attempt would take all the space for a moment.
+        if is_due
+            && !self.cannot_grow.load(Ordering::Relaxed)
+            && self.has_room((wanted - *bytes) * ROOM_FACTOR)
+            && !self.write(&mut bytes, wanted)
+        {
+            self.cannot_grow.store(true, Ordering::Relaxed);
+        }
+        let is_tight = tight.is_some() || self.cannot_grow.load(Ordering::Relaxed);
+        let most = if is_tight && *bytes < whole { *bytes / 3 * 2 } else { u64::MAX };
+        self.memtable_bytes_max.store(most, Ordering::Relaxed);
+    }
+
+    /// Returns the size at which a memtable has to be sealed, so that its flush fits in the file.
+    pub(crate) fn memtable_bytes_max(&self) -> u64 {
+        self.memtable_bytes_max.load(Ordering::Relaxed)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes(self.path.parent().unwrap_or(&self.path)).ok().flatten()
+    }
+
+    /// Returns true if the longest table can be written again, and the manifest with it.
+    pub(crate) fn has_room_for_table(&self) -> bool {
+        self.has_room(self.longest_table_bytes.load(Ordering::Relaxed) / 4 * 5)
     }
 
     /// Returns true unless the disk says that it has fewer bytes free.
     fn has_room(&self, bytes: u64) -> bool {
-        let folder = self.path.parent().unwrap_or(&self.path);
-        self.disk.free_bytes(folder).ok().flatten().is_none_or(|free| free >= bytes)
+        self.free_bytes().is_none_or(|free| free >= bytes)
     }
 
     /// Adapts the length of the reserve to the tables and the large values. Small changes are
@@ -287,6 +357,25 @@ mod tests {
             assert_eq!(disk.allocated_bytes(), wanted, "{table_bytes} bytes of tables");
         }
         assert!(!on(&disk).is_given_up(), "the next program finds it");
+    }
+
+    #[test]
+    fn it_holds_a_flush_if_the_disk_is_tight_or_the_database_large() {
+        for (capacity, data_bytes, length, memtable_bytes_max) in [
+            (u64::MAX, MIB, BYTES_MIN, u64::MAX),
+            (u64::MAX, 900 * MIB, 24 * MIB, u64::MAX),
+            (900 * MIB, 0, 24 * MIB, u64::MAX),
+            (24 * MIB, 0, 6 * MIB, 4 * MIB),
+        ] {
+            let disk = SimDisk::new();
+            disk.set_capacity_bytes(capacity);
+            let reserve = on(&disk);
+            reserve.restore();
+            reserve.keep_room_for_flush(16 * MIB, data_bytes);
+            reserve.shrink_to(0, 0);
+            assert_eq!(disk.allocated_bytes(), length, "{capacity}");
+            assert_eq!(reserve.memtable_bytes_max(), memtable_bytes_max);
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! | `stops.rs` | a machine that stops at any operation, also while it recovers |
 //! | `recovery.rs` | a recovery that flushes, stopped and failing anywhere |
 //! | `faults.rs` | any call that fails, once or until the disk is healed, and a full disk |
+//! | `filling.rs` | a disk that rows have filled is freed by deleting them |
 //! | `threads.rs` | power lost at any moment while many threads commit, beside the background |
 //! | `short_lives.rs` | short processes in a loop, which do not accumulate versions |
 //! | `bulk.rs` | bulk loads and checkpoints, stopped anywhere |
@@ -34,6 +35,7 @@ mod bulk;
 mod clock;
 mod day;
 mod faults;
+mod filling;
 mod history;
 mod holds;
 mod model;

@@ -55,6 +55,7 @@
 //!   deleted. Merges also gather small files, which flushes of few large values leave.
 //! * Tables that stay in upper levels longer than [`CompactionOptions::age_ms`] are compacted
 //!   downwards, unless the cost is out of proportion to what it frees.
+//! * If the disk has no room for a merge, single tables are rid of their deleted rows (`sweep`).
 //!
 //! # Readers
 //! What lies above the last level costs each reader time: a scan merges it, a point read looks into
@@ -81,6 +82,7 @@ mod rising;
 mod run;
 mod shape;
 mod steps;
+mod sweep;
 mod tiered;
 mod values;
 
@@ -98,6 +100,7 @@ pub(crate) use picker::{RISEN_PART, Scope, is_share, pick_within, unmeasured};
 pub(crate) use run::write_keys;
 pub use run::{Done, Failed, PROGRESS_BYTES, Progress, RunOptions, run, write};
 pub use shape::{InProgress, Shape, TreeShape, ValuesShape};
+pub(crate) use sweep::Sweeps;
 
 use crate::manifest::{Edit, TableMeta};
 use crate::version::TreeId;
@@ -205,6 +208,8 @@ pub enum Reason {
     Age,
     /// The table has cost readers about as much time as its compaction takes.
     Readers,
+    /// The disk is full, and tombstones above hide some of its rows.
+    Sweep,
     /// A memtable is flushed.
     Flush,
 }
@@ -241,6 +246,8 @@ pub struct Plan {
     pub reason: Reason,
     /// The tables that are read and then removed; none in a flush.
     pub inputs: Vec<Arc<TableMeta>>,
+    /// Newer tables that are only read: the versions that they hide are left out.
+    pub above: Vec<Arc<TableMeta>>,
     /// The smallest and the largest key of the inputs.
     pub keys: (Bytes, Bytes),
     /// The uppermost level of the inputs.

@@ -1,5 +1,6 @@
 //! Carries out a plan: merges the inputs, drops the garbage, writes the outputs.
 
+use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -108,14 +109,48 @@ pub fn run(
         let found = tables.find(|table| table.meta.number == meta.number);
         Arc::clone(found.expect("the inputs of a plan are live until it is done"))
     };
-    let inputs: Vec<Arc<LiveTable>> = plan.inputs.iter().map(find).collect();
-    let runs: Vec<_> = arrange(inputs, |table| &table.meta).into_iter().flatten().collect();
-    let read_bytes = (options.read_bytes / runs.len().max(1)).max(READ_BYTES_MIN);
-    let cursor = |tables| RunCursor::sequential(Run::new(tables), read_bytes);
-    let cursors = runs.into_iter().map(cursor).collect();
+    let merged = |tables: &[Arc<TableMeta>]| {
+        let tables: Vec<Arc<LiveTable>> = tables.iter().map(find).collect();
+        let runs: Vec<_> = arrange(tables, |table| &table.meta).into_iter().flatten().collect();
+        let read_bytes = (options.read_bytes / runs.len().max(1)).max(READ_BYTES_MIN);
+        let cursor = |tables| RunCursor::sequential(Run::new(tables), read_bytes);
+        Merge::new(runs.into_iter().map(cursor).collect())
+    };
     let raw_bytes = plan.inputs.iter().map(|table| table.raw_bytes).sum();
     let total = Total::Bytes { raw_bytes, bytes: plan.input_bytes() };
-    write_from(plan, Merge::new(cursors), total, version.values(), options, create, progress)
+    let above =
+        (!plan.above.is_empty()).then(|| Above { cursor: merged(&plan.above), is_sought: false });
+    let source = Source { total, values: version.values(), above };
+    write_from(plan, merged(&plan.inputs), source, options, create, progress)
+}
+
+/// The tables of [`Plan::above`], all at or below the watermark.
+struct Above {
+    cursor: Merge<RunCursor>,
+    is_sought: bool,
+}
+
+impl Above {
+    /// Returns true if they have a newer version. Keys must come in order.
+    fn hides(&mut self, key: &[u8], ts: Timestamp) -> crate::Result<bool> {
+        if !std::mem::replace(&mut self.is_sought, true) {
+            self.cursor.seek(key, Timestamp::MAX)?;
+        }
+        while let Some(entry) = self.cursor.entry() {
+            match compare(entry.key, key) {
+                Ordering::Less => _ = self.cursor.next()?,
+                order => return Ok(order.is_eq() && entry.ts > ts),
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// What a run reads beside the versions that it writes.
+struct Source<'a> {
+    total: Total,
+    values: &'a ValueFiles,
+    above: Option<Above>,
 }
 
 /// Writes the versions of a cursor, all with inline values, as the outputs of a plan: a flush.
@@ -143,8 +178,8 @@ pub(crate) fn write_keys(
     create: impl FnMut(FileKind) -> crate::Result<NewFile>,
     progress: impl FnMut(Progress) -> ControlFlow<()>,
 ) -> Result<Done, Failed> {
-    let total = Total::Keys(keys_max as u64);
-    write_from(plan, cursor, total, &ValueFiles::default(), options, create, progress)
+    let (total, values) = (Total::Keys(keys_max as u64), &ValueFiles::default());
+    write_from(plan, cursor, Source { total, values, above: None }, options, create, progress)
 }
 
 /// What a run reads in all.
@@ -160,8 +195,7 @@ enum Total {
 fn write_from(
     plan: &Plan,
     mut cursor: impl Cursor,
-    total: Total,
-    values: &ValueFiles,
+    Source { total, values, above }: Source<'_>,
     options: &RunOptions,
     create: impl FnMut(FileKind) -> crate::Result<NewFile>,
     progress: impl FnMut(Progress) -> ControlFlow<()>,
@@ -176,6 +210,7 @@ fn write_from(
         create,
         progress,
         values,
+        above,
         apart: ValueWriter::new(table.clone()),
         moved_value_bytes: 0,
         rule: Rule::new(options.watermark).with_expiring_records(options.expires_records),
@@ -247,6 +282,7 @@ struct Writer<'a, F, P> {
     apart: ValueWriter,
     moved_value_bytes: u64,
     rule: Rule,
+    above: Option<Above>,
     builder: Option<(u64, TableBuilder)>,
     created: Vec<FileId>,
     added: Vec<TableMeta>,
@@ -292,7 +328,11 @@ where
                 }
                 beneath.first().is_some_and(|(first, _)| &first[..] <= key)
             });
-            if fate == Fate::Keep {
+            let is_hidden = match &mut self.above {
+                Some(above) => above.hides(entry.key, entry.ts)?,
+                None => false,
+            };
+            if fate == Fate::Keep && !is_hidden {
                 self.entries_written += 1;
                 let last = self.builder.as_ref().and_then(|(_, builder)| builder.last_key());
                 if last.is_none_or(|last| compare(entry.key, last).is_ne()) {

@@ -20,7 +20,8 @@ use base::{KeyspaceId, Timestamp};
 use super::Engine;
 use super::by_hand::Settled;
 use crate::compaction::{
-    self, Choice, END_OF_TIME_MS, Failed, InProgress, Plan, Progress, READERS_PERCENT, Scope, Shape,
+    self, Choice, END_OF_TIME_MS, Failed, InProgress, Plan, Progress, READERS_PERCENT, Reason,
+    Scope, Shape, Sweeps,
 };
 use crate::directory::{FileId, FileKind};
 use crate::manifest::{Edit, TableMeta};
@@ -39,6 +40,11 @@ const DAMAGE_PAUSE_MS: u64 = 10 * 60 * 1000;
 #[derive(Default)]
 pub(super) struct Compactions {
     in_progress: InProgress,
+    sweeps: Sweeps,
+    /// A merge has found no space, and not all sweeps were done since.
+    lacks_space: bool,
+    /// The last sweep has found none, so a merge has the next turn.
+    has_sweep_failed: bool,
     /// When damage was last met, in milliseconds of the wall clock.
     damage_ms: u64,
     /// A thread is in [`Engine::measure_hidden`].
@@ -129,6 +135,32 @@ impl Engine {
         }
     }
 
+    /// Returns the next sweep, or `Nothing` while it waits; `None` if it is the turn of a merge.
+    fn pick_sweep(
+        &self,
+        compactions: &mut Compactions,
+        shape: &Shape,
+        watermark: Timestamp,
+    ) -> Option<Choice> {
+        let Compactions { in_progress: busy, sweeps, lacks_space, .. } = compactions;
+        // The reserve may be back as soon as the merge has removed its files.
+        let is_due = self.is_short_of_space() || (*lacks_space && self.reserve.is_used());
+        if is_due && !std::mem::take(&mut compactions.has_sweep_failed) {
+            if !busy.is_empty() {
+                // There may be room for one only.
+                return Some(Choice::Nothing);
+            }
+            let (options, next_file) =
+                (self.tables.grown(&self.compaction), self.tables.next_number());
+            if let Some(plan) = sweeps.next(shape, &options, busy, watermark, next_file) {
+                return Some(Choice::Merge(plan));
+            }
+        }
+        *lacks_space = false;
+        self.swept_until.store(watermark.raw(), Ordering::Relaxed);
+        None
+    }
+
     pub(super) fn compact(
         &self,
         now_ms: u64,
@@ -152,8 +184,10 @@ impl Engine {
             if now_ms.abs_diff(compactions.damage_ms) >= DAMAGE_PAUSE_MS {
                 compactions.in_progress.forget_damage();
             }
-            let busy = &compactions.in_progress;
-            let (choice, unmeasured) = self.pick(only, &shape, busy, watermark, now_ms);
+            let (choice, unmeasured) = match self.pick_sweep(&mut compactions, &shape, watermark) {
+                Some(sweep) => (sweep, Vec::new()),
+                None => self.pick(only, &shape, &compactions.in_progress, watermark, now_ms),
+            };
             if let Some(plan) = choice.plan() {
                 compactions.in_progress.begin(plan);
                 break (version, choice);
@@ -185,17 +219,23 @@ impl Engine {
         {
             self.leave_out(plan, path, now_ms);
         }
+        if done.as_ref().is_err_and(Error::is_disk_full) {
+            let mut compactions = lock(&self.compacting);
+            compactions.lacks_space = true;
+            compactions.has_sweep_failed = plan.reason == Reason::Sweep;
+        }
         self.end_compaction(plan);
         done
     }
 
     /// Has compactions leave out a damaged table; all of the plan's if a value file is damaged.
     fn leave_out(&self, plan: &Plan, damaged: &Path, now_ms: u64) {
-        let inputs = || plan.inputs.iter().map(|table| table.number);
-        let found = inputs().find(|number| self.tables.path(FileId::table(*number)) == damaged);
+        let mut read = plan.inputs.iter().chain(&plan.above).map(|table| table.number);
+        let found = read.find(|number| self.tables.path(FileId::table(*number)) == damaged);
         let mut compactions = lock(&self.compacting);
         compactions.damage_ms = now_ms;
-        for number in inputs().filter(|number| found.is_none_or(|found| found == *number)) {
+        let inputs = plan.inputs.iter().map(|table| table.number).filter(|_| found.is_none());
+        for number in found.into_iter().chain(inputs) {
             compactions.in_progress.add_damage(number);
         }
     }

@@ -108,6 +108,7 @@ impl Engine {
             tree: meta.tree,
             reason: Reason::Garbage,
             inputs: vec![meta.clone()],
+            above: Vec::new(),
             // Keeps tombstones, because they may delete versions in other tables.
             beneath: vec![keys.clone()],
             keys,

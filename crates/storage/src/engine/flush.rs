@@ -78,6 +78,7 @@ impl Engine {
             self.with_reserve(|| self.release_log())?;
             if has_flushed {
                 self.sized_reserve().fit_to(self.tables.live_bytes(), self.apart_bytes());
+                self.keep_room_for_flush();
             }
             Ok(has_flushed)
         });

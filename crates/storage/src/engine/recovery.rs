@@ -36,7 +36,7 @@ use super::{Engine, EngineOptions};
 use crate::Value;
 use crate::batch::decode_batch;
 use crate::compaction::CompactionOptions;
-use crate::directory::{CreateMode, Directory, NODE_ONLY};
+use crate::directory::{CreateMode, Directory, NODE_LOST};
 use crate::history::History;
 use crate::manifest::{Edit, ManifestState};
 use crate::memtable::{Memtable, Pins, Replay, Tombstones};
@@ -330,6 +330,7 @@ pub(super) fn open(
         counters: Counters::default(),
         log_next: AtomicU64::new(wal.next().0),
         debt_hint: AtomicU64::new(0),
+        swept_until: AtomicU64::new(u64::MAX),
         flush_error: Mutex::new(None),
         replaced: Mutex::default(),
         scrubbed: AtomicU64::new(0),
@@ -352,7 +353,7 @@ pub(crate) fn refuse_replicated(folder: &Path, record: &Record<'_>) -> Result<()
     if record.group == EMBEDDED_GROUP {
         return Ok(());
     }
-    Err(Error::NotADatabase { path: folder.to_path_buf(), what: NODE_ONLY.to_string() })
+    Err(Error::NotADatabase { path: folder.to_path_buf(), what: NODE_LOST.to_string() })
 }
 
 /// Visits the writes of a log record, if it belongs to the embedded group.

@@ -184,7 +184,7 @@ impl Engine {
     pub fn wants_seal(&self, needed: Lsn) -> bool {
         let view = self.view.load();
         let log_bytes = needed.0.saturating_sub(self.active_start.load(Ordering::Relaxed));
-        view.active.memory_bytes() >= self.memory.memtable_bytes || log_bytes >= self.log_bytes_max
+        view.active.memory_bytes() >= self.seal_bytes() || log_bytes >= self.log_bytes_max
     }
 
     /// Seals the active memtable, which holds complete entries. `last` is the newest timestamp in

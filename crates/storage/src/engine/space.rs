@@ -5,17 +5,19 @@
 //! | reads | go on |
 //! | commits that add something | go on until the log or a flush needs space; then `DiskFull` |
 //! | commits that delete more than they add | with the space of the reserve |
+//! | the same, once there is no room for a table | `DiskFull`, until earlier deletes can be swept |
 //! | flushes, compactions | with the space of the reserve |
 //! | once there is space again | the reserve is restored first, then everything goes on |
 //!
 //! [`Engine::look_after_disk`] detects new space, and the removal of the directory: it must be
 //! called now and then, and before a commit while [`Engine::is_short_of_space`].
 
-use base::Timestamp;
-use base::key::{anchored_record_start, record_start};
+use base::key::{anchored_record_start, decode, record_start};
+use base::{KeyspaceId, Timestamp};
 
 use super::Engine;
 use crate::batch::decode_batch;
+use crate::manifest::TableMeta;
 use crate::reserve::Reserve;
 use crate::sync::Ordering;
 use crate::wal::Lsn;
@@ -56,7 +58,21 @@ impl Engine {
 
     /// Creates the reserve of a database that was just opened, if it is missing and there is space.
     pub(super) fn restore_reserve(&self) {
+        if !self.is_read_only {
+            self.keep_room_for_flush();
+        }
         self.sized_reserve().restore_after_opening(self.tables.live_bytes(), self.apart_bytes());
+    }
+
+    pub(super) fn keep_room_for_flush(&self) {
+        let data_bytes = self.tables.live_bytes() + self.apart_bytes() + self.log_bytes();
+        self.reserve.keep_room_for_flush(self.memory.memtable_bytes as u64, data_bytes);
+    }
+
+    /// Returns the size at which the active memtable is sealed, in bytes.
+    pub(super) fn seal_bytes(&self) -> usize {
+        let fits = usize::try_from(self.reserve.memtable_bytes_max()).unwrap_or(usize::MAX);
+        self.memory.memtable_bytes.min(fits)
     }
 
     /// Returns the bytes of large values that tables refer to.
@@ -78,6 +94,7 @@ impl Engine {
         match appended {
             Err(Error::DiskFull { .. }) if Balance::of(payload).shrinks() => {
                 self.reserve.give_up();
+                self.check_space_for(payload)?;
                 self.wal.append_from_reserve(ts, payload, payload_crc)
             }
             appended => appended,
@@ -90,15 +107,31 @@ impl Engine {
     }
 
     /// Fails if the disk is full and the transaction makes the database grow by more than the
-    /// record of its outcome.
+    /// record of its outcome, or its deletes have to wait for earlier ones.
     ///
     /// # Errors
     /// `DiskFull`.
     pub fn check_space_for(&self, payload: &[u8]) -> Result<()> {
-        match self.is_short_of_space() && Balance::of(payload).grows() {
+        match self.is_short_of_space() {
+            true => self.check_balance(&Balance::of(payload)),
+            false => Ok(()),
+        }
+    }
+
+    fn check_balance(&self, balance: &Balance) -> Result<()> {
+        match balance.grows() || (balance.deletes_rows && self.awaits_sweep()) {
             true => Err(Error::DiskFull { path: self.directory.wal_path() }),
             false => Ok(()),
         }
+    }
+
+    /// Returns true if more deletes would take the room that the earlier ones need to free their
+    /// rows, once the watermark has passed them.
+    fn awaits_sweep(&self) -> bool {
+        let swept = Timestamp::from_raw(self.swept_until.load(Ordering::Relaxed));
+        let swept = swept.min(self.pins.watermark());
+        let waits = |meta: &TableMeta| meta.tombstones > 0 && meta.ts_max() > swept;
+        !self.reserve.has_room_for_table() && self.version().tables().any(|it| waits(&it.meta))
     }
 
     /// The same for a part of a transaction, which may also write nothing. `None` deletes a key.
@@ -114,10 +147,7 @@ impl Engine {
         }
         let mut balance = Balance::default();
         writes.for_each(|(key, value)| balance.count(key, value));
-        match balance.grows() {
-            true => Err(Error::DiskFull { path: self.directory.wal_path() }),
-            false => Ok(()),
-        }
+        self.check_balance(&balance)
     }
 
     /// Returns true if a node's log has room for some records with `payload_bytes` bytes of payload
@@ -188,8 +218,12 @@ impl Engine {
             self.remove_spares(1);
         }
         if self.reserve.is_given_up() || self.reserve.is_used() {
-            self.sized_reserve().look(self.tables.live_bytes(), self.apart_bytes());
+            let (tables, values) = (self.tables.live_bytes(), self.apart_bytes());
+            let look = || self.sized_reserve().look(tables, values);
+            // A flush that has failed is tried again.
+            _ = if self.wants_flush() { self.reserve.while_needed(look) } else { look() };
         }
+        self.keep_room_for_flush();
         // They may need more space than the reserve did.
         self.wal.write_unwritten(on_durable);
     }
@@ -204,6 +238,8 @@ impl Engine {
 #[derive(Default)]
 struct Balance {
     deletes: usize,
+    /// Not only entries of the catalogue: that of a hold may be what keeps the watermark back.
+    deletes_rows: bool,
     added_bytes: usize,
 }
 
@@ -212,13 +248,16 @@ impl Balance {
         let mut balance = Balance::default();
         match decode_batch(payload, |key, value| balance.count(key, value.as_put())) {
             Ok(_) => balance,
-            Err(_) => Balance { deletes: 0, added_bytes: payload.len() },
+            Err(_) => Balance { added_bytes: payload.len(), ..Balance::default() },
         }
     }
 
     fn count(&mut self, key: &[u8], value: Option<&[u8]>) {
         match value {
-            None => self.deletes += 1,
+            None => {
+                self.deletes += 1;
+                self.deletes_rows |= decode(key).is_none_or(|(id, _)| id != KeyspaceId::CATALOGUE);
+            }
             // The record of the outcome repeats keys of the transaction, however long they are.
             Some(_) if anchored_record_start(key).or(record_start(key)).is_some() => {}
             Some(value) => self.added_bytes += key.len() + value.len(),

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::compaction::{
     Choice, CompactionOptions, Failed, InProgress, PROGRESS_BYTES, Plan, Progress, RunOptions,
-    Shape, ValuesShape, flush_plan, pick, run, write, write_keys,
+    Shape, Sweeps, ValuesShape, flush_plan, pick, run, write, write_keys,
 };
 use crate::directory::FileId;
 use crate::iterator::{Merge, RunCursor};
@@ -71,6 +71,20 @@ fn settle(fixture: &mut Fixture, watermark: u64) {
     }
 }
 
+/// Sweeps until no table is left for that.
+fn sweep(sweeps: &mut Sweeps, fixture: &mut Fixture, watermark: u64) {
+    let (at, none) = (Timestamp::from_raw(watermark), InProgress::default());
+    for _ in 0..=fixture.version.tables().count() {
+        let (version, shape) = (fixture.version.clone(), Shape::from(&fixture.version));
+        let Some(plan) = &sweeps.next(&shape, &small(), &none, at, fixture.next) else { return };
+        let create = |kind| Ok(fixture.create(kind));
+        let done = run(plan, &version, &run_options(watermark), create, proceed);
+        fixture.apply(&done.unwrap().edit);
+        assert_eq!(fixture.version.check_invariants(), Ok(()));
+    }
+    panic!("each table is swept once");
+}
+
 /// Flushes versions into the fixture's tree.
 fn flush(fixture: &mut Fixture, versions: &Versions, watermark: u64) -> Edit {
     flush_with(&small(), fixture, versions, watermark)
@@ -114,13 +128,16 @@ proptest! {
     #[test]
     fn answers_stay_the_same_whatever_is_compacted(history in histories()) {
         let mut fixture = Fixture::new();
-        let mut all = Versions::new();
+        let (mut all, mut sweeps) = (Versions::new(), Sweeps::default());
         let mut watermark = 0;
         for (versions, lag) in &history {
             all.extend(versions.clone());
             watermark = watermark.max((all.len() as u64).saturating_sub(*lag));
             let edit = flush(&mut fixture, versions, watermark);
             fixture.apply(&edit);
+            if lag % 2 == 0 {
+                sweep(&mut sweeps, &mut fixture, watermark);
+            }
             settle(&mut fixture, watermark);
             for key in 0..40 {
                 let key = [b'k', key];
@@ -308,4 +325,35 @@ fn no_table_lies_across_a_place_where_keys_are_appended() {
     check(
         &run(merge.plan().unwrap(), &version, &run_options(0), create, proceed).unwrap().edit.added,
     );
+}
+
+#[test]
+fn a_sweep_that_fails_lets_others_go_first_and_late_tombstones_count() {
+    let (mut fixture, mut sweeps) = (Fixture::new(), Sweeps::default());
+    let mut write = |keys: std::ops::Range<u8>, ts, value: Option<Vec<u8>>| {
+        let versions = keys.map(|key| (position(&[b'k', key], ts), value.clone())).collect();
+        let edit = flush(&mut fixture, &versions, 0);
+        fixture.apply(&edit);
+    };
+    write(0..100, 1, Some(vec![7]));
+    write(100..200, 2, Some(vec![7]));
+    write(50..150, 3, None);
+    let (shape, none) = (Shape::from(&fixture.version), InProgress::default());
+    let mut tried = |watermark| {
+        let plan = sweeps.next(&shape, &small(), &none, Timestamp::from_raw(watermark), 1000)?;
+        Some(plan.inputs[0].number)
+    };
+    assert_eq!(tried(2), None);
+    assert_ne!(tried(9).unwrap(), tried(9).unwrap());
+    let rows = |fixture: &Fixture| {
+        fixture.version.tables().map(|it| it.meta.entries - it.meta.tombstones).sum::<u64>()
+    };
+    sweep(&mut sweeps, &mut fixture, 9);
+    assert_eq!(rows(&fixture), 100);
+    // These were still in a memtable when the watermark passed them.
+    let late =
+        flush(&mut fixture, &(0..30).map(|key| (position(&[b'k', key], 4), None)).collect(), 9);
+    fixture.apply(&late);
+    sweep(&mut sweeps, &mut fixture, 9);
+    assert_eq!(rows(&fixture), 70);
 }

@@ -1,0 +1,121 @@
+//! A disk that the database fills by itself, with rows that do not compress. Deleting them has to
+//! give the space back, without any help from outside.
+
+use std::time::Duration;
+
+use env::{ManualClock, SeededRandom, SimDisk};
+use holm::{Db, Durability, Options};
+
+use crate::world::open;
+
+const RETENTION: Duration = Duration::from_secs(60);
+
+/// Rows of one transaction.
+const TOGETHER: usize = 20;
+
+struct Filled {
+    clock: ManualClock,
+    db: Db,
+    /// In their order.
+    keys: Vec<[u8; 8]>,
+}
+
+/// Writes until the database has refused that for a while.
+fn filled(capacity_bytes: u64, memory_bytes: usize, value_bytes: usize) -> Filled {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+    disk.set_capacity_bytes(capacity_bytes);
+    let options = Options::new().memory(memory_bytes).retention(RETENTION);
+    let db = open(&disk, &clock, &options.durability(Durability::Buffered)).unwrap();
+    let (rows, mut random) = (db.keyspace("rows").unwrap(), SeededRandom::new(1));
+    let (mut keys, mut refusals) = (Vec::new(), 0);
+    while refusals < 5 {
+        let (mut txn, mut next) = (db.begin(), || random.next_u64().to_be_bytes());
+        let some = Vec::from_iter((0..TOGETHER).map(|_| next()));
+        for key in &some {
+            let value = Vec::from_iter((0..value_bytes / 8).flat_map(|_| next()));
+            txn.put(&rows, key, value).unwrap();
+        }
+        match txn.commit() {
+            Ok(_) => {
+                keys.extend(some);
+                refusals = 0;
+            }
+            Err(error) => {
+                assert!(error.is_disk_full(), "{error}");
+                refusals += 1;
+                clock.advance(1000);
+                db.maintain();
+            }
+        }
+    }
+    keys.sort_unstable();
+    Filled { clock, db, keys }
+}
+
+impl Filled {
+    fn pass_retention(&self) {
+        for _ in 0..8 {
+            self.clock.advance(RETENTION.as_millis() as u64 / 2);
+            self.db.maintain();
+        }
+    }
+
+    /// Deletes rows. One that is refused has to work after the retention.
+    fn delete(&self, keys: &[[u8; 8]]) {
+        let rows = self.db.keyspace("rows").unwrap();
+        for some in keys.chunks(TOGETHER) {
+            let delete =
+                || self.db.transact(|txn| some.iter().try_for_each(|key| txn.delete(&rows, key)));
+            if delete().is_err() {
+                self.pass_retention();
+                delete().unwrap_or_else(|error| panic!("{error}"));
+            }
+        }
+    }
+}
+
+/// Fills a disk, and deletes every second row or the first half. The others stay, and there is room
+/// for a third of the deleted ones again.
+fn check_half(capacity_mib: u64, memory_mib: usize, value_bytes: usize, is_scattered: bool) {
+    let full = filled(capacity_mib << 20, memory_mib << 20, value_bytes);
+    let is_gone =
+        |at: usize| if is_scattered { at.is_multiple_of(2) } else { at < full.keys.len() / 2 };
+    let part = |wanted| {
+        let keys = full.keys.iter().enumerate().filter(|(at, _)| is_gone(*at) == wanted);
+        Vec::from_iter(keys.map(|(_, key)| *key))
+    };
+    full.delete(&part(true));
+    full.pass_retention();
+    let (db, rows) = (&full.db, full.db.keyspace("rows").unwrap());
+    let now = db.snapshot();
+    assert!(now.scan(&rows, ..).map(|row| row.unwrap().into_parts().0.to_vec()).eq(part(false)));
+    let mut random = SeededRandom::new(2);
+    for key in part(true).iter().step_by(3) {
+        db.put(&rows, key, Vec::from_iter((0..value_bytes).map(|_| random.next_u64() as u8)))
+            .unwrap();
+    }
+    db.verify().unwrap();
+}
+
+/// The last flush of rows did not fit in the reserve, and all deletes waited behind it for ever.
+#[test]
+fn deletes_get_past_the_last_rows_in_memory() {
+    check_half(20, 32, 1000, false);
+}
+
+#[test]
+fn a_disk_for_less_than_one_memtable_is_freed() {
+    check_half(14, 256, 1000, false);
+}
+
+/// No merge had room for its output.
+#[test]
+fn rows_are_freed_without_room_for_a_merge() {
+    check_half(14, 4, 1000, true);
+}
+
+/// Their tombstones took all the room that was left.
+#[test]
+fn short_rows_are_freed_in_several_goes() {
+    check_half(8, 4, 104, true);
+}
