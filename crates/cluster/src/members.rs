@@ -32,6 +32,8 @@ pub struct Member {
     pub is_gone: bool,
     /// Another group needs its node, so it stays as a learner even if it is gone.
     pub is_needed: bool,
+    /// Its disk has been full for a while. It gets no vote, and gives its own to one that is ready.
+    pub is_full: bool,
 }
 
 /// Returns the voters and learners that a group should have, if they differ from the current ones.
@@ -49,10 +51,17 @@ pub fn next_members(
     let is_ready = |id: &ReplicaId| known(*id).is_some_and(|member| member.is_ready);
     let mut voters = config.voters.clone();
     let mut learners: Vec<_> = config.learners.iter().copied().filter(|id| !is_gone(id)).collect();
-    let mut spares: Vec<_> = learners.iter().copied().filter(is_ready).collect();
+    let is_full = |id: &ReplicaId| known(*id).is_some_and(|member| member.is_full);
+    let is_spare = |id: &ReplicaId| is_ready(id) && !is_full(id);
+    let mut spares: Vec<_> = learners.iter().copied().filter(is_spare).collect();
     for voter in voters.iter_mut().filter(|id| is_gone(id)) {
         if !spares.is_empty() {
             *voter = spares.remove(0);
+        }
+    }
+    for voter in voters.iter_mut().filter(|id| is_full(id) && !is_gone(id)) {
+        if !spares.is_empty() {
+            learners.push(std::mem::replace(voter, spares.remove(0)));
         }
     }
     while voters.len() < wanted {
@@ -95,7 +104,19 @@ mod tests {
     use super::*;
 
     fn member(id: u64, is_ready: bool) -> Member {
-        Member { id: ReplicaId(id), is_ready, is_gone: false, is_needed: false }
+        Member { id: ReplicaId(id), is_ready, is_gone: false, is_needed: false, is_full: false }
+    }
+
+    /// One more failure stopped the cluster, while a node with space stood by.
+    #[test]
+    fn a_full_node_gives_its_vote_away_and_gets_none() {
+        let next = |full: &[u64]| {
+            let others =
+                [2, 3, 4].map(|id| Member { is_full: full.contains(&id), ..member(id, true) });
+            next_members(&Config::new(&[1, 2, 3], &[4]), &others, 3)
+        };
+        assert_eq!(next(&[2]), Some(([1, 3, 4].map(ReplicaId).to_vec(), vec![ReplicaId(2)])));
+        assert_eq!((next(&[4]), next(&[2, 4])), (None, None));
     }
 
     #[test]
@@ -132,6 +153,7 @@ mod tests {
                 is_ready: ready.contains(&id.0),
                 is_gone: gone.contains(&id.0),
                 is_needed: false,
+                is_full: false,
             };
             let others: Vec<_> = config.members().iter().map(member).collect();
             let next = next_members(&config, &others, 3);

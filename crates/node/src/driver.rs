@@ -74,7 +74,9 @@ pub(crate) struct Driver {
     answers: HashMap<u64, Answer<Response>>,
     requests: u64,
     joining: Vec<Joining>,
-    taken: members::Taken,
+    /// The members whose addresses newer nodes have, and those whose disks are full.
+    taken: members::Lasting,
+    full: members::Lasting,
     /// The voters that this node, as the leader, has sent all addresses to, and those addresses.
     told: Option<(Vec<ReplicaId>, Addresses)>,
     /// The cluster version that the program of each other node understands.
@@ -143,7 +145,8 @@ impl Driver {
             answers: HashMap::new(),
             requests: 0,
             joining: Vec::new(),
-            taken: members::Taken::default(),
+            taken: members::Lasting::default(),
+            full: members::Lasting::default(),
             told: None,
             versions: HashMap::new(),
             leadership: Leadership::Unknown,
@@ -501,7 +504,6 @@ impl Driver {
             }
             (self.weakest, self.newest) = (None, self.node.newest_write());
             let (mut placement, mut actions) = (self.shared.placement(), Vec::new());
-            placement.set_full(self.node.engine().is_short_of_space());
             self.placer.place(
                 &mut self.node,
                 &mut placement,

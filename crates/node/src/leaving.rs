@@ -147,7 +147,14 @@ impl Node {
             let rank = |it: &&MemberStatus| {
                 (status.broken_links.between(it.node, &stay), it.behind, it.silent_ms)
             };
-            let Some(spare) = spares.min_by_key(rank) else {
+            let (full, spares): (Vec<_>, Vec<_>) = spares.partition(|it| it.is_full);
+            let Some(spare) = spares.into_iter().min_by_key(rank) else {
+                if let Some(MemberStatus { node: full, .. }) = full.first() {
+                    return Err(format!(
+                        "node {full} would have to vote in place of node {node}, and its disk is \
+                         full: give it space first"
+                    ));
+                }
                 // Then a shard may have no majority without this node.
                 let mut silent = status.members.iter().filter(|it| !it.answers() && !it.is_drained);
                 if let Some(silent) = silent.find(|it| it.node != node) {

@@ -405,8 +405,9 @@ impl Node {
             None => member.node != status.node && member.is_voter && member.failure.is_none(),
         });
         let handicap = |node| self.shared.placement().handicap(node);
-        let rank =
-            |it: &&crate::MemberStatus| (!it.answers(), handicap(it.node), it.behind, it.silent_ms);
+        let rank = |it: &&crate::MemberStatus| {
+            (!it.answers(), it.is_full, handicap(it.node), it.behind, it.silent_ms)
+        };
         let Some(heir) = others.min_by_key(rank) else {
             return refused(match wanted {
                 Some(node) => format!("there is no node {node}: `holm cluster` lists them"),
@@ -418,6 +419,9 @@ impl Node {
             return refused(format!(
                 "node {node} has no vote, so it cannot lead: `holm cluster` shows those that vote"
             ));
+        }
+        if wanted.is_some() && heir.is_full && !self.shared.placement().is_full(status.node) {
+            return refused(format!("the disk of node {node} is full: give it space first"));
         }
         match self.ask(Request::Transfer(ReplicaId(node.0)), HAND_OVER_TIME) {
             Some(Response::Done) => {}

@@ -208,6 +208,9 @@ impl Placer {
     ) {
         let pause_ms = (self.own.len() as u64 / SHARDS_PER_MS).min(ANNOUNCE_MS);
         self.due_at = now.after(placement.ticks(pause_ms));
+        placement.set_full(node.engine().is_short_of_space());
+        let full = placement.layout().nodes.keys().filter(|it| placement.is_full(**it));
+        node.set_full_nodes(&Vec::from_iter(full.map(|it| ReplicaId(it.0))));
         // Where each node has each shard, those without a vote stand by.
         let is_due = now >= self.asked_removed_at.after(placement.ticks(ASK_REMOVED_MS));
         if is_due && !placement.layout().is_everywhere() {

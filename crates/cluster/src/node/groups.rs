@@ -113,6 +113,7 @@ impl Node {
             Replica::open(&self.engine, (id, group), options, version_max, state, log, self.now);
         let mut replica = opened?;
         replica.set_time(self.now, self.wall_ms);
+        replica.set_full_nodes(self.full_nodes.clone());
         replica.set_waker(self.agenda.waker(group, &self.waker));
         self.clock.iter().for_each(|clock| replica.set_clock(clock.clone()));
         Ok(replica)

@@ -137,6 +137,8 @@ pub struct Node {
     suspects: Suspects,
     waker: Waker,
     clock: Option<LeaseClock>,
+    /// The nodes whose disks are known to be full.
+    full_nodes: Arc<[ReplicaId]>,
     opened_at: Ticks,
     now: Ticks,
     wall_ms: u64,
@@ -478,6 +480,16 @@ impl Node {
     pub fn set_clock(&mut self, clock: &LeaseClock) {
         self.clock = Some(clock.clone());
         self.each(|replica| replica.set_clock(clock.clone()));
+    }
+
+    /// Sets the nodes whose disks are full. No replica leaves the leadership to one of them.
+    pub fn set_full_nodes(&mut self, nodes: &[ReplicaId]) {
+        if *self.full_nodes != *nodes {
+            self.full_nodes = nodes.into();
+            for (_, replica) in self.replicas.iter_mut() {
+                replica.set_full_nodes(self.full_nodes.clone());
+            }
+        }
     }
 
     /// Sets the newest cluster version that the programs of all members of a group understand. If

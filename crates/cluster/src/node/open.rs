@@ -92,6 +92,7 @@ impl Node {
             suspects: Suspects::default(),
             waker: Waker::noop().clone(),
             clock: None,
+            full_nodes: Arc::default(),
             opened_at: now,
             now,
             wall_ms: 0,

@@ -2,8 +2,9 @@
 //! those of the others.
 //!
 //! # Full
-//! Commits that add data are refused until there is space, and another node may have some. If the
-//! leadership comes back, the others have none either, and it stays for a while.
+//! Commits that add data are refused until there is space, and another node may have some. If all
+//! are known to be full, the leader stays: a new one keeps all versions for a while, so deleted
+//! rows would never go. If the leadership comes back all the same, it stays for a while.
 //!
 //! A follower drops entries that its log has no room for, as if they had been lost on their way. It
 //! gets them again when there is space. Nor does it take snapshots. It votes meanwhile, until the
@@ -32,9 +33,12 @@
 //! The others can overtake a write only if their disks are faster. So if all are equally slow, the
 //! leadership stays.
 
+use std::sync::Arc;
+
 use raft::{Body, LogIndex, Message, Other, ReplicaId, Role, Ticks};
 
 use super::Replica;
+use crate::ids::node_of;
 use crate::node::Output;
 use crate::state::FIRST_POSITION;
 
@@ -165,9 +169,13 @@ impl Replica {
         }
     }
 
-    /// Returns the voter with the longest log of those that answer.
+    pub(crate) fn set_full_nodes(&mut self, nodes: Arc<[ReplicaId]>) {
+        self.full_nodes = nodes;
+    }
+
+    /// Returns the voter with the longest log of those that answer and have space.
     fn heir(&self) -> Option<ReplicaId> {
-        self.heir_among(|_| true)
+        self.heir_among(|other| !self.full_nodes.contains(&node_of(other.id)))
     }
 
     fn heir_among(&self, is_fit: impl Fn(&Other) -> bool) -> Option<ReplicaId> {

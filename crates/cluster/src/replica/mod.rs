@@ -165,6 +165,8 @@ pub struct Replica {
     slow_since: Option<Ticks>,
     /// When this replica handed the leadership on because its disk was full.
     was_full_at: Option<Ticks>,
+    /// The nodes whose disks are known to be full.
+    full_nodes: Arc<[ReplicaId]>,
     /// A read of this leader has failed, and when it last handed the leadership on for that.
     is_unreadable: bool,
     was_unreadable_at: Option<Ticks>,
@@ -288,6 +290,7 @@ impl Replica {
             heard_at: now,
             slow_since: None,
             was_full_at: None,
+            full_nodes: Arc::default(),
             is_unreadable: false,
             was_unreadable_at: None,
             members_version: 1,

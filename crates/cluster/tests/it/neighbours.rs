@@ -166,6 +166,23 @@ fn the_commit_that_finds_the_disk_full_takes_place_if_the_reserve_has_room_for_i
     assert!(matches!(answer, Some(Response::Committed { .. })), "{answer:?}");
 }
 
+/// The leadership went round, and each new leader kept the deleted rows for another minute.
+#[test]
+fn a_full_leader_stays_as_long_as_the_others_are_full_too() {
+    let mut nodes = Nodes::open(3, |options| options);
+    let (leader, ids) = (nodes.leader(), Vec::from_iter(nodes.nodes.iter().map(Node::id)));
+    nodes.nodes[leader].set_full_nodes(&ids);
+    nodes.disks[leader].set_capacity_bytes(nodes.disks[leader].allocated_bytes());
+    let put = put(&mut nodes, "a", 1, 100_000);
+    nodes.call(FIRST_GROUP, put);
+    nodes.run(2000);
+    assert!(nodes.nodes[leader].engine().is_short_of_space());
+    assert_eq!(nodes.leader(), leader);
+    nodes.nodes[leader].set_full_nodes(&[ids[leader], ids[(leader + 1) % 3]]);
+    nodes.run(2000);
+    assert_eq!(nodes.leader(), (leader + 2) % 3);
+}
+
 /// Opens a node again after a loss of power, on a disk that has no space even to overwrite.
 fn open_full(nodes: &mut Nodes, at: usize) -> SimDisk {
     let disk = nodes.disks[at].crash(CrashMode::LoseUnsynced);

@@ -11,12 +11,16 @@ use super::{Driver, Joining, LOOK_TICKS};
 use crate::mailbox::Answer;
 use crate::wire::Frame;
 
-/// Since when newer nodes have had the addresses of members.
-#[derive(Default)]
-pub(super) struct Taken(BTreeMap<NodeId, Ticks>);
+/// Election timeouts after which a node whose disk is full gives its vote away. A flush may make
+/// room before.
+const FULL_TIMEOUTS: u64 = 40;
 
-impl Taken {
-    /// Takes the members whose addresses are taken now.
+/// Since when something has been so for some nodes.
+#[derive(Default)]
+pub(super) struct Lasting(BTreeMap<NodeId, Ticks>);
+
+impl Lasting {
+    /// Takes the nodes for which it is so now.
     fn set(&mut self, nodes: impl Iterator<Item = NodeId>, now: Ticks) {
         let since = |node| self.0.get(&node).copied().unwrap_or(now);
         self.0 = nodes.map(|node| (node, since(node))).collect();
@@ -149,6 +153,10 @@ impl Driver {
     pub(super) fn change_members(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
         let members = config.members().into_iter().map(|id| NodeId(id.0));
         self.taken.set(members.filter(|node| addresses.is_taken(*node)), now);
+        let members = config.members().into_iter().map(|id| NodeId(id.0));
+        let full = Vec::from_iter(members.filter(|node| self.shared.placement().is_full(*node)));
+        self.full.set(full.iter().copied(), now);
+        let full_ticks = FULL_TIMEOUTS * self.options.raft.election_timeout_ticks;
         let has_enough = self.replica().raft().caught_up_at(LAG_MAX, now);
         let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
         let answers = |heard_at: Ticks| heard_at.after(silent_ticks) > now;
@@ -167,11 +175,13 @@ impl Driver {
                 is_ready: other.matched >= has_enough
                     && !other.gets_snapshot
                     && !placement.is_drained(node)
-                    && (config.is_voter(other.id) || !addresses.is_taken(node))
+                    && (config.is_voter(other.id)
+                        || !addresses.is_taken(node) && !full.contains(&node))
                     && answers(other.heard_at),
                 is_gone,
                 // Its machine may have been started without its volume, which still has the data.
                 is_needed: is_gone && placement.needs(node, is_there, |_| false).is_some(),
+                is_full: self.full.has_lasted(node, full_ticks, now),
             }
         });
         let others: Vec<_> = others.collect();
@@ -238,7 +248,7 @@ mod tests {
 
     #[test]
     fn the_time_for_which_an_address_is_taken_begins_anew_after_a_claim() {
-        let mut taken = Taken::default();
+        let mut taken = Lasting::default();
         let mut look = |nodes: &[u64], now| {
             taken.set(nodes.iter().map(|node| NodeId(*node)), Ticks(now));
             [4, 5].map(|node| taken.has_lasted(NodeId(node), 500, Ticks(now)))
