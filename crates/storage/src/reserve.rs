@@ -84,6 +84,8 @@ pub(crate) struct Reserve {
     is_used: AtomicBool,
     /// True if a write has failed although the disk says that it has room, as under a quota.
     is_room_wrong: AtomicBool,
+    /// True if little more than a flush fitted on the disk at the last look.
+    is_nearly_full: AtomicBool,
     /// True if the room for a flush could not be written, since the file was last made.
     cannot_grow: AtomicBool,
     /// The number of operations under way that may need its space.
@@ -113,6 +115,7 @@ impl Reserve {
             is_given_up,
             is_used,
             is_room_wrong: AtomicBool::new(false),
+            is_nearly_full: AtomicBool::new(false),
             cannot_grow: AtomicBool::new(false),
             users,
         }
@@ -127,6 +130,12 @@ impl Reserve {
     /// and ends once it is back after a flush, or the disk has room for a second copy of all data.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if compactions that free space come first. Commits can be refused although the
+    /// reserve was never given up: the log does not get its space.
+    pub(crate) fn wants_space(&self) -> bool {
+        self.is_given_up() || self.is_used() || self.is_nearly_full.load(Ordering::Relaxed)
     }
 
     /// Runs an operation that may need the space of the reserve.
@@ -218,6 +227,8 @@ impl Reserve {
         let whole = memtable_bytes.saturating_add(memtable_bytes / 2);
         let wanted = whole.min(affordable);
         self.flush_bytes.store(wanted, Ordering::Relaxed);
+        let is_nearly_full = tight.is_some_and(|free| free / 2 < whole);
+        self.is_nearly_full.store(is_nearly_full, Ordering::Relaxed);
         if self.is_given_up() {
             return;
         }

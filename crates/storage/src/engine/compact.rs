@@ -123,7 +123,7 @@ impl Engine {
         let options = self.tables.grown(&self.compaction);
         let options = &if self.is_at_rest() { options.while_idle() } else { options };
         let scope = Scope {
-            is_full: self.is_short_of_space() || self.reserve.is_used(),
+            is_full: self.reserve.wants_space(),
             settled_below: only.map(|settled| settled.next_file),
         };
         let watermark = only.map_or(watermark, |settled| settled.watermark);
