@@ -47,15 +47,24 @@ pub struct Addresses(BTreeMap<NodeId, Place>);
 
 impl Addresses {
     /// Stores an announced address; returns true if it is newer than the known one.
-    pub fn learn(&mut self, node: NodeId, place: Place) -> bool {
+    pub fn learn(&mut self, node: NodeId, mut place: Place) -> bool {
         let known = self.0.get(&node);
         let rank = |place: &Place| (place.since_ms, place.address.is_empty());
         if known.is_some_and(|known| rank(known) >= rank(&place)) {
             return false;
         }
-        if known.is_some_and(|known| known.address != place.address) {
+        if let Some(known) = known.cloned() {
+            // If it stays, only those that have had its address meanwhile: it may have replaced one.
+            let has_moved = known.address != place.address;
+            let has_left =
+                |other: &Place| place.follows(other) && (has_moved || !known.follows(other));
             let earlier = self.0.range_mut(..node).map(|(_, other)| other);
-            earlier.filter(|other| place.follows(other)).for_each(|other| other.address.clear());
+            earlier.filter(|other| has_left(other)).for_each(|other| other.address.clear());
+            // The news of a move may come after that of the member who has the address by now.
+            let mut later = self.0.range(NodeId(node.0.saturating_add(1))..);
+            if has_moved && later.any(|(_, later)| later.follows(&place)) {
+                place.address.clear();
+            }
         }
         self.0.insert(node, place);
         true
@@ -157,6 +166,23 @@ mod tests {
         assert!(!known.is_taken(NodeId(1)) && known.of(NodeId(1)).is_none());
         assert!(known.learn(NodeId(1), place("c:1", 2)));
         assert_eq!(known.of(NodeId(1)), Some(&place("c:1", 2)));
+    }
+
+    /// The one that had had it meanwhile was removed from the cluster for good.
+    #[test]
+    fn a_member_that_is_back_at_its_address_replaces_no_other() {
+        let news = [(NodeId(3), place("d:1", 2)), (NodeId(4), place("d:1", 3))];
+        for order in [[0, 1], [1, 0]] {
+            let mut known = Addresses::default();
+            known.learn(NodeId(3), place("c:1", 1));
+            known.learn(NodeId(4), place("d:1", 1));
+            order.into_iter().for_each(|at| _ = known.learn(news[at].0, news[at].1.clone()));
+            assert_eq!((known.is_taken(NodeId(3)), known.of(NodeId(3))), (false, None));
+            // A new node does, also if it restarts before the other one is removed.
+            known.learn(NodeId(5), place("d:1", 4));
+            known.learn(NodeId(5), place("d:1", 5));
+            assert!(known.is_taken(NodeId(4)));
+        }
     }
 
     #[test]

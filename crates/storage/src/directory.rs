@@ -113,7 +113,7 @@ pub const NODE_ONLY: &str =
 
 /// The same if only its log says so.
 pub const NODE_LOST: &str = "it belongs to a node of a cluster, and its file NODE is missing: move \
-                             the directory away, and let the node join again";
+                             the database away, and let the node join again";
 
 /// A database directory that this process has locked.
 pub struct Directory {

@@ -102,6 +102,17 @@ mod tests {
         node.facts.plans.get(&7).cloned()
     }
 
+    /// The command waited for ever, without a word.
+    #[test]
+    fn a_move_to_a_full_node_is_refused() {
+        let mut node = five_nodes(|_| {});
+        let mut facts = node.facts.clone();
+        facts.is_full = true;
+        node.heard.entry(NodeId(4)).or_default().facts = Some(facts);
+        let refused = node.move_shard(7, (NodeId(3), NodeId(4)), Ticks(1000)).unwrap_err();
+        assert!(refused.contains("node 4 is full") && node.facts.plans.is_empty(), "{refused}");
+    }
+
     /// A former leader undid a later move.
     #[test]
     fn a_node_that_was_suspended_has_no_orders_until_it_has_caught_up() {
