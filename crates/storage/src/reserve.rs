@@ -12,8 +12,8 @@
 //! ```
 //!
 //! The file is filled with bytes that do not compress, because some file systems store zeros
-//! without taking space. It is not synced: after a crash it may be shorter or missing, and is
-//! written again.
+//! without taking space. It is not synced: after a crash it may be shorter, hollow or missing, and
+//! is written again.
 //!
 //! # Room for a flush
 //! Deletes reach the tables only behind all earlier writes. If one memtable of those does not fit,
@@ -61,6 +61,9 @@ const SHARE_OF_DATA: u64 = 16;
 /// No longer table counts, in bytes: only a length that was set by hand leads to one.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
+/// Places at which a file that was found is read.
+const PLACES: u64 = 4;
+
 /// Bytes per write.
 const CHUNK_BYTES: u64 = 256 << 10;
 
@@ -97,8 +100,10 @@ impl Reserve {
     /// [`Reserve::restore`] creates it.
     pub(crate) fn find(disk: Arc<dyn Disk>, folder: &std::path::Path, bytes_max: u64) -> Reserve {
         let path = folder.join(RESERVE_NAME);
-        let file = disk.open(&path, OpenMode::Read);
-        let bytes = file.and_then(|file| file.len()).unwrap_or(0);
+        let mut bytes = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
+        if bytes >= BYTES_MIN && is_hollow(&*disk, &path, bytes) && disk.remove(&path).is_ok() {
+            bytes = 0;
+        }
         let bytes_max = bytes_max.max(BYTES_MIN);
         let is_given_up = AtomicBool::new(bytes < BYTES_MIN);
         let users = AtomicU64::new(0);
@@ -322,6 +327,17 @@ impl Reserve {
     }
 }
 
+/// Returns true if a file has zeros at one of some places: a crash has kept its length, and not its
+/// space. One that cannot be read counts as whole.
+fn is_hollow(disk: &dyn Disk, path: &std::path::Path, bytes: u64) -> bool {
+    let Ok(file) = disk.open(path, OpenMode::Read) else { return false };
+    (1..=PLACES).any(|place| {
+        let mut word = [1; 8];
+        let at = bytes / PLACES * place - word.len() as u64;
+        file.read_at(&mut word, at).is_ok() && word == [0; 8]
+    })
+}
+
 /// Returns bytes that do not compress.
 fn incompressible(len: u64) -> Vec<u8> {
     let mut bytes = vec![0; len as usize];
@@ -387,6 +403,18 @@ mod tests {
             assert_eq!(disk.allocated_bytes(), length, "{capacity}");
             assert_eq!(reserve.memtable_bytes_max(), memtable_bytes_max);
         }
+    }
+
+    /// It counted as there, and giving it up freed nothing.
+    #[test]
+    fn one_that_a_crash_has_left_hollow_is_made_anew() {
+        let disk = SimDisk::new();
+        assert!(on(&disk).restore());
+        let file = disk.open(&Path::new("db").join(RESERVE_NAME), OpenMode::Write).unwrap();
+        file.set_len(MIB).unwrap();
+        let reserve = on(&disk);
+        assert!(reserve.is_given_up() && reserve.restore());
+        assert!(!on(&disk).is_given_up());
     }
 
     #[test]

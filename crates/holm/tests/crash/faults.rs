@@ -195,6 +195,11 @@ fn when_memory_is_full_of_what_cannot_be_flushed_only_writes_are_refused() {
     db.flush().unwrap();
     let mut number = 200;
     for round in 0..3 {
+        // Or deletes would wait for the earlier ones.
+        for _ in 0..2 {
+            clock.advance(1000);
+            db.maintain();
+        }
         let past = db.now();
         // With the reserve, more could be flushed.
         let _ = disk.remove(Path::new("db/RESERVE"));

@@ -14,6 +14,8 @@ const RETENTION: Duration = Duration::from_secs(60);
 const TOGETHER: usize = 20;
 
 struct Filled {
+    disk: SimDisk,
+    options: Options,
     clock: ManualClock,
     db: Db,
     /// In their order.
@@ -25,7 +27,8 @@ fn filled(capacity_bytes: u64, memory_bytes: usize, value_bytes: usize) -> Fille
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
     disk.set_capacity_bytes(capacity_bytes);
     let options = Options::new().memory(memory_bytes).retention(RETENTION);
-    let db = open(&disk, &clock, &options.durability(Durability::Buffered)).unwrap();
+    let options = options.durability(Durability::Buffered);
+    let db = open(&disk, &clock, &options).unwrap();
     let (rows, mut random) = (db.keyspace("rows").unwrap(), SeededRandom::new(1));
     let (mut keys, mut refusals) = (Vec::new(), 0);
     while refusals < 5 {
@@ -49,7 +52,7 @@ fn filled(capacity_bytes: u64, memory_bytes: usize, value_bytes: usize) -> Fille
         }
     }
     keys.sort_unstable();
-    Filled { clock, db, keys }
+    Filled { disk, options, clock, db, keys }
 }
 
 impl Filled {
@@ -118,4 +121,17 @@ fn rows_are_freed_without_room_for_a_merge() {
 #[test]
 fn short_rows_are_freed_in_several_goes() {
     check_half(8, 4, 104, true);
+}
+
+/// The log got no segment while the reserve was there, and half of all large values may be garbage
+/// on a disk that is not known to be full.
+#[test]
+fn large_values_are_freed_after_a_restart() {
+    let full = filled(19 << 20, 16 << 20, 8000);
+    full.db.close().unwrap();
+    let full = Filled { db: open(&full.disk, &full.clock, &full.options).unwrap(), ..full };
+    full.delete(&Vec::from_iter(full.keys.iter().copied().step_by(3)));
+    full.pass_retention();
+    let used = full.disk.allocated_bytes();
+    assert!(used < 17 << 20, "{used} bytes are in use");
 }
