@@ -54,7 +54,7 @@ impl Addresses {
             return false;
         }
         if let Some(known) = known.cloned() {
-            // If it stays, only those that have had its address meanwhile: it may have replaced one.
+            // If it stays, only those that have had its address since: it may have replaced one.
             let has_moved = known.address != place.address;
             let has_left =
                 |other: &Place| place.follows(other) && (has_moved || !known.follows(other));
