@@ -384,7 +384,7 @@ impl Target<'_> {
         Ok(batch)
     }
 
-    /// Replaces the leases, in parts. One that only its keys tell of gets `missing_ttl` seconds.
+    /// Replaces the leases, in parts. A missing lease that has keys gets `missing_ttl` seconds.
     async fn write_leases(&self, mut leases: BTreeMap<i64, i64>, missing_ttl: i64) -> Result<()> {
         let store = &self.store;
         let now = store.db.snapshot().await?;

@@ -54,13 +54,14 @@ impl Addresses {
             return false;
         }
         if let Some(known) = known.cloned() {
-            // If it stays, only those that have had its address since: it may have replaced one.
+            // Members that had this address lose it. If the node has not moved, that holds only for
+            // those that had it after the node: one that had it before was replaced by it.
             let has_moved = known.address != place.address;
             let has_left =
                 |other: &Place| place.follows(other) && (has_moved || !known.follows(other));
             let earlier = self.0.range_mut(..node).map(|(_, other)| other);
             earlier.filter(|other| has_left(other)).for_each(|other| other.address.clear());
-            // The news of a move may come after that of the member who has the address by now.
+            // A move can be announced after the later claim of the same address by another member.
             let mut later = self.0.range(NodeId(node.0.saturating_add(1))..);
             if has_moved && later.any(|(_, later)| later.follows(&place)) {
                 place.address.clear();
@@ -168,7 +169,7 @@ mod tests {
         assert_eq!(known.of(NodeId(1)), Some(&place("c:1", 2)));
     }
 
-    /// The one that had had it meanwhile was removed from the cluster for good.
+    /// The member that had used the address meanwhile was removed from the cluster.
     #[test]
     fn a_member_that_is_back_at_its_address_replaces_no_other() {
         let news = [(NodeId(3), place("d:1", 2)), (NodeId(4), place("d:1", 3))];

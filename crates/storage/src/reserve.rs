@@ -58,7 +58,7 @@ const TIGHT_MEMTABLES: u64 = 64;
 const SHARE_IF_TIGHT: u64 = 4;
 const SHARE_OF_DATA: u64 = 16;
 
-/// No longer table counts, in bytes: only a length that was set by hand leads to one.
+/// Longest table that the reserve is sized for, in bytes. Only options set by hand exceed it.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
 /// Places at which a file that was found is read.

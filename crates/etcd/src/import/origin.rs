@@ -1,4 +1,4 @@
-//! What an import remembers of a running etcd, so that the next one can tell whether that has gone
+//! What an import stores about a running etcd, so that the next one can tell whether that has gone
 //! on, or was restored from an earlier snapshot. It keeps its id either way.
 //!
 //! ```text

@@ -15,12 +15,12 @@ use crate::wire::Frame;
 /// room before.
 const FULL_TIMEOUTS: u64 = 40;
 
-/// Since when something has been so for some nodes.
+/// Since when a condition, such as a full disk, has held for each node.
 #[derive(Default)]
 pub(super) struct Lasting(BTreeMap<NodeId, Ticks>);
 
 impl Lasting {
-    /// Takes the nodes for which it is so now.
+    /// Sets the nodes for which the condition holds now.
     fn set(&mut self, nodes: impl Iterator<Item = NodeId>, now: Ticks) {
         let since = |node| self.0.get(&node).copied().unwrap_or(now);
         self.0 = nodes.map(|node| (node, since(node))).collect();

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The tombstones stay, until merges fit again. So the tables do not show what was swept, and
-//! [`Sweeps`] remembers it. After a restart, tables may be swept once more.
+//! [`Sweeps`] records it. After a restart, tables may be swept once more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use super::{CompactionOptions, InProgress, Plan, Reason, Shape, TreeShape};
 use crate::manifest::TableMeta;
 use crate::version::{LEVELS, TreeId};
 
-/// A table is swept if tombstones may hide this share of its rows.
+/// A table is swept if tombstones may hide this share of its rows, as for merges on a full disk.
 const SHARE_MIN: f64 = 0.01;
 
 /// Which tables are left to be swept.
@@ -41,7 +41,7 @@ pub(crate) struct Sweeps {
 struct Due {
     /// The share of its rows that may be hidden.
     share: f64,
-    /// How often it was chosen, and is still there.
+    /// How many of its sweeps have begun. They have failed, because the table is still there.
     tries: u64,
 }
 
@@ -89,7 +89,7 @@ impl Sweeps {
         Some(Plan { above: above.cloned().collect(), ..plan })
     }
 
-    /// Forgets the tables that are gone, and takes note of the last sweep's outputs.
+    /// Removes the entries of tables that are gone, and marks the last sweep's outputs as counted.
     fn follow<'t>(&mut self, live: impl Iterator<Item = &'t TableMeta>) {
         let (last, mut numbers) = (self.last.take(), BTreeSet::new());
         for table in live {

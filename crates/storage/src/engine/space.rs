@@ -37,8 +37,8 @@ const VOTE_BYTES: u64 = 80;
 const ELECTION_BYTES: u64 = 512;
 
 impl Engine {
-    /// Returns the reserve, which is told how long tables are: it has to hold a new one. Long ones
-    /// outlive the data that made them grow.
+    /// Returns the reserve, sized for the longest table. That can be longer than new ones, because
+    /// tables do not shrink when other data is deleted.
     pub(super) fn sized_reserve(&self) -> &Reserve {
         let grown = self.tables.grown(&self.compaction).table_bytes;
         let grown = if grown > self.compaction.table_bytes { grown } else { 0 };
