@@ -1,7 +1,7 @@
 //! Says in sentences why a shard is where it is, and what keeps it from moving.
 
 use crate::addresses::NodeId;
-use crate::plan::{Layout, Next, Placed, Plan, Reason};
+use crate::plan::{Layout, Next, Placed, Plan, Reason, Room};
 use crate::usage::ALL_PROCESSORS;
 
 /// Returns what is to be said of a shard, one sentence each; nothing if it is unknown.
@@ -16,7 +16,7 @@ pub(crate) fn explain(layout: &Layout, group: u64) -> Vec<String> {
     }
     said.push(reason(layout, group, shard));
     let mut missing = shard.missing.clone();
-    missing.retain(|node| layout.nodes.contains_key(node));
+    missing.retain(|node| layout.nodes.contains_key(node) && !is_full(layout, *node));
     if !missing.is_empty() && shard.plan.as_ref().is_none_or(Plan::is_done) {
         let nodes = names(&missing);
         said.push(format!(
@@ -86,6 +86,11 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
         Some(plan) => plan.clone(),
         None => match layout.next(group, &shard.voters, &[]) {
             Next::Go(plan) => plan,
+            Next::Stay if shard.voters.iter().any(|node| is_full(layout, *node)) => {
+                let what = "the disk of one of its nodes is full: that node's shards move one at a \
+                            time, as far as nodes without a copy have room";
+                return what.to_string();
+            }
             Next::Stay => {
                 let what = "it stays there until one of them leaves the cluster, is drained, or \
                             has clearly more data or work than another node";
@@ -108,6 +113,9 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
         Reason::Zone => "so that its copies are spread more evenly over the zones".to_string(),
         Reason::Load => format!("because {} has clearly more data", names(&gone)),
         Reason::Processors => "because all its nodes are busy, and that one is not".to_string(),
+        Reason::Room if gone.iter().any(|node| is_full(layout, *node)) => {
+            format!("because the disk of {} is full", names(&gone))
+        }
         Reason::Room => format!("because the disk of {} is nearly full", names(&gone)),
         Reason::Order => "because an operator wants it".to_string(),
     };
@@ -116,12 +124,17 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
     format!("it moves{from}{to}, {why}: a new node votes once it has the data")
 }
 
+fn is_full(layout: &Layout, node: NodeId) -> bool {
+    layout.nodes.get(&node).is_some_and(|it| it.room == Room::Full)
+}
+
 /// Says why no node can take a copy.
 fn stuck(layout: &Layout, shard: &Placed, node: Option<NodeId>) -> String {
     let others = layout.nodes.iter().filter(|(node, _)| !shard.voters.contains(node));
     let others = others.map(|(node, it)| match it.is_up {
         true if it.is_damaged => format!("node {node} has a damaged file"),
-        true => format!("node {node} is drained"),
+        true if it.is_drained => format!("node {node} is drained"),
+        true => format!("the disk of node {node} is full"),
         false => format!("node {node} does not answer"),
     });
     let others: Vec<_> = others.collect();
@@ -261,6 +274,15 @@ mod tests {
         };
         let stuck = "no other node can take the copy of node 1: node 4 does not answer";
         check(4, is_alone, &[place, stuck, "node 2 has 1 with 0 MiB, node 3 has 1"]);
+        let full = |layout: &mut Layout, id| {
+            layout.nodes.entry(NodeId(id)).and_modify(|node| node.room = Room::Full);
+        };
+        check(4, |layout, _| full(layout, 1), &[place, "one of its nodes is full", load]);
+        let has_no_room = |layout: &mut Layout, _: &mut Placed| {
+            drained(layout, 1);
+            full(layout, 4);
+        };
+        check(4, has_no_room, &[place, "of node 1: the disk of node 4 is full", load]);
         let moves = "it moves from node 1 to node 4, because node 1 is drained";
         check(4, |layout, _| drained(layout, 1), &[place, moves, load]);
         let ordered = |_: &mut Layout, shard: &mut Placed| {

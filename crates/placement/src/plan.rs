@@ -8,7 +8,7 @@
 //!     Drained        an operator wants the node to be empty
 //!     Zone           a zone has at least two copies more than another
 //!     Load           a node has clearly more data than another, for its free space       balance
-//!     Room           the disk of a node is nearly full
+//!     Room           the disk of a node is full, or nearly
 //!     Processors     all its nodes are busy, and another one is not                       relief
 //!     Order          an operator has moved it. Zones and load do not move it again
 //! ```
@@ -63,6 +63,8 @@ pub enum Room {
     Scarce,
     /// It gives copies away to nodes with more room.
     Little,
+    /// It takes no commits, so its copies fall behind. It gives all away, and gets none.
+    Full,
 }
 
 /// A shard's way to other nodes.
@@ -159,9 +161,11 @@ impl Placed {
         self.usage.as_ref().map_or(0, |usage| usage.bytes)
     }
 
-    /// Returns true if it is whole, moves nowhere, and was not placed by an operator.
-    fn is_movable(&self) -> bool {
-        self.plan.is_none() && self.missing.is_empty() && self.leader.is_some()
+    /// Returns true if it moves nowhere, was not placed by an operator, and is whole but for the
+    /// copy that is `given_up`.
+    fn is_movable(&self, given_up: Option<NodeId>) -> bool {
+        let is_whole = self.missing.iter().all(|node| Some(*node) == given_up);
+        self.plan.is_none() && is_whole && self.leader.is_some()
     }
 }
 
@@ -241,7 +245,7 @@ impl Layout {
         }
         let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.is_up);
         let may_vote = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|it| it.is_usable() && it.room != Room::Little)
+            self.nodes.get(node).is_some_and(|it| it.is_usable() && it.room < Room::Little)
         };
         let has_data = voters.iter().copied().chain(learners.iter().copied().filter(may_vote));
         let (up, silent): (Vec<_>, Vec<_>) = has_data.filter(stays).partition(is_up);
@@ -355,7 +359,7 @@ impl Layout {
     /// than the time if the shard `may_wait`, because it would be copied twice otherwise.
     fn targets(&self, voters: &[NodeId], kept: &[NodeId], may_wait: bool) -> (Vec<NodeId>, bool) {
         let (mut load, busy) = (self.held(), self.busy());
-        load.retain(|node, _| !voters.contains(node));
+        load.retain(|node, _| !voters.contains(node) && self.room(*node) != Room::Full);
         let roomiest = load.keys().map(|node| self.room(*node)).min();
         load.retain(|node, _| Some(self.room(*node)) == roomiest);
         let keep_best_zones = |load: &mut BTreeMap<NodeId, _>| {
@@ -414,9 +418,9 @@ impl Layout {
         capacity == 0 || self.shards.get(&group).map_or(0, Placed::bytes) <= free() / 2
     }
 
-    /// Returns true if the disk of a node is nearly full, and that of another one is not.
+    /// Returns true if the disk of a node is nearly full at least, and another one has more room.
     pub(crate) fn is_fuller(&self, node: NodeId, other: NodeId) -> bool {
-        self.room(node) == Room::Little && self.room(other) != Room::Little
+        self.room(node) >= Room::Little && self.room(other) < self.room(node)
     }
 
     /// Returns true if a plan waits for a node whose disk is nearly full, and which may take

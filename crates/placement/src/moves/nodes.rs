@@ -263,7 +263,8 @@ impl Placement {
                 is_drained: self.is_drained(node),
                 is_damaged: facts.is_some_and(|facts| facts.is_damaged),
                 is_unfit: facts.is_some_and(|facts| facts.is_cut_off),
-                room: facts.map(|facts| facts.room).unwrap_or_default(),
+                room: facts
+                    .map_or(Room::Enough, |it| if it.is_full { Room::Full } else { it.room }),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
                 cores: usage.map_or(0, |usage| usage.cores),
                 processors: usage.map(|usage| usage.processors),

@@ -98,15 +98,16 @@ impl Layout {
         sides.sort_by(|a, b| a.pressure.total_cmp(&b.pressure));
         let mean = sides.iter().map(|side| side.pressure).sum::<f64>() / sides.len() as f64;
         let most = sides.iter().map(|side| side.held.weight()).max().unwrap_or_default();
-        let roomiest = sides.iter().map(|side| self.room(side.node)).min();
+        let rooms = sides.iter().map(|side| self.room(side.node));
+        let roomiest = rooms.min().filter(|room| *room != Room::Full);
         // A move would take the place of the next repair, at its source and its target.
         let mut plans = self.shards.values().filter_map(|shard| shard.plan.as_ref());
         let is_repairing = plans.any(|plan| plan.why == Reason::Missing);
         let reason = |from: &Side, to: &Side| match () {
-            // Disks get their space back later, so a node keeps half of what others have.
-            () if self.room(from.node) == Room::Little
-                && self.room(to.node) == Room::Enough
-                && from.held.weight() > most / 2 =>
+            // Disks get their space back later, so a node keeps half of what others have, unless
+            // its copies fall behind.
+            () if self.needs_room_of(from.node, to.node)
+                && (from.held.weight() > most / 2 || self.room(from.node) == Room::Full) =>
             {
                 Some(Reason::Room)
             }
@@ -133,8 +134,7 @@ impl Layout {
                 // Fewer partners are not worth a move from a node that would then need shards.
                 let is_needed_there = why != Reason::Room && from.pressure < mean * NOISE;
                 let sets = movable.get(&from.node).into_iter().flatten();
-                let is_full =
-                    self.room(from.node) == Room::Little && self.room(to.node) == Room::Enough;
+                let is_full = self.needs_room_of(from.node, to.node);
                 // A full disk counts for more, if no node with room would keep the zone.
                 let keeps_zones = |voters: &[NodeId]| {
                     let keeps = |to: NodeId| self.keeps_zones(voters, from.node, to);
@@ -177,10 +177,16 @@ impl Layout {
         moves
     }
 
+    /// Returns true if the disk of a node is nearly full at least, and another one has room enough.
+    fn needs_room_of(&self, node: NodeId, other: NodeId) -> bool {
+        self.room(node) >= Room::Little && self.room(other) == Room::Enough
+    }
+
     fn movable(&self) -> Movable<'_> {
         let mut all = Movable::new();
-        for (group, shard) in self.shards.iter().filter(|(_, shard)| shard.is_movable()) {
-            for node in &shard.voters {
+        let if_full = |node: NodeId| (self.room(node) == Room::Full).then_some(node);
+        for (group, shard) in &self.shards {
+            for node in shard.voters.iter().filter(|node| shard.is_movable(if_full(**node))) {
                 let sets = all.entry(*node).or_default();
                 sets.entry(&shard.voters).or_default().push((*group, shard));
             }

@@ -158,19 +158,20 @@ fn what_a_drained_or_lost_node_had_goes_to_all_others() {
     assert_eq!(twice, 0);
 }
 
-/// Nodes as "1a 2b 3", with `!` for drained, `?` for silent and `*` for damaged ones, `%` and `#`
-/// for disks that are fuller and fuller.
+/// Nodes as "1a 2b 3", with `!` for drained, `?` for silent and `*` for damaged ones, `%`, `#` and
+/// `=` for disks that are fuller and fuller.
 fn layout(nodes: &str) -> Layout {
     let node = |text: &str| {
         let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, rest) = text.split_at(end);
         let (is_drained, is_up) = (rest.contains('!'), !rest.contains('?'));
         let room = match () {
+            () if rest.contains('=') => Room::Full,
             () if rest.contains('#') => Room::Little,
             () if rest.contains('%') => Room::Scarce,
             () => Room::Enough,
         };
-        let zone = rest.trim_matches(['!', '?', '*', '%', '#']).to_string();
+        let zone = rest.trim_matches(['!', '?', '*', '%', '#', '=']).to_string();
         let is_damaged = rest.contains('*');
         let node = Candidate { zone, is_up, is_drained, is_damaged, room, ..up("") };
         (NodeId(number.parse().unwrap()), node)
@@ -294,6 +295,23 @@ fn a_disk_that_is_nearly_full_gives_shards_away_although_it_is_alone_in_its_zone
     }
     let leaves = |plan: &Plan| plan.was.contains(&NodeId(5)) && !plan.nodes.contains(&NodeId(5));
     assert!(layout.balance().iter().any(|(_, plan)| leaves(plan)));
+}
+
+/// It kept half of them, and all whose copy had fallen behind. One more failure stopped those.
+#[test]
+fn a_full_node_gives_all_shards_away_and_gets_none() {
+    let mut world = World::new(5, 20);
+    world.layout.nodes.get_mut(&NodeId(1)).unwrap().room = Room::Full;
+    for shard in world.layout.shards.values_mut().step_by(2) {
+        shard.missing.extend(shard.voters.iter().filter(|node| node.0 == 1));
+    }
+    world.settle();
+    assert_eq!(world.loads()[0], 0);
+    let voters = ids(&[1, 2, 3]);
+    assert_eq!(layout("1! 2 3 4=").next(7, &voters, &[]), Next::Stuck(Some(NodeId(1))));
+    let mut all_full = layout("1= 2= 3= 4=");
+    all_full.shards.extend((3..9).map(|it| (it, Placed { voters: voters.clone(), ..placed() })));
+    assert_eq!(all_full.balance(), []);
 }
 
 #[test]
