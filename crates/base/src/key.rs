@@ -44,8 +44,15 @@ pub const ETCD_REVISIONS: &str = "etcd-revisions";
 /// The name of the hold that keeps the past of these revisions.
 pub const ETCD_HOLD: &str = "etcd";
 
+/// The end of a key without a row, whose deletion has a full disk take a small transaction: one
+/// after which a hold can move.
+pub const FREES_THE_PAST: &[u8] = b"\0frees the past";
+
 /// The name of the keyspace whose keys are the names of the keyspaces that are being restored.
 pub const RESTORES: &str = "holm.restores";
+
+/// The beginning of the rows of the catalogue that are holds, unless a second slash follows.
+pub const HOLD_PREFIX: &[u8] = b"/hold/";
 
 /// The beginning of the rows of the catalogue that are accounts of users.
 pub const ACCOUNTS: &[u8] = b"/hold//user/";
@@ -103,6 +110,12 @@ pub fn decode(key: &[u8]) -> Option<(KeyspaceId, &[u8])> {
     let &[kind, a, b, c, d] = key.first_chunk::<PREFIX_BYTES>()?;
     let id = KeyspaceId(u32::from_be_bytes([a, b, c, d]));
     (kind == DATA).then(|| (id, &key[prefix_len(key)..]))
+}
+
+/// Returns true if an engine key is that of a hold.
+pub fn is_hold(key: &[u8]) -> bool {
+    let row = decode(key).filter(|(id, _)| *id == KeyspaceId::CATALOGUE);
+    row.and_then(|(_, row)| row.strip_prefix(HOLD_PREFIX)).is_some_and(|it| !it.starts_with(b"/"))
 }
 
 /// Returns the keyspace and the user key that a row of [`LIFETIMES`] is about.

@@ -263,6 +263,11 @@ impl Store {
     }
 }
 
+/// Returns the key that a compaction deletes, right behind that of the head and so in its shard.
+pub(crate) fn beside_head() -> Vec<u8> {
+    [&typed::encode(&HEAD)[..], base::key::FREES_THE_PAST].concat()
+}
+
 /// Revisions whose rows are deleted in one transaction. Millions would be too many for one.
 const FORGOTTEN_AT_ONCE: i64 = 20_000;
 

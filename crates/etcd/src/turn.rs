@@ -39,7 +39,7 @@ use crate::read::{Selection, record_of, user_key};
 use crate::refusal;
 use crate::row::{Deleted, Deletion, Head, Lease, Record, Revisions};
 use crate::span::{Span, is_too_long, row_key};
-use crate::store::{HEAD, Store, read, write};
+use crate::store::{HEAD, Store, beside_head, read, write};
 
 /// The shortest and the longest lease, in seconds.
 pub(crate) const LEASE_MIN: i64 = 2;
@@ -325,12 +325,16 @@ impl<'t, A: Access> Turn<'t, A> {
                 response.header = Some(header(self.revision_then()));
                 Ok(Reply::Txn(response))
             }
+            // As the first compaction of etcd.
+            Ask::Compact(0) if self.head.compacted == 0 => Ok(Reply::Done(self.head.revision)),
             Ask::Compact(revision) => {
                 if *revision <= self.head.compacted {
                     return Err(refusal::COMPACTED.into());
                 }
                 check_revision(self.head, *revision)?;
                 self.head.compacted = *revision;
+                // A full disk takes a small transaction only if it deletes something.
+                self.rows.set(Place::Revisions, beside_head(), None)?;
                 Ok(Reply::Done(self.head.revision))
             }
             Ask::Grant { id, ttl } => {

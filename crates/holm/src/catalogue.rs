@@ -14,13 +14,13 @@
 
 use std::sync::{Arc, PoisonError};
 
+use base::key::HOLD_PREFIX;
 use base::range::prefix_end;
 use base::{KeyspaceId, key};
 use storage::version::Style;
 use transaction::Direction;
 use types::{Error, KeyspaceOptions, Result};
 
-use crate::holds::HOLD_PREFIX;
 use crate::lifetimes::parts::row_by_time;
 use crate::{Db, Keyspace};
 

@@ -38,13 +38,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::key::HOLD_PREFIX;
 use base::{KeyRange, Timestamp, text};
 use bytes::Bytes;
 use env::Clock;
 use transaction::{Direction, Durability, Error, Result, Shard, TransactionOptions};
 
 use crate::catalogue::catalogue;
-use crate::holds::HOLD_PREFIX;
 
 /// How many times slower timestamps rise while they are ahead of the clock. This still allows 16
 /// million commits a millisecond, and takes a sixteenth longer to catch up than standing still.

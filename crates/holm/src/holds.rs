@@ -44,15 +44,13 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::key::HOLD_PREFIX;
 use base::{KeyRange, Timestamp};
 use types::{Durability, Error, Hold, Outcome, Result, TxnId, check_keyspace_name};
 
 use crate::Db;
 use crate::catalogue::catalogue;
 use crate::db::Inner;
-
-/// Prefix of the names of holds in the catalogue.
-pub(crate) const HOLD_PREFIX: &[u8] = b"/hold/";
 
 /// The holds of an open database.
 #[derive(Default)]

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
+use base::key::HOLD_PREFIX;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use transaction::Shard;
@@ -28,7 +29,6 @@ use types::{Error, Outcome, Result, TxnId};
 use crate::background::Background;
 use crate::catalogue::catalogue;
 use crate::db::{Inner, Open};
-use crate::holds::HOLD_PREFIX;
 use crate::{Db, Environment, Keyspace, Options};
 
 /// Where the highest number is, behind the prefix.

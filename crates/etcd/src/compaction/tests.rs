@@ -68,6 +68,42 @@ async fn a_compaction_is_finished_by_another_node() {
     assert!(held().await > before);
 }
 
+/// A database that had never been compacted stayed full.
+#[tokio::test]
+async fn a_full_disk_takes_a_compaction_between_puts_that_it_refuses() {
+    let disk = SimDisk::new();
+    let environment =
+        holm::Environment { disk: Arc::new(disk.clone()), ..holm::Environment::system() };
+    let db = holm::Options::new().open_in(environment, "db").unwrap();
+    let store = Store::open(db.clone().into()).await.unwrap();
+    // A table that is longer than the reserve, with a tombstone that waits for the hold.
+    let (other, mut random) = (db.keyspace("other").unwrap(), env::random::SeededRandom::new(1));
+    let mut txn = db.transaction().begin();
+    for _ in 0..40_000 {
+        txn.put(&other, random.below(u64::MAX).to_be_bytes(), "").unwrap();
+    }
+    txn.commit().unwrap();
+    db.delete(&other, "gone").unwrap();
+    db.flush().unwrap();
+    let writer = Writer::start(store.clone());
+    let put = || {
+        let put = PutRequest { key: "a".into(), value: vec![1; 9000], ..PutRequest::default() };
+        writer.ask(Caller::Server, Ask::Put(put))
+    };
+    put().await.unwrap();
+    put().await.unwrap();
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    while put().await.is_ok() {}
+    let held = store.kept_from().await.unwrap();
+    let compacted = writer.ask(Caller::Server, Ask::Compact(3));
+    let (before, compacted, after) = tokio::join!(put(), compacted, put());
+    assert!(before.is_err() && after.is_err());
+    compacted.unwrap();
+    // The rows of old revisions may have to wait.
+    _ = store.forget_before(3).await;
+    assert!(store.kept_from().await.unwrap() > held);
+}
+
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// A server whose time the test sets.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | reads | go on |
 //! | commits that add something | go on until the log or a flush needs space; then `DiskFull` |
-//! | commits that delete more than they add | with the space of the reserve |
+//! | commits that delete more than they add, or move a hold | with the space of the reserve |
 //! | the same, once there is no room for a table | `DiskFull`, until earlier deletes can be swept |
 //! | flushes, compactions | with the space of the reserve |
 //! | once there is space again | the reserve is restored first, then everything goes on |
@@ -12,7 +12,7 @@
 //! [`Engine::look_after_disk`] detects new space, and the removal of the directory: it must be
 //! called now and then, and before a commit while [`Engine::is_short_of_space`].
 
-use base::key::{anchored_record_start, decode, record_start};
+use base::key::{FREES_THE_PAST, anchored_record_start, decode, is_hold, record_start};
 use base::{KeyspaceId, Timestamp};
 
 use super::Engine;
@@ -254,10 +254,13 @@ impl Balance {
 
     fn count(&mut self, key: &[u8], value: Option<&[u8]>) {
         match value {
+            None if key.ends_with(FREES_THE_PAST) => self.deletes += 1,
             None => {
                 self.deletes += 1;
                 self.deletes_rows |= decode(key).is_none_or(|(id, _)| id != KeyspaceId::CATALOGUE);
             }
+            // Moving a hold may be the only way to free anything.
+            Some(_) if is_hold(key) => self.deletes += 1,
             // The record of the outcome repeats keys of the transaction, however long they are.
             Some(_) if anchored_record_start(key).or(record_start(key)).is_some() => {}
             Some(value) => self.added_bytes += key.len() + value.len(),
