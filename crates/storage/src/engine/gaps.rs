@@ -76,23 +76,30 @@ impl Known {
 
 impl Gaps {
     /// Shortens the range of a scan at `ts` by a known gap at the end where the scan begins.
-    pub(super) fn shorten(&self, range: &mut KeyRange, ts: Timestamp, direction: Direction) {
+    /// Returns true if there was one.
+    pub(super) fn shorten(
+        &self,
+        range: &mut KeyRange,
+        ts: Timestamp,
+        direction: Direction,
+    ) -> bool {
         if self.count.load(Ordering::Relaxed) == 0 {
-            return;
+            return false;
         }
-        lock(&self.known).certain.shorten(range, ts, direction);
+        let has_moved = lock(&self.known).certain.shorten(range, ts, direction);
         // The range may be empty now.
         if let Some(end) = &mut range.end {
             *end = end.clone().max(range.start.clone());
         }
+        has_moved
     }
 
-    /// Records that a reader at `ts` found no row from `start` to `end`. `has_newer` returns
-    /// whether anything was written there that the reader has not seen.
+    /// Records that a reader at `ts` found no row from `start` to `end`, but `steps` deleted keys.
+    /// `has_newer` returns whether anything was written there that the reader has not seen.
     pub(super) fn found<E>(
         &self,
         (start, end): (Bytes, Bytes),
-        ts: Timestamp,
+        (ts, steps): (Timestamp, usize),
         has_newer: impl FnOnce(&KeyRange) -> Result<bool, E>,
     ) -> Result<(), E> {
         if start >= end {
@@ -100,7 +107,7 @@ impl Gaps {
         }
         let mut known = lock(&self.known);
         // The reader is older than that gap, and would check the range in vain with each scan.
-        if known.certain.covers(&start, &end) {
+        if known.certain.uncovered(&start, &end).is_empty() {
             return Ok(());
         }
         let number = known.next;
@@ -116,7 +123,7 @@ impl Gaps {
         if let Some(at) = known.uncertain.iter().position(|(of, _)| *of == number) {
             known.uncertain.swap_remove(at);
             if matches!(has_newer, Ok(false)) {
-                known.certain.add(start, end, ts);
+                known.certain.add((start, end), ts, steps);
             }
         }
         self.count.store(known.len(), Ordering::Relaxed);
@@ -131,10 +138,8 @@ impl Gaps {
             return;
         }
         let mut known = lock(&self.known);
-        for key in keys {
-            known.uncertain.retain(|(_, range)| !range.contains(key));
-            known.certain.cut(key);
-        }
+        let Known { certain, uncertain, .. } = &mut *known;
+        certain.cut(keys.inspect(|key| uncertain.retain(|(_, range)| !range.contains(key))));
         self.count.store(known.len(), Ordering::Relaxed);
     }
 
@@ -149,91 +154,4 @@ impl Gaps {
 
 #[cfg(test)]
 #[cfg(not(shuttle))]
-mod tests {
-    use super::*;
-
-    fn bytes(text: &str) -> Bytes {
-        Bytes::copy_from_slice(text.as_bytes())
-    }
-
-    fn found(gaps: &Gaps, start: &str, end: &str, ts: u64) {
-        let has_newer = |_: &KeyRange| Ok::<bool, ()>(false);
-        gaps.found((bytes(start), bytes(end)), Timestamp::from_raw(ts), has_newer).unwrap();
-    }
-
-    /// Checks the shortened range of a reader at a timestamp.
-    fn check(gaps: &Gaps, range: [&str; 2], ts: u64, direction: Direction, left: [&str; 2]) {
-        let mut short = KeyRange { start: bytes(range[0]), end: Some(bytes(range[1])) };
-        gaps.shorten(&mut short, Timestamp::from_raw(ts), direction);
-        assert_eq!((short.start, short.end.unwrap()), (bytes(left[0]), bytes(left[1])));
-    }
-
-    #[test]
-    fn a_gap_is_passed_over_by_who_reads_later_and_ends_where_a_row_is_put() {
-        let gaps = Gaps::default();
-        found(&gaps, "b", "f", 5);
-        check(&gaps, ["b", "z"], 5, Direction::Forward, ["f", "z"]);
-        check(&gaps, ["c", "d"], 9, Direction::Forward, ["f", "f"]);
-        check(&gaps, ["a", "z"], 9, Direction::Forward, ["a", "z"]);
-        check(&gaps, ["b", "z"], 4, Direction::Forward, ["b", "z"]);
-        check(&gaps, ["a", "f"], 5, Direction::Reverse, ["a", "b"]);
-        check(&gaps, ["a", "g"], 5, Direction::Reverse, ["a", "g"]);
-        // An adjacent gap is merged with it.
-        found(&gaps, "f", "h", 7);
-        check(&gaps, ["b", "z"], 7, Direction::Forward, ["h", "z"]);
-        check(&gaps, ["b", "z"], 6, Direction::Forward, ["b", "z"]);
-        gaps.found((bytes("b"), bytes("g")), Timestamp::from_raw(6), |_| Err("checked")).unwrap();
-        gaps.cut([&b"d"[..], b"x"].into_iter());
-        check(&gaps, ["b", "z"], 9, Direction::Forward, ["d", "z"]);
-        check(&gaps, ["da", "z"], 9, Direction::Forward, ["h", "z"]);
-        check(&gaps, ["d", "z"], 9, Direction::Forward, ["d", "z"]);
-        gaps.clear();
-        check(&gaps, ["b", "z"], 9, Direction::Forward, ["b", "z"]);
-    }
-
-    #[test]
-    fn what_is_written_while_a_gap_is_looked_at_is_not_lost() {
-        let gaps = Gaps::default();
-        let (range, ts) = ((bytes("b"), bytes("f")), Timestamp::from_raw(5));
-        // The row is put before the gap is recorded: `has_newer` finds it.
-        gaps.found(range.clone(), ts, |_| Ok::<_, ()>(true)).unwrap();
-        check(&gaps, ["b", "z"], 9, Direction::Forward, ["b", "z"]);
-        // The row is put after that check: `cut` finds the gap, which no reader may use yet.
-        let look = |_: &KeyRange| {
-            check(&gaps, ["b", "z"], 9, Direction::Forward, ["b", "z"]);
-            gaps.cut([&b"c"[..]].into_iter());
-            Ok::<_, ()>(false)
-        };
-        gaps.found(range, ts, look).unwrap();
-        check(&gaps, ["b", "z"], 9, Direction::Forward, ["b", "z"]);
-    }
-
-    #[test]
-    fn many_rows_leave_few_pieces_and_both_ends() {
-        for step in [1, 777, 1999] {
-            let gaps = Gaps::default();
-            found(&gaps, "a", "z", 1);
-            let keys: Vec<String> = (0..2000).map(|n| format!("k{:04}", n * step % 2000)).collect();
-            gaps.cut(keys.iter().map(|key| key.as_bytes()));
-            assert!(lock(&gaps.known).len() <= 20);
-            check(&gaps, ["a", "z"], 1, Direction::Forward, ["k0000", "z"]);
-            check(&gaps, ["k1999a", "z"], 1, Direction::Forward, ["z", "z"]);
-        }
-    }
-
-    /// Only the last sixteen were kept, so with more queues each scan missed its own.
-    #[test]
-    fn thousands_are_kept_and_those_in_use_outlast_the_others() {
-        let gaps = Gaps::default();
-        let check_kept = |n: usize| {
-            let [start, end] = ["a", "b"].map(|side| format!("{n:05}{side}"));
-            check(&gaps, [&start, "z"], 1, Direction::Forward, [&end, "z"]);
-        };
-        for n in 0..20_000 {
-            found(&gaps, &format!("{n:05}a"), &format!("{n:05}b"), 1);
-            check_kept(0);
-        }
-        assert!(lock(&gaps.known).len() < 10_000);
-        (18_000..20_000).for_each(check_kept);
-    }
-}
+mod tests;

@@ -168,7 +168,8 @@ impl ReadPin {
     /// Returns the rows of a range in order, to be fetched batch by batch.
     pub fn rows(&self, range: KeyRange, direction: Direction) -> Rows<'_> {
         let is_done = range.is_empty();
-        Rows { pin: self, range, direction, is_done, expected: usize::MAX }
+        let wanted = Wanted { rows: usize::MAX, has_large_values: true };
+        Rows { pin: self, range, direction, is_done, wanted }
     }
 }
 
@@ -220,13 +221,26 @@ pub struct Rows<'p> {
     range: KeyRange,
     direction: Direction,
     is_done: bool,
-    expected: usize,
+    wanted: Wanted,
+}
+
+/// What the caller of a scan takes.
+#[derive(Clone, Copy)]
+struct Wanted {
+    /// About how many rows.
+    rows: usize,
+    has_large_values: bool,
 }
 
 impl Rows<'_> {
     /// Announces about how many rows the next batches take, so that no more is read ahead.
     pub fn expect(&mut self, rows: usize) {
-        self.expected = rows;
+        self.wanted.rows = rows;
+    }
+
+    /// Has values that lie in files of their own be passed as empty, and not be read.
+    pub fn leave_out_large_values(&mut self) {
+        self.wanted.has_large_values = false;
     }
 
     /// Visits rows until `take` stops the batch; returns true if there are no more.
@@ -240,22 +254,25 @@ impl Rows<'_> {
         let engine = &self.pin.engine;
         let mut steps_max = STEPS_MAX;
         while !self.is_done {
-            engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction);
+            if engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction) {
+                steps_max = STEPS_MAX;
+            }
             if self.range.is_empty() {
                 self.is_done = true;
                 break;
             }
             engine.counters.scans.fetch_add(1, Ordering::Relaxed);
             let mut stop = Stop::new(&self.range, self.direction, steps_max);
-            self.pin.visit_until(&mut stop, self.expected, &mut take)?;
-            let Stop { bound, gap, pause, .. } = stop;
+            self.pin.visit_until(&mut stop, self.wanted, &mut take)?;
+            let Stop { bound, gap, gap_steps, pause, .. } = stop;
             match (bound, self.direction) {
                 (None, _) => self.is_done = true,
                 (Some(start), Direction::Forward) => self.range.start = start,
                 (end, Direction::Reverse) => self.range.end = end,
             }
             if let Some(gap) = gap {
-                engine.gaps.found(gap, self.pin.ts, |range| self.pin.has_rows_since(range))?;
+                let has_rows = |range: &KeyRange| self.pin.has_rows_since(range);
+                engine.gaps.found(gap, (self.pin.ts, gap_steps), has_rows)?;
             }
             steps_max = match pause {
                 None => break,
@@ -276,16 +293,17 @@ impl ReadPin {
             return Ok(true);
         }
         let mut stop = Stop::new(range, Direction::Forward, usize::MAX);
-        self.visit_until(&mut stop, 1, &mut |_, _, _| Visit::Stop)?;
+        let wanted = Wanted { rows: 1, has_large_values: false };
+        self.visit_until(&mut stop, wanted, &mut |_, _, _| Visit::Stop)?;
         Ok(stop.bound.is_some())
     }
 
-    /// Visits the rows of a batch, of which `expected` are taken.
+    /// Visits the rows of a batch.
     #[inline]
     fn visit_until(
         &self,
         stop: &mut Stop<'_>,
-        expected: usize,
+        wanted: Wanted,
         take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
     ) -> Result<()> {
         let view = self.engine.view.load();
@@ -305,7 +323,7 @@ impl ReadPin {
             stop.begin(rows.hidden(), None);
             return Ok(());
         }
-        visit_merged(&view, &runs, self.ts, expected, stop, take)
+        visit_merged(&view, &runs, self.ts, wanted, stop, take)
     }
 }
 
@@ -315,8 +333,9 @@ struct Stop<'r> {
     direction: Direction,
     /// Where the next batch begins: the new start of the range, in reverse its new end.
     bound: Option<Bytes>,
-    /// A gap found at the beginning of the batch.
+    /// A gap found at the beginning of the batch, and the number of its deleted keys.
     gap: Option<(Bytes, Bytes)>,
+    gap_steps: usize,
     has_begun: bool,
     /// Number of deleted keys in a row at which the batch pauses, to look for a gap. Behind a row
     /// it is [`STEPS_MAX`].
@@ -332,7 +351,16 @@ enum Pause {
 
 impl Stop<'_> {
     fn new(range: &KeyRange, direction: Direction, steps_max: usize) -> Stop<'_> {
-        Stop { range, direction, bound: None, gap: None, has_begun: false, steps_max, pause: None }
+        Stop {
+            range,
+            direction,
+            bound: None,
+            gap: None,
+            gap_steps: 0,
+            has_begun: false,
+            steps_max,
+            pause: None,
+        }
     }
 
     /// Has the batch go on later with a deleted key, the last of `steps_max` in a row.
@@ -350,6 +378,7 @@ impl Stop<'_> {
         if !self.has_begun {
             (self.has_begun, self.steps_max) = (true, STEPS_MAX);
             if steps >= STEPS_MIN {
+                self.gap_steps = steps;
                 self.note_gap(first);
             }
         }
@@ -488,21 +517,21 @@ fn visit_merged(
     view: &View,
     runs: &[&Run],
     ts: Timestamp,
-    expected_rows: usize,
+    wanted: Wanted,
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
-    let values = view.version.values();
+    let values = wanted.has_large_values.then(|| view.version.values());
     let memtables = view.memtables().filter(|memtable| memtable.is_used());
     let pins: Vec<Pin<&Memtable>> = memtables.map(|memtable| memtable.pin_reader(ts)).collect();
     let mut sources = Vec::with_capacity(pins.len() + runs.len());
-    sources.extend(pins.iter().map(|pin| Source::Memtable(Box::new(pin.cursor()))));
+    sources.extend(pins.iter().map(|pin| Source::Memtable(Box::new(pin.cursor().reading_at(ts)))));
     let mut runs = runs.iter().copied().cloned();
     let mut oldest = runs.next_back().map(RunCursor::new);
     sources.extend(runs.map(|run| Source::Tables(Box::new(RunCursor::above(run)))));
     match stop.direction {
         Direction::Forward => {
-            oldest.iter_mut().for_each(|oldest| oldest.expect(expected_rows));
+            oldest.iter_mut().for_each(|oldest| oldest.expect(wanted.rows));
             visit_forward(MergedRows::new(sources, ts), oldest.as_mut(), values, stop, take)
         }
         Direction::Reverse => {
@@ -512,23 +541,24 @@ fn visit_merged(
     }
 }
 
-/// Visits a row with its value, stored inline or in a value file.
+/// Visits a row with its value, stored inline or in one of the `values`, if those are wanted.
 #[inline(always)]
 fn take_row(
     row: Row<'_>,
-    values: &ValueFiles,
+    values: Option<&ValueFiles>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<Visit> {
     if let Stored::Put(value) = row.value {
         return Ok(take(row.key, row.ts, value));
     }
+    let Some(values) = values else { return Ok(take(row.key, row.ts, &[])) };
     values.with_value(row.key, row.value, |value| take(row.key, row.ts, value.unwrap_or_default()))
 }
 
 fn visit_forward(
     mut rows: MergedRows<Source<'_>>,
     oldest: Option<&mut RunCursor>,
-    values: &ValueFiles,
+    values: Option<&ValueFiles>,
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
@@ -563,7 +593,7 @@ fn visit_forward(
 
 fn visit_reverse(
     rows: VisibleRows<impl Cursor>,
-    values: &ValueFiles,
+    values: Option<&ValueFiles>,
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {

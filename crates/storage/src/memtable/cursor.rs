@@ -27,13 +27,22 @@ pub struct Cursor<'p, H: Holder> {
     at: Option<(EntryRef<'p>, VersionRef<'p>)>,
     /// Going backward: the newer versions of this key, the next one last.
     newer: Vec<VersionRef<'p>>,
+    /// Going backward, only the version that a reader at this timestamp sees is wanted.
+    read_at: Option<Timestamp>,
 }
 
 impl<'p, H: Holder> Cursor<'p, H> {
     pub(super) fn new(pin: &'p Pin<H>) -> Cursor<'p, H> {
         // Before the first seek the cursor is off the table: an empty range has no entries.
         let walk = pin.walk(&[], Some(&[]), Direction::Forward);
-        Cursor { pin, walk, direction: Direction::Forward, at: None, newer: Vec::new() }
+        let (direction, newer) = (Direction::Forward, Vec::new());
+        Cursor { pin, walk, direction, at: None, newer, read_at: None }
+    }
+
+    /// Has it go backward to one version of each key: the newest at or before `ts`, or the newest
+    /// one if there is none. The older ones then cost nothing.
+    pub(crate) fn reading_at(self, ts: Timestamp) -> Cursor<'p, H> {
+        Cursor { read_at: Some(ts), ..self }
     }
 
     /// Returns the version at the cursor; `None` if it is off the table.
@@ -147,10 +156,10 @@ impl<'p, H: Holder> Cursor<'p, H> {
     /// Stacks the versions of an entry that are newer than `than`; all of them if it is `None`.
     fn stack_newer(&mut self, entry: EntryRef<'p>, than: Option<Timestamp>) {
         self.newer.clear();
-        let mut next = Some(entry.head());
+        let mut next = self.read_at.and_then(|ts| entry.visible(ts)).or(Some(entry.head()));
         while let Some(version) = next.filter(|version| than.is_none_or(|ts| version.ts() > ts)) {
             self.newer.push(version);
-            next = version.next();
+            next = version.next().filter(|_| self.read_at.is_none());
         }
     }
 

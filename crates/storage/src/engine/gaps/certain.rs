@@ -1,7 +1,16 @@
 //! The gaps that readers may use, in the order of their keys, and which of them are worth keeping.
 //!
+//! ```text
+//!   a queue    x x x x x x x x x x x x x x x x x x x x x x x x 7 8 9
+//!              '------------- at 5 -----------''- at 8 -''at 9'          a chain of three gaps
+//! ```
+//!
+//! Gaps that touch are a chain. As one gap it would have the newest timestamp, and be of no use to
+//! a reader that began a moment earlier. So a chain keeps a few gaps, the newer the shorter: what a
+//! reader has to step over is a small multiple of what was deleted since it began.
+//!
 //! # Invariants
-//! * They neither overlap nor touch.
+//! * Gaps do not overlap, and a chain has at most [`CHAIN_MAX`].
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -10,6 +19,7 @@ use base::range::successor;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
+use super::{STEPS_MAX, STEPS_MIN};
 use crate::memtable::Direction;
 
 /// Memory for all gaps, in bytes. With short keys that is some 5,000: each queue needs one, and in
@@ -19,9 +29,12 @@ const BYTES_MAX: usize = 1 << 20;
 /// Memory of a gap beside its keys, in bytes.
 const GAP_BYTES: usize = 160;
 
-/// Number of cuts after which an unused piece from the middle of a gap is dropped. A range that is
-/// filled again would otherwise leave a piece behind each row.
+/// Number of cuts after which a short, unused piece from the middle of a gap is dropped. A range
+/// that is filled again would otherwise leave a piece behind each row.
 const CUTS_MAX: u8 = 4;
+
+/// Most gaps of a chain. Behind a million deleted keys, each has a quarter of the next older one.
+const CHAIN_MAX: usize = 8;
 
 /// A set of gaps.
 #[derive(Default)]
@@ -36,10 +49,25 @@ struct Gap {
     end: Bytes,
     /// Readers at earlier timestamps may see rows in the gap.
     ts: Timestamp,
+    /// About how many deleted keys it has.
+    steps: usize,
     /// The number of its last use.
     used: u64,
     /// How often its start and its end were cut off since then.
     cuts: (u8, u8),
+}
+
+impl Gap {
+    /// Takes in the gap that begins at its end.
+    fn append(&mut self, next: Gap) {
+        *self = Gap {
+            end: next.end,
+            ts: self.ts.max(next.ts),
+            steps: self.steps.saturating_add(next.steps),
+            used: self.used.max(next.used),
+            cuts: (self.cuts.0, next.cuts.1),
+        };
+    }
 }
 
 impl Certain {
@@ -47,51 +75,108 @@ impl Certain {
         self.by_start.len()
     }
 
-    /// Moves the beginning of a scan at `ts` to the other side of the gap that is there.
-    pub(super) fn shorten(&mut self, range: &mut KeyRange, ts: Timestamp, direction: Direction) {
+    /// Moves the beginning of a scan at `ts` to the other side of the gaps that are there. Returns
+    /// true if there were any.
+    pub(super) fn shorten(
+        &mut self,
+        range: &mut KeyRange,
+        ts: Timestamp,
+        direction: Direction,
+    ) -> bool {
         self.uses += 1;
-        let used = self.uses;
-        let found = match (direction, &range.end) {
-            (Direction::Forward, _) => self.containing(&range.start),
-            (Direction::Reverse, Some(end)) => {
-                self.last(Excluded(end)).filter(|it| *end <= it.1.end)
+        let (used, mut has_moved) = (self.uses, false);
+        loop {
+            let found = match (direction, &range.end) {
+                (Direction::Forward, _) => self.containing(&range.start),
+                (Direction::Reverse, Some(end)) => {
+                    self.last(Excluded(end)).filter(|it| *end <= it.1.end)
+                }
+                (Direction::Reverse, None) => None,
+            };
+            let Some((start, gap)) = found.filter(|(_, gap)| gap.ts <= ts) else {
+                return has_moved;
+            };
+            (gap.used, gap.cuts, has_moved) = (used, (0, 0), true);
+            match direction {
+                Direction::Forward => range.start = gap.end.clone(),
+                Direction::Reverse => range.end = Some(start.clone()),
             }
-            (Direction::Reverse, None) => None,
-        };
-        let Some((start, gap)) = found.filter(|(_, gap)| gap.ts <= ts) else { return };
-        (gap.used, gap.cuts) = (used, (0, 0));
-        match direction {
-            Direction::Forward => range.start = gap.end.clone(),
-            Direction::Reverse => range.end = Some(start.clone()),
         }
     }
 
-    /// Returns true if a range lies in a gap, at whatever timestamp.
-    pub(super) fn covers(&mut self, start: &[u8], end: &Bytes) -> bool {
-        self.containing(start).is_some_and(|(_, gap)| *end <= gap.end)
+    /// Returns the parts of a range that lie in no gap, at whatever timestamp.
+    pub(super) fn uncovered(&mut self, start: &Bytes, end: &Bytes) -> Vec<(Bytes, Bytes)> {
+        let mut from = self.containing(start).map_or(start, |(_, gap)| &gap.end).clone();
+        let mut parts = Vec::new();
+        let later = self.by_start.range::<Bytes, _>((Excluded(start), Unbounded));
+        for (next, gap) in later.take_while(|(next, _)| *next < end) {
+            parts.push((std::mem::replace(&mut from, gap.end.clone()), next.clone()));
+        }
+        parts.push((from, end.clone()));
+        parts.retain(|(start, end)| start < end);
+        parts
     }
 
-    /// Adds a gap, merged with those that it touches.
-    pub(super) fn add(&mut self, mut start: Bytes, mut end: Bytes, mut ts: Timestamp) {
-        while let Some((from, old)) = self.last(Included(&end)).filter(|(_, old)| start <= old.end)
-        {
-            let from = from.clone();
-            (end, ts) = (end.max(old.end.clone()), ts.max(old.ts));
-            self.remove(&from);
-            start = start.min(from);
-        }
+    /// Adds a range with `steps` deleted keys, as far as it lies in no gap yet.
+    pub(super) fn add(&mut self, (start, end): (Bytes, Bytes), ts: Timestamp, steps: usize) {
         self.uses += 1;
-        self.insert(start, Gap { end, ts, used: self.uses, cuts: (0, 0) });
+        for (from, until) in self.uncovered(&start, &end) {
+            // Beside known gaps, it is mostly the place of one row that has come and gone.
+            let steps = if from == start && until == end { steps } else { 1 };
+            let gap = Gap { end: until, ts, steps, used: self.uses, cuts: (0, 0) };
+            self.insert(from.clone(), gap);
+            self.thin_chain(from);
+        }
+        self.keep_to_memory();
     }
 
-    /// Splits the gap in which a row is put, if there is one.
-    pub(super) fn cut(&mut self, key: &[u8]) {
-        let Some(start) = self.containing(key).map(|(start, _)| start.clone()) else { return };
-        let Some(gap) = self.remove(&start) else { return };
+    /// Joins gaps of the chain that has the one with this start, until they are few.
+    fn thin_chain(&mut self, mut start: Bytes) {
+        while let Some((from, _)) = self.last(Excluded(&start)).filter(|it| it.1.end == start) {
+            start = from.clone();
+        }
+        let mut chain = Vec::new();
+        while let Some(gap) = self.remove(&start) {
+            chain.push((std::mem::replace(&mut start, gap.end.clone()), gap));
+        }
+        while chain.len() > CHAIN_MAX {
+            let at = (1..chain.len()).min_by_key(|at| cost_of_joining(&chain, *at)).unwrap_or(1);
+            let (_, next) = chain.remove(at);
+            chain[at - 1].1.append(next);
+        }
+        chain.into_iter().for_each(|(start, gap)| self.insert(start, gap));
+    }
+
+    /// Splits the gaps in which rows are put.
+    pub(super) fn cut<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut keys = keys.peekable();
+        while let Some(mut key) = keys.next() {
+            let Some(mut start) = self.containing(key).map(|it| it.0.clone()) else { continue };
+            let Some(mut gap) = self.remove(&start) else { continue };
+            // The keys of a commit rise. One by one, the later pieces would seem to be tiny.
+            let mut inside = vec![key];
+            while let Some(next) = keys.next_if(|next| key < *next && **next < gap.end[..]) {
+                inside.push(next);
+                key = next;
+            }
+            gap.steps /= inside.len() + 1;
+            for key in inside {
+                let ((front, back), end) = (gap.cuts, Bytes::copy_from_slice(key));
+                let before = Gap { end, cuts: (front, back.saturating_add(1)), ..gap };
+                self.keep_piece(std::mem::replace(&mut start, successor(key)), before);
+                gap.cuts.0 = front.saturating_add(1);
+            }
+            self.keep_piece(start, gap);
+            self.keep_to_memory();
+        }
+    }
+
+    fn keep_piece(&mut self, start: Bytes, gap: Gap) {
         let (front, back) = gap.cuts;
-        let end = Bytes::copy_from_slice(key);
-        self.insert(start, Gap { end, cuts: (front, back.saturating_add(1)), ..gap });
-        self.insert(successor(key), Gap { cuts: (front.saturating_add(1), back), ..gap });
+        let is_crumb = front > 0 && back > 0 && front.saturating_add(back) > CUTS_MAX;
+        if start < gap.end && (!is_crumb || gap.steps >= STEPS_MAX) {
+            self.insert(start, gap);
+        }
     }
 
     fn containing(&mut self, key: &[u8]) -> Option<(&Bytes, &mut Gap)> {
@@ -104,28 +189,47 @@ impl Certain {
     }
 
     fn insert(&mut self, start: Bytes, gap: Gap) {
-        let (front, back) = gap.cuts;
-        if start >= gap.end || front > 0 && back > 0 && front.saturating_add(back) > CUTS_MAX {
-            return;
-        }
         self.bytes += bytes_of((&start, &gap));
         self.by_start.insert(start, gap);
-        if self.bytes > BYTES_MAX {
-            self.drop_older_half();
-        }
     }
 
     fn remove(&mut self, start: &Bytes) -> Option<Gap> {
         self.by_start.remove(start).inspect(|gap| self.bytes -= bytes_of((start, gap)))
     }
 
-    #[cold]
-    fn drop_older_half(&mut self) {
-        let mut uses: Vec<u64> = self.by_start.values().map(|gap| gap.used).collect();
-        let (_, median, _) = uses.select_nth_unstable(self.len() / 2);
-        self.by_start.retain(|_, gap| gap.used > *median);
-        self.bytes = self.by_start.iter().map(bytes_of).sum();
+    /// Makes one gap of each chain if memory is short, and then drops those not used for longest.
+    fn keep_to_memory(&mut self) {
+        if self.bytes <= BYTES_MAX {
+            return;
+        }
+        let mut all: Vec<(Bytes, Gap)> = Vec::new();
+        for (start, gap) in std::mem::take(&mut self.by_start) {
+            match all.last_mut().filter(|(_, last)| last.end == start) {
+                Some((_, last)) => last.append(gap),
+                None => all.push((start, gap)),
+            }
+        }
+        all.sort_by_key(|(_, gap)| std::cmp::Reverse((gap.used, gap.steps)));
+        self.bytes = 0;
+        for (start, gap) in all {
+            if self.bytes + bytes_of((&start, &gap)) > BYTES_MAX / 4 * 3 {
+                break;
+            }
+            self.insert(start, gap);
+        }
     }
+}
+
+/// Returns what the readers between the timestamps of a gap and the one before would lose if they
+/// were one, in sixteenths of the keys that such readers step over anyway.
+fn cost_of_joining(chain: &[(Bytes, Gap)], at: usize) -> usize {
+    let (before, gap) = (&chain[at - 1].1, &chain[at].1);
+    if before.ts == gap.ts {
+        return 0;
+    }
+    let newer = chain.iter().filter(|(_, other)| other.ts > before.ts.max(gap.ts));
+    let newer = newer.fold(STEPS_MIN, |sum, (_, other)| sum.saturating_add(other.steps));
+    before.steps.saturating_add(gap.steps).saturating_mul(16) / newer
 }
 
 fn bytes_of((start, gap): (&Bytes, &Gap)) -> usize {

@@ -63,6 +63,23 @@ fn a_reader_sees_the_newest_version_at_its_timestamp() {
     assert_eq!(value_at(&table, b"b", 100), None);
 }
 
+/// A reverse scan took a step for each version of a key that was overwritten all the time.
+#[test]
+fn a_cursor_for_one_timestamp_goes_backward_to_one_version_of_each_key() {
+    let table = Memtable::new(1, Tombstones::Kept);
+    for (key, times) in [(b"a", 1..100), (b"b", 60..100), (b"c", 1..40)] {
+        times.for_each(|at| _ = put(&table, key, at, b"value"));
+    }
+    let pin = table.pin_reader(ts(50));
+    let (mut cursor, mut seen) = (pin.cursor().reading_at(ts(50)), Vec::new());
+    cursor.seek_last();
+    while let Some(entry) = cursor.entry() {
+        seen.push((entry.key[0], entry.ts.raw()));
+        cursor.prev();
+    }
+    assert_eq!(seen, [(b'c', 39), (b'b', 99), (b'a', 50)]);
+}
+
 #[test]
 fn a_tombstone_hides_a_key_and_shows_in_the_history() {
     let mut table = Memtable::new(1, Tombstones::Dropped);
