@@ -76,6 +76,21 @@ impl Watch {
         self.core.read_history().map(|()| self)
     }
 
+    /// Looks for the next changes in the history, if they are there, and takes none.
+    ///
+    /// # Errors
+    /// As [`Watch::next_change`].
+    #[doc(hidden)]
+    pub fn read_history(&mut self) -> Result<()> {
+        self.core.read_history()
+    }
+
+    /// Returns the timestamp of the next change, if that was found in the history.
+    #[doc(hidden)]
+    pub fn found_in_history(&self) -> Option<Timestamp> {
+        self.core.found_in_history()
+    }
+
     fn check_stopped(&self) -> Result<()> {
         match self.stopper.is_stopped.load(Ordering::Acquire) {
             true => Err(Error::Stopped),

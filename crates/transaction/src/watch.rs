@@ -115,6 +115,12 @@ impl Watch {
         self.backlog.oldest().is_none() && waiting.missing != Missing::None && waiting.is_ready()
     }
 
+    /// Returns the timestamp of the next change, if that was found in the history. Its values are
+    /// read when it is taken.
+    pub fn found_in_history(&self) -> Option<Timestamp> {
+        self.backlog.oldest()
+    }
+
     /// Returns a handle that ends the feed from another thread.
     pub fn closer(&self) -> WatchCloser {
         WatchCloser { queue: self.queue.clone() }

@@ -54,7 +54,7 @@ use crate::throttle::Throttle;
 pub(crate) use self::admin::to_verified;
 pub(crate) use self::execute::{answer_lost, is_blind};
 pub(crate) use self::reading::{ANSWER_BYTES_MAX, Answer, key_range};
-pub(crate) use self::watching::{EAGER, Reached, enter_watch};
+pub(crate) use self::watching::{Announced, EAGER, Reached, enter_watch};
 pub(crate) use self::writing::has_read;
 
 /// During shutdown: time without reads after which no unregistered transaction is assumed to be

@@ -6,6 +6,7 @@
 //! position. The history is read on other threads ([`crate::walks`]).
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -55,7 +56,23 @@ const EAGER_PROGRESS_PER_SHARD: Duration = Duration::from_micros(100);
 /// Comes with the request of a feed that this node merges with others: the timestamp up to which
 /// the node is known to have led the shard. Such a feed has no timer while it is idle.
 #[derive(Clone)]
-pub(crate) struct Reached(pub(crate) watch::Receiver<Timestamp>);
+pub(crate) struct Reached(pub(crate) watch::Receiver<Timestamp>, pub(crate) Announced);
+
+/// The timestamp of a change in the history whose values such a feed has not read yet. It sends the
+/// position just before, so that the merge can ask for the change once that is due.
+#[derive(Clone, Default)]
+pub(crate) struct Announced(Arc<AtomicU64>);
+
+impl Announced {
+    pub(crate) fn set(&self, ts: u64) {
+        self.0.store(ts, Ordering::Relaxed);
+    }
+
+    /// Returns true if the change comes right after a position.
+    pub(crate) fn follows(&self, position: u64) -> bool {
+        self.0.load(Ordering::Relaxed).checked_sub(1) == Some(position)
+    }
+}
 
 /// Counts a client's watch.
 ///
@@ -133,11 +150,13 @@ impl Service {
             watch: self.host.idle.lend(watch),
             source,
             walking: None,
+            has_just_walked: false,
             host: Arc::downgrade(&self.host),
             told: begin,
             has_begun: false,
             progress,
             confirming: None,
+            announced: reached.as_ref().map(|reached| reached.1.clone()),
             reached: reached.map(|reached| (begin, WatchStream::new(reached.0))),
             idle: self.host.idle.clone(),
             call: None,
@@ -185,6 +204,9 @@ pub(crate) struct Changes {
     watch: Lent<Watch>,
     /// The next change, while another thread has the watch and reads the history.
     walking: Option<BoxFuture<'static, Result<Option<ChangeSet>>>>,
+    /// True if nothing was taken since. The first commit of a walk may be of any size, so another
+    /// thread reads its values, too.
+    has_just_walked: bool,
     host: Weak<Host>,
     /// The position up to which the client has all changes.
     told: Timestamp,
@@ -195,6 +217,7 @@ pub(crate) struct Changes {
     confirming: Option<BoxFuture<'static, Option<Timestamp>>>,
     /// Takes the place of those confirmations: the last value of [`Reached`], and the next ones.
     reached: Option<(Timestamp, WatchStream<Timestamp>)>,
+    announced: Option<Announced>,
     idle: Arc<IdleTimeouts>,
     call: Option<Call>,
     guard: Option<Guard<v1::WatchRequest>>,
@@ -212,26 +235,38 @@ impl Changes {
         if self.reached.is_some() { PROGRESS_EVERY } else { self.progress.period() }
     }
 
+    /// Returns the next changes, or the position before those that it announces.
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<ChangeSet>> {
         loop {
             if let Some(walking) = &mut self.walking {
                 let found = ready!(walking.poll_unpin(cx));
-                self.walking = None;
+                (self.walking, self.has_just_walked) = (None, matches!(found, Ok(None)));
                 if let Some(found) = found.transpose() {
                     return Poll::Ready(found);
                 }
             }
             // After a long pause of the client, the watch is opened again at its position.
             let (open, every) = (|| self.source.open(Some(self.told)), self.polled_every());
-            let at_hand = |it: &mut Watch| (!it.needs_history()).then(|| it.poll_change(cx));
+            let at_hand = |it: &mut Watch| match (&self.announced, it.found_in_history()) {
+                (Some(announced), Some(ts)) if self.told < ts.prev() => {
+                    announced.set(ts.raw());
+                    Some(Poll::Ready(Ok(ChangeSet { ts: ts.prev(), changes: Vec::new() })))
+                }
+                (_, Some(_)) if self.has_just_walked => None,
+                _ => (!it.needs_history()).then(|| it.poll_change(cx)),
+            };
             if let Some(next) = self.idle.with(&self.watch, every, open, at_hand)? {
                 return next;
             }
             // It is not idle while it waits for its turn.
             self.idle.with(&self.watch, FOR_EVER, open, |_| ())?;
             let (idle, watch) = (self.idle.clone(), self.watch.clone());
-            let next =
-                move || idle.with(&watch, every, || Err(Error::Finished), Watch::try_next)?;
+            let announces = self.announced.is_some();
+            let read = move |it: &mut Watch| match announces && it.found_in_history().is_none() {
+                true => it.read_history().map(|()| None),
+                false => it.try_next(),
+            };
+            let next = move || idle.with(&watch, every, || Err(Error::Finished), read)?;
             self.walking = Some(walk(&self.host, next));
         }
     }

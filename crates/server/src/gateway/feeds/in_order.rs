@@ -1,7 +1,9 @@
 //! Feeds of changes, merged by their timestamps.
 //!
 //! Only feeds that were woken are polled, so a change costs no more beside a thousand quiet ones.
-//! Each feed is read up to its next change: the others wait where their memory is counted.
+//! Each feed is read up to its next change: the others wait where their memory is counted. A change
+//! of the history is only [`Announced`] until it is due, or a watch that is behind would hold a
+//! transaction of each shard.
 //!
 //! # Invariants
 //! * A change is returned once every feed has told everything up to its timestamp.
@@ -17,7 +19,7 @@ use futures_util::{Stream, StreamExt};
 use protocol::v1::{WatchResponse, Write};
 
 use crate::gateway::asked::Messages;
-use crate::service::Answered;
+use crate::service::{Announced, Answered};
 
 /// The next message of a feed; `None` if that has ended.
 pub(super) type Next = Option<Answered<WatchResponse>>;
@@ -33,6 +35,7 @@ type Told = (u64, usize);
 struct Feed {
     told: Told,
     messages: Messages<WatchResponse>,
+    announced: Announced,
 }
 
 impl Stream for Feed {
@@ -47,7 +50,7 @@ impl Stream for Feed {
 pub(super) struct InOrder {
     /// How far each feed is.
     told: BTreeSet<Told>,
-    /// The feeds whose next changes are there, and the others.
+    /// The feeds whose next changes are there, or are empty and announced; and the others.
     arrived: BTreeMap<Told, (Vec<Write>, Feed)>,
     awaited: FuturesUnordered<StreamFuture<Feed>>,
 }
@@ -55,29 +58,57 @@ pub(super) struct InOrder {
 impl InOrder {
     /// Merges feeds that begin after a timestamp.
     pub(super) fn new(feeds: Vec<Messages<WatchResponse>>, after: u64) -> InOrder {
+        InOrder::announcing(feeds.into_iter().map(|it| (it, Announced::default())).collect(), after)
+    }
+
+    /// The same for feeds that announce changes.
+    pub(super) fn announcing(
+        feeds: Vec<(Messages<WatchResponse>, Announced)>,
+        after: u64,
+    ) -> InOrder {
         let told: BTreeSet<_> = (0..feeds.len()).map(|number| (after, number)).collect();
-        let feeds = told.iter().zip(feeds).map(|(&told, messages)| Feed { told, messages });
+        let feed = |(&told, (messages, announced))| Feed { told, messages, announced };
+        let feeds = told.iter().zip(feeds).map(feed);
         let awaited = feeds.map(StreamExt::into_future).collect();
         InOrder { told, arrived: BTreeMap::new(), awaited }
     }
 
     /// Returns the next changes; `None` once any feed has ended.
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Next> {
-        while self.arrived.is_empty() || self.waiting() > self.through() {
+        while self.arrived.is_empty() || self.waiting() > self.through() || self.ask_announced() {
             let Some((Some(next), mut feed)) = ready!(self.awaited.poll_next_unpin(cx)) else {
                 return Poll::Ready(None);
             };
             let WatchResponse { ts, changes } = next?;
-            self.told.remove(&feed.told);
-            feed.told.0 = ts;
-            self.told.insert(feed.told);
-            if changes.is_empty() {
+            let is_announced = changes.is_empty() && feed.announced.follows(ts);
+            self.set_told(&mut feed, ts + u64::from(is_announced));
+            if changes.is_empty() && !is_announced {
                 self.awaited.push(feed.into_future());
             } else {
                 self.arrived.insert(feed.told, (changes, feed));
             }
         }
         Poll::Ready(Some(Ok(self.take(self.waiting()))))
+    }
+
+    /// Awaits the changes that are due and only announced; returns false if there are none.
+    fn ask_announced(&mut self) -> bool {
+        let ts = self.waiting();
+        let due = self.arrived.range(..=(ts, usize::MAX)).filter(|(_, (it, _))| it.is_empty());
+        let due = Vec::from_iter(due.map(|(told, _)| *told));
+        for told in &due {
+            let Some((_, mut feed)) = self.arrived.remove(told) else { continue };
+            feed.announced.set(0);
+            self.set_told(&mut feed, ts - 1);
+            self.awaited.push(feed.into_future());
+        }
+        !due.is_empty()
+    }
+
+    fn set_told(&mut self, feed: &mut Feed, ts: u64) {
+        self.told.remove(&feed.told);
+        feed.told.0 = ts;
+        self.told.insert(feed.told);
     }
 
     /// Returns the timestamp up to which all changes were returned, once a poll is `Pending`.
@@ -194,6 +225,38 @@ mod tests {
             assert!(poll(&mut merge).is_ready());
         }
         assert_eq!(polls.load(Ordering::Relaxed), 100);
+    }
+
+    #[test]
+    fn announced_changes_are_not_read_before_they_are_due() {
+        let read = Arc::new(AtomicUsize::new(0));
+        // Two feeds have a part of each commit.
+        let feed = |number: u8| {
+            let (announced, read) = (Announced::default(), read.clone());
+            let (ts, set) = (10 * u64::from(1 + number / 2), announced.clone());
+            let messages = stream::iter(0..3).map(move |step| {
+                Ok(match step {
+                    0 => {
+                        set.set(ts);
+                        position(ts - 1)
+                    }
+                    1 => {
+                        read.fetch_add(1, Ordering::Relaxed);
+                        changes(ts, [number])
+                    }
+                    _ => position(999),
+                })
+            });
+            (messages.chain(stream::pending()).boxed(), announced)
+        };
+        let mut merge = InOrder::announcing((0..20).rev().map(feed).collect(), 0);
+        for n in 1..=10 {
+            let Poll::Ready(Some(Ok(next))) = poll(&mut merge) else { panic!("{n}") };
+            assert_eq!(next, changes(10 * u64::from(n), [2 * n - 2, 2 * n - 1]));
+            assert_eq!(read.load(Ordering::Relaxed), 2 * usize::from(n));
+        }
+        assert!(poll(&mut merge).is_pending());
+        assert_eq!(merge.through(), 999);
     }
 
     #[test]

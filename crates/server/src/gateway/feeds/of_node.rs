@@ -32,7 +32,7 @@ use crate::gateway::{At, Gateway, Head, Led, in_turns};
 use crate::host::Host;
 use crate::observe::Operation;
 use crate::route::no_leader;
-use crate::service::{Answered, Reached};
+use crate::service::{Announced, Answered, Reached};
 
 /// The header of an answer with the number of its feed.
 pub(super) const NUMBER: &str = "holm-feed";
@@ -119,9 +119,15 @@ impl Gateway {
         };
         let shards = parts.iter().map(led).collect::<Answered<Arc<[_]>>>()?;
         let told = parts.iter().map(|part| part.after).min().unwrap_or_default();
-        let (reached, mut head) = (watch::Sender::new(Timestamp::ZERO), head.clone());
-        head.connection.insert(Reached(reached.subscribe()));
-        let opened = shards.iter().zip(parts).map(|(led, part)| self.answer(led, &head, part));
+        let reached = watch::Sender::new(Timestamp::ZERO);
+        let opened =
+            shards.iter().zip(parts).map(|(led, part)| {
+                let (mut head, announced) = (head.clone(), Announced::default());
+                head.connection.insert(Reached(reached.subscribe(), announced.clone()));
+                async move {
+                    Answered::Ok((self.answer(led, &head, part).await?.into_inner(), announced))
+                }
+            });
         let opened: Vec<_> = in_turns(opened).try_collect().await?;
         let (number, wanted) = self.host.feeds.add();
         let mut feed = NodeFeed {
@@ -131,7 +137,7 @@ impl Gateway {
             wanted,
             rounds: Rounds::new(shards.len()),
             shards,
-            changes: InOrder::new(opened.into_iter().map(Response::into_inner).collect(), told),
+            changes: InOrder::announcing(opened, told),
             reached,
             progress: ticks(Duration::from_millis(PROGRESS_MS)),
             told,
