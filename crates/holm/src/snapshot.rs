@@ -166,6 +166,7 @@ pub struct Scan<'t> {
     direction: Direction,
     left: usize,
     is_noted: bool,
+    needs_values: bool,
     rows: Option<Rows<'t>>,
     /// Reads from the other end, for `next_back`.
     back: Option<Rows<'t>>,
@@ -182,6 +183,7 @@ impl<'t> Scan<'t> {
             direction: Direction::Forward,
             left: usize::MAX,
             is_noted: true,
+            needs_values: true,
             rows: None,
             back: None,
             kept: None,
@@ -206,6 +208,13 @@ impl<'t> Scan<'t> {
     #[doc(hidden)]
     pub fn unnoted(mut self) -> Scan<'t> {
         self.is_noted = false;
+        self
+    }
+
+    /// Lets large values be left out: they are not read, and their rows have empty ones.
+    #[doc(hidden)]
+    pub fn keys_only(mut self) -> Scan<'t> {
+        self.needs_values = false;
         self
     }
 
@@ -259,11 +268,16 @@ impl<'t> Scan<'t> {
         rows.visit(self.left, take)
     }
 
+    fn scan_of(&self, keys: KeyRange, direction: Direction) -> Result<transaction::Scan<'t>> {
+        let rows = self.source.scan(keys, direction)?;
+        Ok(if self.needs_values { rows } else { rows.keys_only() })
+    }
+
     fn start(&self, range: KeyRange, direction: Direction) -> Result<Rows<'t>> {
         if self.keyspace.buckets().is_some() {
             return self.start_in_buckets(range, direction);
         }
-        let rows = self.source.scan(self.keyspace.range(&range), direction)?;
+        let rows = self.scan_of(self.keyspace.range(&range), direction)?;
         let rows = rows.hiding_prefix(PREFIX_BYTES);
         let rows = if self.is_noted { rows } else { rows.unnoted() };
         let is_limited = self.left != usize::MAX;
@@ -277,7 +291,7 @@ impl<'t> Scan<'t> {
         let expected = (self.left / parts.len().max(1)).min(ROWS_AT_ONCE) + 1;
         let scan = |part: KeyRange| {
             let hidden = prefix_len(&part.start);
-            let rows = self.source.scan(part, direction)?;
+            let rows = self.scan_of(part, direction)?;
             Ok(rows.hiding_prefix(hidden).unnoted().expecting(expected))
         };
         let parts = parts.into_iter().map(scan).collect::<Result<Vec<_>>>()?;

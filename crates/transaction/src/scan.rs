@@ -233,6 +233,13 @@ impl<'t> Scan<'t> {
         self
     }
 
+    /// Lets large values be left out: they are not read, and their rows have empty ones.
+    #[doc(hidden)]
+    pub fn keys_only(mut self) -> Scan<'t> {
+        self.rows.leave_out_large_values();
+        self
+    }
+
     /// Sizes the first batch for about this many rows.
     pub fn expecting(mut self, rows: usize) -> Scan<'t> {
         self.batch_rows = rows.clamp(1, BATCH_ROWS_MAX);

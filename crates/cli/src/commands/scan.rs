@@ -77,6 +77,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let db = context.target.open_to_read()?;
     let snapshot = when::snapshot(&db, args.at)?;
     let (keyspace, span) = (context.target.keyspace_to_read(&db)?, args.what.span());
+    // The value says whether a key is typed.
+    let span = Span { needs_values: !args.what.keys_only || args.typed, ..span };
     let mut is_empty = true;
     for row in keyspace.iter().flat_map(|keyspace| snapshot.rows(keyspace, &span)) {
         let row = row?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holm::{Db, Durability, Keyspace, KeyspaceOptions, Options, TableOptions};
+use holm::{Db, Durability, Environment, Keyspace, KeyspaceOptions, Options, TableOptions};
 
 use crate::world::Place;
 
@@ -134,4 +134,27 @@ fn deleted_rows_are_skipped_in_each_of_many_buckets() {
     let (db, queue) = worked_off(KeyspaceOptions::new().hashed(64), &left);
     let blocks = blocks_of_second(&db, || assert_eq!(head(&db, &queue), Some(left[0])));
     assert!((1..250).contains(&blocks), "{blocks} blocks");
+}
+
+/// Each value was read from its file, only to be dropped.
+#[test]
+fn large_values_are_not_read_for_their_keys() {
+    let disk = env::SimDisk::new();
+    let environment = Environment {
+        disk: std::sync::Arc::new(disk.clone()),
+        has_background: false,
+        ..Environment::system()
+    };
+    let db = Options::new().open_in(environment, "db").unwrap();
+    let queue = db.keyspace("queue").unwrap();
+    db.transact(|txn| (0..50).try_for_each(|n| txn.put(&queue, place(n), [7; 99_999]))).unwrap();
+    db.flush().unwrap();
+    disk.count_reads(true);
+    let (before, now) = (disk.operations(), db.snapshot());
+    assert_eq!(now.scan(&queue, ..).keys_only().count(), 50);
+    assert_eq!(now.scan(&queue, ..).keys_only().reverse().count(), 50);
+    assert_eq!(db.transaction().begin().delete_range(&queue, ..).unwrap(), 50);
+    let for_keys = disk.operations();
+    assert_eq!(now.scan(&queue, ..).count(), 50);
+    assert!(for_keys - before < 10 && disk.operations() - for_keys >= 50);
 }

@@ -162,6 +162,7 @@ impl Plan {
         }
         let rows = snapshot.scan(&self.keyspace, self.range.clone());
         let rows = if self.is_reverse { rows.reverse() } else { rows };
+        let rows = if self.keys_only { rows.keys_only() } else { rows };
         let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (mut room, mut left_out) = (count * BATCH_BYTES, 0);
         for row in rows.limit(self.left.min(count * BATCH_ROWS)) {

@@ -367,7 +367,7 @@ impl Transaction {
         self.check_writable()?;
         let (mut keys, mut bytes) = (Vec::new(), 0);
         'ranges: for range in ranges {
-            for row in self.scan(range, Direction::Forward)? {
+            for row in self.scan(range, Direction::Forward)?.keys_only() {
                 // Copied, because a shared key would keep its whole batch in memory.
                 let key = Bytes::copy_from_slice(row?.key());
                 bytes += key.len();
