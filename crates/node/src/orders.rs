@@ -107,25 +107,39 @@ impl Node {
     /// again. Returns the shards that it still has after `at_most`: ask again then.
     ///
     /// # Errors
-    /// `Refused` with a shard that no other node can take, or if the drain is not confirmed.
+    /// `Refused` with a shard that no other node can take, if the drain is not confirmed, or if a
+    /// restart of the node ends it.
     pub fn empty(&self, node: NodeId, at_most: Duration) -> Result<Vec<u64>> {
         self.shared.placement().drain(node, &self.shared.addresses());
+        let refused = |why: &str| {
+            let state = "stays drained until it is restarted, but is not empty yet";
+            Err(Error::Refused(format!("node {node} {state}: {why}")))
+        };
         if !self.comes_true(TOLD_TIME, || self.shared.placement().is_drain_known(node)) {
-            let what = "not all nodes have confirmed the drain: ask again, and see `holm cluster`";
-            return Err(Error::Refused(what.into()));
+            return refused(
+                "not all nodes have confirmed the drain: ask again, and see `holm cluster`",
+            );
         }
+        // A node that was removed meanwhile is not drained either.
+        let has_restarted =
+            || !self.shared.placement().is_drained(node) && self.address_of(node).is_some();
         let left = || self.shared.placement().left_on(node);
-        if self.comes_true(at_most, || left().is_empty()) {
-            return Ok(Vec::new());
-        }
+        let has_ended = self.comes_true(at_most, || has_restarted() || left().is_empty());
         let blocker = || {
             let placement = self.shared.placement();
             placement.left_on(node).into_iter().find_map(|shard| placement.blocker(shard))
         };
         // No node speaks for a shard while its leader changes, and a drain changes many.
-        let has_passed = self.comes_true(KNOWN_TIME, || blocker().is_none());
+        let has_passed = has_ended || self.comes_true(KNOWN_TIME, || blocker().is_none());
+        if has_restarted() {
+            return Err(Error::Refused(format!(
+                "node {node} was restarted, which ends its drain: `holm cluster drain {node}` \
+                 begins another"
+            )));
+        }
         match blocker().filter(|_| !has_passed) {
-            Some(what) => Err(Error::Refused(what)),
+            Some(what) => refused(&what),
+            None if has_ended => Ok(Vec::new()),
             None => Ok(left()),
         }
     }

@@ -296,6 +296,28 @@ fn a_leader_that_cannot_be_drained_says_so_and_keeps_its_shards() {
 }
 
 #[test]
+fn a_node_whose_disk_is_full_is_given_neither_a_vote_nor_the_lead() {
+    let (beds, spare) = ([Bed::new(), Bed::new(), Bed::new()], Bed::new());
+    let [first, second, third] = &three(&beds);
+    spare.join(&beds[0]);
+    let fourth = spare.start();
+    until(&fourth, |status| status.leader.is_some());
+    for (bed, node) in [(&spare, &fourth), (&beds[2], third)] {
+        // It is announced with the measures.
+        node.tell_usage(placement::Usage::default());
+        bed.disk.disk.set_copy_on_write(true);
+        bed.disk.disk.set_capacity_bytes(0);
+    }
+    // A node notices it when it writes.
+    Bed::new().join(&beds[0]);
+    until(first, |status| status.members.iter().filter(|it| it.is_full).count() == 2);
+    let drain = first.drain(second.id(), Duration::from_secs(60)).unwrap_err().to_string();
+    assert!(drain.contains("and its disk is full"), "{drain}");
+    let lead = first.hand_over_to(Some(third.id())).unwrap_err().to_string();
+    assert!(lead.contains("is full: give it space"), "{lead}");
+}
+
+#[test]
 fn the_voter_between_the_ends_of_a_broken_link_cannot_leave() {
     let beds = [Bed::new(), Bed::new(), Bed::new()];
     let nodes = three(&beds);

@@ -97,6 +97,8 @@ pub struct Placement {
     is_stopping: bool,
     is_closed: bool,
     steps_back_until: Option<Ticks>,
+    /// At how many looks in a row this node was full, and its volume had room.
+    wrong_rooms: u8,
     is_new: bool,
 }
 
@@ -133,6 +135,7 @@ impl Placement {
             is_stopping: false,
             is_closed: false,
             steps_back_until: None,
+            wrong_rooms: 0,
             is_new: false,
         }
     }

@@ -139,18 +139,18 @@ fn order(
         return Err(format!("shard {shard} is not known any more: ask again"));
     };
     let voters = &placed.voters;
-    if voters.contains(&to) && !voters.contains(&from) {
+    let ordered = placed.plan.as_ref().filter(|it| it.is_open_order());
+    let is_as_wanted = |nodes: &[NodeId]| nodes.contains(&to) && !nodes.contains(&from);
+    if is_as_wanted(voters) && ordered.is_none_or(|plan| is_as_wanted(&plan.nodes)) {
         return Ok(None);
     }
-    let ordered = placed.plan.as_ref().filter(|it| it.is_open_order());
     if let Some(away) = layout.away_of_stopped(placed) {
         let later = ordered.map(|it| format!("; its move to {} may go on then", names(&it.nodes)));
         return Err(say_stopped(shard, placed, &away) + &later.unwrap_or_default());
     }
     if let Some(plan) = ordered {
         // While the group changes, it has both nodes.
-        let is_same = plan.nodes.contains(&to) && !plan.nodes.contains(&from);
-        return match is_same && plan.was.contains(&from) {
+        return match is_as_wanted(&plan.nodes) && plan.was.contains(&from) {
             true => Ok(Some(plan.clone())),
             false => Err(format!(
                 "shard {shard} is on its way to {}: ask again when it is there",
@@ -296,6 +296,7 @@ mod tests {
         let ordered =
             |from, to| order(&layout(Some(plan.clone())), 7, NodeId(from), NodeId(to), |_| true);
         assert_eq!(ordered(1, 6).unwrap(), Some(plan.clone()));
+        assert!(ordered(6, 1).unwrap_err().contains("on its way"), "it does not stay on node 1");
         assert!(ordered(2, 6).unwrap_err().contains("on its way to nodes 2, 3 and 6"));
     }
 }

@@ -161,10 +161,11 @@ impl Placed {
         self.usage.as_ref().map_or(0, |usage| usage.bytes)
     }
 
-    /// Returns true if it moves nowhere, was not placed by an operator, and is whole but for the
-    /// copy that is `given_up`.
-    fn is_movable(&self, given_up: Option<NodeId>) -> bool {
-        let is_whole = self.missing.iter().all(|node| Some(*node) == given_up);
+    /// Returns true if it moves nowhere, was not placed by an operator, and is whole but for a
+    /// minority that `may_lack` data.
+    fn is_movable(&self, may_lack: impl Fn(NodeId) -> bool) -> bool {
+        let is_whole = self.missing.iter().all(|node| may_lack(*node))
+            && self.missing.len() <= self.voters.len().saturating_sub(1) / 2;
         self.plan.is_none() && is_whole && self.leader.is_some()
     }
 }

@@ -216,10 +216,7 @@ impl Cluster for ClusterCalls {
         let v1::DrainRequest { node } = self.host.admit(Operation::Drain, request)?;
         let drain = move |leader: &Node| {
             leader.drain(NodeId(node), CHANGE_TIME)?;
-            leader.empty(NodeId(node), CHANGE_TIME).map_err(|why| {
-                let state = "stays drained until it is restarted, but is not empty yet";
-                node::Error::Refused(format!("node {node} {state}: {why}"))
-            })
+            leader.empty(NodeId(node), CHANGE_TIME)
         };
         let shards = self.with_node(drain).await?;
         Ok(Response::new(v1::DrainResponse { shards }))

@@ -27,6 +27,10 @@ const ASKS_MS: u64 = 15_000;
 /// Time in which an operator's request finds the next leader, and that one hears all nodes.
 const STEP_BACK_MS: u64 = 10_000;
 
+/// A node that is full at so many looks in a row although its volume has room is under a quota. Its
+/// room is scarce from then on, or it would get back each shard that it gives away.
+const WRONG_ROOMS_MAX: u8 = 2;
+
 impl Placement {
     /// Returns true if the program of a node carries plans out.
     pub(crate) fn knows_plans(&self, node: NodeId) -> bool {
@@ -173,9 +177,14 @@ impl Placement {
         self.facts.is_damaged = true;
     }
 
-    /// Sets whether the disk of this node has room for more data.
+    /// Sets whether the disk of this node has room for more data, as its volume says.
     pub fn set_room(&mut self, room: Room) {
-        self.facts.room = room;
+        if self.wrong_rooms < WRONG_ROOMS_MAX {
+            let is_wrong = self.facts.is_full && room == Room::Enough;
+            self.wrong_rooms = if is_wrong { self.wrong_rooms + 1 } else { 0 };
+        }
+        let has_quota = self.wrong_rooms == WRONG_ROOMS_MAX;
+        self.facts.room = if has_quota { room.max(Room::Scarce) } else { room };
     }
 
     /// Sets what this node has measured.
@@ -322,6 +331,18 @@ mod tests {
         assert_eq!(seen, [(false, false), (true, true), (true, false), (false, true)]);
         placement.set_stopping();
         assert_eq!(set(&mut placement, false), (true, true));
+    }
+
+    #[test]
+    fn a_node_that_stays_full_on_a_volume_with_room_gets_no_more_shards() {
+        let mut placement = Placement::new(NodeId(1), "", 3, 1);
+        for (looks, room) in [(1, Room::Enough), (1, Room::Enough), (2, Room::Scarce)] {
+            placement.set_full(true);
+            (0..looks).for_each(|_| placement.set_room(Room::Enough));
+            placement.set_full(false);
+            placement.set_room(Room::Enough);
+            assert_eq!(placement.facts.room, room);
+        }
     }
 
     #[test]

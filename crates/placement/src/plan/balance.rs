@@ -184,9 +184,10 @@ impl Layout {
 
     fn movable(&self) -> Movable<'_> {
         let mut all = Movable::new();
-        let if_full = |node: NodeId| (self.room(node) == Room::Full).then_some(node);
+        let is_full = |node: NodeId| self.room(node) == Room::Full;
         for (group, shard) in &self.shards {
-            for node in shard.voters.iter().filter(|node| shard.is_movable(if_full(**node))) {
+            let may_give = |node: &&NodeId| shard.is_movable(|it| is_full(it) && is_full(**node));
+            for node in shard.voters.iter().filter(may_give) {
                 let sets = all.entry(*node).or_default();
                 sets.entry(&shard.voters).or_default().push((*group, shard));
             }

@@ -81,7 +81,9 @@ impl Layout {
         if !given.is_empty() {
             return Some(Relief::Lead(given));
         }
-        led.retain(|(_, shard)| shard.is_hot() && shard.is_movable(None) && used[&own] >= BUSY);
+        led.retain(|(_, shard)| {
+            shard.is_hot() && shard.is_movable(|_| false) && used[&own] >= BUSY
+        });
         self.copy_for_relief(own, &used, &led)
     }
 

@@ -312,6 +312,10 @@ fn a_full_node_gives_all_shards_away_and_gets_none() {
     let mut all_full = layout("1= 2= 3= 4=");
     all_full.shards.extend((3..9).map(|it| (it, Placed { voters: voters.clone(), ..placed() })));
     assert_eq!(all_full.balance(), []);
+    let mut two_full = layout("1= 2= 3 4 5 6");
+    let (voters, missing) = (ids(&[1, 2, 3, 4, 5]), ids(&[1, 2]));
+    two_full.shards.insert(7, Placed { voters, missing, ..placed() });
+    assert_eq!(two_full.balance().len(), 1);
 }
 
 #[test]

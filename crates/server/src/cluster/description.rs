@@ -223,6 +223,15 @@ fn advice(
             ));
             continue;
         }
+        let has_it = |it: &&MemberStatus| is_there(it) && it.address.as_deref() == Some(address);
+        if let Some(MemberStatus { node: other, .. }) = status.members.iter().find(has_it) {
+            advice.push(format!(
+                "node {node} does not answer, and node {other} has its address {address}: start \
+                 each with its own --listen and --advertise; if the machine of node {node} is \
+                 lost, run `holm cluster remove {node}`"
+            ));
+            continue;
+        }
         advice.push(format!(
             "node {node} at {address} does not answer: start it again; if its machine is lost, \
              start a new node with --join, and then run `holm cluster remove {node}`; if it runs, \
@@ -351,6 +360,14 @@ mod tests {
             assert_eq!((described.can_lose, described.advice.len()), (can_lose, 1));
             assert!(described.advice[0].starts_with("node 2 has no working link with node"));
         }
+    }
+
+    #[test]
+    fn two_nodes_with_one_address_are_named() {
+        let mut status = status(&[0, 0, 6000], &[true; 3]);
+        status.members[1..].iter_mut().for_each(|it| it.address = Some("proxy:1".into()));
+        let said = describe(&status).advice;
+        assert!(said[0].contains("node 2 has its address proxy:1"), "{said:?}");
     }
 
     #[test]
