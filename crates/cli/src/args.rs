@@ -7,9 +7,9 @@ use base::quantity::{self, Size};
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    backup, bench, cert, checkpoint, cluster, cluster_test, completions, delete, demo, export, get,
-    holds, import, inspect, keyspaces, kill_test, man, put, repair, restore, scan, shell, sim,
-    start, stats, status, user, verify,
+    backup, bench, cert, checkpoint, cluster, cluster_test, compact, completions, delete, demo,
+    export, get, holds, import, inspect, keyspaces, kill_test, man, put, repair, restore, scan,
+    shell, sim, start, stats, status, user, verify,
 };
 use crate::exit::{Failure, Result};
 use crate::output::Format;
@@ -150,6 +150,7 @@ pub(crate) enum Command {
     Status(status::Args),
     Stats(stats::Args),
     Verify(verify::Args),
+    Compact(compact::Args),
     Inspect(inspect::Args),
     Repair(repair::Args),
     Checkpoint(checkpoint::Args),

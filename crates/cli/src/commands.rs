@@ -16,6 +16,7 @@ pub(crate) mod import;
 
 pub(crate) mod backup;
 pub(crate) mod checkpoint;
+pub(crate) mod compact;
 pub(crate) mod holds;
 pub(crate) mod inspect;
 pub(crate) mod keyspaces;
@@ -95,6 +96,7 @@ pub(crate) fn run(cli: Cli) -> Result {
         Command::Status(args) => status::run(context, args),
         Command::Stats(args) => stats::run(context, args),
         Command::Verify(args) => verify::run(context, args),
+        Command::Compact(args) => compact::run(context, args),
         Command::Inspect(args) => inspect::run(context, args),
         Command::Repair(args) => repair::run(context, args),
         Command::Checkpoint(args) => checkpoint::run(context, args),

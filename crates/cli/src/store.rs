@@ -296,6 +296,17 @@ impl Store {
         }
     }
 
+    /// Flushes, and compacts everything that is older than the retention.
+    pub(crate) fn compact(&self) -> Result<()> {
+        match self {
+            Store::Directory(db) => db.flush().and_then(|()| db.compact()),
+            Store::Server(server) => {
+                server.wait(server.admin.flush())?;
+                server.wait(server.admin.compact())
+            }
+        }
+    }
+
     /// Reads all files of the database and checks them.
     pub(crate) fn verify(&self) -> Result<Verified> {
         match self {
@@ -410,7 +421,9 @@ impl Snapshot {
                 if let Err(error) = span.check() {
                     return Box::new(std::iter::once(Err(error)));
                 }
-                Box::new(spanned!(snapshot, keyspace, span).map(|row| row.map(Row::Directory)))
+                let scan = spanned!(snapshot, keyspace, span);
+                let scan = if span.needs_values { scan } else { scan.keys_only() };
+                Box::new(scan.map(|row| row.map(Row::Directory)))
             }
             (Snapshot::Server(snapshot), Keyspace::Server(keyspace)) => {
                 let scan = spanned!(snapshot, keyspace, span);
