@@ -14,6 +14,7 @@
 
 mod events;
 mod oldest;
+mod quiet;
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,6 +28,7 @@ use tokio::sync::{Notify, OnceCell, watch};
 use tracing::warn;
 
 pub(crate) use self::events::Events;
+use self::quiet::Blocks;
 use crate::ahead::Ahead;
 use crate::interests::Interests;
 use crate::proto::mvccpb::KeyValue;
@@ -217,6 +219,7 @@ struct Ring {
     began: Head,
     /// Bytes that have come since all streams were woken.
     unseen_bytes: usize,
+    blocks: Blocks,
 }
 
 impl Ring {
@@ -228,6 +231,7 @@ impl Ring {
         {
             self.bytes -= bytes;
             self.after = old.last;
+            self.blocks.drop_oldest();
         }
     }
 }
@@ -403,6 +407,16 @@ impl Feed {
             ring.bytes += more;
             ring.unseen_bytes += more;
             ring.trim();
+        }
+    }
+
+    /// Returns a revision up to which nothing after another one has changed some keys. Later ones
+    /// may be quiet, too.
+    pub(crate) fn quiet_until(&self, span: &Span, revision: i64) -> i64 {
+        let ring = &mut *self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        match revision < ring.after {
+            true => revision,
+            false => ring.blocks.quiet_until(&ring.commits, span, revision),
         }
     }
 

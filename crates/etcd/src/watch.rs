@@ -486,6 +486,13 @@ impl Watchers {
         // After an import, the news end it.
         let replaced = self.api.feed.began().replaced;
         while watcher.next <= self.seen && self.api.feed.began().replaced == replaced {
+            let quiet = self.api.feed.quiet_until(&watcher.span, watcher.next - 1).min(self.seen);
+            if quiet >= watcher.next {
+                watcher.next = quiet + 1;
+                // Nothing else waits if there are no events.
+                tokio::task::coop::consume_budget().await;
+                continue;
+            }
             let Some(commits) = portion_after(&self.api, watcher.next - 1) else {
                 let (id, api, out, done) =
                     (watcher.id, self.api.clone(), self.out.clone(), self.caught_up.0.clone());
