@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The next rows of each bucket are in memory, within one limit for all. A value beyond the share
-//! of its bucket is read again when its row is returned.
+//! of its bucket is read when its row is returned.
 //!
 //! # Invariants
 //! * What counts as read is the same as in an ordered keyspace, in each bucket: everything up to

@@ -167,6 +167,8 @@ pub struct Scan<'t> {
     left: usize,
     is_noted: bool,
     needs_values: bool,
+    /// About how many rows are taken, if that is below the limit.
+    expected: usize,
     rows: Option<Rows<'t>>,
     /// Reads from the other end, for `next_back`.
     back: Option<Rows<'t>>,
@@ -184,6 +186,7 @@ impl<'t> Scan<'t> {
             left: usize::MAX,
             is_noted: true,
             needs_values: true,
+            expected: usize::MAX,
             rows: None,
             back: None,
             kept: None,
@@ -208,6 +211,13 @@ impl<'t> Scan<'t> {
     #[doc(hidden)]
     pub fn unnoted(mut self) -> Scan<'t> {
         self.is_noted = false;
+        self
+    }
+
+    /// Reads no more ahead at first than about so many rows take.
+    #[doc(hidden)]
+    pub fn expecting(mut self, rows: usize) -> Scan<'t> {
+        self.expected = rows;
         self
     }
 
@@ -280,15 +290,15 @@ impl<'t> Scan<'t> {
         let rows = self.scan_of(self.keyspace.range(&range), direction)?;
         let rows = rows.hiding_prefix(PREFIX_BYTES);
         let rows = if self.is_noted { rows } else { rows.unnoted() };
-        let is_limited = self.left != usize::MAX;
-        Ok(Rows::Ordered(if is_limited { rows.expecting(self.left) } else { rows }))
+        let expected = self.left.min(self.expected);
+        Ok(Rows::Ordered(if expected < usize::MAX { rows.expecting(expected) } else { rows }))
     }
 
     fn start_in_buckets(&self, range: KeyRange, direction: Direction) -> Result<Rows<'t>> {
         let parts = self.keyspace.ranges(&range).map(|part| self.source.part_of(part));
         let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
         // Rows are spread evenly, and one more than expected saves another batch.
-        let expected = (self.left / parts.len().max(1)).min(ROWS_AT_ONCE) + 1;
+        let expected = (self.left.min(self.expected) / parts.len().max(1)).min(ROWS_AT_ONCE) + 1;
         let scan = |part: KeyRange| {
             let hidden = prefix_len(&part.start);
             let rows = self.scan_of(part, direction)?;

@@ -129,6 +129,7 @@ pub struct Scan<'t> {
     /// How many rows the next batch gets.
     batch_rows: usize,
     limits: Limits,
+    needs_values: bool,
     /// True if the last row of the batch lacks its value.
     lacks_value: bool,
     /// Length of the prefix that is removed from each returned key.
@@ -171,7 +172,8 @@ impl Batch {
     }
 
     fn push(&mut self, key: &[u8], value: &[u8]) {
-        self.lacks_value = value.len() > self.limits.value;
+        let is_unread = self.limits.value < usize::MAX && Rows::is_left_out(value);
+        self.lacks_value = is_unread || value.len() > self.limits.value;
         let value = if self.lacks_value { &[] } else { value };
         if self.ends.is_empty() {
             // Rows of one table tend to have the same size.
@@ -211,6 +213,7 @@ impl<'t> Scan<'t> {
             taken: 0,
             batch_rows: BATCH_ROWS_MIN,
             limits: Limits { batch: BATCH_BYTES, value: usize::MAX },
+            needs_values: true,
             lacks_value: false,
             hidden_prefix: 0,
             returned_before: None,
@@ -236,7 +239,8 @@ impl<'t> Scan<'t> {
     /// Lets large values be left out: they are not read, and their rows have empty ones.
     #[doc(hidden)]
     pub fn keys_only(mut self) -> Scan<'t> {
-        self.rows.leave_out_large_values();
+        self.rows.leave_out_above(0);
+        self.needs_values = false;
         self
     }
 
@@ -252,6 +256,10 @@ impl<'t> Scan<'t> {
     pub fn one_of(mut self, scans: usize) -> Scan<'t> {
         let [batch, value] = [MERGED_BATCH_BYTES, MERGED_VALUE_BYTES].map(|all| all / scans.max(1));
         self.limits = Limits { batch: batch.clamp(1, BATCH_BYTES), value };
+        if self.needs_values {
+            // They would end their batch anyway, and the merge may end before it gets to them.
+            self.rows.leave_out_above(self.limits.batch);
+        }
         self
     }
 
@@ -261,7 +269,7 @@ impl<'t> Scan<'t> {
     /// Disk errors.
     #[doc(hidden)]
     pub fn with_value(&self, row: Row) -> Result<Row> {
-        if !self.lacks_value || self.taken < self.ends.len() {
+        if !self.lacks_value || !self.needs_values || self.taken < self.ends.len() {
             return Ok(row);
         }
         let key = self.with_prefix(row.key());

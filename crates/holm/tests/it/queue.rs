@@ -136,7 +136,7 @@ fn deleted_rows_are_skipped_in_each_of_many_buckets() {
     assert!((1..250).contains(&blocks), "{blocks} blocks");
 }
 
-/// Each value was read from its file, only to be dropped.
+/// Each value was read from its file, only to be dropped. So was the first of each bucket.
 #[test]
 fn large_values_are_not_read_for_their_keys() {
     let disk = env::SimDisk::new();
@@ -146,15 +146,19 @@ fn large_values_are_not_read_for_their_keys() {
         ..Environment::system()
     };
     let db = Options::new().open_in(environment, "db").unwrap();
-    let queue = db.keyspace("queue").unwrap();
-    db.transact(|txn| (0..50).try_for_each(|n| txn.put(&queue, place(n), [7; 99_999]))).unwrap();
-    db.flush().unwrap();
     disk.count_reads(true);
-    let (before, now) = (disk.operations(), db.snapshot());
-    assert_eq!(now.scan(&queue, ..).keys_only().count(), 50);
-    assert_eq!(now.scan(&queue, ..).keys_only().reverse().count(), 50);
-    assert_eq!(db.transaction().begin().delete_range(&queue, ..).unwrap(), 50);
-    let for_keys = disk.operations();
-    assert_eq!(now.scan(&queue, ..).count(), 50);
-    assert!(for_keys - before < 10 && disk.operations() - for_keys >= 50);
+    for (name, options) in [("a", KeyspaceOptions::new()), ("b", KeyspaceOptions::new().hashed(64))]
+    {
+        let rows = db.keyspace_with(name, options).unwrap();
+        db.transact(|txn| (0..50).try_for_each(|n| txn.put(&rows, place(n), [7; 99_999]))).unwrap();
+        db.flush().unwrap();
+        let (before, now) = (disk.operations(), db.snapshot());
+        assert_eq!(now.scan(&rows, ..).keys_only().count(), 50);
+        assert_eq!(now.scan(&rows, ..).keys_only().reverse().count(), 50);
+        assert_eq!(db.transaction().begin().delete_range(&rows, ..).unwrap(), 50);
+        assert_eq!(now.scan(&rows, ..).limit(1).count(), 1);
+        let for_keys = disk.operations();
+        assert!(now.scan(&rows, ..).map(|row| row.unwrap().value().len()).eq([99_999; 50]));
+        assert!(for_keys - before < 15 && disk.operations() - for_keys >= 49, "{name}");
+    }
 }

@@ -79,7 +79,15 @@ impl Service {
         Ok(Rows {
             read_ts: snapshot.timestamp(),
             view: View::Own(snapshot),
-            plan: Plan { keyspace, range, is_reverse, keys_only, left, since },
+            plan: Plan {
+                keyspace,
+                range,
+                is_reverse,
+                keys_only,
+                left,
+                batch_rows: BATCH_ROWS,
+                since,
+            },
             ahead: VecDeque::new(),
             room: None,
             batches: 0,
@@ -125,6 +133,8 @@ struct Plan {
     is_reverse: bool,
     keys_only: bool,
     left: usize,
+    /// The rows that a batch had lately.
+    batch_rows: usize,
     /// Only changes are wanted.
     since: Option<Since>,
 }
@@ -163,6 +173,8 @@ impl Plan {
         let rows = snapshot.scan(&self.keyspace, self.range.clone());
         let rows = if self.is_reverse { rows.reverse() } else { rows };
         let rows = if self.keys_only { rows.keys_only() } else { rows };
+        // What is read beyond the last batch is dropped.
+        let rows = rows.expecting(count * self.batch_rows * 9 / 8);
         let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (mut room, mut left_out) = (count * BATCH_BYTES, 0);
         for row in rows.limit(self.left.min(count * BATCH_ROWS)) {
@@ -176,7 +188,7 @@ impl Plan {
             batch.push(v1::Row { key, value, ..Default::default() });
             self.left -= 1;
             if bytes >= BATCH_BYTES || batch.len() == BATCH_ROWS || left_out >= LEFT_OUT_BYTES {
-                left_out = 0;
+                (left_out, self.batch_rows) = (0, batch.len());
                 room = room.saturating_sub(bytes.max(BATCH_BYTES));
                 if room == 0 {
                     self.pass(&batch[batch.len() - 1].key);

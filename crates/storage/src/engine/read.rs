@@ -168,7 +168,7 @@ impl ReadPin {
     /// Returns the rows of a range in order, to be fetched batch by batch.
     pub fn rows(&self, range: KeyRange, direction: Direction) -> Rows<'_> {
         let is_done = range.is_empty();
-        let wanted = Wanted { rows: usize::MAX, has_large_values: true };
+        let wanted = Wanted { rows: usize::MAX, apart_bytes_max: usize::MAX };
         Rows { pin: self, range, direction, is_done, wanted }
     }
 }
@@ -229,8 +229,12 @@ pub struct Rows<'p> {
 struct Wanted {
     /// About how many rows.
     rows: usize,
-    has_large_values: bool,
+    /// The longest value that is read from a value file.
+    apart_bytes_max: usize,
 }
+
+/// Its address marks a value that was not read.
+static LEFT_OUT: [u8; 1] = [0];
 
 impl Rows<'_> {
     /// Announces about how many rows the next batches take, so that no more is read ahead.
@@ -238,9 +242,14 @@ impl Rows<'_> {
         self.wanted.rows = rows;
     }
 
-    /// Has values that lie in files of their own be passed as empty, and not be read.
-    pub fn leave_out_large_values(&mut self) {
-        self.wanted.has_large_values = false;
+    /// Has longer values be passed as empty, and not be read, if they lie in value files.
+    pub fn leave_out_above(&mut self, bytes: usize) {
+        self.wanted.apart_bytes_max = bytes;
+    }
+
+    /// Returns true if a value that was passed is such a one.
+    pub fn is_left_out(value: &[u8]) -> bool {
+        std::ptr::eq(value.as_ptr(), LEFT_OUT.as_ptr())
     }
 
     /// Visits rows until `take` stops the batch; returns true if there are no more.
@@ -293,7 +302,7 @@ impl ReadPin {
             return Ok(true);
         }
         let mut stop = Stop::new(range, Direction::Forward, usize::MAX);
-        let wanted = Wanted { rows: 1, has_large_values: false };
+        let wanted = Wanted { rows: 1, apart_bytes_max: 0 };
         self.visit_until(&mut stop, wanted, &mut |_, _, _| Visit::Stop)?;
         Ok(stop.bound.is_some())
     }
@@ -521,7 +530,7 @@ fn visit_merged(
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
-    let values = wanted.has_large_values.then(|| view.version.values());
+    let values = (view.version.values(), wanted.apart_bytes_max);
     let memtables = view.memtables().filter(|memtable| memtable.is_used());
     let pins: Vec<Pin<&Memtable>> = memtables.map(|memtable| memtable.pin_reader(ts)).collect();
     let mut sources = Vec::with_capacity(pins.len() + runs.len());
@@ -541,24 +550,26 @@ fn visit_merged(
     }
 }
 
-/// Visits a row with its value, stored inline or in one of the `values`, if those are wanted.
+/// Visits a row with its value, stored inline or, up to some length, in a value file.
 #[inline(always)]
 fn take_row(
     row: Row<'_>,
-    values: Option<&ValueFiles>,
+    (values, bytes_max): (&ValueFiles, usize),
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<Visit> {
     if let Stored::Put(value) = row.value {
         return Ok(take(row.key, row.ts, value));
     }
-    let Some(values) = values else { return Ok(take(row.key, row.ts, &[])) };
+    if matches!(row.value, Stored::Apart(handle) if handle.value_bytes as usize > bytes_max) {
+        return Ok(take(row.key, row.ts, &LEFT_OUT[..0]));
+    }
     values.with_value(row.key, row.value, |value| take(row.key, row.ts, value.unwrap_or_default()))
 }
 
 fn visit_forward(
     mut rows: MergedRows<Source<'_>>,
     oldest: Option<&mut RunCursor>,
-    values: Option<&ValueFiles>,
+    values: (&ValueFiles, usize),
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
@@ -593,7 +604,7 @@ fn visit_forward(
 
 fn visit_reverse(
     rows: VisibleRows<impl Cursor>,
-    values: Option<&ValueFiles>,
+    values: (&ValueFiles, usize),
     stop: &mut Stop<'_>,
     take: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> Visit,
 ) -> Result<()> {
