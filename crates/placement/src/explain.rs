@@ -79,8 +79,8 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
     }
     let plan = match &shard.plan {
         Some(plan) if plan.is_done() => {
-            let what = "an operator has moved it there, or a merge that has not taken place: \
-                        neither zones, load nor full disks move it, but `holm cluster move` does";
+            let what = "an operator has moved it there, or an unfinished merge: neither zones, \
+                        load nor full disks move it, but `holm cluster move` does";
             return what.to_string();
         }
         Some(plan) => plan.clone(),

@@ -97,7 +97,7 @@ pub struct Placement {
     is_stopping: bool,
     is_closed: bool,
     steps_back_until: Option<Ticks>,
-    /// At how many looks in a row this node was full, and its volume had room.
+    /// The number of checks that have found this node full while its volume had room.
     wrong_rooms: u8,
     is_new: bool,
 }
@@ -367,6 +367,9 @@ impl Placement {
         let has_majority = 2 * plan.nodes.iter().filter(is_up).count() > plan.nodes.len()
             && !self.links.divide(&plan.nodes, |node| is_up(&&node));
         let has_room = !awaited.clone().any(|node| self.layout.has_better_target(&plan, node));
+        // It would keep its nodes from other moves.
+        let is_stalled =
+            matches!(plan.why, Reason::Room | Reason::Load) && !self.layout.can_commit(voters);
         let keeps_worse = plan.drops_spares()
             && !plan.nodes.iter().all(|node| is_up(&node))
             && plan.was.iter().any(|node| !plan.nodes.contains(node) && is_usable(*node));
@@ -374,6 +377,7 @@ impl Placement {
         let may_be_old = plan.is_open_order() && self.catches_up_until.is_some();
         let is_possible = plan.is_alive(voters)
             && !may_be_old
+            && !is_stalled
             && !keeps_too_few
             && !keeps_worse
             && (are_usable && has_majority && has_room || cfg!(mutant = "keeps_void_plans"));
@@ -565,6 +569,8 @@ mod tests {
         let both_are_full: fn(&mut Layout) =
             |it| (4..=5).for_each(|id| node(it, id).room = Room::Little);
         assert!(is_move_kept(Reason::Drained, both_are_full));
+        let cannot_commit = |it: &mut Layout| (2..=3).for_each(|id| node(it, id).room = Room::Full);
+        assert!(!is_move_kept(Reason::Room, cannot_commit));
     }
 
     #[test]

@@ -63,7 +63,8 @@ pub enum Room {
     Scarce,
     /// It gives copies away to nodes with more room.
     Little,
-    /// It takes no commits, so its copies fall behind. It gives all away, and gets none.
+    /// It is full, so its copies fall behind. They move away, unless an operator has placed them,
+    /// and it gets no new ones.
     Full,
 }
 
@@ -161,11 +162,10 @@ impl Placed {
         self.usage.as_ref().map_or(0, |usage| usage.bytes)
     }
 
-    /// Returns true if it moves nowhere, was not placed by an operator, and is whole but for a
-    /// minority that `may_lack` data.
+    /// Returns true if it has a leader and no plan, and only voters that `may_lack` data are
+    /// missing.
     fn is_movable(&self, may_lack: impl Fn(NodeId) -> bool) -> bool {
-        let is_whole = self.missing.iter().all(|node| may_lack(*node))
-            && self.missing.len() <= self.voters.len().saturating_sub(1) / 2;
+        let is_whole = self.missing.iter().all(|node| may_lack(*node));
         self.plan.is_none() && is_whole && self.leader.is_some()
     }
 }
@@ -430,6 +430,11 @@ impl Layout {
         let is_free = |node: &NodeId| !plan.was.contains(node) && !plan.nodes.contains(node);
         let mut free = self.nodes.iter().filter(|(node, it)| it.is_usable() && is_free(node));
         plan.why != Reason::Order && free.any(|(node, _)| self.is_fuller(awaited, *node))
+    }
+
+    /// Returns true if most of some voters are not full, so that they can commit a change.
+    pub(crate) fn can_commit(&self, voters: &[NodeId]) -> bool {
+        2 * voters.iter().filter(|node| self.room(**node) == Room::Full).count() < voters.len()
     }
 
     fn room(&self, node: NodeId) -> Room {

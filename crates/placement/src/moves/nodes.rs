@@ -27,9 +27,9 @@ const ASKS_MS: u64 = 15_000;
 /// Time in which an operator's request finds the next leader, and that one hears all nodes.
 const STEP_BACK_MS: u64 = 10_000;
 
-/// A node that is full at so many looks in a row although its volume has room is under a quota. Its
+/// A quota is assumed once so many checks have found a node full while its volume had room. Its
 /// room is scarce from then on, or it would get back each shard that it gives away.
-const WRONG_ROOMS_MAX: u8 = 2;
+const WRONG_ROOMS_MAX: u8 = 3;
 
 impl Placement {
     /// Returns true if the program of a node carries plans out.
@@ -179,11 +179,9 @@ impl Placement {
 
     /// Sets whether the disk of this node has room for more data, as its volume says.
     pub fn set_room(&mut self, room: Room) {
-        if self.wrong_rooms < WRONG_ROOMS_MAX {
-            let is_wrong = self.facts.is_full && room == Room::Enough;
-            self.wrong_rooms = if is_wrong { self.wrong_rooms + 1 } else { 0 };
-        }
-        let has_quota = self.wrong_rooms == WRONG_ROOMS_MAX;
+        let is_wrong = self.facts.is_full && room == Room::Enough;
+        self.wrong_rooms = self.wrong_rooms.saturating_add(is_wrong.into());
+        let has_quota = self.wrong_rooms >= WRONG_ROOMS_MAX;
         self.facts.room = if has_quota { room.max(Room::Scarce) } else { room };
     }
 
@@ -334,9 +332,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_stays_full_on_a_volume_with_room_gets_no_more_shards() {
+    fn a_node_that_is_often_full_on_a_volume_with_room_gets_no_more_shards() {
         let mut placement = Placement::new(NodeId(1), "", 3, 1);
-        for (looks, room) in [(1, Room::Enough), (1, Room::Enough), (2, Room::Scarce)] {
+        for (looks, room) in [(1, Room::Enough), (1, Room::Enough), (1, Room::Scarce)] {
             placement.set_full(true);
             (0..looks).for_each(|_| placement.set_room(Room::Enough));
             placement.set_full(false);

@@ -185,7 +185,7 @@ impl Layout {
     fn movable(&self) -> Movable<'_> {
         let mut all = Movable::new();
         let is_full = |node: NodeId| self.room(node) == Room::Full;
-        for (group, shard) in &self.shards {
+        for (group, shard) in self.shards.iter().filter(|(_, it)| self.can_commit(&it.voters)) {
             let may_give = |node: &&NodeId| shard.is_movable(|it| is_full(it) && is_full(**node));
             for node in shard.voters.iter().filter(may_give) {
                 let sets = all.entry(*node).or_default();

@@ -316,6 +316,8 @@ fn a_full_node_gives_all_shards_away_and_gets_none() {
     let (voters, missing) = (ids(&[1, 2, 3, 4, 5]), ids(&[1, 2]));
     two_full.shards.insert(7, Placed { voters, missing, ..placed() });
     assert_eq!(two_full.balance().len(), 1);
+    two_full.shards.insert(7, Placed { voters: ids(&[1, 2, 3]), ..placed() });
+    assert_eq!(two_full.balance(), [], "it could not commit the change");
 }
 
 #[test]
