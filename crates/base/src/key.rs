@@ -44,8 +44,8 @@ pub const ETCD_REVISIONS: &str = "etcd-revisions";
 /// The name of the hold that keeps the past of these revisions.
 pub const ETCD_HOLD: &str = "etcd";
 
-/// The end of a key without a row, whose deletion has a full disk take a small transaction: one
-/// after which a hold can move.
+/// The suffix of a key that has no row. A full disk accepts a small transaction that deletes it, so
+/// that a compaction of revisions can commit.
 pub const FREES_THE_PAST: &[u8] = b"\0frees the past";
 
 /// The name of the keyspace whose keys are the names of the keyspaces that are being restored.

@@ -410,8 +410,8 @@ impl Feed {
         }
     }
 
-    /// Returns a revision up to which nothing after another one has changed some keys. Later ones
-    /// may be quiet, too.
+    /// Returns a revision up to which no commit after `revision` changes a key of `span`. It may
+    /// stop early.
     pub(crate) fn quiet_until(&self, span: &Span, revision: i64) -> i64 {
         let ring = &mut *self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         match revision < ring.after {

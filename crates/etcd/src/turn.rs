@@ -325,7 +325,7 @@ impl<'t, A: Access> Turn<'t, A> {
                 response.header = Some(header(self.revision_then()));
                 Ok(Reply::Txn(response))
             }
-            // As the first compaction of etcd.
+            // etcd also accepts revision 0 before the first compaction.
             Ask::Compact(0) if self.head.compacted == 0 => Ok(Reply::Done(self.head.revision)),
             Ask::Compact(revision) => {
                 if *revision <= self.head.compacted {

@@ -489,7 +489,7 @@ impl Watchers {
             let quiet = self.api.feed.quiet_until(&watcher.span, watcher.next - 1).min(self.seen);
             if quiet >= watcher.next {
                 watcher.next = quiet + 1;
-                // Nothing else waits if there are no events.
+                // This loop awaits nothing else while there are no events.
                 tokio::task::coop::consume_budget().await;
                 continue;
             }

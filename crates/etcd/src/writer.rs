@@ -261,7 +261,7 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
             // No commit would show that the revision or the users are outdated.
             Queue::Renewals => (known, prepared) = (Known::default(), 0),
         }
-        // A compaction is alone, or a full disk would refuse it with the others.
+        // A compaction gets its own transaction, because a full disk would refuse a shared one.
         let compacts = |job: &Job| matches!(job.request.asked.ask, Ask::Compact(_));
         let some = waiting.iter().position(compacts).map_or(waiting.len(), |at| at.max(1));
         let some = some.min(most);

@@ -6,8 +6,9 @@
 //!   bucket 2   c        ─┘
 //! ```
 //!
-//! The next rows of each bucket are in memory, within one limit for all. A value beyond the share
-//! of its bucket is read when its row is returned.
+//! The next rows of each bucket are in memory, within one limit for all. A value that would end the
+//! batch of its bucket stays in its value file until its row is returned. Other values beyond the
+//! share of their bucket are read twice.
 //!
 //! # Invariants
 //! * What counts as read is the same as in an ordered keyspace, in each bucket: everything up to

@@ -214,7 +214,7 @@ impl<'t> Scan<'t> {
         self
     }
 
-    /// Reads no more ahead at first than about so many rows take.
+    /// Sizes the first read-ahead for about this many rows.
     #[doc(hidden)]
     pub fn expecting(mut self, rows: usize) -> Scan<'t> {
         self.expected = rows;

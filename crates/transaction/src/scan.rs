@@ -129,7 +129,6 @@ pub struct Scan<'t> {
     /// How many rows the next batch gets.
     batch_rows: usize,
     limits: Limits,
-    needs_values: bool,
     /// True if the last row of the batch lacks its value.
     lacks_value: bool,
     /// Length of the prefix that is removed from each returned key.
@@ -146,6 +145,8 @@ struct Limits {
     batch: usize,
     /// A longer value is left out, and ends the batch.
     value: usize,
+    /// False if values that were left out stay so.
+    needs_values: bool,
 }
 
 /// Rows that are being collected in one buffer.
@@ -172,7 +173,7 @@ impl Batch {
     }
 
     fn push(&mut self, key: &[u8], value: &[u8]) {
-        let is_unread = self.limits.value < usize::MAX && Rows::is_left_out(value);
+        let is_unread = self.limits.needs_values && Rows::is_left_out(value);
         self.lacks_value = is_unread || value.len() > self.limits.value;
         let value = if self.lacks_value { &[] } else { value };
         if self.ends.is_empty() {
@@ -212,8 +213,7 @@ impl<'t> Scan<'t> {
             ends: Vec::new(),
             taken: 0,
             batch_rows: BATCH_ROWS_MIN,
-            limits: Limits { batch: BATCH_BYTES, value: usize::MAX },
-            needs_values: true,
+            limits: Limits { batch: BATCH_BYTES, value: usize::MAX, needs_values: true },
             lacks_value: false,
             hidden_prefix: 0,
             returned_before: None,
@@ -240,7 +240,7 @@ impl<'t> Scan<'t> {
     #[doc(hidden)]
     pub fn keys_only(mut self) -> Scan<'t> {
         self.rows.leave_out_above(0);
-        self.needs_values = false;
+        self.limits.needs_values = false;
         self
     }
 
@@ -255,10 +255,10 @@ impl<'t> Scan<'t> {
     #[doc(hidden)]
     pub fn one_of(mut self, scans: usize) -> Scan<'t> {
         let [batch, value] = [MERGED_BATCH_BYTES, MERGED_VALUE_BYTES].map(|all| all / scans.max(1));
-        self.limits = Limits { batch: batch.clamp(1, BATCH_BYTES), value };
-        if self.needs_values {
-            // They would end their batch anyway, and the merge may end before it gets to them.
-            self.rows.leave_out_above(self.limits.batch);
+        self.limits = Limits { batch: batch.clamp(1, BATCH_BYTES), value, ..self.limits };
+        if self.limits.needs_values {
+            // Such a value ends its batch anyway, and the merge may end before it returns the row.
+            self.rows.leave_out_above(if self.batch_rows == 1 { 0 } else { self.limits.batch });
         }
         self
     }
@@ -269,7 +269,7 @@ impl<'t> Scan<'t> {
     /// Disk errors.
     #[doc(hidden)]
     pub fn with_value(&self, row: Row) -> Result<Row> {
-        if !self.lacks_value || !self.needs_values || self.taken < self.ends.len() {
+        if !self.lacks_value || !self.limits.needs_values || self.taken < self.ends.len() {
             return Ok(row);
         }
         let key = self.with_prefix(row.key());

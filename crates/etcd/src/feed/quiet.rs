@@ -12,7 +12,7 @@ use crate::span::Span;
 /// Commits of a block.
 const BLOCK: usize = 128;
 
-/// Most events of a block that has an index. Larger commits are few, and have their own.
+/// Maximum events of an indexed block. Larger blocks are searched commit by commit.
 const EVENTS_MAX: usize = 32 * BLOCK;
 
 /// Commits that one call passes at most, because it holds the lock of the feed.
@@ -39,7 +39,7 @@ impl Blocks {
         self.dropped += 1;
     }
 
-    /// Returns a revision up to which nothing after another one has changed some keys.
+    /// Returns a revision up to which no commit after `after` changes a key of `span`.
     pub(super) fn quiet_until(&mut self, commits: &Commits, span: &Span, after: i64) -> i64 {
         let first = commits.partition_point(|(commit, _)| commit.last <= after);
         let mut at = first;
@@ -55,7 +55,7 @@ impl Blocks {
         if at == first { after } else { commits[at - 1].0.last }
     }
 
-    /// Returns true if a whole block begins with a commit, and has none of some keys.
+    /// Returns true if a complete block starts at `at`, and changes no key of `span`.
     fn is_quiet_block(&mut self, commits: &Commits, at: usize, span: &Span) -> bool {
         if !(self.dropped + at).is_multiple_of(BLOCK) || at + BLOCK > commits.len() {
             return false;

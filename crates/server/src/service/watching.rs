@@ -204,8 +204,8 @@ pub(crate) struct Changes {
     watch: Lent<Watch>,
     /// The next change, while another thread has the watch and reads the history.
     walking: Option<BoxFuture<'static, Result<Option<ChangeSet>>>>,
-    /// True if nothing was taken since. The first commit of a walk may be of any size, so another
-    /// thread reads its values, too.
+    /// True from a walk until its first commit is taken. That commit may be of any size, so its
+    /// values are read on another thread, too.
     has_just_walked: bool,
     host: Weak<Host>,
     /// The position up to which the client has all changes.
@@ -235,7 +235,7 @@ impl Changes {
         if self.reached.is_some() { PROGRESS_EVERY } else { self.progress.period() }
     }
 
-    /// Returns the next changes, or the position before those that it announces.
+    /// Returns the next changes, or the position just before an announced change.
     fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<ChangeSet>> {
         loop {
             if let Some(walking) = &mut self.walking {

@@ -242,12 +242,12 @@ impl Rows<'_> {
         self.wanted.rows = rows;
     }
 
-    /// Has longer values be passed as empty, and not be read, if they lie in value files.
+    /// Skips values above `bytes` that lie in value files: they are passed as empty.
     pub fn leave_out_above(&mut self, bytes: usize) {
         self.wanted.apart_bytes_max = bytes;
     }
 
-    /// Returns true if a value that was passed is such a one.
+    /// Returns true if `value` stands for a skipped one.
     pub fn is_left_out(value: &[u8]) -> bool {
         std::ptr::eq(value.as_ptr(), LEFT_OUT.as_ptr())
     }

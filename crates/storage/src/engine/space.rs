@@ -4,7 +4,7 @@
 //! |---|---|
 //! | reads | go on |
 //! | commits that add something | go on until the log or a flush needs space; then `DiskFull` |
-//! | commits that delete more than they add, or move a hold | with the space of the reserve |
+//! | commits that delete more than they add, or set a hold | with the space of the reserve |
 //! | the same, once there is no room for a table | `DiskFull`, until earlier deletes can be swept |
 //! | flushes, compactions | with the space of the reserve |
 //! | once there is space again | the reserve is restored first, then everything goes on |

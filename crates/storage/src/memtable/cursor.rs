@@ -39,8 +39,8 @@ impl<'p, H: Holder> Cursor<'p, H> {
         Cursor { pin, walk, direction, at: None, newer, read_at: None }
     }
 
-    /// Has it go backward to one version of each key: the newest at or before `ts`, or the newest
-    /// one if there is none. The older ones then cost nothing.
+    /// Going backward, it then returns one version of each key: the newest at or before `ts`, or
+    /// the newest one if there is none. The older ones cost nothing.
     pub(crate) fn reading_at(self, ts: Timestamp) -> Cursor<'p, H> {
         Cursor { read_at: Some(ts), ..self }
     }
