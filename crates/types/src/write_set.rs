@@ -6,6 +6,7 @@
 //! Copied keys and values are stored one after the other in chunks: an allocation for each would
 //! take longer than all other work on them here.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -40,8 +41,11 @@ pub struct WriteSet {
     chunked_bytes: usize,
     /// Bytes of all keys and values.
     bytes: usize,
-    /// What each write since the first savepoint replaced, oldest first.
+    /// What writes since the first savepoint replaced, oldest first.
     undo: Vec<(Bytes, Option<Option<Bytes>>)>,
+    /// Keys with an overwritten value in `undo` behind the newest savepoint. No rollback needs their
+    /// later ones.
+    overwritten: BTreeSet<Bytes>,
     /// The serial number and undo position of each live savepoint, oldest first.
     live: Vec<(u64, usize)>,
     /// One bit for each key: two sets without a common bit have no common key.
@@ -85,7 +89,7 @@ impl WriteSet {
                 advice: "commit it in several transactions".into(),
             });
         }
-        if !self.live.is_empty() {
+        if !self.live.is_empty() && (old.is_none() || self.overwritten.insert(key.clone())) {
             self.undo.push((key.clone(), old.cloned()));
         }
         self.bytes = bytes;
@@ -210,6 +214,7 @@ impl WriteSet {
     pub fn savepoint(&mut self) -> Savepoint {
         let serial = SAVEPOINTS.fetch_add(1, Ordering::Relaxed);
         self.live.push((serial, self.undo.len()));
+        self.overwritten.clear();
         Savepoint(serial)
     }
 
@@ -220,6 +225,7 @@ impl WriteSet {
         }
         if self.live.is_empty() {
             self.undo.clear();
+            self.overwritten.clear();
         }
     }
 
@@ -240,6 +246,7 @@ impl WriteSet {
         let position = self.position(savepoint).ok_or(Error::NoSuchSavepoint)?;
         let (_, undo_len) = self.live[position];
         self.live.truncate(position + 1);
+        self.overwritten.clear();
         let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         for (key, old) in self.undo.drain(undo_len..).rev() {
             let len = key.len();
@@ -281,6 +288,25 @@ mod tests {
 
     fn bytes(text: &'static str) -> Bytes {
         Bytes::from_static(text.as_bytes())
+    }
+
+    /// Each value was kept, and no limit counted them.
+    #[test]
+    fn a_key_that_is_overwritten_again_and_again_keeps_one_value_for_each_savepoint() {
+        let mut set = WriteSet::default();
+        let write = |set: &mut WriteSet, values: [&'static str; 3]| {
+            values.into_iter().for_each(|it| set.write(bytes("a"), Some(bytes(it))).unwrap());
+        };
+        write(&mut set, ["1", "2", "3"]);
+        let outer = set.savepoint();
+        write(&mut set, ["4", "5", "6"]);
+        let inner = set.savepoint();
+        for (savepoint, kept, value) in [(inner, 2, "6"), (inner, 2, "6"), (outer, 2, "3")] {
+            write(&mut set, ["77", "88", "99"]);
+            assert_eq!(set.undo.len(), kept);
+            set.rollback_to(savepoint).unwrap();
+            assert_eq!((set.get(b"a"), set.bytes()), (Some(&Some(bytes(value))), 2));
+        }
     }
 
     #[test]
