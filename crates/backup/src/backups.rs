@@ -267,8 +267,15 @@ impl Backups {
                 }
                 Ok::<_, Error>(set.map(|set| (file, set)))
             });
-            let read: Vec<_> = stream::iter(read).buffered(AT_ONCE).try_collect().await?;
-            known.sets.extend(read.into_iter().flatten());
+            let (mut read, mut last) = (stream::iter(read).buffered(AT_ONCE), Arc::default());
+            while let Some(found) = read.try_next().await? {
+                let Some((file, mut set)) = found else { continue };
+                if set.keyspaces != last {
+                    last = set.keyspaces;
+                }
+                set.keyspaces = Arc::clone(&last);
+                known.sets.insert(file, set);
+            }
             if known.confirm(&names) {
                 return Ok(known.sets.into_iter().collect());
             }

@@ -115,7 +115,7 @@ impl Backups {
                         () = tokio::time::sleep(every) => {}
                         saved = ended(&mut full) => match saved {
                             Ok(set) => {
-                                (follower.full_bytes, follower.changed_bytes) = (set.bytes(), 0);
+                                (follower.full_bytes, follower.changed_bytes) = (set.weight(), 0);
                                 told(Ok(&set));
                             }
                             // It is begun again after the next step.
@@ -247,7 +247,7 @@ impl Backups {
                     at,
                     written: Instant::now(),
                     step_took: Duration::ZERO,
-                    full_bytes: full.map_or(0, Set::bytes),
+                    full_bytes: full.map_or(0, Set::weight),
                     changed_bytes: changed_bytes(&sets),
                 }));
             }
@@ -414,11 +414,11 @@ impl Follower<'_> {
         written.inspect_err(|_| self.in_doubt = Some(set.clone()))?;
         // At once: a program that ends in between has to begin with all rows.
         backups.let_go(db, *at, self.kept_for).await?;
-        self.changed_bytes += set.bytes();
+        self.changed_bytes += set.weight();
         self.written = Instant::now();
         self.seen.add(&set);
         if let Some(before) = log.written.replace(set.clone()) {
-            self.changed_bytes = self.changed_bytes.saturating_sub(before.bytes());
+            self.changed_bytes = self.changed_bytes.saturating_sub(before.weight());
             self.replaced.add(before);
         }
         if log.ends(took) {

@@ -256,18 +256,18 @@ impl Backups {
     }
 }
 
-/// Returns the size of what has changed since the last full backup.
+/// Returns the [weight](Set::weight) of what has changed since the last full backup.
 pub(crate) fn changed_bytes(sets: &[Set]) -> u64 {
     let full = sets.iter().rfind(|set| set.kind == Kind::Full);
     let full = full.map_or(Timestamp::ZERO, |full| full.through);
     let later = sets.iter().filter(|set| set.kind != Kind::Full && set.through > full);
-    later.map(Set::bytes).sum()
+    later.map(Set::weight).sum()
 }
 
 /// Returns true if the backup after these has all rows.
 pub(crate) fn is_full_due(sets: &[Set]) -> bool {
     let full = sets.iter().rfind(|set| set.kind == Kind::Full);
-    let (bytes, through) = full.map_or((0, Timestamp::ZERO), |it| (it.bytes(), it.through));
+    let (bytes, through) = full.map_or((0, Timestamp::ZERO), |it| (it.weight(), it.through));
     let chain = sets.iter().filter(|set| set.kind == Kind::Changes && set.through > through);
     is_worth_full(bytes, changed_bytes(sets)) || chain.count() >= CHAIN_MAX
 }

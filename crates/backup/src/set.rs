@@ -11,6 +11,8 @@
 //! The description of a set is a text in JSON, and written last: a set without one does not count.
 //! All sets are true of one database, so it does no harm if they overlap.
 
+use std::sync::Arc;
+
 use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +21,10 @@ use crate::time;
 
 /// The format that is written, and the newest that is read.
 pub(crate) const FORMAT: u32 = 1;
+
+/// Rows that compress better than this count as if they did not, because a restore takes the time
+/// of the unpacked ones.
+const PACKING_MAX: u64 = 16;
 
 /// The kind of a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +62,8 @@ pub struct Set {
     /// copy of the database that lacks later backups is known by it.
     #[serde(with = "digits")]
     pub(crate) held: Timestamp,
-    /// The keyspaces that there were.
-    pub(crate) keyspaces: Vec<Space>,
+    /// The keyspaces that there were. Sets that are listed together share equal ones.
+    pub(crate) keyspaces: Arc<[Space]>,
     /// Those into which a restore was still writing at its end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) in_part: Vec<String>,
@@ -112,6 +118,11 @@ impl Set {
         self.parts.iter().map(|part| part.bytes).sum()
     }
 
+    /// Returns what it costs to keep and to restore, in bytes.
+    pub(crate) fn weight(&self) -> u64 {
+        self.parts.iter().map(|part| part.bytes.max(part.unpacked / PACKING_MAX)).sum()
+    }
+
     pub(crate) fn end(&mut self, through: Timestamp) {
         (self.through, self.time) = (through, time::show(through));
     }
@@ -133,18 +144,20 @@ pub(crate) fn lead(sets: &[Set], to: Option<Timestamp>) -> Result<Vec<&Set>> {
         });
     };
     let (mut way, mut at) = (vec![first], first.through);
+    let reach = |set: &Set| match set.kind {
+        Kind::Log => to.map_or(set.through, |to| to.min(set.through)),
+        _ => set.through,
+    };
+    let later = sets.iter().enumerate().filter(|(_, it)| it.kind != Kind::Full);
+    let mut later = Vec::from_iter(later.filter(|(_, set)| is_before(reach(set))));
+    later.sort_by_key(|(_, set)| set.from);
+    let mut later = later.into_iter().peekable();
     loop {
-        let reach = |set: &&Set| match set.kind {
-            Kind::Log => to.map_or(set.through, |to| to.min(set.through)),
-            _ => set.through,
-        };
-        let next = sets
-            .iter()
-            .filter(|set| set.kind != Kind::Full && set.from <= at)
-            .filter(|set| reach(set) > at && is_before(reach(set)))
-            .max_by_key(reach);
-        let Some(next) = next else { break };
-        at = reach(&next);
+        // Those of earlier steps reach no further than `at`.
+        let begun = std::iter::from_fn(|| later.next_if(|(_, set)| set.from <= at));
+        let next = begun.max_by_key(|(number, set)| (reach(set), *number));
+        let Some((_, next)) = next.filter(|(_, set)| reach(set) > at) else { break };
+        at = reach(next);
         way.push(next);
     }
     match to {
@@ -201,7 +214,7 @@ pub(crate) mod tests {
             through: Timestamp::ZERO,
             time: String::new(),
             held: Timestamp::ZERO,
-            keyspaces: Vec::new(),
+            keyspaces: Arc::default(),
             in_part: Vec::new(),
             parts: Vec::new(),
         };
@@ -217,6 +230,20 @@ pub(crate) mod tests {
         sets.push(set(Kind::Full, 0, 1002));
         let is_due = [1000, 1001, 1002].map(|count| crate::save::is_full_due(&sets[..count]));
         assert_eq!(is_due, [false, true, false]);
+    }
+
+    /// A restore replayed hundreds of times the data.
+    #[test]
+    fn changes_that_compress_very_well_end_with_a_full_backup_too() {
+        let with = |set: Set, bytes, unpacked| {
+            let (name, sha256) = Default::default();
+            Set { parts: vec![Part { name, rows: 1, bytes, unpacked, sha256 }], ..set }
+        };
+        let is_due = [20, 40].map(|mib: u64| {
+            let full = with(set(Kind::Full, 0, 1), 2 << 20, 2 << 20);
+            crate::save::is_full_due(&[full, with(set(Kind::Log, 1, 2), 99_999, mib << 20)])
+        });
+        assert_eq!(is_due, [false, true]);
     }
 
     #[test]

@@ -218,7 +218,7 @@ impl Backups {
         way: &[&Set],
         to: Timestamp,
     ) -> Result<BTreeMap<String, Target>> {
-        let all = way.iter().flat_map(|set| &set.keyspaces);
+        let all = way.iter().flat_map(|set| &set.keyspaces[..]);
         let buckets: BTreeMap<&str, Option<u32>> =
             all.map(|space| (&*space.name, space.buckets)).collect();
         if let Some(only) = &options.only
