@@ -43,8 +43,8 @@ pub struct WriteSet {
     bytes: usize,
     /// What writes since the first savepoint replaced, oldest first.
     undo: Vec<(Bytes, Option<Option<Bytes>>)>,
-    /// Keys with an overwritten value in `undo` behind the newest savepoint. No rollback needs their
-    /// later ones.
+    /// Keys with an overwritten value in `undo` behind the newest savepoint. No rollback needs
+    /// their later ones.
     overwritten: BTreeSet<Bytes>,
     /// The serial number and undo position of each live savepoint, oldest first.
     live: Vec<(u64, usize)>,
