@@ -22,8 +22,8 @@ use crate::time;
 /// The format that is written, and the newest that is read.
 pub(crate) const FORMAT: u32 = 1;
 
-/// Rows that compress better than this count as if they did not, because a restore takes the time
-/// of the unpacked ones.
+/// The best ratio of compression that counts for the weight of a set, because the time of a restore
+/// depends on the unpacked size.
 const PACKING_MAX: u64 = 16;
 
 /// The kind of a set.

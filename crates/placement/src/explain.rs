@@ -79,8 +79,8 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
     }
     let plan = match &shard.plan {
         Some(plan) if plan.is_done() => {
-            let what = "an operator has moved it there, or an unfinished merge: neither zones, \
-                        load nor full disks move it, but `holm cluster move` does";
+            let what = "an operator has moved it there, by hand or for a merge that failed: \
+                        neither zones, load nor full disks move it, but `holm cluster move` does";
             return what.to_string();
         }
         Some(plan) => plan.clone(),
@@ -88,7 +88,8 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
             Next::Go(plan) => plan,
             Next::Stay if shard.voters.iter().any(|node| is_full(layout, *node)) => {
                 let what = "the disk of one of its nodes is full: that node's shards move one at a \
-                            time, as far as nodes without a copy have room";
+                            time to nodes with room. If there are none, give it space, or start \
+                            one more node with --join";
                 return what.to_string();
             }
             Next::Stay => {

@@ -145,7 +145,7 @@ struct Limits {
     batch: usize,
     /// A longer value is left out, and ends the batch.
     value: usize,
-    /// False if values that were left out stay so.
+    /// False for a scan of keys: values that were left out are not read later either.
     needs_values: bool,
 }
 

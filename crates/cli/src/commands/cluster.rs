@@ -82,7 +82,7 @@ enum Change {
     ///
     /// It stays there: neither zones nor load move it again, but a node that leaves or is drained
     /// does. If this command is ended, the move goes on. If the copy was there already, zones and
-    /// load may still move it, and so they may a shard that is split off later.
+    /// load may still move it. A shard that is split off later is free to move, too.
     Move {
         /// The number of the shard, as `holm cluster shards` shows it.
         shard: u64,

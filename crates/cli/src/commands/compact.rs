@@ -5,10 +5,10 @@ use serde_json::json;
 use super::Context;
 use crate::exit::Result;
 
-/// Frees the space of rows that were deleted or overwritten before the retention.
+/// Frees the space of rows that were deleted or overwritten longer ago than the retention.
 ///
-/// A database that stays open does this by itself. It is for a directory that is only opened by
-/// single commands, whose scans step over all deleted rows until then. In a cluster it compacts the
+/// A database that stays open does this by itself. Run it on a directory that only single commands
+/// open: otherwise its scans keep stepping over all deleted rows. In a cluster it compacts the
 /// files of the node that leads.
 #[derive(Debug, clap::Args)]
 #[command(args = super::unused(&["keyspace"]))]

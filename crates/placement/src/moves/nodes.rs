@@ -334,9 +334,9 @@ mod tests {
     #[test]
     fn a_node_that_is_often_full_on_a_volume_with_room_gets_no_more_shards() {
         let mut placement = Placement::new(NodeId(1), "", 3, 1);
-        for (looks, room) in [(1, Room::Enough), (1, Room::Enough), (1, Room::Scarce)] {
+        for room in [Room::Enough, Room::Enough, Room::Scarce] {
             placement.set_full(true);
-            (0..looks).for_each(|_| placement.set_room(Room::Enough));
+            placement.set_room(Room::Enough);
             placement.set_full(false);
             placement.set_room(Room::Enough);
             assert_eq!(placement.facts.room, room);

@@ -50,7 +50,7 @@ impl Stream for Feed {
 pub(super) struct InOrder {
     /// How far each feed is.
     told: BTreeSet<Told>,
-    /// The feeds whose next changes are there, or are empty and announced; and the others.
+    /// The feeds whose next changes are known, and the others. Announced changes are empty here.
     arrived: BTreeMap<Told, (Vec<Write>, Feed)>,
     awaited: FuturesUnordered<StreamFuture<Feed>>,
 }
