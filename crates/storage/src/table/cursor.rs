@@ -52,8 +52,19 @@ pub(crate) enum Direction {
 pub(crate) enum ReadAhead {
     /// Nothing at first, then more with each read in the same direction.
     Adaptive,
-    /// This many bytes each time, because most of the table will be read once.
+    /// This many bytes each time, because most of the table will be read once. After a seek to a
+    /// key the reads grow to that length, because the range may be short.
     Full(usize),
+}
+
+impl ReadAhead {
+    /// Returns the length of the first read at an end of the table, and of the longest one.
+    fn bytes(self) -> (usize, usize) {
+        match self {
+            ReadAhead::Adaptive => (0, READ_AHEAD_BYTES),
+            ReadAhead::Full(bytes) => (bytes, bytes),
+        }
+    }
 }
 
 /// A position in a table that moves both ways: on an entry, or off the table. After an error it is
@@ -155,6 +166,9 @@ impl TableCursor {
     /// As [`TableCursor::seek_first`].
     pub fn seek(&mut self, key: &[u8], ts: Timestamp) -> Result<bool> {
         self.jump();
+        if !key.is_empty() {
+            self.window.ahead = 0;
+        }
         let target = Position::new(key, ts);
         let partition = self.table.inner.top.lower_bound(target);
         if !self.load_index(partition)? {
@@ -421,7 +435,7 @@ impl TableCursor {
 
     /// Resets read-ahead after a jump.
     fn jump(&mut self) {
-        self.window.ahead = 0;
+        self.window.ahead = self.window.read_ahead.bytes().0;
         self.fill_left = match self.window.read_ahead {
             ReadAhead::Adaptive => FILL_BLOCKS,
             ReadAhead::Full(_) => 0,
@@ -534,7 +548,7 @@ pub(crate) struct Window {
 
 impl Window {
     pub(crate) fn new(read_ahead: ReadAhead) -> Window {
-        Window { read_ahead, bytes: Bytes::new(), start: 0, ahead: 0 }
+        Window { read_ahead, bytes: Bytes::new(), start: 0, ahead: read_ahead.bytes().0 }
     }
 
     /// Returns the checked contents of a block; reads it, and following bytes as configured.
@@ -564,11 +578,9 @@ impl Window {
     }
 
     fn fill(&mut self, inner: &Inner, handle: Handle) -> Result<()> {
-        let ahead = match self.read_ahead {
-            ReadAhead::Full(bytes) => bytes,
-            ReadAhead::Adaptive => self.ahead,
-        };
-        self.ahead = (2 * self.ahead).clamp(READ_AHEAD_BYTES_FIRST, READ_AHEAD_BYTES);
+        let (_, longest) = self.read_ahead.bytes();
+        let ahead = self.ahead.min(longest);
+        self.ahead = ahead.saturating_mul(2).max(READ_AHEAD_BYTES_FIRST);
         let len = handle.stored_len().max(ahead) as u64;
         // After a step backwards, read the bytes before the old window.
         let is_backwards = handle.offset < self.start;
@@ -581,7 +593,7 @@ impl Window {
         let len = end.saturating_sub(start) as usize;
         self.bytes = inner.read_over(std::mem::take(&mut self.bytes), start, len)?;
         // Let the system load the next part while this one is processed.
-        let goes_on = self.read_ahead != ReadAhead::Adaptive || len >= READ_AHEAD_BYTES / 4;
+        let goes_on = len >= longest / 4;
         if !is_backwards && goes_on && end < data_end {
             inner.will_read(end, (len as u64).min(data_end - end));
         }

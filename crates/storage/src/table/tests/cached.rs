@@ -135,3 +135,16 @@ fn damage_is_not_cached() {
     disk.flip_bit(PATH, 100, 3).unwrap();
     assert!(found(&table, 0));
 }
+
+/// A backup read 128 KiB for each of a thousand buckets.
+#[test]
+fn the_reads_of_a_sequential_cursor_grow_after_a_seek() {
+    let disk = SimDisk::new();
+    large(&disk);
+    let (table, context) = open_cached(&disk, 8 << 20);
+    table.pin_metadata().unwrap();
+    let (mut cursor, before) = (table.sequential_cursor(128 << 10), context.stats.counts());
+    assert!(cursor.seek(&key(5_000), Timestamp::MAX).unwrap());
+    assert!(context.stats.counts().read_bytes - before.read_bytes < 8 << 10);
+    assert!(reads(&context, || while cursor.next().unwrap() {}) < 20);
+}
