@@ -79,6 +79,9 @@ struct Lock {
 struct Party {
     age: Timestamp,
     held: Vec<Bytes>,
+    /// Held keys that were found inside claims of others, at most one for each claim. Without them,
+    /// each further key of such a range would take a search of all held ones.
+    inside: Vec<Bytes>,
     waits_for: Option<Bytes>,
     /// Set when this transaction was chosen to break a cycle: the number of transactions in it.
     victim_of: Option<usize>,
@@ -127,7 +130,13 @@ impl LockTable {
 
     /// Returns what is kept of a transaction, which may be new.
     fn party(&mut self, id: TransactionId, age: Timestamp) -> &mut Party {
-        let fresh = || Party { age, held: Vec::new(), waits_for: None, victim_of: None };
+        let fresh = || Party {
+            age,
+            held: Vec::new(),
+            inside: Vec::new(),
+            waits_for: None,
+            victim_of: None,
+        };
         self.parties.entry(id).or_insert_with(fresh)
     }
 
@@ -444,7 +453,7 @@ impl Locks {
 
     /// The same for a transaction that is known by its name only.
     pub fn held_by_other_than(&self, name: &TxnId, key: &[u8]) -> bool {
-        let table = lock(&self.table);
+        let mut table = lock(&self.table);
         let is_it =
             |holder| lock(&self.lockers).get(&holder).is_some_and(|it| it.id == Some(*name));
         table.owner(None, key).is_some_and(|holder| !is_it(holder))

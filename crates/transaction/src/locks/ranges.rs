@@ -48,21 +48,28 @@ impl Claim {
 impl LockTable {
     /// Returns the holder of a key, or else the claimant that a transaction would wait for. `asker`
     /// is `None` if it is not known here.
-    pub(super) fn owner(&self, asker: Option<TransactionId>, key: &[u8]) -> Option<TransactionId> {
+    pub(super) fn owner(
+        &mut self,
+        asker: Option<TransactionId>,
+        key: &[u8],
+    ) -> Option<TransactionId> {
         self.holder(key).or_else(|| self.claimant(asker, key))
     }
 
-    fn claimant(&self, asker: Option<TransactionId>, key: &[u8]) -> Option<TransactionId> {
-        let is_inside = |claim: &Claim| {
-            let held = asker.and_then(|id| self.parties.get(&id)).map_or(&[][..], |it| &it.held);
-            held.iter().rev().any(|key| claim.covers(key) && !self.is_lent(key))
+    fn claimant(&mut self, asker: Option<TransactionId>, key: &[u8]) -> Option<TransactionId> {
+        let is_lent = |key: &Bytes| self.locks.get(key).is_some_and(|lock| lock.is_lent);
+        let mut is_inside = |claim: &Claim| {
+            let Some(party) = asker.and_then(|id| self.parties.get_mut(&id)) else { return false };
+            if party.inside.iter().rev().any(|key| claim.covers(key)) {
+                return true;
+            }
+            // A key that is not lent stays held until the transaction ends.
+            let found = party.held.iter().rev().find(|key| claim.covers(key) && !is_lent(key));
+            party.inside.extend(found.cloned());
+            found.is_some()
         };
         let mut claims = self.claims.with_key(key);
         Some(claims.find(|it| Some(it.holder) != asker && !is_inside(it))?.holder)
-    }
-
-    fn is_lent(&self, key: &[u8]) -> bool {
-        self.locks.get(key).is_some_and(|lock| lock.is_lent)
     }
 
     /// Lends a free key to the claimant of its range, before another transaction asks for it. A
@@ -152,6 +159,9 @@ mod tests {
         assert_eq!((ask(holder, "e"), ask(outside, "f")), (Acquired::Waiting, Acquired::Waiting));
         assert_eq!(ask(inside, "f"), Acquired::Granted);
         assert_eq!(locks.waits_for(outside), Some(inside));
+        // The held keys are searched only once.
+        assert_eq!((ask(inside, "a"), ask(inside, "g")), (Acquired::Granted, Acquired::Granted));
+        assert_eq!(lock(&locks.table).parties[&inside].inside, [key("e")]);
         for id in [holder, inside, outside] {
             locks.check_invariants();
             locks.release(id);
