@@ -57,13 +57,33 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
     assert_eq!(again, "events was there already\nits 64 buckets are in 9 shards\n");
     assert_eq!(events(&urls[2], &["scan"]), rows);
     assert_eq!(events(&urls[1], &["export", "-"]).lines().count(), 400);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(async {
+        let db = Database::open(&urls[0]).await.unwrap();
+        let events = db.keyspace("events").await.unwrap();
+        let given = db.transact(async |txn| {
+            for n in (0..400).step_by(20) {
+                txn.set_lifetime(&events, key(n), Duration::from_secs(86_400)).await?;
+            }
+            Ok(())
+        });
+        given.await.unwrap();
+        db.put(&events, key(0), "0").await.unwrap();
+    });
     let copy = bed.path.join("copy").display().to_string();
     bed.ok(&["--db", &urls[0], "checkpoint", &copy]);
     assert_eq!(events("copy", &["scan"]), rows);
     let again = bed.ok(&["--db", "copy", "keyspaces", "create", "events", "--hash", "64"]);
     assert_eq!(again, "events was there already\n");
+    runtime.block_on(async {
+        let db = Database::open(&copy).await.unwrap();
+        let events = db.keyspace("events").await.unwrap();
+        for n in 0..400 {
+            let has_one = db.lifetime(&events, key(n)).await.unwrap().is_some();
+            assert_eq!(has_one, n > 0 && n % 20 == 0, "{n}");
+        }
+    });
 
-    let runtime = tokio::runtime::Runtime::new().unwrap();
     for url in &urls {
         runtime.block_on(async {
             let db = Database::open(url).await.unwrap();

@@ -34,9 +34,10 @@ pub fn row_by_time(until_ms: u64, key: &[u8]) -> Vec<u8> {
     [&[BY_TIME], &until_ms.to_be_bytes()[..], key].concat()
 }
 
-/// Returns the rows by key.
-pub fn rows_by_key() -> KeyRange {
-    KeyRange::prefix(&[BY_KEY])
+/// Returns the rows by key of a range.
+pub fn rows_by_key(keys: &KeyRange) -> KeyRange {
+    let end = keys.end.as_ref().map_or(vec![BY_KEY + 1], |end| row_by_key(end));
+    KeyRange::new(row_by_key(&keys.start), end)
 }
 
 /// Returns the rows in order of time, from a time on.

@@ -12,22 +12,19 @@
 //! Shards may be split, merged or led by other nodes meanwhile. Then the rest is read from where
 //! they are now.
 
+mod lifetimes;
+mod target;
+
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use base::range::successor;
-use base::{KeyRange, Timestamp};
+use base::Timestamp;
 use futures_util::StreamExt;
-use futures_util::future::try_join_all;
-use holm::lifetime_rows::rows_by_key;
-use holm::{
-    Accounts, BulkLoad, Checkpoint, Db, Durability, Error, Keyspace, KeyspaceOptions, Result,
-};
+use holm::{Checkpoint, Error, KeyspaceOptions, Result};
 use protocol::error::{kind_of, to_status};
-use protocol::lifetimes::LIFETIMES;
 use protocol::v1;
 use protocol::v1::database_server::Database;
 use protocol::v1::error::Kind;
@@ -35,6 +32,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use self::lifetimes::Lifetimes;
+use self::target::{Part, copy};
 use super::{Gateway, Head};
 use crate::host::Host;
 use crate::service::Answered;
@@ -52,20 +51,6 @@ const PER_SHARD: Duration = Duration::from_secs(2);
 
 /// Answers that are read ahead of the disk.
 const AHEAD: usize = 4;
-
-/// Number of lifetimes that are looked up at once.
-const LIFETIMES_AT_ONCE: usize = 64;
-
-/// What the new database gets, in this order.
-enum Part {
-    Keyspace(String, KeyspaceOptions),
-    Rows(Vec<v1::Row>),
-    /// A keyspace, a key in it, and how long that lives.
-    Lifetime(String, Vec<u8>, Duration),
-    Accounts(Accounts),
-    /// Nothing is missing.
-    End,
-}
 
 /// The hold that keeps versions for the copy.
 struct Hold {
@@ -184,50 +169,34 @@ impl Source {
 
     async fn send_all(&mut self, hold: &mut Hold, parts: mpsc::Sender<Part>) -> Answered<()> {
         let send = async |part| parts.send(part).await.map_err(|_| interrupted());
-        let read_ts = hold.ts.raw();
         send(Part::Accounts(self.host.users.accounts())).await?;
         let all = v1::ListKeyspacesRequest::default();
         let listed = ask!(self, gateway => gateway.ask_first(&self.head, all));
+        let mut clock = None;
+        if ask!(self, gateway => gateway.find_lifetimes()).is_some() {
+            clock = Some((ask!(self, gateway => gateway.lifetimes_ms(&self.head)), Instant::now()));
+        }
         for v1::Keyspace { name, buckets, .. } in listed.into_inner().keyspaces {
             let options = match buckets {
                 0 => KeyspaceOptions::new(),
                 buckets => KeyspaceOptions::new().hashed(buckets),
             };
             send(Part::Keyspace(name.clone(), options)).await?;
-            let asked = v1::ScanRequest { keyspace: name, read_ts, ..Default::default() };
-            let mut rows = Rows { asked, open: None };
+            let id = ask!(self, gateway => gateway.keyspace(&name));
+            let mut lifetimes = clock.map(|clock| Lifetimes::new(id, hold.ts, clock));
+            let mut rows = Rows::new(name, None, hold.ts);
             while let Some(batch) = rows.next(self).await? {
-                send(Part::Rows(batch)).await?;
+                let mut with_ends = Vec::with_capacity(batch.len());
+                for row in batch {
+                    let end = match &mut lifetimes {
+                        Some(lifetimes) => lifetimes.end_of(&row, self).await?,
+                        None => None,
+                    };
+                    with_ends.push((row, end));
+                }
+                send(Part::Rows(with_ends)).await?;
                 if hold.set.elapsed() > HOLD_AGAIN {
                     self.hold(hold).await?;
-                }
-            }
-        }
-        if ask!(self, gateway => gateway.find_lifetimes()).is_none() {
-            return send(Part::End).await;
-        }
-        let now_ms = ask!(self, gateway => gateway.lifetimes_ms(&self.head));
-        let KeyRange { start, end } = rows_by_key();
-        let asked = v1::ScanRequest {
-            keyspace: LIFETIMES.into(),
-            range: Some(v1::KeyRange { start, end }),
-            read_ts,
-            keys_only: true,
-            ..Default::default()
-        };
-        let mut rows = Rows { asked, open: None };
-        while let Some(batch) = rows.next(self).await? {
-            if hold.set.elapsed() > HOLD_AGAIN {
-                self.hold(hold).await?;
-            }
-            for some in batch.chunks(LIFETIMES_AT_ONCE) {
-                let found = ask!(self, gateway => {
-                    let all = some.iter();
-                    try_join_all(all.map(|row| gateway.lifetime_of(&self.head, &row.key, hold.ts)))
-                });
-                for (keyspace, key, until_ms) in found.into_iter().flatten() {
-                    let left = Duration::from_millis(until_ms.saturating_sub(now_ms));
-                    send(Part::Lifetime(keyspace, key, left)).await?;
                 }
             }
         }
@@ -235,7 +204,7 @@ impl Source {
     }
 }
 
-/// The rows of a scan.
+/// The rows of a scan, each with its timestamp, in the order in which they are stored.
 struct Rows {
     /// What is missing.
     asked: v1::ScanRequest,
@@ -243,6 +212,12 @@ struct Rows {
 }
 
 impl Rows {
+    fn new(keyspace: String, range: Option<v1::KeyRange>, ts: Timestamp) -> Rows {
+        let (read_ts, since) = (ts.raw(), Some(0));
+        let asked = v1::ScanRequest { keyspace, range, read_ts, since, ..Default::default() };
+        Rows { asked, open: None }
+    }
+
     async fn next(&mut self, source: &mut Source) -> Answered<Option<Vec<v1::Row>>> {
         loop {
             let rows = match &mut self.open {
@@ -267,7 +242,7 @@ impl Rows {
                 }
                 Ok(Some(v1::ScanResponse { rows, .. })) => {
                     let Some(last) = rows.last() else { continue };
-                    self.asked.range.get_or_insert_default().start = successor(&last.key);
+                    self.asked.behind = Some(last.key.clone());
                     source.failing_since = None;
                     return Ok(Some(rows));
                 }
@@ -325,82 +300,6 @@ fn unfinished(directory: &Path) -> Result<PathBuf> {
         return Err(Error::Invalid(format!("{} {what}", unfinished.display())));
     }
     Ok(unfinished)
-}
-
-/// Where rows go.
-enum Target {
-    Load(Box<BulkLoad>),
-    /// A hashed keyspace, whose rows arrive in another order than they lie in tables.
-    Hashed(Keyspace),
-}
-
-impl Target {
-    fn new(db: &Db, keyspace: Keyspace) -> Target {
-        match keyspace.buckets() {
-            None => Target::Load(Box::new(db.bulk_load(&keyspace))),
-            Some(_) => Target::Hashed(keyspace),
-        }
-    }
-
-    fn add(&mut self, db: &Db, rows: &[v1::Row]) -> Result<()> {
-        match self {
-            Target::Load(load) => rows.iter().try_for_each(|row| load.add(&row.key, &row.value)),
-            // The checkpoint makes them durable.
-            Target::Hashed(keyspace) => db
-                .transaction()
-                .durability(Durability::None)
-                .run(|txn| rows.iter().try_for_each(|row| txn.put(keyspace, &row.key, &row.value))),
-        }
-    }
-
-    fn end(self) -> Result<()> {
-        match self {
-            Target::Load(load) => load.finish().map(drop),
-            Target::Hashed(_) => Ok(()),
-        }
-    }
-}
-
-/// Puts the new database together, from rows at `ts`. `Finished` if parts are missing.
-fn copy(
-    unfinished: &Path,
-    directory: &Path,
-    ts: Timestamp,
-    mut parts: mpsc::Receiver<Part>,
-) -> Result<Checkpoint> {
-    // Below, so that what a killed server leaves does not open as a database.
-    let db = Db::open(unfinished.join("part"))?;
-    let mut target: Option<Target> = None;
-    let end = |target: Option<Target>| target.map_or(Ok(()), Target::end);
-    loop {
-        match parts.blocking_recv().ok_or(Error::Finished)? {
-            Part::Keyspace(name, options) => {
-                end(target.take())?;
-                target = Some(Target::new(&db, db.keyspace_with(&name, options)?));
-            }
-            Part::Rows(rows) => {
-                let Some(target) = &mut target else { continue };
-                target.add(&db, &rows)?;
-            }
-            Part::Lifetime(keyspace, key, left) => {
-                end(target.take())?;
-                let keyspace = db.keyspace(&keyspace)?;
-                let txn = db.transaction().durability(Durability::None);
-                txn.run(|txn| txn.set_lifetime(&keyspace, &key, left))?;
-            }
-            Part::Accounts(accounts) => db.change_accounts(|own| {
-                own.clone_from(&accounts);
-                Ok(())
-            })?,
-            Part::End => {
-                end(target.take())?;
-                let made = db.checkpoint(directory)?;
-                // After an election the cluster's timestamps are ahead of the clock.
-                let until = made.timestamp.max(ts.next());
-                return holm::mark_filled(directory, until).map(|()| made);
-            }
-        }
-    }
 }
 
 fn interrupted() -> Status {

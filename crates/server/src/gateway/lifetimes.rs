@@ -282,21 +282,6 @@ impl Gateway {
         ms.map(|ms| ms.as_millis() as u64).map_err(|error| failed(&error))
     }
 
-    /// Returns the keyspace and the key of a row by key, and when that ends; `None` if the lifetime
-    /// was for an earlier value.
-    pub(super) async fn lifetime_of(
-        &self,
-        head: &Head,
-        row: &[u8],
-        read_ts: Timestamp,
-    ) -> Answered<Option<(String, Vec<u8>, u64)>> {
-        let Some((id, key)) = base::key::decode(&row[1..]) else { return Ok(None) };
-        let given = self.given(head, &row[1..], read_ts).await?;
-        let Given { until_ms: Some(until_ms), is_current: true } = given else { return Ok(None) };
-        let Some(keyspace) = self.name_of(id).await? else { return Ok(None) };
-        Ok(Some((keyspace, key.to_vec(), until_ms)))
-    }
-
     /// Returns the lifetime of a key at a timestamp.
     async fn given(&self, head: &Head, key: &[u8], read_ts: Timestamp) -> Answered<Given> {
         let row = self.read(head, LIFETIMES, row_by_key(key), read_ts).await?;
