@@ -277,6 +277,30 @@ fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
     });
 }
 
+/// It failed on its old map of the shards, and began again behind all others.
+#[test]
+fn a_batch_keeps_its_place_in_line_while_another_of_its_shards_is_split() {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
+        db.delete(&keys, "b").await.unwrap();
+        let holder = holding(&db, &keys, "b").await;
+        tokio::time::sleep(HEARD).await;
+        let (batch, own) = (Batch::new().add(&keys, "b", 1).add(&keys, "r", 1), db.clone());
+        let batch = tokio::spawn(async move { own.execute(batch).await });
+        until_waiting(&admin, 1, &batch).await;
+        let next = tokio::spawn(async move { db.begin().get_for_update(&keys, "b").await });
+        until_waiting(&admin, 2, &next).await;
+        // Each round splits the shard of "r" anew.
+        let at = [b'z' - admin.shards().await.unwrap().len() as u8];
+        admin.split_shard("default", at).await.unwrap();
+        tokio::time::sleep(HEARD).await;
+        holder.rollback().await;
+        batch.await.unwrap().unwrap();
+        if next.await.unwrap().unwrap().is_none() {
+            again("the batch was overtaken");
+        }
+    });
+}
+
 /// It passed them, because its name counted as ended.
 #[test]
 fn a_commit_waits_for_locks_under_a_name_that_was_rolled_back() {

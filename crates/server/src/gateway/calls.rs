@@ -11,7 +11,6 @@ use protocol::error::to_status;
 use protocol::ids;
 use protocol::lifetimes::LIFETIMES;
 use protocol::v1::database_server::Database;
-use protocol::v1::operation::Action;
 use protocol::v1::*;
 use tokio_stream::Empty;
 use tonic::{Request, Response, Status, Streaming};
@@ -292,30 +291,7 @@ impl Database for Gateway {
         if !crate::precedence::may_precede(&self.host.users, &head.caller, &asked) {
             (asked.forgoes_precedence, asked.precedence) = (true, None);
         }
-        let mut touched = Touched::new(&self.map);
-        let mut keyspace = None;
-        for operation in &asked.operations {
-            not_reserved(&operation.keyspace)?;
-            let id = match keyspace {
-                Some(last) if operation.keyspace.is_empty() => last,
-                _ => self.keyspace(&operation.keyspace).await?,
-            };
-            keyspace = Some(id);
-            match &operation.action {
-                Some(Action::Get(key) | Action::Delete(key)) => touched.key(id, key)?,
-                Some(Action::Check(check)) => touched.key(id, &check.key)?,
-                Some(Action::Put(write)) => touched.key(id, &write.key)?,
-                Some(Action::Add(add)) => touched.key(id, &add.key)?,
-                Some(Action::Scan(scan)) => touched.range(id, &range_of(scan.range.as_ref())?)?,
-                Some(Action::DeleteRange(range)) => touched.range(id, &range_of(Some(range))?)?,
-                None => {}
-            }
-        }
-        // The record lies beside this key, even if it begins an empty range.
-        if let Some((keyspace, key)) = protocol::anchor::of_operations(&asked.operations) {
-            touched.key(self.keyspace(keyspace).await?, key)?;
-        }
-        let shards = touched.all()?;
+        let shards = self.touched_by(&asked.operations).await?;
         match shards[..] {
             [shard] if self.records_in(shard, asked.id.as_ref(), asked.anchored)? => {
                 self.execute_in_one(shard, &head, asked).await
@@ -480,7 +456,7 @@ pub(super) fn range_of(range: Option<&protocol::v1::KeyRange>) -> Answered<KeyRa
 }
 
 /// Refuses the keyspace with lifetimes, whose rows clients only name in commits.
-fn not_reserved(keyspace: &str) -> Answered<()> {
+pub(super) fn not_reserved(keyspace: &str) -> Answered<()> {
     match keyspace == LIFETIMES {
         true => Err(to_status(&Error::NoSuchKeyspace { name: keyspace.to_string() })),
         false => Ok(()),

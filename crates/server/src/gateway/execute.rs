@@ -31,8 +31,9 @@ use tonic::{Code, Response, Status};
 use transaction::check::{add_to_counter, check_label};
 use transaction::{Direction, ReadSet, WriteSet};
 
-use super::calls::range_of;
+use super::calls::{not_reserved, range_of};
 use super::held::{Held, Which};
+use super::map::Touched;
 use super::several::{engine_key, keys_of, label, too_wide};
 use super::{Gateway, Head, Shard};
 use crate::admission::Permit;
@@ -94,6 +95,34 @@ impl Executed {
 }
 
 impl Gateway {
+    /// Returns the shards that operations may touch.
+    pub(super) async fn touched_by(&self, operations: &[v1::Operation]) -> Answered<Vec<&Shard>> {
+        let mut touched = Touched::new(&self.map);
+        let mut keyspace = None;
+        for operation in operations {
+            not_reserved(&operation.keyspace)?;
+            let id = match keyspace {
+                Some(last) if operation.keyspace.is_empty() => last,
+                _ => self.keyspace(&operation.keyspace).await?,
+            };
+            keyspace = Some(id);
+            match &operation.action {
+                Some(Action::Get(key) | Action::Delete(key)) => touched.key(id, key)?,
+                Some(Action::Check(check)) => touched.key(id, &check.key)?,
+                Some(Action::Put(write)) => touched.key(id, &write.key)?,
+                Some(Action::Add(add)) => touched.key(id, &add.key)?,
+                Some(Action::Scan(scan)) => touched.range(id, &range_of(scan.range.as_ref())?)?,
+                Some(Action::DeleteRange(range)) => touched.range(id, &range_of(Some(range))?)?,
+                None => {}
+            }
+        }
+        // The record lies beside this key, even if it begins an empty range.
+        if let Some((keyspace, key)) = of_operations(operations) {
+            touched.key(self.keyspace(keyspace).await?, key)?;
+        }
+        touched.all()
+    }
+
     /// Runs operations that touch these shards.
     pub(super) async fn execute_in(
         &self,
@@ -142,28 +171,35 @@ impl Gateway {
         let keys = || (self.named_keys(&asked.operations, may_have_lost), asked.encoded_len());
         let which = if may_have_lost { Which::All } else { Which::Held };
         held.lock(which, shards, head, keys).await?;
+        // With shards that have changed during a wait it would fail, and lose its place in line.
+        let newer = held.newer_gateway();
+        let (gateway, shards) = match &newer {
+            Some(newer) => (&**newer, &newer.touched_by(&asked.operations).await?[..]),
+            None => (self, shards),
+        };
         let read_ts = match asked.id.filter(|_| !has_reads) {
             // The shard with its record asks for the time.
             Some(id) => Timestamp::from_raw(id.start),
-            None => self.now(head).await?,
+            None => gateway.now(head).await?,
         };
-        let (executed, reads, writes) = match self.steps(head, &asked.operations, read_ts).await {
+        let (executed, reads, writes) = match gateway.steps(head, &asked.operations, read_ts).await
+        {
             Ok(done) if !done.2.is_empty() && done.0.failed_check.is_none() => done,
             // If it has committed before, it may have met its own writes.
             ended => {
-                return match self.committed_before(head, &asked).await? {
-                    Some(ts) => self.answer_again(head, &asked.operations, ts, call).await,
+                return match gateway.committed_before(head, &asked).await? {
+                    Some(ts) => gateway.answer_again(head, &asked.operations, ts, call).await,
                     None => Ok(ended?.0.answer(read_ts, call)),
                 };
             }
         };
-        if !touches_all {
-            let touched = self.shards_with(&reads, &writes, anchor.as_ref())?;
+        if !touches_all || newer.is_some() {
+            let touched = gateway.shards_with(&reads, &writes, anchor.as_ref())?;
             if let Some(refusal) = too_wide(touched.len()) {
                 drop(executed);
-                return self.refuse(head, &asked, refusal, call).await;
+                return gateway.refuse(head, &asked, refusal, call).await;
             }
-            self.map.check_ways(&touched)?;
+            gateway.map.check_ways(&touched)?;
         }
         check_label(Some(&asked.label)).map_err(|error| to_status(&error))?;
         let id = named(asked.id).map_err(|error| to_status(&error))?;
@@ -181,8 +217,8 @@ impl Gateway {
             reads,
             writes,
         };
-        let pause_ms = self.pause_ms(&commit.writes);
-        let ts = match self.drive(commit, shards).await? {
+        let pause_ms = gateway.pause_ms(&commit.writes);
+        let ts = match gateway.drive(commit, shards).await? {
             Ok(ts) => ts,
             Err(failed) => {
                 let status = failed.status();
@@ -200,12 +236,12 @@ impl Gateway {
         let is_unsure = !asked.is_first && asked.operations.iter().any(has_result);
         let mut answer = if ts <= read_ts || is_unsure {
             drop(executed);
-            self.answer_again(head, &asked.operations, ts, call).await?
+            gateway.answer_again(head, &asked.operations, ts, call).await?
         } else {
             executed.answer(ts, call)
         };
         answer.get_mut().pause_ms = pause_ms;
-        Ok(self.point_to(anchor, answer))
+        Ok(gateway.point_to(anchor, answer))
     }
 
     /// Refuses operations, unless an earlier attempt has committed them.

@@ -86,23 +86,25 @@ impl<'g> Held<'g> {
         head: &Head,
         keys: impl FnOnce() -> (Vec<Bytes>, usize),
     ) -> Answered<Option<Status>> {
-        let (gateway, only_held) = (self.gateway, which == Which::Held);
-        let has_locks =
-            |shard: &&&Shard| !only_held || gateway.node.may_have_locks(shard.place.shard);
-        let shards: Vec<_> = shards.iter().filter(has_locks).collect();
-        if shards.is_empty() {
+        let (only_held, node) = (which == Which::Held, &self.gateway.node);
+        let is_asked = |shard: &Shard| !only_held || node.may_have_locks(shard.place.shard);
+        if !shards.iter().any(|shard| is_asked(shard)) {
             return Ok(None);
         }
         let (mut all, bytes) = keys();
-        let room = gateway.host.semaphores.enter_transaction(bytes);
+        let room = self.gateway.host.semaphores.enter_transaction(bytes);
         let _room = room.map_err(|error| to_status(&error))?;
         // In one order, so that commits do not end each other.
         all.sort_unstable();
         all.dedup();
-        for shard in shards {
-            let from = all.partition_point(|key| *key < shard.keys.start);
-            let count = all[from..].partition_point(|key| shard.keys.contains(key));
-            let keys = gateway.by_keyspace(&all[from..from + count]);
+        let mut left = &all[..];
+        while let Some(first) = left.first() {
+            let newer = self.newer_gateway();
+            let gateway = newer.as_deref().unwrap_or(self.gateway);
+            let Ok(shard) = gateway.find(first) else { break };
+            let its;
+            (its, left) = left.split_at(left.partition_point(|key| shard.keys.contains(key)));
+            let keys = if is_asked(shard) { gateway.by_keyspace(its) } else { Vec::new() };
             if keys.is_empty() {
                 continue;
             }
@@ -129,10 +131,18 @@ impl<'g> Held<'g> {
         Ok(None)
     }
 
+    /// Returns the node's current gateway, if that has changed and this may have waited.
+    pub(super) fn newer_gateway(&self) -> Option<Arc<Gateway>> {
+        self.shards.first()?;
+        self.gateway.host.gateway().filter(|now| !Arc::ptr_eq(&now.map, &self.gateway.map))
+    }
+
     fn release(&mut self) {
         self.renewals = None;
         if !self.shards.is_empty() {
-            self.gateway.roll_back_in(self.shards.drain(..).collect(), txn_id(self.id));
+            let newer = self.newer_gateway();
+            let gateway = newer.as_deref().unwrap_or(self.gateway);
+            gateway.roll_back_in(self.shards.drain(..).collect(), txn_id(self.id));
         }
     }
 }
