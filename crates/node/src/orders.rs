@@ -1,5 +1,5 @@
-//! What an operator asks of the shards: to move one, to explain one, to empty a node. [`placement`]
-//! decides; these calls repeat the order and wait.
+//! What an operator asks of the shards: to move, release or explain one, to empty a node.
+//! [`placement`] decides; these calls repeat the order and wait.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const KNOWN_TIME: Duration = Duration::from_secs(2);
 /// Time for which a move waits for a node that counts as silent, or has just joined.
 const BACK_TIME: Duration = Duration::from_secs(5);
 
-/// Time in which each node has heard of a drain and said so, or counts as silent.
+/// Time in which each node has heard of a drain or a release and said so, or counts as silent.
 const TOLD_TIME: Duration = Duration::from_secs(7);
 
 /// Pause between two looks at a change under way.
@@ -60,6 +60,27 @@ impl Node {
             true => Err(Error::Refused(say_place(shard, &[], None))),
             false => Ok(done.is_some()),
         }
+    }
+
+    /// Lets the cluster move a shard again that was moved by [`Node::move_shard`].
+    ///
+    /// # Errors
+    /// `Refused` if there is no such shard, it still moves, has no leader, or the release is not
+    /// confirmed.
+    pub fn release_shard(&self, shard: u64) -> Result<()> {
+        self.wait_for_shard(shard)?;
+        match self.comes_true(TOLD_TIME, || self.try_release_shard(shard).is_ok()) {
+            true => Ok(()),
+            false => self.try_release_shard(shard),
+        }
+    }
+
+    /// The same without waiting: repeat it until it succeeds.
+    ///
+    /// # Errors
+    /// As [`Node::release_shard`].
+    pub fn try_release_shard(&self, shard: u64) -> Result<()> {
+        self.shared.placement().release_shard(shard, self.shared.now()).map_err(Error::Refused)
     }
 
     /// Returns true if a node was heard of late.

@@ -54,6 +54,11 @@ pub fn say_place(group: u64, voters: &[NodeId], leader: Option<NodeId>) -> Strin
     }
 }
 
+/// Says that an earlier order is not carried out yet.
+pub(crate) fn say_under_way(group: u64, order: &Plan) -> String {
+    format!("shard {group} is on its way to {}: ask again when it is there", names(&order.nodes))
+}
+
 /// Says that a shard has no majority.
 pub(crate) fn say_stopped(group: u64, shard: &Placed, away: &[NodeId]) -> String {
     format!(
@@ -79,9 +84,10 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
     }
     let plan = match &shard.plan {
         Some(plan) if plan.is_done() => {
-            let what = "an operator has moved it there, by hand or for a merge that failed: \
-                        neither zones, load nor full disks move it, but `holm cluster move` does";
-            return what.to_string();
+            return format!(
+                "an operator has moved it there, by hand or for a merge that failed: neither \
+                 zones, load nor full disks move it until `holm cluster release {group}`"
+            );
         }
         Some(plan) => plan.clone(),
         None => match layout.next(group, &shard.voters, &[]) {

@@ -10,7 +10,7 @@
 //!   | is damaged | hands over | copies | settings | is cut off | is full | write ms
 //!   | judges links | unsteady: count | node | … | distance ms | chosen: term, 0 for none | node
 //!   | unheard: count | node | … | newest member | has a broken link
-//!   | begun orders: count | group | its newest replica then | …
+//!   | begun orders: count | group | its newest replica then | … | released: count | group | …
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
 //!   usage  left out until the node has measured, as is what follows: crate::usage
 //!   flags  a byte each, 1 or 0; nothing means 0
@@ -20,7 +20,7 @@
 //!   distance ms  the same for a round trip
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::codec::{Reader, Truncated, put_bytes, put_varint};
 use bytes::Bytes;
@@ -65,6 +65,8 @@ pub(crate) struct Facts {
     pub(crate) chosen: Option<(u64, NodeId)>,
     /// None if it has not told.
     pub(crate) links: Option<LinkFacts>,
+    /// The shards that an operator has just released.
+    pub(crate) released: BTreeSet<u64>,
 }
 
 /// What a node announces of its links.
@@ -129,6 +131,8 @@ impl Facts {
                     self.plans.iter().filter_map(|(group, it)| Some([*group, it.newest?.0]));
                 put_varint(&mut out, begun.clone().count() as u64);
                 begun.flatten().for_each(|number| put_varint(&mut out, number));
+                put_varint(&mut out, self.released.len() as u64);
+                self.released.iter().for_each(|group| put_varint(&mut out, *group));
             }
         }
         Bytes::from(out)
@@ -182,6 +186,7 @@ impl Facts {
             let (group, newest) = (reader.varint()?, ReplicaId(reader.varint()?));
             self.plans.entry(group).and_modify(|plan| plan.newest = Some(newest));
         }
+        self.released = (0..reader.varint()?).map(|_| reader.varint()).collect::<Result<_, _>>()?;
         Ok(())
     }
 }
@@ -235,7 +240,7 @@ mod tests {
         assert_eq!(Facts::decode(&stopping.encode()), Some(stopping));
         let links =
             Some(LinkFacts { unheard: ids([1, 2, 700]), newest: NodeId(900), is_end: true });
-        let mut whole = Facts { links, ..facts };
+        let mut whole = Facts { links, released: [3, 900].into(), ..facts };
         whole.plans.entry(900).and_modify(|plan| plan.newest = Some(ReplicaId(3 << 32 | 2)));
         assert_eq!(Facts::decode(&[&whole.encode()[..], b"more"].concat()), Some(whole));
     }

@@ -11,13 +11,15 @@
 //! Nothing of this is on disk. Where a shard is stands in the configuration of its group, and there
 //! it stays, so that is also the memory of an operator's move. A plan is announced until it is
 //! carried out, and the next leader of the shard takes it over. A plan of an operator is announced
-//! for longer, so that the load does not move the shard again; after a restart of all nodes it may.
+//! until it is [released](release), so that the load does not move the shard again; after a restart
+//! of all nodes it may.
 
 pub(crate) mod disks;
 mod distance;
 mod links;
 mod nodes;
 mod old_orders;
+mod release;
 mod unsteady;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,6 +72,8 @@ pub struct Placement {
     /// The orders that were carried out for shards that this node leads. They count again if a
     /// later plan fails.
     placed: BTreeMap<u64, Plan>,
+    /// When the node stops to announce the release of a shard.
+    released_until: BTreeMap<u64, Ticks>,
     heard: BTreeMap<NodeId, Heard>,
     slow: BTreeMap<NodeId, disks::Slow>,
     unsteady: BTreeSet<NodeId>,
@@ -117,6 +121,7 @@ impl Placement {
             },
             held_until: BTreeMap::new(),
             placed: BTreeMap::new(),
+            released_until: BTreeMap::new(),
             heard: BTreeMap::new(),
             slow: BTreeMap::new(),
             unsteady: BTreeSet::new(),
@@ -162,6 +167,7 @@ impl Placement {
     /// Has the leader of a shard carry a plan out.
     pub(crate) fn order(&mut self, group: u64, plan: Plan, now: Ticks) {
         let plan = Plan { newest: self.mark_at_leader(group, &plan), ..plan };
+        self.facts.released.remove(&group);
         let known = self.facts.plans.get(&group);
         self.is_new |= known != Some(&plan);
         self.is_stale |= known != Some(&plan);
@@ -185,6 +191,7 @@ impl Placement {
         now: Ticks,
     ) -> Vec<Action> {
         self.drop_old_orders(now);
+        self.drop_released_orders(now);
         // Groups that were woken then have answered since. This node may have been suspended.
         let oldest = Ticks(now.0.saturating_sub(self.ticks(2 * PLAN_MS)));
         let looked_at = std::mem::replace(&mut self.looked_at, now).max(oldest);
@@ -333,7 +340,8 @@ impl Placement {
         let own = own.and_then(|plan| self.still(plan, voters)).or_else(|| placed.clone());
         let done = own.as_ref().filter(|plan| plan.why == Reason::Order && plan.is_done());
         self.placed.extend(done.cloned().or(placed).map(|plan| (group, plan)));
-        let mut heard = heard.into_iter().filter_map(|plan| self.still(plan, voters));
+        let heard = heard.into_iter().filter_map(|plan| self.still(plan, voters));
+        let mut heard = heard.filter(|plan| !self.is_released(group, plan));
         let other = match &own {
             None => heard.next(),
             // An operator has the last word.
@@ -420,8 +428,9 @@ impl Placement {
             return;
         }
         let copies_data = |plan: &Plan| plan.why != Reason::First && !plan.is_done();
-        // One at a time, so that clients hardly notice. A new shard has its data on all nodes.
-        let is_busy = self.facts.plans.values().any(copies_data);
+        let moving = self.facts.plans.iter().filter(|(_, plan)| copies_data(plan));
+        let is_busy = !self.layout.may_move_beside(group, moving.map(|(group, _)| *group));
+        // A new shard has its data on all nodes.
         if is_busy && config.learners.is_empty() {
             return;
         }

@@ -7,7 +7,7 @@ use cluster::FIRST_GROUP;
 use raft::Ticks;
 
 use crate::addresses::NodeId;
-use crate::explain::{explain, names, say_place, say_stopped};
+use crate::explain::{explain, names, say_place, say_stopped, say_under_way};
 use crate::losses::UNKNOWN_SHARD;
 use crate::losses::needs;
 use crate::moves::Placement;
@@ -152,10 +152,7 @@ fn order(
         // While the group changes, it has both nodes.
         return match is_as_wanted(&plan.nodes) && plan.was.contains(&from) {
             true => Ok(Some(plan.clone())),
-            false => Err(format!(
-                "shard {shard} is on its way to {}: ask again when it is there",
-                names(&plan.nodes)
-            )),
+            false => Err(say_under_way(shard, plan)),
         };
     }
     if layout.is_everywhere() {

@@ -40,6 +40,11 @@ use crate::addresses::NodeId;
 use crate::links::BrokenLinks;
 use crate::usage::ShardUsage;
 
+/// Size up to which a move takes less time than the second between two rounds of plans, and how
+/// many such shards a leader moves at once.
+const SMALL_BYTES: u64 = 2 << 20;
+const SMALL_AT_ONCE: usize = 8;
+
 /// Why a shard moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
@@ -162,6 +167,10 @@ impl Placed {
         self.usage.as_ref().map_or(0, |usage| usage.bytes)
     }
 
+    fn is_small(&self) -> bool {
+        self.usage.as_ref().is_some_and(|usage| usage.bytes <= SMALL_BYTES) && !self.is_hot()
+    }
+
     /// Returns true if it has a leader and no plan, and only voters that `may_lack` data are
     /// missing.
     fn is_movable(&self, may_lack: impl Fn(NodeId) -> bool) -> bool {
@@ -216,6 +225,13 @@ impl Layout {
         waiting.extend_from_slice(learners);
         waiting.sort_unstable();
         [able, waiting]
+    }
+
+    /// Returns true if a leader may begin to move a shard while it moves some others. Large ones go
+    /// one at a time, so that clients hardly notice.
+    pub(crate) fn may_move_beside(&self, group: u64, moving: impl Iterator<Item = u64>) -> bool {
+        let is_small = |group| self.shards.get(&group).is_some_and(Placed::is_small);
+        moving.zip(1..).all(|(it, count)| count < SMALL_AT_ONCE && is_small(it) && is_small(group))
     }
 
     /// Returns true if a node has working links with all of some others.

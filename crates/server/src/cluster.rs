@@ -267,6 +267,16 @@ impl Cluster for ClusterCalls {
         Ok(Response::new(v1::MoveResponse { is_done }))
     }
 
+    async fn release_shard(
+        &self,
+        request: Request<v1::ReleaseShardRequest>,
+    ) -> Answered<v1::ReleaseShardResponse> {
+        let v1::ReleaseShardRequest { shard } =
+            self.host.admit(Operation::ReleaseShard, request)?;
+        self.with_node(move |node| node.release_shard(shard)).await?;
+        Ok(Response::new(v1::ReleaseShardResponse {}))
+    }
+
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Answered<v1::ExplainResponse> {
         let v1::ExplainRequest { shard } = self.host.admit(Operation::Explain, request)?;
         let sentences = self.with_node(move |node| node.explain_shard(shard)).await?;

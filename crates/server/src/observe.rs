@@ -147,6 +147,7 @@ operations! {
     Close "close",
     Split "split",
     Move "move",
+    ReleaseShard "release_shard",
     Explain "explain",
     Merge "merge",
     PlanRecovery "plan_recovery",

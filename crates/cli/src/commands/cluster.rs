@@ -80,8 +80,8 @@ enum Change {
     },
     /// Moves a copy of a shard from one node to another, and waits until its data is there.
     ///
-    /// It stays there: neither zones nor load move it again, but a node that leaves or is drained
-    /// does. If this command is ended, the move goes on. If the copy was there already, zones and
+    /// It stays there until `holm cluster release`, or until one of its nodes leaves or is drained.
+    /// If this command is ended, the move goes on. If the copy was there already, zones and
     /// load may still move it. A shard that is split off later is free to move, too.
     Move {
         /// The number of the shard, as `holm cluster shards` shows it.
@@ -92,6 +92,11 @@ enum Change {
         /// The node that gets it.
         #[arg(long, value_name = "NODE")]
         to: u64,
+    },
+    /// Lets zones, load and full disks move a shard again that was moved by hand.
+    Release {
+        /// The number of the shard, as `holm cluster shards` shows it.
+        shard: u64,
     },
     /// Says why a shard is where it is, which node leads it, and what keeps it from moving.
     Explain {
@@ -148,6 +153,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             Some(Change::Move { shard, from, to }) => {
                 admin.move_shard(shard, from, to).await?;
                 done(context, &format!("shard {shard} is on node {to}, and not on node {from}"))
+            }
+            Some(Change::Release { shard }) => {
+                admin.release_shard(shard).await?;
+                done(context, &format!("the cluster places shard {shard} by itself"))
             }
             Some(Change::Merge { shard }) => {
                 let ended = admin.merge_shard(shard).await?;

@@ -97,6 +97,8 @@ fn shards_go_to_a_new_node_by_themselves_and_by_hand_and_leave_a_drained_one() {
     );
     assert!(again.err.contains("is on node 4 already"), "{again:?}");
     assert!(bed.holm(&["--db", &url, "cluster", "explain", "9"], b"").err.contains("no shard 9"));
+    run(&["cluster", "release", shard]);
+    until_explained(&bed, &nodes[0], shard, "it stays there until");
 
     run(&["cluster", "drain", "2"]);
     let all = until_shards(&bed, &nodes[0], |all| all.iter().all(|(_, leader, _)| *leader != 0));

@@ -254,6 +254,18 @@ impl Admin {
         Ok(())
     }
 
+    /// Lets zones, load and full disks move a shard again after [`Admin::move_shard`]. It is safe
+    /// to repeat.
+    ///
+    /// # Errors
+    /// `Invalid` if there is no such shard, it still moves, or has no leader; network errors.
+    pub async fn release_shard(&self, shard: u64) -> Result<()> {
+        let request = v1::ReleaseShardRequest { shard };
+        let doubt = Doubt::shown_by("holm cluster explain");
+        let call = || async { self.node().await.release_shard(request).await };
+        self.order(&doubt, call).await.map(drop)
+    }
+
     /// Returns sentences that say why a shard is where it is, which node leads it, and what keeps
     /// it from moving.
     ///

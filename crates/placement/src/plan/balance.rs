@@ -19,7 +19,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::partners::Partners;
-use super::{Layout, Placed, Plan, Reason, Room, hash, replaced};
+use super::{Layout, Placed, Plan, Reason, Room, SMALL_AT_ONCE, hash, replaced};
 use crate::addresses::NodeId;
 
 /// What a shard counts beside its data, in bytes: empty ones are spread, too, because they are
@@ -37,7 +37,7 @@ const NOISE: f64 = 0.95;
 /// A full disk counts as if this share of it were free.
 const FREE_SHARE_MIN: f64 = 0.01;
 
-/// Maximum number of moves that begin in the cluster at once. It bounds the time for finding them.
+/// Number of moves after which no more are looked for at once. It bounds the time for finding them.
 const BEGUN_AT_ONCE: usize = 16;
 
 /// The shards that a node has, or will.
@@ -123,11 +123,11 @@ impl Layout {
         // none, and are fuller for good.
         let mut may_go = BTreeMap::new();
         for to in sides.iter().filter(|side| Some(self.room(side.node)) == roomiest) {
-            if taken.contains(&to.node) || moves.len() == BEGUN_AT_ONCE {
+            if taken.contains(&to.node) || moves.len() >= BEGUN_AT_ONCE {
                 continue;
             }
             let givers = sides.iter().rev().filter(|from| !taken.contains(&from.node));
-            let mut best: Option<(_, NodeId, u64, Plan)> = None;
+            let mut best: Option<(_, &Side, u64, Plan)> = None;
             for (from, why) in givers.filter_map(|from| Some((from, reason(from, to)?))) {
                 let (movable, partners) =
                     known.get_or_insert_with(|| (self.movable(), Partners::of(self)));
@@ -162,19 +162,43 @@ impl Layout {
                     if best.as_ref().is_none_or(|(best, ..)| rank < *best)
                         && let Some(group) = self.choose(shards, from, to, why)
                     {
-                        best = Some((rank, from.node, group, plan));
+                        best = Some((rank, from, group, plan));
                     }
                 }
             }
             if let Some((_, from, group, plan)) = best {
-                taken.extend([from, to.node]);
-                moves.push((group, plan));
+                taken.extend([from.node, to.node]);
+                let groups = self.with_small_ones(group, [from, to], mean);
+                moves.extend(groups.into_iter().map(|group| (group, plan.clone())));
             }
         }
         // One shard has one plan.
         let mut groups = BTreeSet::new();
         moves.retain(|(group, _)| groups.insert(*group));
         moves
+    }
+
+    /// Returns a shard that moves and, if it is small, more small ones with the same voters and
+    /// leader: as long as the nodes differ clearly, and neither passes the `mean` pressure.
+    fn with_small_ones(&self, group: u64, [from, to]: [&Side; 2], mean: f64) -> Vec<u64> {
+        let (first, mut groups) = (&self.shards[&group], vec![group]);
+        if !first.is_small() {
+            return groups;
+        }
+        let alike = self.shards.iter().filter(|(other, it)| {
+            let is_beside = (it.leader, &it.voters) == (first.leader, &first.voters);
+            **other != group && is_beside && it.is_small() && it.is_movable(|_| false)
+        });
+        let (mut giver, mut taker) = (from.held.without(first), to.held.with(first));
+        for (other, shard) in alike.take(SMALL_AT_ONCE - 1) {
+            (giver, taker) = (giver.without(shard), taker.with(shard));
+            let (here, there) = (self.pressure(from.node, giver), self.pressure(to.node, taker));
+            if !is_clearly_more(here, there) || here < mean || there > mean {
+                break;
+            }
+            groups.push(*other);
+        }
+        groups
     }
 
     /// Returns true if the disk of a node is nearly full at least, and another one has room enough.

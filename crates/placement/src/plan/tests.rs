@@ -38,7 +38,7 @@ impl World {
     /// Has each leader decide; returns false if nothing moves.
     fn round(&mut self) -> bool {
         let seen = std::mem::replace(&mut self.seen, self.layout.clone());
-        let mut busy: BTreeSet<_> = self.under_way.keys().map(|it| self.leader(*it)).collect();
+        let busy: BTreeSet<_> = self.under_way.keys().map(|it| self.leader(*it)).collect();
         let next = |group: &u64, shard: &Placed| match seen.next(*group, &shard.voters, &[]) {
             Next::Go(plan) => Some((*group, plan)),
             _ => None,
@@ -49,8 +49,10 @@ impl World {
         let plans: Vec<_> = own.chain(seen.balance()).collect();
         for (group, plan) in plans {
             let leader = self.leader(group);
+            let moving = self.under_way.keys().copied().filter(|it| self.leader(*it) == leader);
+            let may_move = seen.may_move_beside(group, moving);
             let shard = self.layout.shards.get_mut(&group).unwrap();
-            if shard.plan.is_none() && shard.voters == plan.was && busy.insert(leader) {
+            if shard.plan.is_none() && shard.voters == plan.was && may_move {
                 shard.plan = Some(plan);
                 self.under_way.insert(group, ROUNDS_OF_A_MOVE);
             }
@@ -588,4 +590,21 @@ fn five_nodes_without(links: &[[u64; 2]]) -> Layout {
     let nodes = (1..=5).map(|id| (NodeId(id), Candidate { is_up: true, ..Candidate::default() }));
     let broken = crate::links::tests::broken(links);
     Layout { copies: 3, nodes: nodes.collect(), broken, ..Layout::default() }
+}
+
+/// A hundred empty shards took a minute to leave a node.
+#[test]
+fn small_shards_move_several_at_once_and_hardly_more_often() {
+    let join = |layout: &mut Layout| _ = layout.nodes.insert(NodeId(6), up(""));
+    let drain = |layout: &mut Layout| layout.nodes.get_mut(&NodeId(2)).unwrap().is_drained = true;
+    for change in [join, drain] {
+        let [small, large] = [0, 100].map(|mib| {
+            let mut world = World::new(5, 300);
+            change(&mut world.layout);
+            world.set_sizes(|_| mib);
+            let rounds = (0..2000).position(|_| !world.round() && !world.round()).unwrap();
+            (rounds, world.moved.values().sum::<usize>())
+        });
+        assert!(3 * small.0 < large.0 && small.1 < large.1 * 5 / 4, "{small:?} {large:?}");
+    }
 }

@@ -31,6 +31,8 @@ const SMALL_LOOKS: u32 = 120;
 /// Merges small neighbours while this node leads the first shard, as long as the node is there.
 pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits: Limits) {
     let mut small = Small::default();
+    // Shards that may have been moved for a merge. They are released if it is given up.
+    let mut begun = BTreeSet::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let (Some(route), Some(node)) = (route.upgrade(), node.upgrade()) else { return };
@@ -50,9 +52,13 @@ pub(crate) async fn merge_the_small(route: Weak<Route>, node: Weak<Node>, limits
         // The first shard is on all nodes, and takes in only a shard that is, too.
         usage.retain(|shard, _| *shard != FIRST_SHARD || nodes <= limits.copies);
         let Some(most) = limits.of_merges(nodes) else { return };
-        let Some((left, right)) = small.look(&small_pairs(&order, &mergeable, &usage, most)) else {
-            continue;
-        };
+        let due = small.look(&small_pairs(&order, &mergeable, &usage, most));
+        // One that is not mergeable any more was moved by an operator.
+        begun.retain(|shard| order.contains(shard) && mergeable.contains(shard));
+        let goes_on = |shard: u64| due.is_some_and(|(_, right)| right == shard);
+        begun.retain(|shard| goes_on(*shard) || node.try_release_shard(*shard).is_err());
+        let Some((left, right)) = due else { continue };
+        begun.insert(right);
         match merges::merge(&route, &node, left, right).await {
             // Its data is on the way to the nodes of the other one: the next look asks again.
             Ok(false) => _ = small.0.insert((left, right), SMALL_LOOKS),

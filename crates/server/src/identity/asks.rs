@@ -65,7 +65,7 @@ asks! {
     CheckpointRequest, FoundRequest, LeadRequest, DrainRequest, RemoveRequest, SplitRequest,
     MergeRequest, MoveRequest, ExplainRequest, TransactionsRequest, PlanRecoveryRequest,
     RecoverRequest, RecoverNodeRequest, RelayRequest, CreateTokenRequest, ListUsersRequest,
-    FeedRequest, AdvanceFeedRequest,
+    FeedRequest, AdvanceFeedRequest, ReleaseShardRequest,
 }
 
 asks! { FirstUser: ChangeUserRequest }

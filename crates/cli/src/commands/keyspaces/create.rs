@@ -20,7 +20,7 @@ pub(crate) struct Args {
     /// Its name.
     name: String,
 
-    /// Splits the keyspace before it has rows, so that a load begins on all nodes of a cluster: it
+    /// Splits the keyspace before it has rows, so that the cluster can spread it early: it
     /// gets a shard of its own, and one more from each of these keys on. They are in text form,
     /// with commas between them; a comma in a key is \x2c. A database without shards stays as it
     /// is.

@@ -161,6 +161,8 @@ fn usage_of(node: &cluster::Node, has_zone: bool) -> Usage {
         let mut random = SeededRandom::new(group);
         let bytes = random.below(256 << 20);
         let processors = if random.chance(330) { random.below(ALL_PROCESSORS / 3) } else { 0 };
+        // Small ones move several at once.
+        let bytes = if random.chance(400) { bytes >> 7 } else { bytes };
         (group, ShardUsage { bytes, calls_per_s: processors / 100, processors, hot_key: "".into() })
     });
     let shards: BTreeMap<_, _> = measured.collect();
