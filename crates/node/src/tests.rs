@@ -301,7 +301,10 @@ fn a_node_whose_disk_is_full_is_given_neither_a_vote_nor_the_lead() {
     let [first, second, third] = &three(&beds);
     spare.join(&beds[0]);
     let fourth = spare.start();
-    until(&fourth, |status| status.leader.is_some());
+    // While it waits for a snapshot, it writes no entry that would show it the full disk.
+    until(first, |status| {
+        status.members.get(3).is_some_and(|it| it.has_answered && it.behind == 0)
+    });
     for (bed, node) in [(&spare, &fourth), (&beds[2], third)] {
         // It is announced with the measures.
         node.tell_usage(placement::Usage::default());

@@ -91,19 +91,23 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     ok(&["backup", "saved"]);
     kill(&mut nodes[2]);
 
-    ok(&["cluster", "recover", "plan"]);
+    let planned = ok(&["cluster", "recover", "plan"]);
     ok(&["cluster", "recover", "apply"]);
     let identity = String::from_utf8(bed.read("n1/NODE")).unwrap();
     assert!(identity.contains(" for-good 2 3\n"), "{identity}");
     // Its first name is from before the recovery.
     assert!(runtime.block_on(idle.release_hold("early")).unwrap());
     // They may have seen commits that only the lost nodes had.
+    let read_ts = runtime.block_on(txn.read_timestamp());
     let committed = runtime.block_on(txn.commit());
     match committed {
         Err(Error::TooOld { .. }) => {}
         // If an attempt got no answer, no node can say that it was aborted. The scan below does.
         Err(Error::OutcomeUnknown { what, .. }) if what.contains("older than what is kept") => {}
-        other => panic!("{other:?}"),
+        other => panic!(
+            "{other:?} after a read at {read_ts:?}\n{planned}{}",
+            String::from_utf8_lossy(&bed.read("recovery.plan"))
+        ),
     }
     let changed = runtime.block_on(watch.next_change());
     assert!(matches!(changed, Err(Error::TooOld { .. })), "{changed:?}");
