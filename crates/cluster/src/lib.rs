@@ -69,4 +69,6 @@ pub use refusal::Refusal;
 pub use replica::{Chunk, ChunkRead, Digest, Replica, RowCopy, Teller, ToldTime};
 pub use request::{Commit, Isolation, Request, Response, Row};
 pub use state::{Outcome, TxnId};
-pub use version::{FEW_LEARNERS, MANY_LEARNERS, MERGES, PIECES, PROMISES, SPLITS, VERSION};
+pub use version::{
+    ETCD_OVERWRITES, FEW_LEARNERS, MANY_LEARNERS, MERGES, PIECES, PROMISES, SPLITS, VERSION,
+};

@@ -13,6 +13,7 @@
 //! | 9 | long commands are in several entries; states of format 7; long calls are sent in parts |
 //! | 10 | a hard state in a node's log can repeat the unapplied entries of its group |
 //! | 11 | a recovered group knows which moments it may have lost; states of format 8 |
+//! | 12 | one commit of the etcd API can have several puts of a key |
 //!
 //! Replicas that apply a command differently diverge for good. So a leader uses the additions of a
 //! version only after the group has that version, and a group gets the next one only after each
@@ -27,7 +28,7 @@
 //! A node stops before it applies anything newer than its program.
 
 /// The newest cluster version that this program understands.
-pub const VERSION: u64 = 11;
+pub const VERSION: u64 = 12;
 
 /// The first version in which every leader ends the lifetimes of keys.
 pub(crate) const LIFETIMES: u64 = 3;
@@ -67,3 +68,7 @@ pub(crate) const REPEATS: u64 = 10;
 
 /// The first version in which a group records the moments whose commits a recovery may have lost.
 pub(crate) const GAPS: u64 = 11;
+
+/// The first version in which every server of the etcd API finds the puts that later ones of the
+/// same commit have overwritten.
+pub const ETCD_OVERWRITES: u64 = 12;

@@ -46,6 +46,8 @@ pub(crate) enum Values {
     Needed,
     /// Records may come without them. Only for [`Place::Rows`].
     Unneeded,
+    /// Rows may be empty.
+    OnlyKeys,
     /// [Marks](crate::attached) in their place. Only for [`Place::Attached`].
     Marks {
         keys_max: usize,
@@ -56,21 +58,47 @@ impl Values {
     pub(crate) fn needed_if(is_needed: bool) -> Values {
         if is_needed { Values::Needed } else { Values::Unneeded }
     }
+}
 
-    /// Returns the rows of a scan.
-    pub(crate) async fn collect(self, mut scan: Scan<'_>) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut rows = Vec::new();
-        while let Some(row) = scan.try_next().await? {
-            rows.push(match self {
+/// Bytes that a row takes in memory beside its key and value.
+pub(crate) const ROW_BYTES: usize = 100;
+
+/// The rows of a range, as far as they are read.
+pub(crate) struct Reading<'s> {
+    /// `None` after the last row.
+    scan: Option<Scan<'s>>,
+    values: Values,
+    pub(crate) rows: Vec<(Bytes, Bytes)>,
+    pub(crate) bytes: usize,
+}
+
+impl<'s> Reading<'s> {
+    pub(crate) fn new(scan: Scan<'s>, values: Values) -> Reading<'s> {
+        let scan = Some(if values == Values::OnlyKeys { scan.keys_only() } else { scan });
+        Reading { scan, values, rows: Vec::new(), bytes: 0 }
+    }
+
+    /// Reads on until the range ends, or its rows take so many bytes.
+    pub(crate) async fn up_to(mut self, bytes_max: usize) -> Result<Reading<'s>> {
+        while let Some(scan) = self.scan.as_mut().filter(|_| self.bytes < bytes_max) {
+            let Some(row) = scan.try_next().await? else {
+                self.scan = None;
+                break;
+            };
+            // A copy, because the key may share its memory with values.
+            let key = || Bytes::copy_from_slice(row.key());
+            let (key, value) = match self.values {
                 Values::Needed | Values::Marks { .. } => row.into_parts(),
+                Values::OnlyKeys => (key(), Bytes::new()),
                 Values::Unneeded => {
                     let record = Record { value: Vec::new(), ..record_of(row.key(), row.value())? };
-                    // A copy, because the key may share its memory with values.
-                    (Bytes::copy_from_slice(row.key()), write(&record)?.into())
+                    (key(), write(&record)?.into())
                 }
-            });
+            };
+            self.bytes += key.len() + value.len() + ROW_BYTES;
+            self.rows.push((key, value));
         }
-        Ok(rows)
+        Ok(self)
     }
 }
 
@@ -88,7 +116,7 @@ pub(crate) trait Access {
     /// Writes or deletes a row.
     fn set(&mut self, place: Place, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<()>;
 
-    /// Remembers the writes so far.
+    /// Remembers the writes so far, before each request.
     fn mark(&mut self) -> usize;
 
     /// Takes back all later writes.
@@ -114,7 +142,8 @@ impl Access for Locked<'_> {
     }
 
     async fn scan(&mut self, (place, keys, values): Range) -> Result<Vec<(Bytes, Bytes)>> {
-        let mut rows = values.collect(self.txn.scan(self.store.keyspace(place), keys)).await?;
+        let scan = self.txn.scan(self.store.keyspace(place), keys);
+        let mut rows = Reading::new(scan, values).up_to(usize::MAX).await?.rows;
         if let Values::Marks { keys_max } = values {
             self.store.mark_outdated(next_part(&mut rows, keys_max)?).await?;
         }

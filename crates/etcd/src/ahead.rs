@@ -1,8 +1,8 @@
 //! The revisions of transactions, read ahead for a watch of the database.
 //!
 //! A deleted key does not say its revision, so that is looked up in the row of its transaction.
-//! One by one that takes four calls, and a node that does not lead would fall behind a steady
-//! stream of deletes. Here the further behind it is, the more rows one read brings.
+//! So are overwritten puts. One by one that takes four calls, and a node that does not lead would
+//! fall behind a steady stream of them. Here the further behind it is, the more one read brings.
 //!
 //! Watches that catch up share the rows: each may need few of those that it reads, and after a
 //! restart there are thousands.

@@ -12,18 +12,19 @@
 //! The feed runs only while it has a [`Listener`]: at a node that does not lead, it has each value
 //! sent a second time.
 
+mod changes;
 mod events;
 mod oldest;
 mod quiet;
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::Timestamp;
 use futures_util::FutureExt;
-use holm_client::{ChangeSet, Error, Result, WatchFrom};
+use holm_client::{Error, Result, WatchFrom};
 use tokio::sync::{Notify, OnceCell, watch};
 use tracing::warn;
 
@@ -32,10 +33,9 @@ use self::quiet::Blocks;
 use crate::ahead::Ahead;
 use crate::interests::Interests;
 use crate::proto::mvccpb::KeyValue;
-use crate::read::user_key;
-use crate::row::{Head, Record, Revisions};
+use crate::row::{Head, Record};
 use crate::span::Span;
-use crate::store::{Store, read};
+use crate::store::Store;
 
 /// Bytes of changes that are kept.
 const BYTES_MAX: usize = 32 << 20;
@@ -145,67 +145,6 @@ impl Commit {
         };
         event.previous.get_or_init(find).await.as_ref()
     }
-}
-
-impl Store {
-    /// Returns what a transaction has changed; `None` if another program has written the rows.
-    pub(crate) async fn commit(
-        &self,
-        changes: ChangeSet,
-        ahead: &mut Ahead,
-    ) -> Result<Option<Commit>> {
-        let (mut events, mut deleted) = (Vec::new(), Vec::new());
-        let mut bytes = 0;
-        for change in changes.changes {
-            let Ok(key) = user_key(&change.key) else { continue };
-            bytes += key.len() + change.value.as_ref().map_or(0, |value| value.len()) + 200;
-            match change.value.map(|value| read::<Record>(&value)) {
-                Some(Ok(record)) if !record.imported => events.push(Event::of_put(key, record)),
-                Some(_) => {}
-                None => deleted.push(key),
-            }
-        }
-        if !deleted.is_empty() {
-            match ahead.revisions_at(self, changes.ts).await? {
-                Some(revisions) if revisions.deleted.is_empty() => {
-                    events.extend(unlisted_deletes(deleted, &revisions));
-                }
-                Some(revisions) => {
-                    // A watch of a part of the keys gets these alone.
-                    let deleted: HashSet<Vec<u8>> = deleted.into_iter().collect();
-                    let known = revisions.deleted.iter();
-                    let known = known.filter(|it| deleted.contains(&it.key)).cloned();
-                    events.extend(known.map(|it| Event::of_delete(it.key, it.revision, it.order)));
-                }
-                // Another program has deleted them.
-                None => {}
-            }
-        }
-        let events = Events::new(events);
-        let last = events.last().map(|event| event.row.mod_revision);
-        ahead.next = last.map_or(ahead.next, |last| last + 1);
-        Ok(last.map(|last| Commit {
-            events,
-            last,
-            ts: changes.ts,
-            bytes,
-            previous_bytes: 0.into(),
-        }))
-    }
-}
-
-/// Returns the events of deleted keys that are too many to be listed: they all have the one
-/// revision, and each has the place of the first deletion that covers it.
-fn unlisted_deletes(mut keys: Vec<Vec<u8>>, revisions: &Revisions) -> impl Iterator<Item = Event> {
-    keys.sort_unstable();
-    let mut orders = vec![i64::MAX; keys.len()];
-    for deletion in revisions.deletions.iter().rev() {
-        let span = Span::new(&deletion.key, &deletion.range_end);
-        let first = keys.partition_point(|key| *key < span.start);
-        let count = keys[first..].partition_point(|key| span.contains(key));
-        orders[first..first + count].fill(deletion.order);
-    }
-    keys.into_iter().zip(orders).map(|(key, order)| Event::of_delete(key, revisions.last, order))
 }
 
 #[derive(Default)]

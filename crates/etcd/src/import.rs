@@ -376,6 +376,7 @@ impl Target<'_> {
                 version: row.version,
                 lease: row.lease,
                 imported: true,
+                overwrites: false,
             };
             let value = write(&record)?;
             check_length("the value of the key", &key, value.len(), VALUE_BYTES_MAX)?;

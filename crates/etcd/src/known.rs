@@ -21,15 +21,15 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use holm_client::{Answer, Batch, Result};
 
-use crate::access::{Access, Place, Range, Values};
+use crate::access::{Access, Place, ROW_BYTES, Range, Reading, Values};
 use crate::attached::next_part;
 use crate::store::{HEAD, Store};
 
 /// Bytes of rows that are remembered.
 const KNOWN_BYTES_MAX: usize = 32 << 20;
 
-/// Bytes that a row takes beside its key and value.
-const ROW_BYTES: usize = 100;
+/// Bytes of ranges, read or answered, from which on requests wait for the next transaction.
+pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 2 << 20 } else { 16 << 20 };
 
 /// Rows that are read in one call.
 const READ_MAX: usize = 256;
@@ -72,7 +72,10 @@ fn head_key() -> Vec<u8> {
 #[derive(Default)]
 pub(crate) struct Wanted {
     pub(crate) rows: Vec<(Place, Vec<u8>)>,
+    /// In the order of the requests.
     pub(crate) ranges: Vec<Range>,
+    /// The number of the request that wants the first range, from 1, among those evaluated.
+    pub(crate) first_request: usize,
 }
 
 impl Wanted {
@@ -90,6 +93,8 @@ pub(crate) struct Known {
     ranges: HashMap<Range, Vec<(Bytes, Bytes)>>,
     /// Number of rows that were read as ranges for this transaction.
     pub(crate) scanned: usize,
+    /// Bytes of `ranges`.
+    range_bytes: usize,
     /// How often something was read.
     #[cfg(test)]
     pub(crate) reads: usize,
@@ -108,7 +113,7 @@ impl Known {
     fn set(&mut self, (place, key, value): Row) {
         let is_head = || place == Place::Revisions && key == head_key();
         if !self.ranges.is_empty() && is_head() && self.rows[place].get(&key) != Some(&value) {
-            self.ranges.clear();
+            (self.ranges, self.range_bytes) = (HashMap::new(), 0);
         }
         let len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         let key_bytes = key.len();
@@ -121,7 +126,7 @@ impl Known {
     /// Forgets everything if it is too much. Only between transactions, because one may need all
     /// that it has read.
     pub(crate) fn trim(&mut self) {
-        (self.ranges, self.scanned) = (HashMap::new(), 0);
+        (self.ranges, self.range_bytes, self.scanned) = (HashMap::new(), 0, 0);
         if self.bytes > KNOWN_BYTES_MAX {
             self.forget();
         }
@@ -138,7 +143,13 @@ impl Known {
         }
     }
 
-    /// Reads what is wanted: many rows in one call, and all ranges at one moment.
+    /// Returns true if further ranges should be left to the next transaction.
+    pub(crate) fn is_full(&self) -> bool {
+        self.range_bytes >= RANGE_BYTES_MAX
+    }
+
+    /// Reads what is wanted: many rows in one call, and all ranges at one moment. It stops at the
+    /// range that makes it [full](Known::is_full); after that it reads all that it is asked for.
     pub(crate) async fn read(&mut self, store: &Store, wanted: Wanted) -> Result<()> {
         #[cfg(test)]
         {
@@ -158,20 +169,30 @@ impl Known {
         if wanted.ranges.is_empty() {
             return Ok(());
         }
+        let bytes_max = if self.is_full() { usize::MAX } else { RANGE_BYTES_MAX };
         let now = store.db.snapshot().await?;
         // They hold as long as this row is the same.
         let (place, key) = (Place::Revisions, head_key());
         let head = now.get(store.keyspace(place), &key).await?;
         self.set((place, key.into(), head));
         // Several requests may want the same.
-        let mut new: HashSet<Range> = wanted.ranges.into_iter().collect();
-        new.retain(|range| !self.ranges.contains_key(range));
-        for some in Vec::from_iter(new).chunks(SCANS_AT_ONCE) {
+        let (mut new, mut seen) = (wanted.ranges, HashSet::new());
+        new.retain(|range| !self.ranges.contains_key(range) && seen.insert(range.clone()));
+        for some in new.chunks(SCANS_AT_ONCE) {
             let mut scans = Vec::new();
             for (place, keys, values) in some {
-                scans.push(values.collect(now.scan(store.keyspace(*place), keys.clone())));
+                let reading = Reading::new(now.scan(store.keyspace(*place), keys.clone()), *values);
+                // Only a little of each, because the rest of them may be left out.
+                scans.push(reading.up_to(RANGE_BYTES_MAX / SCANS_AT_ONCE / 4));
             }
-            let mut rows = try_join_all(scans).await?;
+            let mut rows = Vec::new();
+            for begun in try_join_all(scans).await? {
+                if self.range_bytes < bytes_max {
+                    let whole = begun.up_to(usize::MAX).await?;
+                    self.range_bytes += whole.bytes;
+                    rows.push(whole.rows);
+                }
+            }
             let mut ending = Vec::new();
             for ((.., values), rows) in some.iter().zip(&mut rows) {
                 if let Values::Marks { keys_max } = values {
@@ -181,12 +202,16 @@ impl Known {
             store.mark_outdated(ending).await?;
             self.scanned += rows.iter().map(Vec::len).sum::<usize>();
             self.ranges.extend(some.iter().cloned().zip(rows));
+            if self.range_bytes >= bytes_max {
+                break;
+            }
         }
         Ok(())
     }
 
     /// Begins a transaction on these rows. It adds those that are not known to `wanted`.
     pub(crate) fn draft<'k>(&'k self, wanted: &'k mut Wanted) -> Draft<'k> {
+        wanted.first_request = 0;
         let (read, last) = Default::default();
         Draft { known: self, wanted, read, writes: Vec::new(), last }
     }
@@ -223,7 +248,7 @@ impl Known {
             }
             // Each of these that another server has changed would cost an attempt, too.
             let rows = unchecked.map(|(place, key, _)| (place, key.to_vec())).collect();
-            self.read(store, Wanted { rows, ranges: Vec::new() }).await?;
+            self.read(store, Wanted { rows, ..Wanted::default() }).await?;
             return Ok(false);
         }
         writes.into_iter().for_each(|row| self.set(row));
@@ -318,6 +343,7 @@ impl Access for Draft<'_> {
     }
 
     fn mark(&mut self) -> usize {
+        self.wanted.first_request += usize::from(self.wanted.ranges.is_empty());
         self.writes.len()
     }
 

@@ -24,7 +24,7 @@
 //! |---|---|---|
 //! | `etcd` | the key | value, revisions, version, lease |
 //! | `etcd-revisions` | 0 | the newest revision, and the oldest that is kept |
-//! | | the first revision of a transaction | its last one, and what it has deleted |
+//! | | the first revision of a transaction | its last one; what it has deleted and overwritten |
 //! | | the highest numbers | how many imports have begun, and the source of the last |
 //! | `etcd-leases` | the lease | its time |
 //! | `etcd-attached` | lease and key | nothing |
@@ -141,6 +141,8 @@ pub struct Server {
     pub term: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Tells whether the database is in several shards now.
     pub has_shards: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Tells whether all nodes understand a commit with several puts of a key.
+    pub allows_overwrites: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Leads to the server of this API at the leader of its cluster.
     pub peers: Arc<dyn Peers>,
     /// Tells of recoveries of its cluster.

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   revisions       5   6   7   8   9          a transaction has several: at 7, what it wrote
-//!   transactions   [      T1     ] [T2         with 8 is as before T1
+//!   transactions   [      T1     ] [T2         with 8 is taken back
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use base::Timestamp;
 use holm_client::{Answer, Batch, Result, Snapshot};
@@ -51,7 +51,7 @@ impl Store {
         let mut selection = Selection::new(request);
         let is_plain = selection.is_plain;
         let selected = async {
-            if selection.may_continue_list() {
+            if selection.first_rows().is_some() {
                 selection.known = self.count_of_page(now, head, request).await?;
             }
             self.select(now, head, request, &mut selection).await
@@ -59,7 +59,7 @@ impl Store {
         selected.await.map_err(|error| failed(&error))?;
         let response = selection.answer(head.revision);
         if is_plain {
-            self.pages.remember(request, &response);
+            self.pages.remember(head, request, &response);
         }
         Ok(response)
     }
@@ -71,7 +71,7 @@ impl Store {
         head: Head,
         request: &RangeRequest,
     ) -> Result<Option<i64>> {
-        let Some((key, count)) = self.pages.count(request) else { return Ok(None) };
+        let Some((key, count)) = self.pages.count(head, request) else { return Ok(None) };
         if Span::new(&request.key, &request.range_end).is_empty() {
             return Ok(None);
         }
@@ -94,14 +94,19 @@ impl Store {
         if span.is_empty() {
             return Ok(());
         }
-        if request.revision > 0 && request.revision < head.revision {
-            return self.select_past(now, head, &span, request.revision, selection).await;
-        }
+        let is_past = request.revision > 0 && request.revision < head.revision;
         if span.is_single() {
-            if let Some(record) = self.record(now, &request.key).await? {
-                selection.add(|| Ok(request.key.clone()), || Ok(record))?;
+            match self.record(now, &request.key).await? {
+                // Most keys have not changed since, and one read shows that.
+                Some(record) if !is_past || record.modified <= request.revision => {
+                    return selection.add(|| Ok(request.key.clone()), || Ok(record));
+                }
+                None if !is_past => return Ok(()),
+                _ => {}
             }
-            return Ok(());
+        }
+        if is_past {
+            return self.select_past(now, head, &span, request.revision, selection).await;
         }
         selection.add_all(now, &self.rows, span.rows()).await
     }
@@ -125,8 +130,11 @@ impl Store {
             return selection.add_all(&self.db.at(ts).await?, &self.rows, span.rows()).await;
         }
         let then = self.db.at(ts).await?;
-        // No key has two of the revisions, so what is too new was before the transaction what it
-        // still is at this revision.
+        // If a row is too new, an earlier put of the same transaction counts, or else the row from
+        // before the transaction.
+        let overwritten = revisions.overwritten.into_iter().map(|it| (it.key, it.record));
+        let mut overwritten: HashMap<_, _> =
+            overwritten.filter(|(_, record)| record.modified <= revision).collect();
         let earlier = self.db.at(before(ts)).await?;
         let is_later = |it: &Deleted| it.revision > revision && span.contains(&it.key);
         let deleted = revisions.deleted.into_iter().filter(is_later).map(|it| it.key);
@@ -145,6 +153,7 @@ impl Store {
             let (Some(row), Some(key)) = (row, key) else { break };
             let record = match record_of(row.key(), row.value())? {
                 record if record.modified <= revision => Some(record),
+                _ if overwritten.contains_key(&key) => overwritten.remove(&key),
                 _ => self.record(&earlier, &key).await?,
             };
             if let Some(record) = record {

@@ -49,9 +49,9 @@ impl<'r> Selection<'r> {
         }
     }
 
-    /// Returns true if the request may be for a further page of a list.
-    pub(crate) fn may_continue_list(&self) -> bool {
-        self.is_plain && self.request.revision > 0 && self.most < usize::MAX
+    /// Returns how many rows it looks at, if it takes the first ones and only counts the rest.
+    pub(crate) fn first_rows(&self) -> Option<usize> {
+        (self.is_plain && self.most < usize::MAX).then_some(self.most)
     }
 
     /// Adds the next row; `record` is only called if it is needed.

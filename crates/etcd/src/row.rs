@@ -21,6 +21,9 @@ pub(crate) struct Record {
     /// True if an import has written the row, which is no event for watches.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) imported: bool,
+    /// True if the same transaction has put the key before: see [`Revisions::overwritten`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) overwrites: bool,
 }
 
 impl Record {
@@ -119,12 +122,15 @@ pub(crate) struct Revisions {
     /// In place of `deleted`, if the keys are too many: the operations that have deleted them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) deletions: Vec<Deletion>,
+    /// The puts that later ones of this transaction have overwritten; of a key, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) overwritten: Vec<Overwritten>,
 }
 
 impl Revisions {
-    /// Returns the row of a transaction that has deleted nothing.
+    /// Returns the row of a transaction that has deleted and overwritten nothing.
     pub(crate) fn until(last: i64) -> Revisions {
-        Revisions { last, deleted: Vec::new(), deletions: Vec::new() }
+        Revisions { last, deleted: Vec::new(), deletions: Vec::new(), overwritten: Vec::new() }
     }
 }
 
@@ -146,6 +152,14 @@ pub(crate) struct Deleted {
     pub(crate) key: Vec<u8>,
     pub(crate) revision: i64,
     pub(crate) order: i64,
+}
+
+/// A row that a key has had within a transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Overwritten {
+    #[serde(with = "octets")]
+    pub(crate) key: Vec<u8>,
+    pub(crate) record: Record,
 }
 
 /// A lease.
@@ -239,6 +253,7 @@ mod tests {
             version: 3,
             lease: 0,
             imported: false,
+            overwrites: false,
         };
         let bytes = typed::value::encode(&record).unwrap();
         assert_eq!(typed::value::decode::<Record>(&bytes), Ok(record));

@@ -88,7 +88,10 @@ impl Api {
     pub(crate) async fn open(db: Database, member: Member, server: Option<Server>) -> Result<Api> {
         let is_older = db.find_keyspace("etcd").await?.is_some();
         let mut store = Store::open(db).await?;
-        store.recoveries = server.as_ref().map(|server| Recoveries::new(server.recovery.clone()));
+        if let Some(server) = &server {
+            store.recoveries = Some(Recoveries::new(server.recovery.clone()));
+            store.allows_overwrites = server.allows_overwrites.clone();
+        }
         store.note_recovery(is_older && store.was_served().await?).await?;
         store.join(&member).await?;
         let writer = match &server {

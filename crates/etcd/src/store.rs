@@ -58,6 +58,8 @@ pub(crate) struct Store {
     pub(crate) was_full: Arc<AtomicBool>,
     /// `None` if the database is not that of this server.
     pub(crate) recoveries: Option<Arc<Recoveries>>,
+    /// As in [`crate::Server`].
+    pub(crate) allows_overwrites: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Store {
@@ -90,6 +92,7 @@ impl Store {
             rivals: Arc::default(),
             was_full: Arc::default(),
             recoveries: None,
+            allows_overwrites: Arc::new(|| true),
             db,
         })
     }
@@ -132,7 +135,8 @@ impl Store {
         revision: i64,
     ) -> Result<Option<(i64, Revisions, Timestamp)>> {
         let range = revisions_between(1, revision);
-        let found = at.scan(&self.revisions, range).reverse().limit(1).try_next().await?;
+        let found =
+            at.scan(&self.revisions, range).reverse().keys_only().limit(1).try_next().await?;
         let Some(row) = found else { return Ok(None) };
         let (key, _) = row.into_parts();
         let Some((ts, bytes)) = at.get_versioned(&self.revisions, &key).await? else {
@@ -145,7 +149,8 @@ impl Store {
     /// Returns the last moment before a transaction has begun with a later revision.
     pub(crate) async fn last_moment_of(&self, now: &Snapshot, revision: i64) -> Result<Timestamp> {
         let later = revisions_between(revision + 1, i64::MAX - 1);
-        let Some(row) = now.scan(&self.revisions, later).limit(1).try_next().await? else {
+        let Some(row) = now.scan(&self.revisions, later).keys_only().limit(1).try_next().await?
+        else {
             return Ok(now.timestamp());
         };
         let found = now.get_versioned(&self.revisions, row.key()).await?;
@@ -224,7 +229,11 @@ impl Store {
         while from < revision {
             let now = self.db.snapshot().await?;
             let left = revisions_between(from, revision - 1);
-            let Some(oldest) = now.scan(&self.revisions, left).try_next().await? else { break };
+            let Some(oldest) =
+                now.scan(&self.revisions, left).keys_only().limit(1).try_next().await?
+            else {
+                break;
+            };
             let oldest = typed::decode::<u64>(oldest.key()).map_err(wrong)? as i64;
             from = oldest.saturating_add(at_once).min(revision);
             let old = revisions_between(oldest, from - 1);

@@ -1,41 +1,43 @@
 //! Requests that change something, one after the other in one transaction.
 //!
 //! ```text
-//!   the newest revision ─► request ─► request ─► … ─► write it back, with what was deleted
+//!   the newest revision ─► request ─► request ─► … ─► write it back, with what is in no row
 //!                                  │
 //!                                  └─ refused: its writes are taken back
 //! ```
 //!
 //! # Invariants
 //! * A request that changes something has one revision more than the one before.
-//! * No key changes twice in one transaction, because the database's past only has the last of
-//!   several versions. The second request waits for the next transaction.
+//! * The database's past has only the last change that a transaction makes to a key. Earlier ones
+//!   are puts that it [lists](overwrites); any other second change waits for the next transaction.
 
 pub(crate) mod admission;
 mod compare;
 mod leases;
+mod overwrites;
+mod ranges;
 
 use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use base::range::successor;
 use holm_client::Error;
+use prost::Message;
 use tonic::Status;
 
 pub(crate) use self::compare::{holds, holds_for_none};
 pub(crate) use self::leases::LOST_LEASE;
+use self::overwrites::Overwrites;
 use crate::access::{Access, Place, Values};
 use crate::accounts::{Accounts, Change};
+use crate::known::RANGE_BYTES_MAX;
 use crate::login::Caller;
 use crate::past::check_revision;
 use crate::proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op,
-    response_op,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RequestOp,
+    ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op, response_op,
 };
-use crate::proto::mvccpb::KeyValue;
-use crate::read::{Selection, record_of, user_key};
+use crate::read::{record_of, user_key};
 use crate::refusal;
 use crate::row::{Deleted, Deletion, Head, Lease, Record, Revisions};
 use crate::span::{Span, is_too_long, row_key};
@@ -49,9 +51,6 @@ const LEASE_MAX: i64 = 9_000_000_000;
 /// are. A request with more is alone in its transaction, whose deletions then all have its one
 /// revision.
 pub(crate) const DELETED_MAX: usize = 500;
-
-/// Most rows of an answer whose values are not read as a range.
-const READ_ONE_BY_ONE_MAX: usize = 16;
 
 /// A request, and its source.
 #[derive(Debug, Clone)]
@@ -212,6 +211,9 @@ pub(crate) struct Turn<'t, A> {
     changing: Vec<Vec<u8>>,
     deleted: Vec<Deleted>,
     deletions: Vec<Deletion>,
+    overwrites: Overwrites,
+    /// Bytes of the answers to ranges. Requests for the same one have a copy each.
+    range_bytes: usize,
     /// True if the last request is done in part. The next transaction goes on with it, before all
     /// others.
     is_partial: bool,
@@ -232,6 +234,8 @@ impl<'t, A: Access> Turn<'t, A> {
             changing: Vec::new(),
             deleted: Vec::new(),
             deletions: Vec::new(),
+            overwrites: Overwrites::new((store.allows_overwrites)()),
+            range_bytes: 0,
             is_partial: false,
             ended_max: usize::MAX,
         };
@@ -246,14 +250,18 @@ impl<'t, A: Access> Turn<'t, A> {
     pub(crate) async fn answer(&mut self, asked: &Asked) -> Done<Option<Result<Reply, Status>>> {
         let (mark, before, deletions) =
             (self.rows.mark(), self.deleted.len(), self.deletions.len());
-        if before > DELETED_MAX || self.is_partial || self.has_changed(&asked.ask) {
+        let overwritten = self.overwrites.rows.len();
+        let is_blocked = self.overwrites.is_closed() && self.has_changed(&asked.ask);
+        let is_full = before > DELETED_MAX || self.range_bytes >= RANGE_BYTES_MAX;
+        if is_full || self.is_partial || is_blocked {
             return Ok(None);
         }
         let done = match self.admit(&asked.caller, &asked.ask).await {
             Ok(()) => self.carry_out(&asked.ask).await,
             Err(stop) => Err(stop),
         };
-        let is_again = self.changing.iter().any(|key| self.changed.contains(key))
+        let repeated = self.changing.iter().filter(|key| self.changed.contains(*key)).count();
+        let is_again = repeated > self.overwrites.rows.len() - overwritten
             || self.deleted.len() > DELETED_MAX && !self.changed.is_empty();
         let reply = match done {
             Ok(_) if self.head.is_importing() && !self.changing.is_empty() => {
@@ -266,13 +274,18 @@ impl<'t, A: Access> Turn<'t, A> {
                 }
                 return Ok((!self.is_partial).then_some(Ok(reply)));
             }
-            Ok(_) => Ok(None),
+            Ok(_) => {
+                // So further requests for these keys are not evaluated in vain.
+                self.overwrites.close();
+                Ok(None)
+            }
             Err(Stop::Refused(status)) => Ok(Some(Err(status))),
             Err(stop) => Err(stop),
         };
         self.rows.back_to(mark)?;
         self.deleted.truncate(before);
         self.deletions.truncate(deletions);
+        self.overwrites.rows.truncate(overwritten);
         self.is_partial = false;
         self.changing.clear();
         reply
@@ -289,15 +302,17 @@ impl<'t, A: Access> Turn<'t, A> {
 
     /// Writes the revisions of the transaction, and returns its rows.
     pub(crate) fn end(self) -> Result<A, Error> {
-        let Turn { mut rows, head, began, deleted, deletions, .. } = self;
+        let Turn { mut rows, head, began, deleted, deletions, overwrites, .. } = self;
         if head != began {
             rows.set(Place::Revisions, typed::encode(&HEAD), Some(write(&head)?))?;
         }
         if head.revision > began.revision {
             let first = typed::encode(&(began.revision as u64 + 1));
+            let puts =
+                Revisions { overwritten: overwrites.rows, ..Revisions::until(head.revision) };
             let revisions = match deleted.len() > DELETED_MAX {
-                true => Revisions { deletions, ..Revisions::until(head.revision) },
-                false => Revisions { deleted, ..Revisions::until(head.revision) },
+                true => Revisions { deletions, ..puts },
+                false => Revisions { deleted, ..puts },
             };
             rows.set(Place::Revisions, first, Some(write(&revisions)?))?;
         }
@@ -449,6 +464,8 @@ impl<'t, A: Access> Turn<'t, A> {
             // A key has one change in a revision: the last one.
             self.deleted.retain(|it| it.revision != revision || it.key != request.key);
         }
+        let earlier =
+            kept.filter(|old| old.modified < revision && self.changed.contains(&request.key));
         let record = Record {
             value,
             create: kept.map_or(revision, |old| old.create),
@@ -457,6 +474,7 @@ impl<'t, A: Access> Turn<'t, A> {
             version: kept.map_or(1, |old| old.version + 1),
             lease,
             imported: false,
+            overwrites: earlier.is_some_and(|old| self.overwrites.add(&request.key, old)),
         };
         if lease != old_lease {
             self.detach(old_lease, &request.key)?;
@@ -496,50 +514,6 @@ impl<'t, A: Access> Turn<'t, A> {
         }
         response.header = Some(header(self.revision_then()));
         Ok(response)
-    }
-
-    async fn range(&mut self, request: &RangeRequest) -> Done<RangeResponse> {
-        check_revision(self.head, request.revision)?;
-        // What this request itself has written is newer than every revision there is.
-        let is_past = request.revision < self.head.revision || !self.changing.is_empty();
-        if request.revision > 0 && is_past {
-            let now = self.store.db.snapshot().await?;
-            let head = self.store.head(&now).await?;
-            let mut response = self.store.range(&now, head, request).await?;
-            response.header = Some(header(self.revision_then()));
-            return Ok(response);
-        }
-        let mut selection = Selection::new(request);
-        let span = Span::new(&request.key, &request.range_end);
-        let needs_some = selection.needs_some_values() && !span.is_single();
-        let values = Values::needed_if(selection.needs_values() && !needs_some);
-        for (key, record) in self.records(&span, values).await? {
-            selection.add(|| Ok(key), || Ok(record))?;
-        }
-        let mut answer = selection.answer(self.revision_then());
-        if needs_some {
-            self.add_values(&mut answer.kvs).await?;
-        }
-        Ok(answer)
-    }
-
-    /// Reads the values of rows that were chosen without them.
-    async fn add_values(&mut self, rows: &mut [KeyValue]) -> Done<()> {
-        if rows.len() <= READ_ONE_BY_ONE_MAX {
-            for row in rows {
-                row.value = self.record(&row.key).await?.unwrap_or_default().value;
-            }
-            return Ok(());
-        }
-        let mut rows = Vec::from_iter(rows);
-        rows.sort_by(|a, b| a.key.cmp(&b.key));
-        let span = Span::new(&rows[0].key, &successor(&rows[rows.len() - 1].key));
-        for (key, record) in self.records(&span, Values::Needed).await? {
-            if let Ok(at) = rows.binary_search_by(|row| row.key.cmp(&key)) {
-                rows[at].value = record.value;
-            }
-        }
-        Ok(())
     }
 
     /// Returns which branch is taken, here and in each transaction inside: all are chosen before
@@ -583,7 +557,9 @@ impl<'t, A: Access> Turn<'t, A> {
             for operation in branch(request, succeeded) {
                 let response = match &operation.request {
                     Some(Request::RequestRange(range)) => {
-                        Response::ResponseRange(self.range(range).await?)
+                        let answer = self.range(range).await?;
+                        self.range_bytes += answer.encoded_len();
+                        Response::ResponseRange(answer)
                     }
                     Some(Request::RequestPut(put)) => Response::ResponsePut(self.put(put).await?),
                     Some(Request::RequestDeleteRange(delete)) => {

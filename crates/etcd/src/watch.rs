@@ -30,7 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tonic::{Status, Streaming};
 
 pub(crate) use self::answer::Answer;
-use self::answer::event_len;
+use self::answer::{Gathered, event_len};
 pub(crate) use self::behind::REPLAYS_MAX;
 use self::behind::catch_up;
 use self::current::Current;
@@ -136,7 +136,8 @@ impl Watcher {
             && (if event.is_delete { self.wants_deletes } else { self.wants_puts })
     }
 
-    /// Sends what some transactions have changed.
+    /// Sends the transactions that it has missed. Short ones share an answer, because an answer
+    /// costs a client far more than an event. News do not, to keep the order among watches.
     async fn tell_some(
         &mut self,
         api: &Api,
@@ -144,14 +145,25 @@ impl Watcher {
         commits: &[Arc<Commit>],
     ) -> Result<(), Gone> {
         find_previous(api, &[&*self], commits).await;
+        let mut short = Gathered::default();
         for commit in commits {
-            self.tell(api, out, commit).await?;
+            let numbers = self.take_events(api, commit).await;
+            if !short.add(commit, &numbers, self.wants_previous) {
+                self.send_gathered(api, out, std::mem::take(&mut short)).await?;
+                self.send_events(api, out, commit, &numbers).await?;
+            }
         }
-        Ok(())
+        self.send_gathered(api, out, short).await
     }
 
     /// Sends what a transaction has changed.
     async fn tell(&mut self, api: &Api, out: &Out, commit: &Arc<Commit>) -> Result<(), Gone> {
+        let numbers = self.take_events(api, commit).await;
+        self.send_events(api, out, commit, &numbers).await
+    }
+
+    /// Moves past a transaction, and returns the numbers of the events that have to be sent.
+    async fn take_events(&mut self, api: &Api, commit: &Commit) -> Vec<u32> {
         let event = |number: &u32| &commit.events[*number as usize];
         let within = commit.events.within(&self.span).iter().map(|number| *number as u32);
         let mut numbers: Vec<_> = within.filter(|number| self.wants(event(number))).collect();
@@ -162,12 +174,31 @@ impl Watcher {
             }
         }
         self.next = self.next.max(commit.last + 1);
+        numbers
+    }
+
+    async fn send_gathered(&self, api: &Api, out: &Out, short: Gathered) -> Result<(), Gone> {
+        if short.events.is_empty() {
+            return Ok(());
+        }
+        let (header, watch_id, events) = (Some(api.header(short.last)), self.id, short.events);
+        send(out, WatchResponse { header, watch_id, events, ..WatchResponse::default() }).await
+    }
+
+    async fn send_events(
+        &self,
+        api: &Api,
+        out: &Out,
+        commit: &Arc<Commit>,
+        numbers: &[u32],
+    ) -> Result<(), Gone> {
         if numbers.is_empty() {
             return Ok(());
         }
+        let event = |number: &u32| &commit.events[*number as usize];
         let _turn = out.turn.lock().await;
         let revision_of = |number: &u32| event(number).row.mod_revision;
-        let mut rest = &numbers[..];
+        let mut rest = numbers;
         while !rest.is_empty() {
             let size = |it: &u32| (revision_of(it), event_len(event(it), self.wants_previous));
             let told;

@@ -303,16 +303,17 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         }
         later.into_iter().rev().for_each(|job| waiting.push_front(job));
         prepared = some - (before - waiting.len());
-        most = next_most(most, some - prepared, waiting.len(), known.scanned);
+        let has_read_much = known.scanned > DELETED_MAX || known.is_full();
+        most = next_most(most, some - prepared, waiting.len(), has_read_much);
     }
 }
 
-/// Returns how many requests the next transaction takes, after one that has answered some and has
-/// `scanned` rows. Ranges are read anew each time, also for requests that then have to wait.
-fn next_most(most: usize, answered: usize, waiting: usize, scanned: usize) -> usize {
+/// Returns how many requests the next transaction takes, after one that has answered some.
+/// Ranges are read anew each time, also for requests that then have to wait.
+fn next_most(most: usize, answered: usize, waiting: usize, has_read_much: bool) -> usize {
     match waiting {
         0 => TOGETHER_MAX,
-        _ if scanned > DELETED_MAX && answered < most => answered.max(1),
+        _ if has_read_much && answered < most => answered.max(1),
         _ => (2 * most).min(TOGETHER_MAX),
     }
 }
@@ -323,7 +324,7 @@ async fn decide(
     store: &Store,
     kind: Queue,
     known: &mut Known,
-    waiting: &[Job],
+    mut waiting: &[Job],
     prepared: usize,
 ) -> Result<Option<Replies>> {
     let mut unknown = HashSet::new();
@@ -336,7 +337,7 @@ async fn decide(
     for job in waiting.iter().skip(prepared) {
         job.request.asked.ask.each_row(&mut want);
     }
-    let mut wanted = Wanted { rows: unknown.into_iter().collect(), ranges: Vec::new() };
+    let mut wanted = Wanted { rows: unknown.into_iter().collect(), ..Wanted::default() };
     let (mut attempts, mut rounds) = (0, 0);
     while attempts < ATTEMPTS && rounds < ROUNDS_MAX {
         if wanted.len() > 0 {
@@ -366,6 +367,12 @@ async fn decide(
                 if known.scanned > 4 * DELETED_MAX {
                     break;
                 }
+            }
+            Err(Stop::Unknown)
+                if known.is_full() && !wanted.ranges.is_empty() && waiting.len() > 1 =>
+            {
+                let served = std::mem::take(&mut wanted).first_request.saturating_sub(1);
+                waiting = &waiting[..served.max(1)];
             }
             Err(Stop::Unknown) => rounds += 1,
             Err(Stop::Failed(error)) => return Err(error),

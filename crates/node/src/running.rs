@@ -351,6 +351,11 @@ impl Node {
         self.shared.term()
     }
 
+    /// Returns true if all nodes understand a commit of the etcd API with several puts of a key.
+    pub fn allows_etcd_overwrites(&self) -> bool {
+        self.shared.version() >= cluster::ETCD_OVERWRITES
+    }
+
     /// Sends a request to the replica, and waits for the answer; `None` if it does not come in
     /// time.
     pub fn ask(&self, request: Request, at_most: Duration) -> Option<Response> {

@@ -112,6 +112,15 @@ impl LocalCalls {
         self.running_node().map_or(0, |node| node.term())
     }
 
+    /// Returns true if all servers of the database understand a commit of the etcd API with several
+    /// puts of a key.
+    pub fn allows_etcd_overwrites(&self) -> bool {
+        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_alone = target.as_ref().is_some_and(|target| target.copies.is_none());
+        drop(target);
+        is_alone || self.running_node().is_some_and(|node| node.allows_etcd_overwrites())
+    }
+
     fn running_node(&self) -> Option<Arc<node::Node>> {
         let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
         target.as_ref()?.copies.as_ref()?.node.upgrade()

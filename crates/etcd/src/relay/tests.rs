@@ -267,8 +267,9 @@ async fn the_leader_leaves_a_request_that_has_waited_for_long() {
     holder.get_for_update(&pair.store.revisions, typed::encode(&HEAD)).await.unwrap();
     let asked = Asked { caller: client(), ask: Ask::Put(put("a", 0)) };
     tokio::time::pause();
-    // The writer is busy with this one, whose key is the same.
-    let mut earlier = pin!(writer.ask(asked.caller.clone(), asked.ask.clone()));
+    // The writer is busy with this one, which is too long to be overwritten in its transaction.
+    let long = PutRequest { value: vec![0; 1 << 20], ..put("a", 0) };
+    let mut earlier = pin!(writer.ask(client(), Ask::Put(long)));
     let mut taken = pin!(take(writer.clone(), vec![wire::encode_request(&asked).unwrap()]));
     assert!((&mut earlier).now_or_never().is_none() && (&mut taken).now_or_never().is_none());
     tokio::time::advance(2 * PATIENCE).await;

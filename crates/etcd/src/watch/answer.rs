@@ -13,8 +13,8 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, i
 use crate::feed::{Commit, Event};
 use crate::http2::FRAME_BYTES;
 use crate::proto::etcdserverpb::WatchResponse;
-use crate::proto::mvccpb::KeyValue;
 use crate::proto::mvccpb::event::EventType;
+use crate::proto::mvccpb::{self, KeyValue};
 
 /// Length from which a piece gets no further event, and a value is a piece by itself.
 pub(super) const PIECE_BYTES: usize = 32 << 10;
@@ -123,6 +123,33 @@ impl Rest {
             let value = Value { commit: self.commit.clone(), number, field };
             ready.extend([piece.split().freeze(), Bytes::from_owner(value)]);
         }
+    }
+}
+
+/// Copies of the events of several commits, for one short answer.
+#[derive(Default)]
+pub(super) struct Gathered {
+    pub(super) events: Vec<mvccpb::Event>,
+    /// The last revision of these commits.
+    pub(super) last: i64,
+    bytes: usize,
+}
+
+impl Gathered {
+    /// Adds some events of a commit; returns false, and adds none, if they do not fit.
+    pub(super) fn add(&mut self, commit: &Commit, numbers: &[u32], has_previous: bool) -> bool {
+        let events = numbers.iter().map(|at| &commit.events[*at as usize]);
+        let bytes: usize = events.clone().map(|event| event_len(event, has_previous)).sum();
+        if self.bytes + bytes > PIECE_BYTES {
+            return false;
+        }
+        (self.bytes, self.last) = (self.bytes + bytes, commit.last);
+        self.events.extend(events.map(|event| mvccpb::Event {
+            r#type: if event.is_delete { EventType::Delete } else { EventType::Put }.into(),
+            kv: Some(event.row.clone()),
+            prev_kv: event.known_previous().filter(|_| has_previous).cloned(),
+        }));
+        true
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use holm_client::{Error, WatchFrom};
 use tokio::time::{Instant, timeout_at};
 
+use super::answer::PIECE_BYTES;
 use super::{Caught, Gone, Out, PREVIOUS_AT_ONCE, Watcher, weight};
 use crate::ahead::Ahead;
 use crate::feed::{Commit, is_over};
@@ -129,15 +130,18 @@ async fn replay(
         ahead.next = watcher.next;
         let mut has_more = true;
         while has_more {
-            let (mut commits, mut room) = (Vec::new(), GATHERED_MAX);
+            let (mut room, size): (_, fn(&Commit) -> usize) = match watcher.wants_previous {
+                true => (GATHERED_MAX, weight),
+                false => (PIECE_BYTES, |commit| commit.bytes),
+            };
+            let mut commits = Vec::new();
             while room > 0 {
                 let Some(changes) = watch.next_change_until(until).await? else {
                     has_more = false;
                     break;
                 };
                 let commit = store.commit(changes, ahead).await?;
-                let taken = commit.as_ref().filter(|_| watcher.wants_previous).map(weight);
-                room = room.saturating_sub(taken.unwrap_or(room));
+                room = room.saturating_sub(commit.as_ref().map_or(room, size));
                 commits.extend(commit.map(Arc::new));
             }
             let since = Instant::now();

@@ -170,7 +170,10 @@ async fn a_change_is_shown_to_its_watches_and_the_others_do_not_go_back_to_it() 
 async fn a_watch_whose_client_does_not_read_gives_its_place_up_and_loses_nothing() {
     let (_directory, api) = api().await;
     for key in ["a", "b", "c", "d"] {
-        put(&api, key).await;
+        // Too long to share an answer.
+        let (key, value) = (key.into(), vec![0; answer::PIECE_BYTES]);
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
     }
     let _others = api.replays.acquire_many(REPLAYS_MAX as u32 - 1).await.unwrap();
     let (out, mut answers) = mpsc::channel(1);

@@ -1,5 +1,8 @@
 //! Requests to the writer of a database in a directory.
 
+mod overwrites;
+mod ranges;
+
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
@@ -341,7 +344,7 @@ async fn a_range_with_a_limit_reads_only_its_own_values() {
     let jobs = [job(Ask::Txn(TxnRequest { success, ..TxnRequest::default() }))];
     let (mut known, mut wanted) = (Known::default(), Wanted::default());
     assert!(draft(&store, &known, &jobs, &mut wanted).is_err());
-    assert!(matches!(wanted.ranges[..], [(_, _, Values::Unneeded)]));
+    assert!(matches!(wanted.ranges[..], [(_, _, Values::OnlyKeys)]));
     // The second time, the value that it knows is outdated.
     for value in [7, 8] {
         let put = PutRequest { key: "a".into(), value: vec![value], ..PutRequest::default() };
@@ -384,12 +387,12 @@ async fn a_range_is_read_again_after_a_change() {
         let rows = known.draft(&mut wanted).scan(all()).await.unwrap().len();
         (wanted.len() == 0).then_some(rows)
     };
-    let range = || Wanted { rows: Vec::new(), ranges: vec![all()] };
+    let range = || Wanted { ranges: vec![all()], ..Wanted::default() };
     known.read(&store, range()).await.unwrap();
     assert_eq!(count(&known).await, Some(0));
     writer.ask(Caller::Server, put("a", 0)).await.unwrap();
     let rows = vec![(Place::Revisions, typed::encode(&HEAD))];
-    known.read(&store, Wanted { rows, ranges: Vec::new() }).await.unwrap();
+    known.read(&store, Wanted { rows, ..Wanted::default() }).await.unwrap();
     assert_eq!(count(&known).await, None);
     known.read(&store, range()).await.unwrap();
     assert_eq!(count(&known).await, Some(1));
@@ -550,7 +553,7 @@ async fn pages_that_other_servers_have_answered_are_counted_in_between() {
         let (key, range_end) = (key.into(), b"l".into());
         RangeRequest { key, range_end, revision: 21, limit: 3, ..RangeRequest::default() }
     };
-    let counted_from = |key| store.pages.count(&page(key)).map(|(key, _)| key);
+    let counted_from = |key| store.pages.count(head, &page(key)).map(|(key, _)| key);
     for (key, count, from) in [("k", 20, ""), ("k12\0", 17, "k12\0"), ("k21\0", 8, "k15\0")] {
         assert_eq!(counted_from(key).unwrap_or_default(), from.as_bytes());
         let answer = store.range(&now, head, &page(key)).await.unwrap();

@@ -154,7 +154,7 @@ async fn attempt(
     let keep = Some(config.etcd_keep).filter(|keep| !keep.is_zero());
     let limits = etcd::Limits { connections: server::more_connections_max(), keep };
     let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
-    let (recovered, elected) = (calls.clone(), calls.clone());
+    let (recovered, elected, upgraded) = (calls.clone(), calls.clone(), calls.clone());
     let server = etcd::Server {
         recovery: Arc::new(move || recovered.last_recovery()),
         admin,
@@ -162,6 +162,7 @@ async fn attempt(
         node: Arc::new(move || own.node()),
         term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
+        allows_overwrites: Arc::new(move || upgraded.allows_etcd_overwrites()),
         peers: Arc::new(Nodes(calls.clone())),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };

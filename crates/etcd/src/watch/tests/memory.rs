@@ -36,9 +36,10 @@ async fn a_stream_holds_only_the_commits_that_it_is_sending() {
             if is_late { stream.add(of(&stream)).await } else { stream.tell_news().await }
         };
         let read = async {
-            for revision in (2..).take(COMMITS) {
+            let mut revisions = 2..2 + COMMITS as i64;
+            while !revisions.is_empty() {
                 let answer = answers.recv().await.unwrap().unwrap().decoded();
-                assert_eq!(revision_of(&answer.events[0]), revision);
+                assert!(answer.events.iter().all(|it| Some(revision_of(it)) == revisions.next()));
                 let held = commits.iter().filter(|commit| commit.strong_count() > 1).count();
                 assert!(held <= PREVIOUS_AT_ONCE, "{held}");
             }

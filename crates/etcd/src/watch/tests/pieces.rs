@@ -67,3 +67,19 @@ async fn an_answer_either_counts_for_its_whole_commit_or_lets_it_go() {
     });
     assert_eq!(held, [(false, false), (true, true)]);
 }
+
+#[tokio::test]
+async fn short_commits_share_an_answer_while_a_watch_catches_up() {
+    let (_directory, api) = api().await;
+    for len in [1, 1, 1, PIECE_BYTES, 1, 1] {
+        let put = PutRequest { key: vec![1], value: vec![0; len], ..Default::default() };
+        api.writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+    }
+    let (out, mut answers) = mpsc::channel(64);
+    assert!(catch_up(&api, &Out::new(out), watcher(&api, 1)).await.is_some());
+    for expected in [2..=4, 5..=5, 6..=7] {
+        let answer = answers.try_recv().unwrap().unwrap().decoded();
+        assert_eq!(answer.header.unwrap().revision, *expected.end());
+        assert!(answer.events.iter().map(revision_of).eq(expected));
+    }
+}

@@ -1,0 +1,59 @@
+//! What ranges read and count.
+
+use super::*;
+use crate::known::RANGE_BYTES_MAX;
+
+/// Returns a store with the keys 1 to 20.
+async fn filled(value_bytes: usize) -> (TempDir, Store, Writer) {
+    let (directory, store, writer) = start().await;
+    for key in 1..=20 {
+        let put = PutRequest { key: vec![key], value: vec![0; value_bytes], ..Default::default() };
+        writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+    }
+    (directory, store, writer)
+}
+
+fn from(key: &[u8], limit: i64) -> RangeRequest {
+    RangeRequest { key: key.into(), range_end: vec![0], limit, ..Default::default() }
+}
+
+/// A hundred requests over 50,000 short rows took 1.5 GB.
+#[tokio::test]
+async fn a_transaction_takes_only_the_requests_whose_ranges_fit_and_at_least_one() {
+    let (_directory, store, _) = filled(RANGE_BYTES_MAX / 50).await;
+    let range = |key: &u8| op(request_op::Request::RequestRange(from(&[*key], 0)));
+    let txn = |keys: &[u8]| {
+        job(Ask::Txn(TxnRequest {
+            success: keys.iter().map(range).collect(),
+            ..Default::default()
+        }))
+    };
+    for (ranges_each, expected) in [(1, (3, 20 + 19 + 18)), (4, (1, 20 + 19 + 18 + 17))] {
+        let jobs = Vec::from_iter([1, 2, 3, 4, 5, 6, 7, 8].chunks(ranges_each).map(txn));
+        let mut known = Known::default();
+        let replies = decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap().unwrap();
+        assert_eq!((replies.iter().flatten().flatten().count(), known.scanned), expected);
+    }
+    let same = Vec::from_iter((0..8).map(|_| txn(&[1])));
+    assert_eq!(carry_out(&store, &same).await.unwrap().iter().flatten().count(), 3);
+}
+
+#[tokio::test]
+async fn a_page_without_a_revision_is_counted_only_after_a_write() {
+    let (_directory, store, writer) = filled(1).await;
+    let read = async |request| {
+        let now = store.db.snapshot().await.unwrap();
+        let head = store.head(&now).await.unwrap();
+        let is_known = store.pages.count(head, &request).is_some();
+        (is_known, store.range(&now, head, &request).await.unwrap().count)
+    };
+    assert_eq!(read(from(&[1], 3)).await, (false, 20));
+    // Look-ups of a first key do not push the list out.
+    for _ in 0..300 {
+        read(from(&[18], 1)).await;
+    }
+    assert_eq!(read(from(&[3, 0], 3)).await, (true, 17));
+    assert_eq!(read(from(&[20], 3)).await, (false, 1), "the rest is less than what lies between");
+    writer.ask(Caller::Server, put("z", 0)).await.unwrap();
+    assert_eq!(read(from(&[6, 0], 3)).await, (false, 15));
+}
