@@ -281,13 +281,17 @@ fn a_commit_in_several_shards_waits_for_the_locks_of_others() {
 #[test]
 fn a_batch_keeps_its_place_in_line_while_another_of_its_shards_is_split() {
     in_steady_shards(&["h", "q"], async |db, keys, admin| {
-        db.delete(&keys, "b").await.unwrap();
         let holder = holding(&db, &keys, "b").await;
         tokio::time::sleep(HEARD).await;
         let (batch, own) = (Batch::new().add(&keys, "b", 1).add(&keys, "r", 1), db.clone());
         let batch = tokio::spawn(async move { own.execute(batch).await });
         until_waiting(&admin, 1, &batch).await;
-        let next = tokio::spawn(async move { db.begin().get_for_update(&keys, "b").await });
+        let next = tokio::spawn(async move {
+            let mut txn = db.begin();
+            let found = txn.get_for_update(&keys, "b").await;
+            txn.rollback().await;
+            found
+        });
         until_waiting(&admin, 2, &next).await;
         // Each round splits the shard of "r" anew.
         let at = [b'z' - admin.shards().await.unwrap().len() as u8];
