@@ -451,6 +451,16 @@ impl Judge {
         Ok(())
     }
 
+    /// The power has failed within a step. If that has replaced entries, a flush in the same step
+    /// may have made the new ones durable.
+    pub(crate) fn interrupted(&mut self, node: usize, raft: &Raft) {
+        let Some(ledger) = self.ledgers.get_mut(node) else { return };
+        let mut known = (1..).map(LogIndex).zip(&ledger.log);
+        let replaced = known.find(|(at, term)| raft.entry(*at).is_some_and(|it| it.term != **term));
+        ledger.changed_from =
+            replaced.map(|(at, _)| at).into_iter().chain(ledger.changed_from).min();
+    }
+
     /// The node has requested disk work for all its changes.
     pub(crate) fn handed(&mut self, node: usize, ticket: Ticket, raft: &Raft) {
         let ledger = &mut self.ledgers[node];

@@ -508,6 +508,11 @@ impl<N: Node> World<N> {
         }
         if machine.is_stop_armed && machine.disk.is_stopped() {
             // The power failed in the middle of the step, so its outputs are lost.
+            for group in node.groups_here() {
+                if let Some((judge, raft)) = self.judges.get_mut(&group).zip(node.raft_in(group)) {
+                    judge.interrupted(index, raft);
+                }
+            }
             outputs.clear();
             self.outputs = outputs;
             let micros = self.machines[index].random.below(2 * SECOND);

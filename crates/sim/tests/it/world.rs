@@ -73,7 +73,12 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 14] = [
+const FOUND_AT_REPLICAS: [&str; 15] = [
+    // A bug of the judge: it missed that a leader's entries had replaced others, because the power
+    // failed in the same step.
+    "11001970:workload=register,calm=39,\
+     faults=loss+duplicate+reorder+slow-link+partition+kill+power+blackout+drift+bad-write\
+     +full-disk",
     // A node that had all the data got a vote, a while after it had fallen silent.
     "1205",
     // A log failed while it waited for space. Its node took it for full, and never voted again.
