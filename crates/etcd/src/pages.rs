@@ -2,8 +2,9 @@
 //!
 //! An answer with a limit says how many rows there are without it. Only the first page counts them:
 //! the next one begins behind its last key, at the same revision, and has as many less. Clients
-//! with several addresses ask other servers in between; then only those pages are counted. A page that
-//! names no revision continues a list only right behind the last one, and with no write between.
+//! with several addresses ask other servers in between; then only those pages are counted.
+//! A page without a revision continues a list only right behind the last one, and only if nothing
+//! was written in between.
 //!
 //! ```text
 //!   a..z now, limit 2        a b        5 in all, at revision 9
