@@ -76,7 +76,7 @@ const FOUND: [&str; 4] = [
 const FOUND_AT_REPLICAS: [&str; 15] = [
     // A bug of the judge: it missed that a leader's entries had replaced others, because the power
     // failed in the same step.
-    "11001970:workload=register,calm=39,\
+    "11001970:workload=register,\
      faults=loss+duplicate+reorder+slow-link+partition+kill+power+blackout+drift+bad-write\
      +full-disk",
     // A node that had all the data got a vote, a while after it had fallen silent.
