@@ -127,10 +127,13 @@ impl Shared {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns true if no thread holds the identity.
+    /// Returns true unless the calling thread holds the identity. Others do so for a moment only.
     #[cfg(test)]
     pub(crate) fn is_free(&self) -> bool {
-        self.identity.try_lock().is_ok()
+        (0..10_000).any(|_| {
+            self.clock.pause(std::time::Duration::from_millis(1));
+            self.identity.try_lock().is_ok()
+        })
     }
 
     /// Returns the time for the protocol: it goes on while the machine is suspended.
