@@ -23,6 +23,7 @@ const NO_NAME: &[u8] = b"/";
 /// What the log of a replica changes once all of it is applied.
 struct End {
     last_ts: Timestamp,
+    ceiling: Timestamp,
     /// The first split: what was written to the other keys after it is in another log.
     split_ts: Option<Timestamp>,
     /// The promises that are still open, and since when. Their transactions may have committed.
@@ -111,6 +112,7 @@ impl Replica {
         let state = &self.state;
         let mut end = End {
             last_ts: state.last_ts,
+            ceiling: state.ceiling,
             split_ts: None,
             promises: state.promises.iter().map(|(txn, (since, _))| (*txn, *since)).collect(),
             epoch: state.epoch,
@@ -141,6 +143,7 @@ impl Replica {
                     end.keyspaces.extend(keyspaces_of(&part.writes));
                     end.promises.insert(part.txn, *ts);
                 }
+                Body::Ceiling { ts } => end.ceiling = end.ceiling.max(*ts),
                 Body::End { txn, .. } => _ = end.promises.remove(txn),
                 Body::Split { ts, at, .. } => {
                     end.split_ts.get_or_insert(*ts);
@@ -171,8 +174,8 @@ impl Replica {
 
     /// Returns a timestamp above which it knows of none that was issued.
     pub(crate) fn newest_known(&self) -> Timestamp {
-        let asked = self.known_time();
-        self.state.ceiling.max(self.end_of_log().last_ts).max(asked)
+        let End { last_ts, ceiling, .. } = self.end_of_log();
+        ceiling.max(last_ts).max(self.known_time())
     }
 
     /// Returns the names and numbers of all keyspaces, also those that are not applied yet. Only

@@ -160,6 +160,32 @@ fn those_that_may_have_seen_a_lost_commit_do_not_go_on() {
     }
 }
 
+/// The survivor had a higher ceiling in its log, and took the applied one for the last.
+#[test]
+fn the_gap_reaches_up_to_a_ceiling_that_the_survivor_has_not_applied() {
+    let mut nodes = five();
+    let leader = nodes.leader(FIRST_GROUP);
+    let left = leader % 5 + 1;
+    let last = |nodes: &Nodes| nodes.up[&left].replica(FIRST_GROUP).unwrap().raft().last();
+    let before = last(&nodes);
+    nodes.up.get_mut(&leader).unwrap().set_wall_clock(WALL_MS + 60_000);
+    while last(&nodes) == before {
+        nodes.run(5);
+    }
+    let survivor = nodes.up.remove(&left).unwrap();
+    nodes.run(100);
+    let lost = nodes.put(FIRST_GROUP, "b", "lost");
+    let others: Vec<u64> = nodes.up.keys().copied().collect();
+    others.iter().for_each(|id| nodes.lose(*id));
+    nodes.wire.clear();
+    nodes.up.insert(left, survivor);
+    nodes.run(1000);
+    let plan = nodes.plan(&others, WALL_MS);
+    nodes.apply(&plan);
+    nodes.run(1000);
+    assert!(ends_watch(&mut nodes, FIRST_GROUP, lost));
+}
+
 #[test]
 fn a_gap_goes_along_with_its_keys_and_leaves_a_whole_group_alone() {
     let mut nodes = five();
