@@ -43,6 +43,7 @@ mod refusal;
 mod refused;
 mod request;
 mod state;
+mod support;
 mod version;
 
 mod ceiling;

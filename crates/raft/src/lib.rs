@@ -56,7 +56,7 @@ pub mod fuzzing;
 pub use config::{Config, LEARNERS_MAX, Outcome, VOTERS_MAX};
 pub use io::{Input, Output, ReadMode, Refusal};
 pub use message::{Body, Message};
-pub use replica::{Other, Raft, Recovered, RecoveryError, Role};
+pub use replica::{Answers, Other, Raft, Recovered, RecoveryError, Role};
 pub use types::{
     Entry, HardState, LogIndex, Options, Payload, Position, ReplicaId, SnapshotMeta, Stamp, Term,
     Ticks,

@@ -109,8 +109,8 @@ impl Node {
         log: GroupLog,
     ) -> Result<Replica, String> {
         let (options, version_max) = (self.options.clone(), self.version_max);
-        let opened =
-            Replica::open(&self.engine, (id, group), options, version_max, state, log, self.now);
+        let shared = (&self.engine, &self.support);
+        let opened = Replica::open(shared, (id, group), options, version_max, state, log, self.now);
         let mut replica = opened?;
         replica.set_time(self.now, self.wall_ms);
         replica.set_full_nodes(self.full_nodes.clone());

@@ -95,4 +95,9 @@ impl Output {
     pub(super) fn send(group: u64, to: ReplicaId, bytes: Bytes) -> Output {
         Output::Send { group, to, bytes, may_wait: false }
     }
+
+    /// Returns a message for which nothing waits.
+    pub(super) fn send_later(group: u64, to: ReplicaId, bytes: Bytes) -> Output {
+        Output::Send { group, to, bytes, may_wait: true }
+    }
 }

@@ -104,6 +104,7 @@ use crate::options::{FIRST_GROUP, ReplicaOptions};
 use crate::refusal::Refusal;
 use crate::replica::{LeaseClock, Replica, Teller};
 use crate::request::{Request, Response};
+use crate::support::{self, Support};
 
 /// Election timeouts after which idle replicas give the memory of their buffers back. Most groups
 /// fall idle after each commit, and would allocate it all again for the next one.
@@ -137,6 +138,7 @@ pub struct Node {
     suspects: Suspects,
     waker: Waker,
     clock: Option<LeaseClock>,
+    support: Arc<Support>,
     /// The nodes whose disks are known to be full.
     full_nodes: Arc<[ReplicaId]>,
     opened_at: Ticks,
@@ -235,6 +237,10 @@ impl Node {
             }
             Input::Message { group: TIME, from, bytes } if compare::is_about(&bytes) => {
                 self.receive_comparison(from, &bytes, out);
+            }
+            Input::Message { group: TIME, from, bytes } if support::is_about(&bytes) => {
+                let answer = self.support.receive(from, &bytes, self.now);
+                out.extend(answer.map(|bytes| Output::send_later(TIME, from, bytes)));
             }
             Input::Message { group: TIME, from, bytes } => self.receive_time(from, &bytes, out),
             Input::Message { group: CALLS, from, bytes } => self.receive_call(from, &bytes, out),
@@ -335,6 +341,8 @@ impl Node {
                 || self.follow_ends(out)
                 || self.erase_strays(out))
         {}
+        let questions = self.support.take_questions(self.now).into_iter();
+        out.extend(questions.map(|(to, bytes)| Output::send_later(TIME, to, bytes)));
         self.answer_early(out);
         self.serve_partner_first(out);
         self.write_log(out);
@@ -518,6 +526,7 @@ impl Node {
             self.ends.next_deadline(),
             self.pairs.next_deadline(),
             self.compare_deadline(),
+            self.support.next_deadline(),
             self.space_at,
         ];
         own.into_iter().flatten().min()
@@ -552,6 +561,11 @@ impl Node {
     /// Returns its replica of a group.
     pub fn replica(&self, group: u64) -> Option<&Replica> {
         self.replicas.get(&group)
+    }
+
+    /// Returns until when it may read a group without asking other nodes.
+    pub fn lease_until(&self, group: u64) -> Option<Ticks> {
+        self.replica(group)?.lease_until(self.now)
     }
 
     /// Returns what answers questions for the time on any thread, if this node leads the first

@@ -39,6 +39,7 @@ use crate::log::GroupLog;
 use crate::options::{FIRST_GROUP, NodeOptions};
 use crate::replica::Replica;
 use crate::state::{Kept, ReplicaState, group_of, state_keys};
+use crate::support::Support;
 
 impl Node {
     /// Opens a node with its replicas. Creates the directory, and the replica of the first group,
@@ -92,6 +93,7 @@ impl Node {
             suspects: Suspects::default(),
             waker: Waker::noop().clone(),
             clock: None,
+            support: Arc::new(Support::new(options.seed, options.raft.election_timeout_ticks, now)),
             full_nodes: Arc::default(),
             opened_at: now,
             now,

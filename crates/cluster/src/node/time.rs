@@ -29,7 +29,7 @@ use super::{Node, Output};
 use crate::options::FIRST_GROUP;
 use crate::replica::{Replica, Teller, ToldTime};
 
-/// Takes the place of a group in messages about the time, and in those about comparisons.
+/// Takes the place of a group in messages about the time, comparisons and support.
 pub const TIME: u64 = 0;
 
 const QUESTION: u8 = 1;

@@ -22,9 +22,9 @@
 //! waker asks the driver for a step.
 //!
 //! # Confirming the leadership
-//! A read gives the newest state only if no other replica leads. While this one has a lease, the
-//! reading thread knows that from a clock. Otherwise the replica asks a majority, once for all
-//! threads that wait.
+//! A read gives the newest state only if no other replica leads. While this one has a
+//! [lease](super::lease), the reading thread knows that from a clock. Otherwise the replica asks a
+//! majority, once for all threads that wait.
 //!
 //! # Not here
 //! Bulk loads of a replicated group.
@@ -36,7 +36,7 @@ use std::task::{Context, Poll, Waker};
 
 use base::{Gap, KeyRange, Timestamp};
 use bytes::Bytes;
-use raft::{Term, Ticks};
+use raft::Term;
 use storage::memtable::Collected;
 use storage::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, lock, wait};
 use storage::wal::Lsn;
@@ -44,6 +44,7 @@ use storage::{BulkTables, Engine, Error, Result};
 use transaction::record::Records;
 use transaction::{Appended, CommitLog, Part};
 
+use super::lease::Lease;
 use crate::command::{Body, Command};
 use crate::request::{Commit, Isolation};
 use crate::state::TxnId;
@@ -61,10 +62,7 @@ pub(super) struct LeaderLog {
     changed: Condvar,
     /// Asks the driver for a step.
     waker: Waker,
-    /// The clock for the lease; none if leases are not to be relied on.
-    clock: Option<LeaseClock>,
-    /// The end of the lease, in ticks; 0 without one.
-    lease_until: AtomicU64,
+    pub(super) lease: Lease,
     /// The group's watermark.
     oldest: AtomicU64,
     /// The cluster version.
@@ -74,9 +72,6 @@ pub(super) struct LeaderLog {
     /// True if another replica could lead.
     has_heir: AtomicBool,
 }
-
-/// The clock by which leases are kept, for any thread.
-pub(crate) type LeaseClock = Arc<dyn Fn() -> Ticks + Send + Sync>;
 
 #[derive(Default)]
 struct LogState {
@@ -176,7 +171,7 @@ impl LeaderLog {
         keys: Option<KeyRange>,
         gap: Gap,
         waker: Waker,
-        clock: Option<LeaseClock>,
+        lease: Lease,
     ) -> Arc<LeaderLog> {
         Arc::new(LeaderLog {
             engine: engine.clone(),
@@ -187,18 +182,12 @@ impl LeaderLog {
             state: Mutex::default(),
             changed: Condvar::new(),
             waker,
-            clock,
-            lease_until: AtomicU64::new(0),
+            lease,
             oldest: AtomicU64::new(0),
             version: AtomicU64::new(0),
             anchored_after: AtomicU64::new(u64::MAX),
             has_heir: AtomicBool::new(false),
         })
-    }
-
-    /// Records the end of the lease. Must be called before anything is sent that may end it.
-    pub(super) fn set_lease(&self, until: Option<Ticks>) {
-        self.lease_until.store(until.map_or(0, |until| until.0), Ordering::Release);
     }
 
     /// Records the group's watermark.
@@ -229,11 +218,6 @@ impl LeaderLog {
     /// Records whether another replica could lead.
     pub(super) fn set_has_heir(&self, has_heir: bool) {
         self.has_heir.store(has_heir, Ordering::Relaxed);
-    }
-
-    pub(super) fn has_lease(&self) -> bool {
-        let until = self.lease_until.load(Ordering::Acquire);
-        self.clock.as_ref().is_some_and(|clock| until > 0 && clock().0 < until)
     }
 
     /// Appends a new watermark for garbage collection.
@@ -472,7 +456,7 @@ impl LeaderLog {
 
     /// Ends the log with the leadership.
     pub(super) fn end_leadership(&self, cause: String) {
-        self.set_lease(None);
+        self.lease.end();
         let mut state = lock(&self.state);
         state.failure.get_or_insert(cause);
         let waiting = std::mem::take(&mut state.reads.waiting);
@@ -512,7 +496,7 @@ impl CommitLog for LeaderLog {
     }
 
     fn poll_newest(&self, ticket: &mut Option<u64>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        if self.has_lease() {
+        if self.lease.holds() {
             return Poll::Ready(Ok(()));
         }
         let mut state = lock(&self.state);
@@ -539,7 +523,7 @@ impl CommitLog for LeaderLog {
     }
 
     fn is_newest(&self) -> bool {
-        self.has_lease()
+        self.lease.holds()
     }
 
     fn is_replicated(&self) -> bool {

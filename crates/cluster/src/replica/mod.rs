@@ -46,6 +46,7 @@ mod copies;
 mod digest;
 mod inspect;
 mod leader_log;
+mod lease;
 mod log;
 mod merges;
 mod pace;
@@ -76,6 +77,7 @@ use crate::options::{FIRST_GROUP, ReplicaOptions};
 use crate::refusal::Refusal;
 use crate::request::{Request, Response};
 use crate::state::ReplicaState;
+use crate::support::Support;
 use crate::version::QUIET;
 pub(crate) use changes::Offspring;
 pub(crate) use commits::EarlyPromise;
@@ -83,7 +85,7 @@ use commits::Leading;
 pub use copies::RowCopy;
 pub use digest::Digest;
 pub(crate) use digest::{Part, PartRead};
-pub(crate) use leader_log::LeaseClock;
+pub(crate) use lease::LeaseClock;
 use log::Write;
 use merges::Merging;
 pub(crate) use merges::{Absorbed, nodes_of};
@@ -175,6 +177,9 @@ pub struct Replica {
     /// Asks the driver for a step, for transactions of the leader's shard.
     waker: Waker,
     clock: Option<LeaseClock>,
+    support: Arc<Support>,
+    /// The node of a leader whose lease may rest on this node's support.
+    bound_to: Option<ReplicaId>,
     /// Requests that wait for this leader to be ready.
     queue: VecDeque<(u64, Request)>,
     reads: Reads,
@@ -214,7 +219,7 @@ impl Replica {
     /// # Errors
     /// If no replica can have left these.
     pub(crate) fn open(
-        engine: &Arc<Engine>,
+        (engine, support): (&Arc<Engine>, &Arc<Support>),
         (id, group): (ReplicaId, u64),
         options: Arc<ReplicaOptions>,
         version_max: u64,
@@ -296,6 +301,8 @@ impl Replica {
             members_version: 1,
             waker: Waker::noop().clone(),
             clock: None,
+            support: support.clone(),
+            bound_to: None,
             queue: VecDeque::new(),
             reads: Reads::default(),
             time: Time::default(),
@@ -548,11 +555,7 @@ impl Replica {
     }
 
     fn raft_step(&mut self, input: raft::Input) {
-        // Other threads bring reads and timestamps during a step, which may have stalled for longer
-        // than the lease.
-        if let (raft::Input::Read { .. }, Some(clock)) = (&input, &self.clock) {
-            self.now = self.now.max(clock());
-        }
+        self.follow_support(&input);
         self.raft.step(self.now, input, &mut self.raft_out);
     }
 

@@ -87,7 +87,7 @@ impl Replica {
         }
         let read = self.reads.next_id();
         self.reads.asked.insert(read, id);
-        self.raft_step(raft::Input::Read { id: read, mode: self.options.read_mode });
+        self.confirm_leadership(read);
     }
 
     pub(super) fn read_ok(&mut self, id: u64, index: LogIndex, out: &mut Vec<Output>) {

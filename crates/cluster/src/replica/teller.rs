@@ -70,7 +70,7 @@ impl Teller {
     pub fn tell(&self, at_least: Timestamp, wall_ms: u64) -> Option<ToldTime> {
         let mut told = lock(&self.told);
         // Whatever was acknowledged before the question came, this leader knows if it still leads.
-        if told.is_over || !self.log.has_lease() {
+        if told.is_over || !self.log.lease.holds() {
             return None;
         }
         let clock = Timestamp::from_parts(wall_ms.min(told.ceiling.wall_ms()), 0);

@@ -282,7 +282,7 @@ impl Replica {
         leading.pass(ts);
         let read = self.reads.next_id();
         self.time.openings.push(Opening { ts, read: Some(read), id, request });
-        self.raft_step(raft::Input::Read { id: read, mode: self.options.read_mode });
+        self.confirm_leadership(read);
     }
 
     /// Records that this replica led when a read was asked for. Returns false if the read is not
@@ -366,7 +366,7 @@ impl Replica {
         }
         let read = self.reads.next_id();
         self.time.questions.push(Question { from, id, at_least, read: Some(read) });
-        self.raft_step(raft::Input::Read { id: read, mode: self.options.read_mode });
+        self.confirm_leadership(read);
         self.settle(out);
     }
 

@@ -23,6 +23,8 @@ pub(crate) struct Nodes {
     /// For each node: the number of writes of its log, and of messages to it that could not wait.
     pub(crate) writes: Vec<usize>,
     pub(crate) urgent: Vec<usize>,
+    /// The number of messages of each group.
+    pub(crate) sent: BTreeMap<u64, usize>,
     /// Loses messages: by the node that gets one, and whether it may wait.
     pub(crate) loses: Box<dyn Fn(usize, bool) -> bool>,
     /// Nodes that get no messages of a group.
@@ -44,9 +46,9 @@ impl Nodes {
         let (nodes, replies) = (members.iter().map(open).collect(), BTreeMap::new());
         let (writes, urgent) = (vec![0; members.len()], vec![0; members.len()]);
         let (loses, found, deaf) = (Box::new(|_, _| false), Vec::new(), Vec::new());
-        let (now, stalled) = (0, None);
+        let (now, stalled, sent) = (0, None, BTreeMap::new());
         let mut nodes =
-            Nodes { nodes, disks, now, found, replies, writes, urgent, loses, deaf, stalled };
+            Nodes { nodes, disks, now, found, replies, writes, urgent, sent, loses, deaf, stalled };
         nodes.run(10_000);
         nodes
     }
@@ -81,6 +83,7 @@ impl Nodes {
                 match output {
                     Output::Send { group, to, bytes, may_wait } => {
                         let to = to.0 as usize - 1;
+                        *self.sent.entry(group).or_default() += 1;
                         self.urgent[to] += usize::from(!may_wait);
                         let message = Input::Message { group, from: self.nodes[at].id(), bytes };
                         let is_lost =
@@ -107,6 +110,7 @@ impl Nodes {
     pub(crate) fn count_anew(&mut self) {
         self.writes.fill(0);
         self.urgent.fill(0);
+        self.sent.clear();
     }
 
     /// Returns the node that leads the first group.

@@ -27,6 +27,7 @@ mod several;
 mod shard;
 mod snapshots;
 mod stage;
+mod support;
 mod time;
 mod turns;
 mod waits;

@@ -34,6 +34,7 @@ mod feed;
 mod follower;
 mod force;
 mod leader;
+mod lease;
 mod membership;
 mod reads;
 mod recovery;
@@ -41,6 +42,7 @@ mod snapshots;
 
 use std::sync::Arc;
 
+pub use lease::Answers;
 pub use recovery::{Recovered, RecoveryError};
 
 use crate::config::Configs;
@@ -486,11 +488,6 @@ impl Raft {
     /// all members notice by themselves when its node is gone. By default it may.
     pub fn set_may_fall_quiet(&mut self, may_fall_quiet: bool) {
         self.may_fall_quiet = may_fall_quiet;
-    }
-
-    /// Returns until when this replica may answer reads on its own, if it leads with a lease.
-    pub fn lease_until(&self) -> Option<Ticks> {
-        self.lease_end()
     }
 
     /// Describes a snapshot of the state after an index was applied, under an id that the driver

@@ -5,20 +5,15 @@
 //!             no later leader can have been elected before the answers, so none has acknowledged
 //!             anything before the read began (ReadIndex, thesis §6.4)
 //!
-//!   lease     sent at t ──► a quorum answered ── ReadOk at once until t + 0.9 election timeouts
-//!             a replica that answered gives no vote for one election timeout of its clock (§6.4.1)
+//!   lease     read ── ReadOk at once, while a quorum has promised to give no vote (`lease`)
 //! ```
 //!
 //! Both return the commit index of the moment in which the read arrived, and both wait for the
 //! leader's first own commit: before that it may not know everything that an earlier leader
 //! acknowledged (§8).
-//!
-//! # Where it departs from the thesis
-//! The lease is counted from when the heartbeat was *sent*, by the leader's clock alone: the answer
-//! returns that time. A tenth is taken off because clocks may differ in rate by that much.
 
 use super::{Raft, Role};
-use crate::{LogIndex, Output, ReadMode, Ticks};
+use crate::{LogIndex, Output, ReadMode};
 
 /// A read that waits for a round of heartbeats.
 #[derive(Debug, Clone, Copy)]
@@ -101,7 +96,7 @@ impl Raft {
     }
 
     fn has_lease(&self) -> bool {
-        self.lease_end().is_some_and(|end| self.now < end)
+        self.lease_until().is_some_and(|end| self.now < end)
     }
 
     fn round_of_quorum(&self) -> u64 {
@@ -111,25 +106,5 @@ impl Raft {
             None if id == me => leading.round,
             None => 0,
         })
-    }
-
-    /// Returns the end of the lease, if this replica leads and has one.
-    pub(super) fn lease_end(&self) -> Option<Ticks> {
-        if self.role != Role::Leader || self.leading.is_lease_void {
-            return None;
-        }
-        let (me, now, leading) = (self.id, self.now, &self.leading);
-        // The time plus one, so that zero is "never".
-        let sent = self.config().reached_by_quorum(|id| match leading.get(id) {
-            Some(progress) => progress.acked_sent.map_or(0, |sent| sent.0.min(now.0) + 1),
-            None if id == me => now.0 + 1,
-            None => 0,
-        });
-        let timeout = self.options.election_timeout_ticks;
-        let lease = match () {
-            () if cfg!(mutant = "lease_too_long") => timeout * 3,
-            () => timeout / 10 * 9 + timeout % 10 * 9 / 10,
-        };
-        Some(Ticks(sent.checked_sub(1)?).after(lease))
     }
 }

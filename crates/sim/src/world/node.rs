@@ -155,6 +155,11 @@ pub trait Node: Sized {
         (group == 0).then(|| self.raft())
     }
 
+    /// Returns until when the node reads a group without asking other nodes, by its own clock.
+    fn lease_in(&self, group: usize) -> Option<raft::Ticks> {
+        self.raft_in(group)?.lease_until()
+    }
+
     /// Like [`Node::step`], for an input of one of several groups; the outputs may belong to any
     /// group. Ticks and disk work are for all groups. A request comes with the number of its set of
     /// clients instead.

@@ -101,8 +101,7 @@ impl<N: Node> World<N> {
     /// because it does not notice the pause.
     fn judge_leases(&self, index: usize, group: usize) -> Verdict {
         let holds = |machine: &Machine<N>| {
-            let raft = machine.node.as_ref().and_then(|node| node.raft_in(group));
-            let until = raft.and_then(|raft| raft.lease_until());
+            let until = machine.node.as_ref().and_then(|node| node.lease_in(group));
             until.is_some_and(|until| machine.clock.shows(self.now).0 < until.0)
         };
         if !holds(&self.machines[index]) {

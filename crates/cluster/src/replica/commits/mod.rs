@@ -35,6 +35,7 @@ use transaction::{PendingCommit, Shard};
 use self::blocked::Blocked;
 pub(crate) use self::early::EarlyPromise;
 use super::leader_log::LeaderLog;
+use super::lease::Lease;
 use super::log::Write;
 use super::{Replica, Teller};
 use crate::ceiling::Ceiling;
@@ -232,7 +233,7 @@ impl Replica {
         if let Some(ticket) = leading.log.begin_reads() {
             let id = self.reads.next_id();
             leading.rounds.push_back((id, ticket));
-            self.raft_step(raft::Input::Read { id, mode: self.options.read_mode });
+            self.confirm_leadership(id);
         }
     }
 
@@ -275,7 +276,8 @@ impl Replica {
         let keys = Some(&self.state.keys).filter(|keys| **keys != key::all_data()).cloned();
         let clock = self.clock.clone().filter(|_| self.options.read_mode == ReadMode::Lease);
         let (gap, waker) = (self.state.gap, self.waker.clone());
-        let log = LeaderLog::new(&self.engine, decided_in, keys, gap, waker, clock);
+        let lease = Lease::new((self.group != FIRST_GROUP).then(|| self.support.clone()), clock);
+        let log = LeaderLog::new(&self.engine, decided_in, keys, gap, waker, lease);
         // Records below it may be gone, so none of their transactions may commit again.
         log.set_oldest(self.state.gc_ts);
         log.set_version(self.state.version, self.state.anchored_after);
@@ -310,7 +312,7 @@ impl Replica {
         if let Some(leading) = &self.leading {
             leading.log.set_oldest(self.state.gc_ts);
             leading.log.set_version(self.state.version, self.state.anchored_after);
-            leading.log.set_lease(self.raft.lease_until());
+            leading.log.lease.update(&self.raft);
         }
     }
 

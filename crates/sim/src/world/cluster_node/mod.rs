@@ -348,6 +348,10 @@ impl Node for ClusterNode {
         self.node.replica(group_id(group)).map(Replica::raft)
     }
 
+    fn lease_in(&self, group: usize) -> Option<Ticks> {
+        self.node.lease_until(group_id(group))
+    }
+
     fn waits_for_space() -> bool {
         true
     }

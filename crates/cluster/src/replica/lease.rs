@@ -1,0 +1,130 @@
+//! The lease of a leader, by which it reads without asking the others. It rests on heartbeats, and
+//! in a quiet group on the [support](crate::support) of the followers' nodes.
+//!
+//! ```text
+//!   a read ─► the known end is ahead? ─► by support it is? ─► a round to a majority
+//! ```
+//!
+//! # Invariants
+//! * A lease is updated before anything is sent that may end it.
+
+use std::sync::Arc;
+
+use raft::{Answers, Raft, ReadMode, Role, Ticks};
+use storage::sync::{AtomicU64, Mutex, Ordering, lock};
+
+use super::Replica;
+use crate::ids::node_of;
+use crate::options::FIRST_GROUP;
+use crate::support::Support;
+
+/// The clock by which leases are kept, for any thread.
+pub(crate) type LeaseClock = Arc<dyn Fn() -> Ticks + Send + Sync>;
+
+/// The lease of one leadership, for any thread.
+pub(super) struct Lease {
+    /// Its end as far as it is known, in ticks; 0 without one. Written under the lock of `answers`.
+    until: AtomicU64,
+    answers: Mutex<Answers>,
+    /// `None` in the first group, which never falls quiet.
+    support: Option<Arc<Support>>,
+    /// `None` if threads are not to rely on it.
+    clock: Option<LeaseClock>,
+}
+
+impl Lease {
+    pub(super) fn new(support: Option<Arc<Support>>, clock: Option<LeaseClock>) -> Lease {
+        Lease { until: AtomicU64::new(0), answers: Mutex::default(), support, clock }
+    }
+
+    /// Takes over what the protocol knows.
+    pub(super) fn update(&self, raft: &Raft) {
+        let mut answers = lock(&self.answers);
+        if self.support.is_some() {
+            raft.copy_answers(&mut answers);
+        }
+        self.until.store(raft.lease_until().map_or(0, |until| until.0), Ordering::Release);
+    }
+
+    /// Ends it with the leadership.
+    pub(super) fn end(&self) {
+        let mut answers = lock(&self.answers);
+        *answers = Answers::default();
+        self.until.store(0, Ordering::Release);
+    }
+
+    /// Returns true if no other replica can lead now. If heartbeats do not show that, the node asks
+    /// for support from now on.
+    pub(super) fn holds(&self) -> bool {
+        self.clock.as_ref().is_some_and(|clock| self.holds_at(clock()))
+    }
+
+    fn holds_at(&self, now: Ticks) -> bool {
+        if now.0 < self.until.load(Ordering::Acquire) {
+            return true;
+        }
+        let Some(support) = &self.support else { return false };
+        let answers = lock(&self.answers);
+        support.want(&answers, now);
+        let until = support.lease_end(&answers, now).unwrap_or_default();
+        self.until.store(until.0, Ordering::Release);
+        now < until
+    }
+
+    /// Returns its end by the support that the node has.
+    fn supported_until(&self, now: Ticks) -> Option<Ticks> {
+        self.support.as_ref()?.lease_end(&lock(&self.answers), now)
+    }
+}
+
+impl Replica {
+    /// Returns until when this replica may answer reads on its own, if it leads with a lease.
+    pub(crate) fn lease_until(&self, now: Ticks) -> Option<Ticks> {
+        let supported = self.leader_log().and_then(|log| log.lease.supported_until(now));
+        self.raft.lease_until().max(supported)
+    }
+
+    /// Has it confirmed that this replica leads. The protocol's output for a read with this id
+    /// follows.
+    pub(super) fn confirm_leadership(&mut self, id: u64) {
+        // Other threads bring reads and timestamps during a step, which may have stalled for longer
+        // than the lease.
+        if let Some(clock) = &self.clock {
+            self.now = self.now.max(clock());
+        }
+        let mode = self.options.read_mode;
+        let is_supported = |lease: &Lease| {
+            // This step may have ended it.
+            lease.update(&self.raft);
+            lease.holds_at(self.now)
+        };
+        let is_over = self.raft.lease_until().is_none_or(|until| until <= self.now);
+        let log = self.leader_log().filter(|_| mode == ReadMode::Lease && is_over);
+        match log.is_some_and(|log| is_supported(&log.lease)) {
+            true => {
+                self.raft_out.push(raft::Output::ReadOk { id, index: self.raft.commit_index() })
+            }
+            false => self.raft_step(raft::Input::Read { id, mode }),
+        }
+    }
+
+    /// Binds this replica to the node of its leader, or withdraws the support before it votes. Call
+    /// this before each input of the protocol.
+    pub(super) fn follow_support(&mut self, input: &raft::Input) {
+        match input {
+            raft::Input::Message(message)
+                if message.body.is_from_leader() && message.term >= self.raft.term() =>
+            {
+                // The first group has its heartbeats, and its elections concern no other.
+                self.bound_to = (self.group != FIRST_GROUP).then(|| node_of(message.from));
+            }
+            _ if self.raft.role() == Role::Leader => self.bound_to = None,
+            _ => {
+                let node = self.bound_to.take_if(|_| self.raft.may_vote_on(self.now, input));
+                if let Some(given_at) = node.and_then(|node| self.support.withdraw(node)) {
+                    self.raft.keep_promise(given_at);
+                }
+            }
+        }
+    }
+}

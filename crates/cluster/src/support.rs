@@ -1,0 +1,197 @@
+//! Support: one message between two nodes renews the leases of all groups that one of them leads.
+//!
+//! ```text
+//!   node A, which leads                              node B, which follows
+//!     │ Question, sent at 10 ───────────────────────► │
+//!     │ ◄─────────────────────────── Answer: epoch 7 ─│
+//!     │ heartbeat of group 3, sent at 20 ───────────► │ its replica is bound to A
+//!     │ ◄────────────────────────────────── answered ─│
+//!     │ Question, sent at 900 ──────────────────────► │ bound replicas give no vote for a timeout
+//!     │ ◄─────────────────────────── Answer: epoch 7 ─│
+//!     │ as if B had answered a heartbeat of 900       │
+//!     │                                               │ a bound replica wants to vote: epoch 8
+//!     │ ◄─────────────────────────── Answer: epoch 8 ─│
+//!     │ each group needs a heartbeat again            │
+//!
+//!   message   | 7 | process | sent |    | 8 | process | sent | epoch |     varints
+//! ```
+//!
+//! A quiet group sends no heartbeats, so its lease ends. Each read would then wait for a round to a
+//! majority, and a watch or a scan of a thousand shards for a thousand rounds.
+//!
+//! A node asks only while reads need it. Support keeps no leader in office: followers miss a leader
+//! as they do without it, and withdraw it then. So a leader needs no working disk to ask.
+//!
+//! The messages are sent under the number [`crate::TIME`]. Older programs do not answer them.
+//!
+//! # Invariants
+//! * A replica is bound to a node from when it hears a leader there, until it hears a later leader,
+//!   leads itself, or withdraws the support. A later leader was elected by a quorum that had
+//!   withdrawn theirs, or at the request of one that has no lease.
+//! * A bound replica withdraws before it votes: the epoch ends, and the replica waits out the last
+//!   answer. After a restart the epoch is another one, and all replicas wait that long.
+//! * An answer counts for a group only if the follower has answered a heartbeat that was sent after
+//!   the epoch was known. So it was bound in that epoch, and has not withdrawn.
+
+use std::collections::BTreeMap;
+
+use base::codec::{Reader, put_varint};
+use bytes::Bytes;
+use env::SeededRandom;
+use raft::{Answers, ReplicaId, Ticks};
+use storage::sync::{Mutex, lock};
+
+use crate::ids::node_of;
+
+const QUESTION: u8 = 7;
+const ANSWER: u8 = 8;
+
+/// Questions in an election timeout: the lease goes on if one of them is lost.
+const QUESTIONS_PER_TIMEOUT: u64 = 3;
+
+/// Election timeouts after the last read for which a node goes on asking. A later read waits for
+/// one round.
+const WANTED_TIMEOUTS: u64 = 20;
+
+/// The support that a node gives and gets. Its replicas and the threads that read share it.
+pub(crate) struct Support {
+    /// Tells the answers to this process from those to an earlier one. Also the first epoch.
+    process: u64,
+    timeout_ticks: u64,
+    given: Mutex<BTreeMap<ReplicaId, Given>>,
+    received: Mutex<Received>,
+}
+
+/// The support for another node.
+struct Given {
+    epoch: u64,
+    /// When the last question was answered, in any epoch.
+    at: Ticks,
+}
+
+/// The support of other nodes.
+#[derive(Default)]
+struct Received {
+    of: BTreeMap<ReplicaId, Supporter>,
+    /// When the next questions are sent; `None` if no read needs them.
+    asks_at: Option<Ticks>,
+}
+
+#[derive(Default)]
+struct Supporter {
+    /// Until when it is asked.
+    wanted_until: Ticks,
+    epoch: Option<Epoch>,
+}
+
+struct Epoch {
+    number: u64,
+    /// When its first answer came.
+    known_at: Ticks,
+    /// When the newest question was sent that it has answered.
+    asked_at: Ticks,
+}
+
+/// Returns true if a message is about support.
+pub(crate) fn is_about(bytes: &[u8]) -> bool {
+    matches!(bytes.first(), Some(&(QUESTION | ANSWER)))
+}
+
+impl Support {
+    pub(crate) fn new(seed: u64, timeout_ticks: u64, now: Ticks) -> Support {
+        let process = SeededRandom::new(seed ^ now.0).next_u64();
+        Support { process, timeout_ticks, given: Mutex::default(), received: Mutex::default() }
+    }
+
+    /// Returns the end of a leader's lease, by its heartbeats and by the support of their nodes.
+    pub(crate) fn lease_end(&self, answers: &Answers, now: Ticks) -> Option<Ticks> {
+        let received = lock(&self.received);
+        answers.lease_end(now, |voter, heartbeat| {
+            let epoch = received.of.get(&node_of(voter)).and_then(|it| it.epoch.as_ref());
+            let is_bound = |epoch: &&Epoch| {
+                heartbeat > epoch.known_at || cfg!(mutant = "counts_support_without_heartbeat")
+            };
+            epoch.filter(is_bound).map_or(heartbeat, |epoch| epoch.asked_at.max(heartbeat))
+        })
+    }
+
+    /// Has the nodes of a leader's voters asked for support, because a read needs a lease.
+    pub(crate) fn want(&self, answers: &Answers, now: Ticks) {
+        let mut received = lock(&self.received);
+        let until = now.after(WANTED_TIMEOUTS * self.timeout_ticks);
+        for voter in answers.voters() {
+            received.of.entry(node_of(voter)).or_default().wanted_until = until;
+            received.asks_at.get_or_insert(now);
+        }
+    }
+
+    /// Returns when questions are due.
+    pub(crate) fn next_deadline(&self) -> Option<Ticks> {
+        lock(&self.received).asks_at
+    }
+
+    /// Returns the questions that are due, and their nodes.
+    pub(crate) fn take_questions(&self, now: Ticks) -> Vec<(ReplicaId, Bytes)> {
+        let mut received = lock(&self.received);
+        if received.asks_at.is_none_or(|at| at > now) {
+            return Vec::new();
+        }
+        let wanted = received.of.iter().filter(|(_, supporter)| supporter.wanted_until > now);
+        let question = encode(QUESTION, &[self.process, now.0]);
+        let questions: Vec<_> = wanted.map(|(node, _)| (*node, question.clone())).collect();
+        let interval = (self.timeout_ticks / QUESTIONS_PER_TIMEOUT).max(1);
+        received.asks_at = (!questions.is_empty()).then(|| now.after(interval));
+        questions
+    }
+
+    /// Handles a message of another node, and returns the answer if it is a question. One that
+    /// cannot be read counts as lost.
+    pub(crate) fn receive(&self, from: ReplicaId, bytes: &[u8], now: Ticks) -> Option<Bytes> {
+        let mut reader = Reader::new(bytes);
+        let (kind, process, sent) =
+            (reader.u8().ok()?, reader.varint().ok()?, reader.varint().ok()?);
+        if kind == QUESTION {
+            return Some(encode(ANSWER, &[process, sent, self.give(from, now)]));
+        }
+        let epoch = reader.varint().ok()?;
+        if process == self.process && Ticks(sent) <= now {
+            self.count(from, epoch, Ticks(sent), now);
+        }
+        None
+    }
+
+    /// Renews the promises of all replicas that are bound to a node; returns the epoch.
+    fn give(&self, to: ReplicaId, now: Ticks) -> u64 {
+        let mut given = lock(&self.given);
+        let given = given.entry(to).or_insert(Given { epoch: self.process, at: now });
+        given.at = now;
+        given.epoch
+    }
+
+    /// Counts the answer to a question, unless a later one has overtaken it.
+    fn count(&self, from: ReplicaId, number: u64, asked_at: Ticks, now: Ticks) {
+        let mut received = lock(&self.received);
+        let Some(supporter) = received.of.get_mut(&from) else { return };
+        match &mut supporter.epoch {
+            Some(known) if known.asked_at >= asked_at => {}
+            Some(known) if known.number == number => known.asked_at = asked_at,
+            other => *other = Some(Epoch { number, known_at: now, asked_at }),
+        }
+    }
+
+    /// Ends the epoch of the support for a node. Returns when it was last given, if ever.
+    pub(crate) fn withdraw(&self, from: ReplicaId) -> Option<Ticks> {
+        let mut given = lock(&self.given);
+        let given = given.get_mut(&from)?;
+        if !cfg!(mutant = "supports_after_a_vote") {
+            given.epoch = given.epoch.wrapping_add(1);
+        }
+        Some(given.at).filter(|_| !cfg!(mutant = "votes_against_support"))
+    }
+}
+
+fn encode(kind: u8, numbers: &[u64]) -> Bytes {
+    let mut out = vec![kind];
+    numbers.iter().for_each(|number| put_varint(&mut out, *number));
+    Bytes::from(out)
+}

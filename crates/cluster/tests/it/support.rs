@@ -1,0 +1,157 @@
+//! Leases of quiet groups, which rest on the support of their followers' nodes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use cluster::{
+    FIRST_GROUP, Input, Node, NodeOptions, ReplicaOptions, Request, Response, TIME, VERSION,
+};
+use raft::{ReadMode, ReplicaId, Ticks};
+
+use crate::calm::Nodes;
+use crate::nodes::key;
+
+const TIMEOUT: u64 = 1000;
+
+/// The groups beside the first.
+const READ: u64 = FIRST_GROUP + 1;
+const IDLE: u64 = FIRST_GROUP + 2;
+
+fn quiet(mut options: NodeOptions) -> NodeOptions {
+    options.replicas.raft.quiet_after_ticks = 1;
+    options
+}
+
+/// Returns three nodes, and the one that leads all groups. The others support it.
+fn supported(set: impl Fn(NodeOptions) -> NodeOptions) -> (Nodes, usize) {
+    let mut nodes = Nodes::open(3, |options| set(quiet(options)));
+    nodes.split(["t", "m"].map(key));
+    nodes.nodes.iter_mut().for_each(|node| node.set_all_members_version(VERSION));
+    nodes.run(5 * TIMEOUT);
+    for _ in 0..2 {
+        for group in [READ, IDLE] {
+            read(&mut nodes, group);
+        }
+        nodes.run(2 * TIMEOUT);
+    }
+    let leader = nodes.leader();
+    assert_eq!([READ, IDLE].map(|group| nodes.leader_of(group)), [leader; 2]);
+    nodes.count_anew();
+    (nodes, leader)
+}
+
+fn read(nodes: &mut Nodes, group: u64) {
+    let begun = nodes.call(group, Request::Begin);
+    assert!(matches!(begun, Some(Response::Begun { .. })), "{begun:?}");
+}
+
+fn has_lease(nodes: &Nodes, at: usize, group: u64) -> bool {
+    nodes.nodes[at].lease_until(group) > Some(Ticks(nodes.now))
+}
+
+/// Returns the number of messages of the quiet groups.
+fn sent(nodes: &Nodes) -> usize {
+    [READ, IDLE].iter().filter_map(|group| nodes.sent.get(group)).sum()
+}
+
+/// Has two nodes elect a leader of one group, and the old one hear nothing of it. That one goes on
+/// reading in the other group, so it asks for support.
+fn depose(nodes: &mut Nodes, old: usize) {
+    nodes.deaf.push((old, IDLE));
+    let others = [(old + 1) % 3, (old + 2) % 3];
+    nodes.give(others.map(|at| (at, Input::Wake { group: IDLE })).into());
+    let leads = |nodes: &Nodes, at: &usize| nodes.nodes[*at].replica(IDLE).unwrap().is_ready();
+    for ticks in (0..10 * TIMEOUT).step_by(50) {
+        read(nodes, READ);
+        nodes.run(50);
+        let is_elected = others.iter().any(|at| leads(nodes, at));
+        assert!(!(is_elected && has_lease(nodes, old, IDLE)), "after {ticks} ticks");
+        assert!(is_elected || ticks < 6 * TIMEOUT, "the support keeps no leader in office");
+    }
+    assert!(leads(nodes, &old), "it believes to lead");
+}
+
+#[test]
+fn quiet_groups_are_read_without_messages_of_their_own() {
+    let (mut nodes, _) = supported(|options| options);
+    for _ in 0..20 {
+        nodes.run(3 * TIMEOUT);
+        read(&mut nodes, READ);
+    }
+    read(&mut nodes, IDLE);
+    assert_eq!(sent(&nodes), 0);
+}
+
+#[test]
+fn one_of_two_supporters_is_enough_and_none_is_not() {
+    let (mut nodes, leader) = supported(|options| options);
+    for (other, is_enough) in [(1, true), (2, false)] {
+        nodes.deaf.push(((leader + other) % 3, TIME));
+        nodes.run(TIMEOUT);
+        assert_eq!(has_lease(&nodes, leader, IDLE), is_enough);
+    }
+    read(&mut nodes, IDLE);
+    assert!(sent(&nodes) > 0, "it has asked a majority, as with older programs");
+}
+
+#[test]
+fn a_node_without_reads_stops_asking_and_one_read_renews_all_leases() {
+    let (mut nodes, leader) = supported(|options| options);
+    nodes.run(25 * TIMEOUT);
+    nodes.count_anew();
+    nodes.run(25 * TIMEOUT);
+    assert_eq!((nodes.sent.get(&TIME), sent(&nodes)), (None, 0));
+    assert!(!has_lease(&nodes, leader, IDLE));
+    read(&mut nodes, READ);
+    assert!(has_lease(&nodes, leader, IDLE));
+}
+
+#[test]
+fn a_node_that_trusts_no_clock_asks_for_no_support() {
+    let (mut nodes, _) = supported(|mut options| {
+        options.replicas.read_mode = ReadMode::Quorum;
+        options
+    });
+    read(&mut nodes, IDLE);
+    assert_eq!((nodes.sent.get(&TIME), sent(&nodes)), (None, 4));
+}
+
+#[test]
+fn a_leader_that_is_replaced_has_no_lease_although_it_is_supported() {
+    let (mut nodes, old) = supported(|options| options);
+    depose(&mut nodes, old);
+    nodes.count_anew();
+    nodes.run(3 * TIMEOUT);
+    read(&mut nodes, READ);
+    assert_eq!(nodes.sent.get(&READ), None, "its other group is supported again");
+}
+
+#[test]
+fn support_of_nodes_that_were_restarted_counts_only_after_a_heartbeat() {
+    let (mut nodes, old) = supported(|options| options);
+    nodes.deaf.push((old, IDLE));
+    for at in [(old + 1) % 3, (old + 2) % 3] {
+        let id = ReplicaId(at as u64 + 1);
+        let options = quiet(ReplicaOptions::small(id, &[], id.0).into());
+        nodes.disks[at] = nodes.disks[at].crash(env::CrashMode::LoseUnsynced);
+        let disk = Arc::new(nodes.disks[at].clone());
+        nodes.nodes[at] = Node::open(disk, Path::new("node"), options, Ticks(nodes.now)).unwrap();
+    }
+    nodes.run(TIMEOUT);
+    assert!(!has_lease(&nodes, old, IDLE));
+    depose(&mut nodes, old);
+}
+
+#[test]
+fn handing_one_group_over_ends_its_lease_and_no_other() {
+    let (mut nodes, old) = supported(|options| options);
+    let heir = (old + 1) % 3;
+    // It hears nothing of the election.
+    nodes.deaf.push((old, IDLE));
+    nodes.call(IDLE, Request::Transfer(nodes.nodes[heir].id()));
+    assert!(nodes.nodes[heir].replica(IDLE).unwrap().is_ready());
+    assert!(!has_lease(&nodes, old, IDLE));
+    nodes.run(3 * TIMEOUT);
+    read(&mut nodes, READ);
+    assert_eq!(nodes.sent.get(&READ), None);
+}
