@@ -19,6 +19,21 @@ const CHANGE_TIME: Duration = Duration::from_secs(5);
 /// Pause before a change is requested again.
 const AGAIN: Duration = Duration::from_millis(20);
 
+/// For how long an answer with the time serves further reads. Shards date their commits by it, so
+/// it must not be much behind the clock.
+const RECENT_TICKS: u64 = 10;
+
+/// Returns true if the leader of a shard has a lease, and no commit is under way.
+fn is_calm(led: &Shard) -> bool {
+    led.log().is_newest() && led.visible() == led.last_issued()
+}
+
+/// Lets an issued timestamp pass. Returns true if reads at it give what they will always give.
+fn make_sure(led: &Shard, ts: Timestamp) -> bool {
+    led.pass(ts);
+    led.visible() >= ts && led.log().is_newest()
+}
+
 impl Node {
     /// Asks for the time of the cluster: everything that was acknowledged before is at or below it.
     /// `answer` gets `None` if only the replica of the first shard can tell. It is called on any
@@ -46,22 +61,21 @@ impl Node {
             });
             mailbox.put(Event::Request { group: shard, request: Request::Begin, answer });
         };
-        // With a lease and nothing under way, all that is missing is the time.
-        let is_calm = led.log().is_newest() && led.visible() == led.last_issued();
-        if !is_calm {
+        if !is_calm(led) {
             return ask_replica(Box::new(answer));
         }
         let led = led.clone();
-        self.shared.ask_time(Box::new(move |ts| {
-            let is_there = |ts: &Timestamp| {
-                led.pass(*ts);
-                led.visible() >= *ts && led.log().is_newest()
-            };
-            match ts.filter(is_there) {
-                Some(ts) => answer(Some(ts)),
-                None => ask_replica(Box::new(answer)),
-            }
+        self.shared.ask_time(Box::new(move |ts| match ts.filter(|ts| make_sure(&led, *ts)) {
+            Some(ts) => answer(Some(ts)),
+            None => ask_replica(Box::new(answer)),
         }));
+    }
+
+    /// Returns a timestamp from `ts` on at which a shard of this node can be read, if that takes no
+    /// message: the node has just heard such a time, and has the shard's lease.
+    pub fn reach_at_once(&self, led: &Shard, ts: Timestamp) -> Option<Timestamp> {
+        let heard = self.shared.recent_time(RECENT_TICKS)?;
+        (ts <= heard && is_calm(led) && make_sure(led, heard)).then_some(heard)
     }
 
     /// Has everything pass on a shard of this node that was acknowledged before, on any shard:

@@ -54,6 +54,8 @@ pub(crate) struct Shared {
     term: AtomicU64,
     /// The time that the cluster has reached by the answers to other threads than the replicas'.
     reached: AtomicU64,
+    /// The time in the last of those answers, and when that came.
+    told: Mutex<(Timestamp, Ticks)>,
     /// Questions for that time.
     pub(crate) questions: Questions,
     pub(crate) locked: LockedShards,
@@ -118,6 +120,7 @@ impl Shared {
             first_leader: AtomicU64::new(0),
             term: AtomicU64::new(0),
             reached: AtomicU64::new(0),
+            told: Mutex::default(),
             questions: Questions::after(questions),
             locked: LockedShards::default(),
         })
@@ -257,7 +260,14 @@ impl Shared {
     /// Keeps what an answer says for the thread of the replicas; returns the time.
     pub(crate) fn heard_time(&self, time: ToldTime) -> Timestamp {
         self.reached.fetch_max(time.reached.raw(), Ordering::Relaxed);
+        *self.told.lock().unwrap_or_else(PoisonError::into_inner) = (time.ts, self.now());
         time.ts
+    }
+
+    /// Returns the time in the last answer, if that has come within so many ticks.
+    pub(crate) fn recent_time(&self, ticks: u64) -> Option<Timestamp> {
+        let (ts, heard_at) = *self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        (self.now() < heard_at.after(ticks)).then_some(ts)
     }
 
     pub(crate) fn take_reached(&self) -> Timestamp {

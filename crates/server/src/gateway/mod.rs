@@ -179,9 +179,13 @@ impl Led {
         let Some(newest) = told.await.ok().flatten() else {
             return Err(no_leader("this node does not lead the shard any more".into()));
         };
-        self.service.db.learn_time(newest);
-        self.sure.fetch_max(newest.raw(), Ordering::Relaxed);
+        self.note_sure(newest);
         Ok(newest)
+    }
+
+    fn note_sure(&self, ts: Timestamp) {
+        self.service.db.learn_time(ts);
+        self.sure.fetch_max(ts.raw(), Ordering::Relaxed);
     }
 
     /// Makes sure that later commits here get later timestamps than everything acknowledged before,
@@ -203,6 +207,10 @@ impl Led {
     /// Makes sure that a timestamp can be read here.
     async fn reach(&self, ts: Timestamp, node: &Node) -> Answered<()> {
         if ts.raw() <= self.sure.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if let Some(sure) = node.reach_at_once(&self.shard, ts) {
+            self.note_sure(sure);
             return Ok(());
         }
         // The timestamp may come from another shard. All that were issued are at or below this.

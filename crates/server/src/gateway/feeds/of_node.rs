@@ -187,8 +187,9 @@ impl NodeFeed {
 async fn reach(node: Arc<Node>, shards: Arc<[Arc<Led>]>, wanted: u64) -> Answered<u64> {
     let sure = || shards.iter().map(|led| led.sure().raw()).min().unwrap_or(wanted);
     // Another watch may have seen to it. Otherwise all are asked, so that the round gets far.
-    if sure() < wanted {
-        let mut reached = in_turns(shards.iter().map(|led| led.reach_newest(&node)));
+    if let Some((first, others)) = shards.split_first().filter(|_| sure() < wanted) {
+        let newest = first.reach_newest(&node).await?;
+        let mut reached = in_turns(others.iter().map(|led| led.reach(newest, &node)));
         while reached.try_next().await?.is_some() {}
     }
     Ok(sure())
