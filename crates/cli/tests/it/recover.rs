@@ -44,6 +44,9 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     ok(&["keyspaces", "create", "events", "--hash", "4"]);
     ok(&["--keyspace", "events", "put", "e", "1"]);
     ok(&["put", "z", "1", "--lifetime", "1h"]);
+    // This ends the commit's promise. An end after the read of the transaction below would show
+    // that the shard has lost nothing before that read, and the transaction could commit.
+    ok(&["get", "z"]);
     assert!(ok(&["cluster", "recover", "plan"]).contains("Nothing is to be recovered"));
     assert!(!bed.path.join("recovery.plan").exists());
 
