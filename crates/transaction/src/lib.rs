@@ -44,9 +44,9 @@ pub use shard::{Shard, ShardStats};
 pub use snapshot::ReadSnapshot;
 pub use transaction::{Ordered, PendingCommit, Transaction};
 pub use types::{
-    Change, ChangeSet, Conflict, Direction, Durability, Error, Isolation, KeyspaceName, Outcome,
-    ReadSet, Result, Retry, Savepoint, Touched, TxnId, WriteSet, check, check_keyspace_name,
-    record,
+    Change, ChangeSet, Conflict, Direction, Durability, Emptied, Error, Isolation, KeyspaceName,
+    Outcome, ReadSet, Result, Retry, Savepoint, Touched, TxnId, WriteSet, check,
+    check_keyspace_name, record,
 };
 pub use watch::{Watch, WatchCloser};
 

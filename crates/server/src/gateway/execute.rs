@@ -13,10 +13,11 @@
 //! * The memory for the answer is reserved before the commit. What fails afterwards is no refusal:
 //!   the answer to a repeated request is made again then, and may have to be asked for once more.
 
-use std::collections::{BTreeMap, HashMap};
+mod scan;
 
-use base::range::successor;
-use base::{KeyRange, KeyspaceId, Timestamp, key};
+use std::collections::HashMap;
+
+use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use holm::{Error, KeyspaceName};
@@ -31,6 +32,7 @@ use tonic::{Code, Response, Status};
 use transaction::check::{add_to_counter, check_label};
 use transaction::{Direction, ReadSet, WriteSet};
 
+use self::scan::{EmptiedKeys, Row, StepScan};
 use super::calls::{not_reserved, range_of};
 use super::held::{Held, Which};
 use super::map::Touched;
@@ -66,6 +68,7 @@ struct Steps<'g> {
     read_ts: Timestamp,
     reads: ReadSet,
     writes: WriteSet,
+    emptied: EmptiedKeys,
     answer: Answer,
     /// The memory reserved for rows that are not in the answer.
     rooms: Vec<Permit>,
@@ -322,6 +325,7 @@ impl Gateway {
             read_ts,
             reads,
             writes,
+            emptied: EmptiedKeys::default(),
             answer: Answer::new(&self.host.semaphores.response_bytes),
             rooms: Vec::new(),
             ahead: None,
@@ -447,7 +451,7 @@ impl Steps<'_> {
                 let range = range_of(range.as_ref())?;
                 let others = self.rooms.len();
                 let rows =
-                    self.rows(keyspace, id, &range, (*reverse, false), *limit as usize).await?;
+                    self.rows(keyspace, id, range, (*reverse, false), *limit as usize).await?;
                 rows.iter().try_for_each(|(key, value)| self.add(key.len() + value.len()))?;
                 self.rooms.truncate(others);
                 result.rows = rows
@@ -457,7 +461,7 @@ impl Steps<'_> {
             }
             Action::DeleteRange(range) => {
                 let range = range_of(Some(range))?;
-                let rows = self.rows(keyspace, id, &range, (false, true), usize::MAX).await?;
+                let rows = self.rows(keyspace, id, range, (false, true), usize::MAX).await?;
                 result.count = rows.len() as u64;
                 rows.iter().try_for_each(|(key, _)| self.write(id, key, None))?;
             }
@@ -472,6 +476,9 @@ impl Steps<'_> {
     }
 
     fn write(&mut self, id: KeyspaceId, key: &[u8], value: Option<Bytes>) -> Answered<()> {
+        if value.is_some() {
+            self.emptied.note_put(id, key);
+        }
         let key = engine_key(id, key, value.as_ref())?;
         self.writes.write(key, value).map_err(|error| to_status(&error))
     }
@@ -507,97 +514,49 @@ impl Steps<'_> {
         &mut self,
         keyspace: &str,
         id: KeyspaceId,
-        range: &KeyRange,
+        range: KeyRange,
         (reverse, keys_only): (bool, bool),
         limit: usize,
-    ) -> Answered<Vec<(Bytes, Bytes)>> {
+    ) -> Answered<Vec<Row>> {
         let direction = if reverse { Direction::Reverse } else { Direction::Forward };
-        let own = own_writes(&self.writes, id, range, direction, limit);
-        // Each own write may take a row away.
-        let needed = limit.saturating_add(own.len());
-        let asked = v1::ScanRequest {
-            keyspace: keyspace.to_string(),
-            range: Some(v1::KeyRange { start: range.start.clone(), end: range.end.clone() }),
-            read_ts: self.read_ts.raw(),
-            reverse,
-            limit: if needed == usize::MAX { 0 } else { needed as u64 },
-            keys_only,
-            ..Default::default()
-        };
-        let mut batches = self.gateway.scan(self.head.with(asked)).await?.into_inner();
-        let (mut rows, mut bytes, mut last) = (BTreeMap::new(), 0, None);
+        let mut scan = StepScan::new(id, range, (direction, limit), &self.emptied);
+        let mut bytes = 0;
         // More would be refused as "busy", and sent again. These are enough to be too large.
-        while last.is_none()
-            && let Some(mut batch) = batches.next().await.transpose()?
+        while bytes <= ANSWER_BYTES_MAX
+            && let Some((KeyRange { start, end }, page)) = scan.next_page()
         {
-            batch.rows.retain(|row| !own.contains_key(&row.key));
-            let more = batch.rows.iter().map(|row| row.key.len() + row.value.len()).sum();
-            let room = self.gateway.host.semaphores.response_bytes.enter(more);
-            self.rooms.push(room.map_err(|error| to_status(&error))?);
-            bytes += more;
-            if bytes > ANSWER_BYTES_MAX || rows.len() + batch.rows.len() >= limit {
-                last = batch.rows.last().map(|row| row.key.clone());
+            let asked = v1::ScanRequest {
+                keyspace: keyspace.to_string(),
+                range: Some(v1::KeyRange { start, end }),
+                read_ts: self.read_ts.raw(),
+                reverse,
+                limit: if page == usize::MAX { 0 } else { page as u64 },
+                keys_only,
+                ..Default::default()
+            };
+            let mut batches = self.gateway.scan(self.head.with(asked)).await?.into_inner();
+            let (mut rows, mut count, mut last) = (Vec::new(), 0, None);
+            while last.is_none()
+                && let Some(mut batch) = batches.next().await.transpose()?
+            {
+                count += batch.rows.len();
+                let reached = batch.rows.last().map(|row| row.key.clone());
+                let writes = &self.writes;
+                batch
+                    .rows
+                    .retain(|row| writes.is_empty() || !writes.contains(&id.encode(&row.key)));
+                let more = batch.rows.iter().map(|row| row.key.len() + row.value.len()).sum();
+                let room = self.gateway.host.semaphores.response_bytes.enter(more);
+                self.rooms.push(room.map_err(|error| to_status(&error))?);
+                bytes += more;
+                rows.extend(batch.rows.into_iter().map(|row| (row.key, row.value)));
+                let has_enough = count >= page || rows.len() >= scan.wanted();
+                last = reached.filter(|_| has_enough || bytes > ANSWER_BYTES_MAX);
             }
-            rows.extend(batch.rows.into_iter().map(|row| (row.key, row.value)));
+            scan.add_page(rows, last.as_ref(), &self.writes);
         }
-        // Behind the last row there may be others that are not known.
-        let is_known = |key: &Bytes| {
-            last.as_ref().is_none_or(|last| if reverse { key >= last } else { key <= last })
-        };
-        let own = own.into_iter().filter(|(key, _)| is_known(key));
-        rows.extend(own.filter_map(|(key, value)| Some((key, value?))));
-        let rows: Vec<_> = match reverse {
-            true => rows.into_iter().rev().take(limit).collect(),
-            false => rows.into_iter().take(limit).collect(),
-        };
-        let KeyRange { start, end } = range.clone();
-        let passed = match rows.last().filter(|_| rows.len() == limit) {
-            Some((last, _)) if reverse => KeyRange { start: last.clone(), end },
-            Some((last, _)) => KeyRange { start, end: Some(successor(last)) },
-            None => KeyRange { start, end },
-        };
-        self.reads.add_scanned(id, &passed);
+        let (rows, read) = scan.end(&mut self.emptied);
+        self.reads.add_scanned(id, &read);
         Ok(rows)
-    }
-}
-
-/// Returns the writes of earlier steps that concern the first `limit` rows of a range, by the
-/// user's keys. Those rows end with so many puts at the latest.
-fn own_writes(
-    writes: &WriteSet,
-    id: KeyspaceId,
-    range: &KeyRange,
-    direction: Direction,
-    limit: usize,
-) -> BTreeMap<Bytes, Option<Bytes>> {
-    let mut own = BTreeMap::new();
-    for keys in id.ranges(range).filter(|_| !writes.is_empty()) {
-        let (mut passed, mut puts) = (None, 0);
-        while puts < limit
-            && let Some((key, value)) = writes.next_in(&keys, direction, passed)
-        {
-            own.insert(key::user_key(key), value.clone());
-            (passed, puts) = (Some(key), puts + usize::from(value.is_some()));
-        }
-    }
-    own
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Each scan of a batch copied all of them.
-    #[test]
-    fn a_short_scan_takes_only_the_first_writes() {
-        let (id, mut writes) = (KeyspaceId(7), WriteSet::default());
-        for key in 0..100 {
-            writes.write(id.encode(&[key]).into(), (key % 2 == 1).then(Bytes::new)).unwrap();
-        }
-        let keys = |direction| -> Vec<u8> {
-            own_writes(&writes, id, &KeyRange::all(), direction, 2).into_keys().flatten().collect()
-        };
-        assert_eq!(keys(Direction::Forward), [0, 1, 2, 3]);
-        assert_eq!(keys(Direction::Reverse), [97, 98, 99]);
     }
 }

@@ -1,0 +1,232 @@
+//! A scan among the steps of a batch: stored rows, page by page, under the writes of earlier steps.
+//!
+//! ```text
+//!   stored     1 2 │ 3 4 5 6 │ 7 …      two rows are wanted; pages double in length
+//!   written    ✗ ✗ │ ✗   ✗ + │ ✗
+//!   returned       │   4   6 │
+//! ```
+//!
+//! Only the writes among the keys of those pages are looked at, and a range that earlier steps have
+//! emptied is skipped. So the cost of a short scan does not grow with the batch.
+
+use base::range::successor;
+use base::{KeyRange, KeyspaceId, Timestamp, key};
+use bytes::Bytes;
+use transaction::{Direction, Emptied, WriteSet};
+
+/// A key of the user, and its value.
+pub(super) type Row = (Bytes, Bytes);
+
+/// The ranges that the steps have emptied. The buckets of a hashed keyspace count as one range.
+#[derive(Default)]
+pub(super) struct EmptiedKeys(Emptied);
+
+/// All steps read at one timestamp, so any one can stand for it.
+const READ_TS: Timestamp = Timestamp::ZERO;
+
+fn without_buckets(id: KeyspaceId) -> KeyspaceId {
+    KeyspaceId(id.number())
+}
+
+impl EmptiedKeys {
+    /// Records that a step puts a row.
+    pub(super) fn note_put(&mut self, id: KeyspaceId, key: &[u8]) {
+        self.0.cut(&without_buckets(id).encode(key));
+    }
+}
+
+/// One scan.
+pub(super) struct StepScan {
+    id: KeyspaceId,
+    range: KeyRange,
+    direction: Direction,
+    limit: usize,
+    /// The keys that no page has covered, and the length of the next page.
+    unread: Option<KeyRange>,
+    page: usize,
+    rows: Vec<Row>,
+}
+
+impl StepScan {
+    pub(super) fn new(
+        id: KeyspaceId,
+        range: KeyRange,
+        (direction, limit): (Direction, usize),
+        emptied: &EmptiedKeys,
+    ) -> StepScan {
+        let unread = match emptied.0.rest_of(&without_buckets(id).range(&range), direction, READ_TS)
+        {
+            Some(rest) => (!rest.is_empty()).then(|| key::user_range(&rest)),
+            None => Some(range.clone()),
+        };
+        StepScan { id, range, direction, limit, unread, page: limit, rows: Vec::new() }
+    }
+
+    /// Returns the range and the number of the stored rows to read next; `None` if it has enough.
+    pub(super) fn next_page(&self) -> Option<(KeyRange, usize)> {
+        self.unread.clone().filter(|_| self.wanted() > 0).map(|keys| (keys, self.page))
+    }
+
+    /// Returns the number of rows that it lacks.
+    pub(super) fn wanted(&self) -> usize {
+        self.limit - self.rows.len()
+    }
+
+    /// Adds the stored rows of a page that no step has written. `last` is the last key of the page,
+    /// written or not, unless the range has ended there.
+    pub(super) fn add_page(&mut self, mut rows: Vec<Row>, last: Option<&Bytes>, writes: &WriteSet) {
+        let Some(unread) = self.unread.take() else { return };
+        let (covered, rest) = cut(unread, last, self.direction);
+        self.unread = rest.filter(|rest| !rest.is_empty());
+        self.page = self.page.saturating_mul(2);
+        let wanted = self.wanted();
+        rows.extend(first_puts(writes, self.id, &covered, self.direction, wanted));
+        rows.sort_by(|(one, _), (next, _)| match self.direction {
+            Direction::Forward => one.cmp(next),
+            Direction::Reverse => next.cmp(one),
+        });
+        self.rows.extend(rows.into_iter().take(wanted));
+    }
+
+    /// Returns the rows, and the keys that count as read.
+    pub(super) fn end(self, emptied: &mut EmptiedKeys) -> (Vec<Row>, KeyRange) {
+        let id = without_buckets(self.id);
+        let first = self.rows.first().map(|(key, _)| id.encode(key));
+        if first.is_some() || self.unread.is_none() {
+            emptied.0.add(&id.range(&self.range), self.direction, READ_TS, first.as_deref());
+        }
+        let last = self.rows.last().filter(|_| self.wanted() == 0);
+        let (read, _) = cut(self.range, last.map(|(key, _)| key), self.direction);
+        (self.rows, read)
+    }
+}
+
+/// Returns the keys that a scan has passed at its `last` one, and the rest; all without a last one.
+fn cut(keys: KeyRange, last: Option<&Bytes>, direction: Direction) -> (KeyRange, Option<KeyRange>) {
+    let Some(last) = last else { return (keys, None) };
+    let border = if direction == Direction::Forward { successor(last) } else { last.clone() };
+    let lower = KeyRange { start: keys.start, end: Some(border.clone()) };
+    let upper = KeyRange { start: border, end: keys.end };
+    if direction == Direction::Forward { (lower, Some(upper)) } else { (upper, Some(lower)) }
+}
+
+/// Returns the first `limit` rows that steps have put in a range, of each bucket.
+fn first_puts(
+    writes: &WriteSet,
+    id: KeyspaceId,
+    range: &KeyRange,
+    direction: Direction,
+    limit: usize,
+) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for keys in id.ranges(range).filter(|_| !writes.is_empty()) {
+        let next = |passed: Option<&Bytes>| writes.next_in(&keys, direction, passed);
+        let written = std::iter::successors(next(None), |(key, _)| next(Some(key)));
+        let puts = written.filter_map(|(key, value)| Some((key::user_key(key), value.clone()?)));
+        rows.extend(puts.take(limit));
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use env::random::SeededRandom;
+
+    use super::*;
+
+    /// A batch, and the rows as it has to see them.
+    struct Batch {
+        id: KeyspaceId,
+        stored: BTreeMap<Bytes, Bytes>,
+        seen: BTreeMap<Bytes, Bytes>,
+        writes: WriteSet,
+        emptied: EmptiedKeys,
+        rows_read: usize,
+    }
+
+    fn key(number: u64) -> Bytes {
+        format!("{number:04}").into()
+    }
+
+    fn first(rows: &BTreeMap<Bytes, Bytes>, keys: &KeyRange, how: (Direction, usize)) -> Vec<Row> {
+        let mut rows = Vec::from_iter(rows.iter().filter(|(key, _)| keys.contains(key)));
+        if how.0 == Direction::Reverse {
+            rows.reverse();
+        }
+        rows.into_iter().take(how.1).map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    impl Batch {
+        fn new(id: KeyspaceId, keys: impl Iterator<Item = u64>) -> Batch {
+            let stored: BTreeMap<_, _> = keys.map(|it| (key(it), Bytes::from("stored"))).collect();
+            let (writes, emptied) = Default::default();
+            Batch { id, seen: stored.clone(), stored, writes, emptied, rows_read: 0 }
+        }
+
+        fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+            self.writes.write(self.id.encode(&key).into(), value.clone()).unwrap();
+            self.seen.remove(&key);
+            if let Some(value) = value {
+                self.emptied.note_put(self.id, &key);
+                self.seen.insert(key, value);
+            }
+        }
+
+        fn scan(&mut self, range: KeyRange, how: (Direction, usize)) -> Vec<Row> {
+            let mut scan = StepScan::new(self.id, range.clone(), how, &self.emptied);
+            while let Some((keys, page)) = scan.next_page() {
+                let mut rows = first(&self.stored, &keys, (how.0, page));
+                self.rows_read += rows.len();
+                let last = rows.last().filter(|_| rows.len() == page).map(|(key, _)| key.clone());
+                rows.retain(|(key, _)| !self.writes.contains(&self.id.encode(key)));
+                scan.add_page(rows, last.as_ref(), &self.writes);
+            }
+            let (rows, read) = scan.end(&mut self.emptied);
+            assert_eq!(rows, first(&self.seen, &range, how), "{range:?} {how:?}");
+            assert_eq!(rows, first(&self.seen, &read, (how.0, usize::MAX)), "{read:?}");
+            assert!(rows.len() == how.1 || read == range, "{read:?} of {range:?}");
+            rows
+        }
+    }
+
+    fn keyspaces() -> [KeyspaceId; 2] {
+        [KeyspaceId(7), KeyspaceId::hashed(7, 4).unwrap()]
+    }
+
+    #[test]
+    fn scans_see_the_writes_of_earlier_steps() {
+        for seed in 0..200 {
+            let random = &mut SeededRandom::new(seed);
+            let id = keyspaces()[seed as usize % 2];
+            let mut batch = Batch::new(id, (0..30).filter(|_| random.chance(600)));
+            for step in 0..60 {
+                let value = random.chance(200).then(|| key(step));
+                batch.write(key(random.below(30)), value);
+                let start = if random.chance(500) { Bytes::new() } else { key(random.below(30)) };
+                let end = random.chance(500).then(|| key(random.below(31)).max(start.clone()));
+                let direction = [Direction::Forward, Direction::Reverse][random.below(2) as usize];
+                let limit = [1, 2, 5, usize::MAX][random.below(4) as usize];
+                batch.scan(KeyRange { start, end }, (direction, limit));
+            }
+        }
+    }
+
+    /// Each scan read as many rows as were deleted before it.
+    #[test]
+    fn short_scans_between_deletes_read_few_rows() {
+        const STEPS: u64 = 200;
+        for id in keyspaces() {
+            for direction in [Direction::Forward, Direction::Reverse] {
+                let mut batch = Batch::new(id, 0..5 * STEPS);
+                for step in 0..STEPS {
+                    let (head, _) = batch.scan(KeyRange::all(), (direction, 1)).remove(0);
+                    batch.write(head, None);
+                    batch.write(key(2 * STEPS + step), None);
+                }
+                assert!(batch.rows_read <= 3 * STEPS as usize, "{}", batch.rows_read);
+            }
+        }
+    }
+}
