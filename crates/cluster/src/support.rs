@@ -3,14 +3,14 @@
 //! ```text
 //!   node A, which leads                              node B, which follows
 //!     │ Question, sent at 10 ───────────────────────► │
-//!     │ ◄─────────────────────────── Answer: epoch 7 ─│
-//!     │ heartbeat of group 3, sent at 20 ───────────► │ its replica is bound to A
+//!     │ ◄─────────────────────────── Answer: epoch 1 ─│
+//!     │ heartbeat of group 3, sent at 20 ───────────► │ its replica is bound to epoch 1
 //!     │ ◄────────────────────────────────── answered ─│
-//!     │ Question, sent at 900 ──────────────────────► │ bound replicas give no vote for a timeout
-//!     │ ◄─────────────────────────── Answer: epoch 7 ─│
+//!     │ Question, sent at 900 ──────────────────────► │
+//!     │ ◄─────────────────────────── Answer: epoch 1 ─│ bound replicas give no vote for a timeout
 //!     │ as if B had answered a heartbeat of 900       │
-//!     │                                               │ a bound replica wants to vote: epoch 8
-//!     │ ◄─────────────────────────── Answer: epoch 8 ─│
+//!     │                                               │ a bound replica wants to vote: epoch 2
+//!     │ ◄─────────────────────────── Answer: epoch 2 ─│
 //!     │ each group needs a heartbeat again            │
 //!
 //!   message   | 7 | process | sent |    | 8 | process | sent | epoch |     varints
@@ -19,19 +19,21 @@
 //! A quiet group sends no heartbeats, so its lease ends. Each read would then wait for a round to a
 //! majority, and a watch or a scan of a thousand shards for a thousand rounds.
 //!
-//! A node asks only while reads need it. Support keeps no leader in office: followers miss a leader
-//! as they do without it, and withdraw it then. So a leader needs no working disk to ask.
+//! A follower misses its leader as it does without support, and withdraws the support then. So a
+//! node that asks but leads no more delays an election by two timeouts at most, and a question need
+//! not prove that its disk works. A node asks only while reads need it.
 //!
 //! The messages are sent under the number [`crate::TIME`]. Older programs do not answer them.
 //!
 //! # Invariants
-//! * A replica is bound to a node from when it hears a leader there, until it hears a later leader,
-//!   leads itself, or withdraws the support. A later leader was elected by a quorum that had
-//!   withdrawn theirs, or at the request of one that has no lease.
-//! * A bound replica withdraws before it votes: the epoch ends, and the replica waits out the last
-//!   answer. After a restart the epoch is another one, and all replicas wait that long.
+//! * A replica that hears a leader is bound to the current epoch for that node. It stays so until
+//!   it withdraws, hears a later leader, or leads itself. A later leader was elected by a quorum
+//!   that had withdrawn, or at the request of a leader that has no lease.
+//! * Before any other vote, a bound replica withdraws: its epoch ends, and it gives no vote for one
+//!   election timeout after the last answer in it.
+//! * A restarted node has other epochs, and gives no vote for one election timeout.
 //! * An answer counts for a group only if the follower has answered a heartbeat that was sent after
-//!   the epoch was known. So it was bound in that epoch, and has not withdrawn.
+//!   the epoch was known. So the follower was bound to that epoch, or to a later one.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +67,16 @@ pub(crate) struct Support {
 /// The support for another node.
 struct Given {
     epoch: u64,
-    /// When the last question was answered, in any epoch.
-    at: Ticks,
+    /// When the last question was answered in this epoch, and in those before.
+    at: Option<Ticks>,
+    earlier_at: Option<Ticks>,
+}
+
+/// What a follower has promised: the node of its leader may count on this epoch.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Binding {
+    node: ReplicaId,
+    epoch: u64,
 }
 
 /// The support of other nodes.
@@ -79,8 +89,8 @@ struct Received {
 
 #[derive(Default)]
 struct Supporter {
-    /// Until when it is asked.
-    wanted_until: Ticks,
+    /// When a read has last needed it.
+    wanted_at: Ticks,
     epoch: Option<Epoch>,
 }
 
@@ -118,9 +128,8 @@ impl Support {
     /// Has the nodes of a leader's voters asked for support, because a read needs a lease.
     pub(crate) fn want(&self, answers: &Answers, now: Ticks) {
         let mut received = lock(&self.received);
-        let until = now.after(WANTED_TIMEOUTS * self.timeout_ticks);
         for voter in answers.voters() {
-            received.of.entry(node_of(voter)).or_default().wanted_until = until;
+            received.of.entry(node_of(voter)).or_default().wanted_at = now;
             received.asks_at.get_or_insert(now);
         }
     }
@@ -136,12 +145,21 @@ impl Support {
         if received.asks_at.is_none_or(|at| at > now) {
             return Vec::new();
         }
-        let wanted = received.of.iter().filter(|(_, supporter)| supporter.wanted_until > now);
+        let wanted = received.of.iter().filter(|(_, supporter)| self.is_wanted(supporter, now));
         let question = encode(QUESTION, &[self.process, now.0]);
         let questions: Vec<_> = wanted.map(|(node, _)| (*node, question.clone())).collect();
         let interval = (self.timeout_ticks / QUESTIONS_PER_TIMEOUT).max(1);
         received.asks_at = (!questions.is_empty()).then(|| now.after(interval));
         questions
+    }
+
+    /// A node that does not answer is not asked for long. It may get the questions all the same,
+    /// and put its elections off.
+    fn is_wanted(&self, supporter: &Supporter, now: Ticks) -> bool {
+        let is_recent = |epoch: &Epoch| now < epoch.asked_at.after(self.timeout_ticks);
+        let timeouts =
+            if supporter.epoch.as_ref().is_some_and(is_recent) { WANTED_TIMEOUTS } else { 1 };
+        now < supporter.wanted_at.after(timeouts * self.timeout_ticks)
     }
 
     /// Handles a message of another node, and returns the answer if it is a question. One that
@@ -163,8 +181,9 @@ impl Support {
     /// Renews the promises of all replicas that are bound to a node; returns the epoch.
     fn give(&self, to: ReplicaId, now: Ticks) -> u64 {
         let mut given = lock(&self.given);
-        let given = given.entry(to).or_insert(Given { epoch: self.process, at: now });
-        given.at = now;
+        let given =
+            given.entry(to).or_insert(Given { epoch: self.process, at: None, earlier_at: None });
+        given.at = Some(now);
         given.epoch
     }
 
@@ -179,14 +198,30 @@ impl Support {
         }
     }
 
-    /// Ends the epoch of the support for a node. Returns when it was last given, if ever.
-    pub(crate) fn withdraw(&self, from: ReplicaId) -> Option<Ticks> {
+    /// Returns the binding of a replica that hears a leader on a node.
+    pub(crate) fn bind(&self, node: ReplicaId) -> Binding {
+        Binding { node, epoch: lock(&self.given).get(&node).map_or(self.process, |it| it.epoch) }
+    }
+
+    /// Returns true if a replica would still have to wait if it withdrew now.
+    pub(crate) fn is_promised(&self, binding: Binding, now: Ticks) -> bool {
+        let last = lock(&self.given).get(&binding.node).and_then(|given| {
+            given.at.filter(|_| given.epoch == binding.epoch).or(given.earlier_at)
+        });
+        last.is_some_and(|at| now < at.after(self.timeout_ticks))
+    }
+
+    /// Ends the epoch of a binding, unless another replica has. Returns a time after which no
+    /// question was answered in it; `None` if none ever was.
+    pub(crate) fn withdraw(&self, binding: Binding) -> Option<Ticks> {
         let mut given = lock(&self.given);
-        let given = given.get_mut(&from)?;
-        if !cfg!(mutant = "supports_after_a_vote") {
-            given.epoch = given.epoch.wrapping_add(1);
+        let given = given.get_mut(&binding.node)?;
+        if given.epoch == binding.epoch {
+            given.earlier_at = given.at.take().or(given.earlier_at);
+            given.epoch =
+                given.epoch.wrapping_add((!cfg!(mutant = "supports_after_a_vote")).into());
         }
-        Some(given.at).filter(|_| !cfg!(mutant = "votes_against_support"))
+        given.earlier_at.filter(|_| !cfg!(mutant = "votes_against_support"))
     }
 }
 

@@ -151,8 +151,8 @@ impl Node {
     }
 
     /// Asks for the entry with which the rows of a shard at a timestamp are complete. `answer` gets
-    /// `None` unless this node leads the shard, and [`Node::newest`] has told that timestamp or a
-    /// later one. It is called on any thread, and must not block.
+    /// `None` unless this node leads the shard, and [`Node::newest`] or [`Node::reach_at_once`] has
+    /// told that timestamp or a later one. It is called on any thread, and must not block.
     pub fn closed_at(
         &self,
         place: (u64, u64),

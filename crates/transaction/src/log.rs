@@ -105,6 +105,9 @@ pub trait CommitLog: Send + Sync {
         false
     }
 
+    /// Reports that a commit was refused because this node has no room for it.
+    fn note_no_room(&self) {}
+
     /// Returns true if every node that may continue with the log ends the lifetimes of keys.
     fn keeps_lifetimes(&self) -> bool {
         true

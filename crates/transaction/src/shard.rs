@@ -312,6 +312,7 @@ impl Shard {
         match self.engine.no_room() {
             None => Ok(()),
             Some((used, cause)) => {
+                self.log.note_no_room();
                 let budget = self.engine.memory().budget_bytes;
                 Err(Error::MemoryFull { used, budget, cause })
             }

@@ -468,7 +468,7 @@ impl LeaderLog {
 
 impl CommitLog for LeaderLog {
     fn append(&self, _: Timestamp, ts: Timestamp, payload: &[u8], _: u32) -> Result<Appended> {
-        self.engine.check_space_for(payload)?;
+        self.engine.check_space_for(payload).inspect_err(|_| self.note_no_room())?;
         self.push(ts, Command::encode_commit(self.epoch, self.term, ts, payload))
     }
 
@@ -532,6 +532,11 @@ impl CommitLog for LeaderLog {
 
     fn may_move(&self) -> bool {
         self.has_heir.load(Ordering::Relaxed)
+    }
+
+    /// A quiet leader has no other step in which to hand the leadership on.
+    fn note_no_room(&self) {
+        self.stir();
     }
 
     fn records(&self) -> Records {

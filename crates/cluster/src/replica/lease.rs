@@ -2,7 +2,7 @@
 //! in a quiet group on the [support](crate::support) of the followers' nodes.
 //!
 //! ```text
-//!   a read ─► the known end is ahead? ─► by support it is? ─► a round to a majority
+//!   a read ─► heartbeats give a lease? ── no ─► support does? ── no ─► a round to a majority
 //! ```
 //!
 //! # Invariants
@@ -37,7 +37,7 @@ impl Lease {
         Lease { until: AtomicU64::new(0), answers: Mutex::default(), support, clock }
     }
 
-    /// Takes over what the protocol knows.
+    /// Copies the answers to heartbeats, and the end of the lease that they give.
     pub(super) fn update(&self, raft: &Raft) {
         let mut answers = lock(&self.answers);
         if self.support.is_some() {
@@ -84,8 +84,8 @@ impl Replica {
         self.raft.lease_until().max(supported)
     }
 
-    /// Has it confirmed that this replica leads. The protocol's output for a read with this id
-    /// follows.
+    /// Checks that this replica still leads. The result is an output of the protocol, for the read
+    /// with this id.
     pub(super) fn confirm_leadership(&mut self, id: u64) {
         // Other threads bring reads and timestamps during a step, which may have stalled for longer
         // than the lease.
@@ -108,6 +108,12 @@ impl Replica {
         }
     }
 
+    /// Returns true if this replica leads, or has a leader whose lease may still run.
+    pub(super) fn is_led(&self) -> bool {
+        let is_promised = |binding| self.support.is_promised(binding, self.now);
+        self.raft.is_led(self.now) || self.binding.is_some_and(is_promised)
+    }
+
     /// Binds this replica to the node of its leader, or withdraws the support before it votes. Call
     /// this before each input of the protocol.
     pub(super) fn follow_support(&mut self, input: &raft::Input) {
@@ -116,12 +122,13 @@ impl Replica {
                 if message.body.is_from_leader() && message.term >= self.raft.term() =>
             {
                 // The first group has its heartbeats, and its elections concern no other.
-                self.bound_to = (self.group != FIRST_GROUP).then(|| node_of(message.from));
+                let is_supported = self.group != FIRST_GROUP;
+                self.binding = is_supported.then(|| self.support.bind(node_of(message.from)));
             }
-            _ if self.raft.role() == Role::Leader => self.bound_to = None,
+            _ if self.raft.role() == Role::Leader => self.binding = None,
             _ => {
-                let node = self.bound_to.take_if(|_| self.raft.may_vote_on(self.now, input));
-                if let Some(given_at) = node.and_then(|node| self.support.withdraw(node)) {
+                let binding = self.binding.take_if(|_| self.raft.may_vote_on(self.now, input));
+                if let Some(given_at) = binding.and_then(|it| self.support.withdraw(it)) {
                     self.raft.keep_promise(given_at);
                 }
             }

@@ -77,7 +77,7 @@ use crate::options::{FIRST_GROUP, ReplicaOptions};
 use crate::refusal::Refusal;
 use crate::request::{Request, Response};
 use crate::state::ReplicaState;
-use crate::support::Support;
+use crate::support::{Binding, Support};
 use crate::version::QUIET;
 pub(crate) use changes::Offspring;
 pub(crate) use commits::EarlyPromise;
@@ -178,8 +178,8 @@ pub struct Replica {
     waker: Waker,
     clock: Option<LeaseClock>,
     support: Arc<Support>,
-    /// The node of a leader whose lease may rest on this node's support.
-    bound_to: Option<ReplicaId>,
+    /// The support of this node on which the lease of the last leader may rest.
+    binding: Option<Binding>,
     /// Requests that wait for this leader to be ready.
     queue: VecDeque<(u64, Request)>,
     reads: Reads,
@@ -302,7 +302,7 @@ impl Replica {
             waker: Waker::noop().clone(),
             clock: None,
             support: support.clone(),
-            bound_to: None,
+            binding: None,
             queue: VecDeque::new(),
             reads: Reads::default(),
             time: Time::default(),

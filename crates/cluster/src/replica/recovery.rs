@@ -53,7 +53,7 @@ impl Replica {
         Copy {
             replica: self.id,
             has_data,
-            is_led: self.raft.is_led(self.now),
+            is_led: self.is_led(),
             keys: if_there(self.state.keys.clone()),
             keys_left: if_there(keys),
             epoch,

@@ -16,6 +16,7 @@ const TIMEOUT: u64 = 1000;
 /// The groups beside the first.
 const READ: u64 = FIRST_GROUP + 1;
 const IDLE: u64 = FIRST_GROUP + 2;
+const OTHER: u64 = FIRST_GROUP + 3;
 
 fn quiet(mut options: NodeOptions) -> NodeOptions {
     options.replicas.raft.quiet_after_ticks = 1;
@@ -25,11 +26,11 @@ fn quiet(mut options: NodeOptions) -> NodeOptions {
 /// Returns three nodes, and the one that leads all groups. The others support it.
 fn supported(set: impl Fn(NodeOptions) -> NodeOptions) -> (Nodes, usize) {
     let mut nodes = Nodes::open(3, |options| set(quiet(options)));
-    nodes.split(["t", "m"].map(key));
+    nodes.split(["t", "m", "g"].map(key));
     nodes.nodes.iter_mut().for_each(|node| node.set_all_members_version(VERSION));
     nodes.run(5 * TIMEOUT);
     for _ in 0..2 {
-        for group in [READ, IDLE] {
+        for group in [READ, IDLE, OTHER] {
             read(&mut nodes, group);
         }
         nodes.run(2 * TIMEOUT);
@@ -66,7 +67,7 @@ fn depose(nodes: &mut Nodes, old: usize) {
         nodes.run(50);
         let is_elected = others.iter().any(|at| leads(nodes, at));
         assert!(!(is_elected && has_lease(nodes, old, IDLE)), "after {ticks} ticks");
-        assert!(is_elected || ticks < 6 * TIMEOUT, "the support keeps no leader in office");
+        assert!(is_elected || ticks < 4 * TIMEOUT, "the election is put off for too long");
     }
     assert!(leads(nodes, &old), "it believes to lead");
 }
@@ -154,4 +155,60 @@ fn handing_one_group_over_ends_its_lease_and_no_other() {
     nodes.run(3 * TIMEOUT);
     read(&mut nodes, READ);
     assert_eq!(nodes.sent.get(&READ), None);
+}
+
+#[test]
+fn a_node_that_hears_no_answers_stops_asking_soon() {
+    let (mut nodes, leader) = supported(|options| options);
+    nodes.deaf.push((leader, TIME));
+    nodes.run(TIMEOUT);
+    nodes.count_anew();
+    nodes.run(TIMEOUT);
+    assert_eq!(nodes.sent.get(&TIME), None);
+}
+
+#[test]
+fn a_follower_whose_epoch_has_ended_does_not_end_the_next_one() {
+    let (mut nodes, leader) = supported(|options| options);
+    nodes.deaf.push((leader, OTHER));
+    depose(&mut nodes, leader);
+    nodes.count_anew();
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    nodes.give(others.map(|at| (at, Input::Wake { group: OTHER })).into());
+    nodes.run(2 * TIMEOUT);
+    assert!(others.iter().any(|at| nodes.nodes[*at].replica(OTHER).unwrap().is_ready()));
+    nodes.run(TIMEOUT);
+    assert!(has_lease(&nodes, leader, READ) && !has_lease(&nodes, leader, OTHER));
+}
+
+/// Reads and refused commits are answered on their own threads, and the leader had no step.
+#[test]
+fn a_quiet_leader_hands_on_when_its_full_disk_refuses_a_commit() {
+    let (mut nodes, full) = supported(|options| options);
+    nodes.disks[full].set_capacity_bytes(nodes.disks[full].allocated_bytes());
+    nodes.disks[full].set_copy_on_write(true);
+    let engine = nodes.nodes[full].engine().clone();
+    engine.has_log_room(1, 1 << 20);
+    assert!(engine.is_short_of_space());
+    nodes.run(TIMEOUT);
+    assert_eq!(nodes.leader_of(IDLE), full);
+    let mut txn = nodes.shard(IDLE).begin(Default::default());
+    txn.put(key("n"), "1".into()).unwrap();
+    assert!(txn.commit_unless_blocked(0).is_err_and(|error| error.is_disk_full()));
+    nodes.run(TIMEOUT);
+    assert_ne!(nodes.leader_of(IDLE), full);
+}
+
+/// A plan that was made at once could not be carried out.
+#[test]
+fn a_recovery_waits_until_the_support_for_a_lost_leader_has_ended() {
+    let (mut nodes, lost) = supported(|options| options);
+    let left = (lost + 1) % 3;
+    nodes.loses = Box::new(|_, _| true);
+    nodes.give([(left, Input::Wake { group: IDLE })].into());
+    for is_led in [true, false] {
+        let survey = nodes.nodes[left].survey(Ticks(nodes.now), 0, Vec::new()).unwrap();
+        assert_eq!(survey.copies[&IDLE].is_led, is_led);
+        nodes.run(TIMEOUT);
+    }
 }

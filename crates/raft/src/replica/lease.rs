@@ -10,8 +10,9 @@
 //!
 //! # Without heartbeats
 //! A driver with many quiet groups can renew their promises with one message between two nodes. At
-//! the leader it counts the renewals with [`Answers`]. At a follower it calls [`Raft::keep_promise`]
-//! before any input that [`Raft::may_vote_on`] names, and renews that promise no more.
+//! the leader it counts the renewals with [`Answers`]. At a follower it calls
+//! [`Raft::keep_promise`] before any input that [`Raft::may_vote_on`] names. After that it must not
+//! renew the promise.
 
 use std::sync::Arc;
 
@@ -114,9 +115,10 @@ impl Raft {
         let is_free = now >= self.promised_until;
         self.role != Role::Leader
             && match input {
-                Input::Tick => self.next_deadline().is_some_and(|at| at <= now),
-                Input::Campaign => true,
-                Input::Message(message) => match message.body {
+                // Also for a learner that misses its leader, because it may be forced later.
+                Input::Tick => !self.is_quiet && now >= self.deadline,
+                Input::Campaign | Input::Force { .. } => true,
+                Input::Message(message) if message.term >= self.term() => match message.body {
                     // A quiet replica first waits for its leader again.
                     Body::PreVote { .. } => is_free && !self.is_quiet,
                     Body::Vote { is_transfer, .. } => is_free && !is_transfer,

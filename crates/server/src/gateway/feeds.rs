@@ -40,8 +40,7 @@ const PROGRESS_MS: u64 = 5000;
 /// The least interval at which a client is told the position.
 const PROGRESS_EVERY_MIN: Duration = Duration::from_millis(10);
 
-/// That interval for each shard of the watch, because idle shards have to confirm their leaders for
-/// a position.
+/// That interval for each shard of the watch, because a position is work in each of them.
 const PROGRESS_PER_SHARD: Duration = Duration::from_millis(2);
 
 /// The watch of a client.
