@@ -389,3 +389,22 @@ fn a_sample_of_many_short_rows_stands_for_all() {
     world.wait(600);
     assert!(world.table_bytes() < before * 9 / 10, "{} of {before}", world.table_bytes());
 }
+
+/// One version after the hold kept all those of its table.
+#[test]
+fn compacting_by_hand_frees_what_was_overwritten_before_a_hold() {
+    for value_bytes in [2000, 20_000] {
+        let world = World::new(60);
+        (0..50).for_each(|_| world.put(value_bytes, 10));
+        let held = world.db.snapshot().timestamp();
+        world.db.hold("late", held, None).unwrap();
+        world.put(8, 10);
+        world.db.flush().unwrap();
+        world.wait(100);
+        let before = world.table_bytes();
+        world.db.compact().unwrap();
+        assert!(world.table_bytes() < before / 10, "{} of {before}", world.table_bytes());
+        let then = world.db.at(held).unwrap().get(&world.rows, 9u32.to_be_bytes()).unwrap();
+        assert_eq!(then.map(|value| value.len()), Some(value_bytes));
+    }
+}

@@ -41,6 +41,9 @@ pub(crate) struct Scope {
     /// Only tables at or below the watermark count, and value files with numbers below this one.
     /// Writes add to neither, so such choices come to an end.
     pub(crate) settled_below: Option<u64>,
+    /// Tables with lower numbers are rewritten for their garbage even if they reach above the
+    /// watermark. The output has higher numbers, so that happens once.
+    pub(crate) unsettled_below: u64,
 }
 
 /// Returns the next choice, beside the plans in progress. `now_ms` is wall time on the clock of
@@ -57,7 +60,7 @@ pub fn pick(
 
 /// As [`pick`], within a scope.
 pub(crate) fn pick_within(
-    Scope { is_full, settled_below }: Scope,
+    Scope { is_full, settled_below, unsettled_below }: Scope,
     shape: &Shape,
     options: &CompactionOptions,
     busy: &InProgress,
@@ -83,6 +86,7 @@ pub(crate) fn pick_within(
         let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
         leveled.find_map(|view| leveled::costly(&view))
     };
+    let unsettled = || views().find_map(|view| view.rewrite_unsettled(unsettled_below));
     // Freeing value files may rewrite all tables, so merges that wear more of them come first.
     // Merges for age do not while writers are slowed or stopped by the garbage in those files.
     let is_pressing = is_full || values::debt_bytes(counted, options) > 0;
@@ -92,6 +96,7 @@ pub(crate) fn pick_within(
         .or_else(|| views().find_map(|view| aged(&view)))
         .or_else(|| (!is_pressing).then(rewrite)?)
         .or_else(|| (is_all && !is_full).then(costly)?)
+        .or_else(|| (unsettled_below > 0 && !is_full).then(unsettled)?)
         .unwrap_or(Choice::Nothing)
 }
 
@@ -347,6 +352,20 @@ impl View<'_> {
         self.is_settled(table)
             && self.now_ms > 0
             && table.ts_max().wall_ms().saturating_add(self.options.age_ms) <= self.now_ms
+    }
+
+    /// Returns the choice to rewrite a table that has garbage, and entries on both sides of the
+    /// watermark. A hold can keep it there for good. Only numbers below `end` count.
+    fn rewrite_unsettled(&self, end: u64) -> Option<Choice> {
+        let mut tables = self.tree.levels.iter().flatten().flatten().filter(|table| {
+            let is_across = table.ts_min() <= self.watermark && !self.is_settled(table);
+            is_across && table.number < end && table.garbage_entries() > 0
+        });
+        let plan = tables.find_map(|table| {
+            let target = Target { level: usize::from(table.level), run: table.run };
+            self.plan(vec![Arc::clone(table)], target, Reason::Garbage)
+        });
+        plan.map(Choice::Merge)
     }
 
     /// Returns the choice to rewrite a table in place, or to drop it, if its garbage can be dropped

@@ -26,6 +26,8 @@ pub struct ByHand {
 pub(super) struct Settled {
     pub(super) watermark: Timestamp,
     pub(super) next_file: u64,
+    /// Nothing else is compacted, because writers have added tables.
+    pub(super) is_exclusive: bool,
 }
 
 impl ByHand {
@@ -46,6 +48,7 @@ impl Engine {
             settled: Settled {
                 watermark: self.pins.watermark(),
                 next_file: self.tables.next_number(),
+                is_exclusive: false,
             },
         }
     }
@@ -60,15 +63,18 @@ impl Engine {
         begun: ByHand,
         pace: impl FnMut(Progress) -> ControlFlow<()>,
     ) -> Result<Compacted> {
-        let only = begun.is_outrun_by(&self.begin_by_hand()).then_some(begun.settled);
+        let settled =
+            Settled { is_exclusive: begun.is_outrun_by(&self.begin_by_hand()), ..begun.settled };
         let was_busy = self.is_compacting();
-        let done = self.compact(END_OF_TIME_MS, only, pace)?;
+        let done = self.compact(END_OF_TIME_MS, Some(settled), pace)?;
         // Tables in another compaction are not available until it has finished.
-        let waits = || match only {
-            None => was_busy || self.is_compacting(),
-            Some(Settled { watermark, .. }) => {
+        let waits = || match settled.is_exclusive {
+            false => was_busy || self.is_compacting(),
+            true => {
                 let (shape, none) = (Shape::from(&*self.version()), InProgress::default());
-                self.pick(only, &shape, &none, watermark, END_OF_TIME_MS).0.plan().is_some()
+                let (choice, _) =
+                    self.pick(Some(settled), &shape, &none, settled.watermark, END_OF_TIME_MS);
+                choice.plan().is_some()
             }
         };
         Ok(if done == Compacted::Nothing && waits() { Compacted::Stopped } else { done })

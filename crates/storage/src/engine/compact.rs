@@ -114,7 +114,7 @@ impl Engine {
     /// Returns the next choice, and the tables that would have to be measured for another one.
     pub(super) fn pick(
         &self,
-        only: Option<Settled>,
+        by_hand: Option<Settled>,
         shape: &Shape,
         busy: &InProgress,
         watermark: Timestamp,
@@ -122,9 +122,11 @@ impl Engine {
     ) -> (Choice, Vec<u64>) {
         let options = self.tables.grown(&self.compaction);
         let options = &if self.is_at_rest() { options.while_idle() } else { options };
+        let only = by_hand.filter(|settled| settled.is_exclusive);
         let scope = Scope {
             is_full: self.reserve.wants_space(),
             settled_below: only.map(|settled| settled.next_file),
+            unsettled_below: by_hand.map_or(0, |settled| settled.next_file),
         };
         let watermark = only.map_or(watermark, |settled| settled.watermark);
         match compaction::pick_within(scope, shape, options, busy, watermark, now_ms) {
@@ -164,7 +166,7 @@ impl Engine {
     pub(super) fn compact(
         &self,
         now_ms: u64,
-        only: Option<Settled>,
+        by_hand: Option<Settled>,
         mut pace: impl FnMut(Progress) -> ControlFlow<()>,
     ) -> Result<Compacted> {
         if self.is_read_only {
@@ -186,7 +188,7 @@ impl Engine {
             }
             let (choice, unmeasured) = match self.pick_sweep(&mut compactions, &shape, watermark) {
                 Some(sweep) => (sweep, Vec::new()),
-                None => self.pick(only, &shape, &compactions.in_progress, watermark, now_ms),
+                None => self.pick(by_hand, &shape, &compactions.in_progress, watermark, now_ms),
             };
             if let Some(plan) = choice.plan() {
                 compactions.in_progress.begin(plan);

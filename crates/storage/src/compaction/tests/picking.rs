@@ -249,7 +249,8 @@ fn what_was_settled_is_compacted_to_an_end_beside_a_writer() {
         write_all(&mut model, scattered(1000).filter(|key| key % 2 == 0), true);
         model.flush();
         model.lag = 0;
-        let (scope, settled) = (Scope { is_full, settled_below: Some(0) }, model.ts);
+        let (scope, settled) =
+            (Scope { is_full, settled_below: Some(0), ..Scope::default() }, model.ts);
         let ends = (0..200).any(|step| {
             (0..10).for_each(|key| model.write(2000 + (key + step) % 15, false));
             model.flush();
