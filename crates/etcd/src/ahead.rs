@@ -20,6 +20,10 @@ use crate::store::{Store, read, revisions_between};
 const REVISIONS_MAX: i64 = 1024;
 const BYTES_MAX: usize = 4 << 20;
 
+/// Those bytes at first, and after a read of which a watch has needed few rows. They double while
+/// it needs most. Rows have overwritten values, also of keys that it does not watch.
+const BYTES_MIN: usize = 64 << 10;
+
 /// Memory for shared rows, and what a row takes beside its bytes.
 const SHARED_BYTES_MAX: usize = 32 << 20;
 const ROW_BYTES: usize = 200;
@@ -53,6 +57,8 @@ pub(crate) struct Ahead {
     pub(crate) next: i64,
     /// Those of its own last read, which no other watch can push out.
     own: BTreeMap<Timestamp, Arc<Revisions>>,
+    /// The number of rows of that read, and its limit in bytes.
+    last_read: (usize, usize),
     /// Locked during a read, since others probably need the same.
     rows: Arc<tokio::sync::Mutex<Rows>>,
     /// How often the database was asked.
@@ -65,6 +71,7 @@ impl Ahead {
         Ahead {
             next,
             own: BTreeMap::new(),
+            last_read: (0, BYTES_MIN),
             rows: Arc::default(),
             #[cfg(test)]
             reads: 0,
@@ -74,6 +81,7 @@ impl Ahead {
     /// Keeps only the shared rows, which have a limit, while the watch waits for its client.
     pub(crate) fn drop_own(&mut self) {
         self.own.clear();
+        self.last_read = (0, BYTES_MIN);
     }
 
     /// Returns the revisions of a commit; `None` if another program has made it.
@@ -94,6 +102,7 @@ impl Ahead {
             self.read(store, &mut rows).await?;
         }
         if let Some(found) = rows.by_commit.get(&commit) {
+            self.own.remove(&commit);
             return Ok(Some(found.clone()));
         }
         drop(rows);
@@ -113,7 +122,7 @@ impl Ahead {
         {
             self.reads += 1;
         }
-        self.own.clear();
+        let bytes_max = next_bytes_max(self.last_read, std::mem::take(&mut self.own).len());
         let now = store.db.snapshot().await?;
         // The row is not among those that were read, so it is further on.
         let mut first = self.next.max(1);
@@ -124,7 +133,7 @@ impl Ahead {
         }
         let range = revisions_between(first, first.saturating_add(REVISIONS_MAX));
         let (mut rows, mut bytes) = (now.changes(&store.revisions, range, None), 0);
-        while bytes < BYTES_MAX
+        while bytes < bytes_max
             && let Some(row) = rows.try_next().await?
         {
             let value = row.value.unwrap_or_default();
@@ -136,6 +145,25 @@ impl Ahead {
                 kept.bytes += value.len() + ROW_BYTES;
             }
         }
+        self.last_read = (self.own.len(), bytes_max);
         Ok(())
+    }
+}
+
+/// Returns the limit of a read in bytes, after one of whose rows some were not used.
+fn next_bytes_max((rows, bytes_max): (usize, usize), unused: usize) -> usize {
+    if 2 * unused < rows { (2 * bytes_max).min(BYTES_MAX) } else { BYTES_MIN }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_grow_only_while_most_of_their_rows_are_used() {
+        assert_eq!(next_bytes_max((0, BYTES_MIN), 0), BYTES_MIN);
+        assert_eq!(next_bytes_max((1, BYTES_MIN), 0), 2 * BYTES_MIN);
+        assert_eq!(next_bytes_max((30, BYTES_MAX), 14), BYTES_MAX);
+        assert_eq!(next_bytes_max((30, BYTES_MAX), 15), BYTES_MIN);
     }
 }

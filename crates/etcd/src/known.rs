@@ -76,6 +76,8 @@ pub(crate) struct Wanted {
     pub(crate) ranges: Vec<Range>,
     /// The number of the request that wants the first range, from 1, among those evaluated.
     pub(crate) first_request: usize,
+    /// How many of the ranges that request wants, if a later one was evaluated.
+    pub(crate) of_first: Option<usize>,
 }
 
 impl Wanted {
@@ -211,7 +213,7 @@ impl Known {
 
     /// Begins a transaction on these rows. It adds those that are not known to `wanted`.
     pub(crate) fn draft<'k>(&'k self, wanted: &'k mut Wanted) -> Draft<'k> {
-        wanted.first_request = 0;
+        (wanted.first_request, wanted.of_first) = (0, None);
         let (read, last) = Default::default();
         Draft { known: self, wanted, read, writes: Vec::new(), last }
     }
@@ -343,7 +345,10 @@ impl Access for Draft<'_> {
     }
 
     fn mark(&mut self) -> usize {
-        self.wanted.first_request += usize::from(self.wanted.ranges.is_empty());
+        match self.wanted.ranges.len() {
+            0 => self.wanted.first_request += 1,
+            ranges => _ = self.wanted.of_first.get_or_insert(ranges),
+        }
         self.writes.len()
     }
 

@@ -368,11 +368,14 @@ async fn decide(
                     break;
                 }
             }
-            Err(Stop::Unknown)
-                if known.is_full() && !wanted.ranges.is_empty() && waiting.len() > 1 =>
-            {
-                let served = std::mem::take(&mut wanted).first_request.saturating_sub(1);
-                waiting = &waiting[..served.max(1)];
+            Err(Stop::Unknown) if known.is_full() && !wanted.ranges.is_empty() => {
+                if wanted.first_request > 1 {
+                    waiting = &waiting[..std::mem::take(&mut wanted).first_request - 1];
+                } else {
+                    // The first request gets all that it needs, and others may need no more.
+                    wanted.ranges.truncate(wanted.of_first.unwrap_or(usize::MAX));
+                    rounds += 1;
+                }
             }
             Err(Stop::Unknown) => rounds += 1,
             Err(Stop::Failed(error)) => return Err(error),

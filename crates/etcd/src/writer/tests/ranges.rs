@@ -38,6 +38,25 @@ async fn a_transaction_takes_only_the_requests_whose_ranges_fit_and_at_least_one
     assert_eq!(carry_out(&store, &same).await.unwrap().iter().flatten().count(), 3);
 }
 
+/// Each had a transaction of its own, and read all keys again.
+#[tokio::test]
+async fn requests_for_the_same_first_rows_of_a_long_range_share_a_transaction() {
+    const KEY_BYTES: usize = 8000;
+    let (_directory, store, writer) = start().await;
+    let keys =
+        Vec::from_iter((0..=RANGE_BYTES_MAX / KEY_BYTES).map(|it| format!("{it:KEY_BYTES$}")));
+    let puts = keys.iter().map(|key| writer.ask(Caller::Server, put(key, 0)));
+    join_all(puts).await.into_iter().for_each(|reply| drop(reply.unwrap()));
+    let range = |limit| {
+        let range = RangeRequest { keys_only: true, ..from(&[1], limit) };
+        let success = vec![op(request_op::Request::RequestRange(range))];
+        job(Ask::Txn(TxnRequest { success, ..Default::default() }))
+    };
+    let (jobs, mut known) = ([20, 20, 20, 30, 20].map(range), Known::default());
+    let replies = decide(&store, Queue::All, &mut known, &jobs, 0).await.unwrap().unwrap();
+    assert_eq!(replies.iter().flatten().flatten().count(), 3, "the fourth needs another range");
+}
+
 #[tokio::test]
 async fn a_page_without_a_revision_is_counted_only_after_a_write() {
     let (_directory, store, writer) = filled(1).await;
