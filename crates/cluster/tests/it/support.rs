@@ -62,11 +62,14 @@ fn depose(nodes: &mut Nodes, old: usize) {
     let others = [(old + 1) % 3, (old + 2) % 3];
     nodes.give(others.map(|at| (at, Input::Wake { group: IDLE })).into());
     let leads = |nodes: &Nodes, at: &usize| nodes.nodes[*at].replica(IDLE).unwrap().is_ready();
+    let term = |nodes: &Nodes, at: usize| nodes.nodes[at].replica(IDLE).unwrap().term();
     for ticks in (0..10 * TIMEOUT).step_by(50) {
         read(nodes, READ);
         nodes.run(50);
         let is_elected = others.iter().any(|at| leads(nodes, at));
-        assert!(!(is_elected && has_lease(nodes, old, IDLE)), "after {ticks} ticks");
+        // A candidate has asked the other one first, so both are free to vote.
+        let has_voted = others.iter().any(|at| term(nodes, *at) > term(nodes, old));
+        assert!(!(has_voted && has_lease(nodes, old, IDLE)), "after {ticks} ticks");
         assert!(is_elected || ticks < 4 * TIMEOUT, "the election is put off for too long");
     }
     assert!(leads(nodes, &old), "it believes to lead");
