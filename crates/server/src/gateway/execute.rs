@@ -553,9 +553,9 @@ impl Steps<'_> {
                 let has_enough = count >= page || rows.len() >= scan.wanted();
                 last = reached.filter(|_| has_enough || bytes > ANSWER_BYTES_MAX);
             }
-            scan.add_page(rows, last.as_ref(), &self.writes);
+            scan.add_page(rows, last.as_ref(), &self.writes, &mut self.emptied);
         }
-        let (rows, read) = scan.end(&mut self.emptied);
+        let (rows, read) = scan.end();
         self.reads.add_scanned(id, &read);
         Ok(rows)
     }

@@ -6,8 +6,8 @@
 //!   returned       │   4   6 │
 //! ```
 //!
-//! Only the writes among the keys of those pages are looked at, and a range that earlier steps have
-//! emptied is skipped. So the cost of a short scan does not grow with the batch.
+//! Only the writes among the keys of those pages are looked at. A page begins behind the keys that
+//! earlier scans have found deleted, so a batch that takes rows from a queue reads each about once.
 
 use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp, key};
@@ -33,6 +33,21 @@ impl EmptiedKeys {
     pub(super) fn note_put(&mut self, id: KeyspaceId, key: &[u8]) {
         self.0.cut(&without_buckets(id).encode(key));
     }
+
+    /// Records the first row of a range, or that it has none.
+    fn note_first(&mut self, id: KeyspaceId, keys: &KeyRange, way: Direction, first: Option<&Row>) {
+        let id = without_buckets(id);
+        let first = first.map(|(key, _)| id.encode(key));
+        self.0.add(&id.range(keys), way, READ_TS, first.as_deref());
+    }
+
+    /// Returns a range without the emptied keys at its beginning; `None` if that leaves none.
+    fn skip(&self, id: KeyspaceId, keys: KeyRange, way: Direction) -> Option<KeyRange> {
+        match self.0.rest_of(&without_buckets(id).range(&keys), way, READ_TS) {
+            Some(rest) => (!rest.is_empty()).then(|| key::user_range(&rest)),
+            None => Some(keys),
+        }
+    }
 }
 
 /// One scan.
@@ -54,11 +69,7 @@ impl StepScan {
         (direction, limit): (Direction, usize),
         emptied: &EmptiedKeys,
     ) -> StepScan {
-        let unread = match emptied.0.rest_of(&without_buckets(id).range(&range), direction, READ_TS)
-        {
-            Some(rest) => (!rest.is_empty()).then(|| key::user_range(&rest)),
-            None => Some(range.clone()),
-        };
+        let unread = emptied.skip(id, range.clone(), direction);
         StepScan { id, range, direction, limit, unread, page: limit, rows: Vec::new() }
     }
 
@@ -74,10 +85,15 @@ impl StepScan {
 
     /// Adds the stored rows of a page that no step has written. `last` is the last key of the page,
     /// written or not, unless the range has ended there.
-    pub(super) fn add_page(&mut self, mut rows: Vec<Row>, last: Option<&Bytes>, writes: &WriteSet) {
+    pub(super) fn add_page(
+        &mut self,
+        mut rows: Vec<Row>,
+        last: Option<&Bytes>,
+        writes: &WriteSet,
+        emptied: &mut EmptiedKeys,
+    ) {
         let Some(unread) = self.unread.take() else { return };
         let (covered, rest) = cut(unread, last, self.direction);
-        self.unread = rest.filter(|rest| !rest.is_empty());
         self.page = self.page.saturating_mul(2);
         let wanted = self.wanted();
         rows.extend(first_puts(writes, self.id, &covered, self.direction, wanted));
@@ -85,16 +101,14 @@ impl StepScan {
             Direction::Forward => one.cmp(next),
             Direction::Reverse => next.cmp(one),
         });
+        emptied.note_first(self.id, &covered, self.direction, rows.first());
         self.rows.extend(rows.into_iter().take(wanted));
+        let rest = rest.filter(|rest| !rest.is_empty());
+        self.unread = rest.and_then(|rest| emptied.skip(self.id, rest, self.direction));
     }
 
     /// Returns the rows, and the keys that count as read.
-    pub(super) fn end(self, emptied: &mut EmptiedKeys) -> (Vec<Row>, KeyRange) {
-        let id = without_buckets(self.id);
-        let first = self.rows.first().map(|(key, _)| id.encode(key));
-        if first.is_some() || self.unread.is_none() {
-            emptied.0.add(&id.range(&self.range), self.direction, READ_TS, first.as_deref());
-        }
+    pub(super) fn end(self) -> (Vec<Row>, KeyRange) {
         let last = self.rows.last().filter(|_| self.wanted() == 0);
         let (read, _) = cut(self.range, last.map(|(key, _)| key), self.direction);
         (self.rows, read)
@@ -181,9 +195,9 @@ mod tests {
                 self.rows_read += rows.len();
                 let last = rows.last().filter(|_| rows.len() == page).map(|(key, _)| key.clone());
                 rows.retain(|(key, _)| !self.writes.contains(&self.id.encode(key)));
-                scan.add_page(rows, last.as_ref(), &self.writes);
+                scan.add_page(rows, last.as_ref(), &self.writes, &mut self.emptied);
             }
-            let (rows, read) = scan.end(&mut self.emptied);
+            let (rows, read) = scan.end();
             assert_eq!(rows, first(&self.seen, &range, how), "{range:?} {how:?}");
             assert_eq!(rows, first(&self.seen, &read, (how.0, usize::MAX)), "{read:?}");
             assert!(rows.len() == how.1 || read == range, "{read:?} of {range:?}");
@@ -217,15 +231,16 @@ mod tests {
     #[test]
     fn short_scans_between_deletes_read_few_rows() {
         const STEPS: u64 = 200;
-        for id in keyspaces() {
-            for direction in [Direction::Forward, Direction::Reverse] {
+        let ways = [Direction::Forward, Direction::Reverse];
+        for (id, limit) in keyspaces().into_iter().flat_map(|id| [(id, 1), (id, 3)]) {
+            for direction in ways {
                 let mut batch = Batch::new(id, 0..5 * STEPS);
                 for step in 0..STEPS {
-                    let (head, _) = batch.scan(KeyRange::all(), (direction, 1)).remove(0);
-                    batch.write(head, None);
+                    let (last, _) = batch.scan(KeyRange::all(), (direction, limit)).pop().unwrap();
+                    batch.write(last, None);
                     batch.write(key(2 * STEPS + step), None);
                 }
-                assert!(batch.rows_read <= 3 * STEPS as usize, "{}", batch.rows_read);
+                assert!(batch.rows_read <= 3 * limit * STEPS as usize, "{}", batch.rows_read);
             }
         }
     }
