@@ -19,9 +19,9 @@
 //! A quiet group sends no heartbeats, so its lease ends. Each read would then wait for a round to a
 //! majority, and a watch or a scan of a thousand shards for a thousand rounds.
 //!
-//! A follower misses its leader as it does without support, and withdraws the support then. So a
-//! node that asks but leads no more delays an election by two timeouts at most, and a question need
-//! not prove that its disk works. A node asks only while reads need it.
+//! A follower misses its leader as it does without support, and withdraws the support then. That
+//! delays its vote by two timeouts at most. So a node may ask even if its disk has failed. It asks
+//! only while reads need it.
 //!
 //! The messages are sent under the number [`crate::TIME`]. Older programs do not answer them.
 //!
@@ -153,8 +153,8 @@ impl Support {
         questions
     }
 
-    /// A node that does not answer is not asked for long. It may get the questions all the same,
-    /// and put its elections off.
+    /// A node that does not answer is asked only for one timeout after the last read, because the
+    /// questions may still arrive and delay its elections.
     fn is_wanted(&self, supporter: &Supporter, now: Ticks) -> bool {
         let is_recent = |epoch: &Epoch| now < epoch.asked_at.after(self.timeout_ticks);
         let timeouts =

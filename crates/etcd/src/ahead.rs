@@ -2,7 +2,7 @@
 //!
 //! A deleted key does not say its revision, so that is looked up in the row of its transaction.
 //! So are overwritten puts. One by one that takes four calls, and a node that does not lead would
-//! fall behind a steady stream of them. Here the further behind it is, the more one read brings.
+//! fall behind a steady stream of them. Here one read brings many, up to a limit in bytes.
 //!
 //! Watches that catch up share the rows: each may need few of those that it reads, and after a
 //! restart there are thousands.
@@ -20,8 +20,8 @@ use crate::store::{Store, read, revisions_between};
 const REVISIONS_MAX: i64 = 1024;
 const BYTES_MAX: usize = 4 << 20;
 
-/// Those bytes at first, and after a read of which a watch has needed few rows. They double while
-/// it needs most. Rows have overwritten values, also of keys that it does not watch.
+/// The limit in bytes of the first read, and of a read after one whose rows were mostly unused.
+/// Rows hold overwritten values, also of keys that the watch does not follow.
 const BYTES_MIN: usize = 64 << 10;
 
 /// Memory for shared rows, and what a row takes beside its bytes.
@@ -150,7 +150,7 @@ impl Ahead {
     }
 }
 
-/// Returns the limit of a read in bytes, after one of whose rows some were not used.
+/// Returns the limit in bytes of the next read: doubled if most rows of the last one were used.
 fn next_bytes_max((rows, bytes_max): (usize, usize), unused: usize) -> usize {
     if 2 * unused < rows { (2 * bytes_max).min(BYTES_MAX) } else { BYTES_MIN }
 }

@@ -372,7 +372,7 @@ async fn decide(
                 if wanted.first_request > 1 {
                     waiting = &waiting[..std::mem::take(&mut wanted).first_request - 1];
                 } else {
-                    // The first request gets all that it needs, and others may need no more.
+                    // Read only the ranges of the first request. Others stay if they need no more.
                     wanted.ranges.truncate(wanted.of_first.unwrap_or(usize::MAX));
                     rounds += 1;
                 }

@@ -110,7 +110,8 @@ impl Replica {
 
     /// Returns true if this replica leads, or has a leader whose lease may still run.
     pub(super) fn is_led(&self) -> bool {
-        let is_promised = |binding| self.support.is_promised(binding, self.now);
+        // A blank replica has no timeout at which it would withdraw, and no data to be forced with.
+        let is_promised = |it| !self.state.is_blank() && self.support.is_promised(it, self.now);
         self.raft.is_led(self.now) || self.binding.is_some_and(is_promised)
     }
 

@@ -115,7 +115,7 @@ impl Raft {
         let is_free = now >= self.promised_until;
         self.role != Role::Leader
             && match input {
-                // Also for a learner that misses its leader, because it may be forced later.
+                // Also for a learner, because a recovery may make it the only voter.
                 Input::Tick => !self.is_quiet && now >= self.deadline,
                 Input::Campaign | Input::Force { .. } => true,
                 Input::Message(message) if message.term >= self.term() => match message.body {

@@ -355,7 +355,7 @@ impl View<'_> {
     }
 
     /// Returns the choice to rewrite a table that has garbage, and entries on both sides of the
-    /// watermark. A hold can keep it there for good. Only numbers below `end` count.
+    /// watermark. A hold can keep the watermark inside a table. Only numbers below `end` count.
     fn rewrite_unsettled(&self, end: u64) -> Option<Choice> {
         let mut tables = self.tree.levels.iter().flatten().flatten().filter(|table| {
             let is_across = table.ts_min() <= self.watermark && !self.is_settled(table);

@@ -1,7 +1,8 @@
 //! A compaction by hand: it takes everything, whatever the cost, and still comes to an end.
 //!
 //! Writers would supply work for ever. So once they have added tables, it takes only what was
-//! settled at its beginning, and leaves the rest to the background.
+//! settled at its beginning, and leaves the rest to the background. Last, it rewrites once each
+//! earlier table that has garbage and reaches above the watermark.
 
 use std::ops::ControlFlow;
 
