@@ -4,15 +4,16 @@
 //! skipped until its next turn.
 
 use env::SeededRandom;
-use raft::Role;
+use raft::{Raft, Role};
 
 use super::clock::{DRIFT_PPM_MAX, MS, SECOND, Time};
+use super::cluster_node::TIME_GROUP;
 use super::faults::Fault;
 use super::judge::machine_of;
 use super::machine::{End, Machine};
 use super::network::NODES_MAX;
 use super::node::{Node, NodeId, NodeInput};
-use super::run::{Event, World};
+use super::run::{Event, World, of_group};
 use super::trace::Who;
 
 /// How often the operator checks for nodes that were given up and need a replacement, in
@@ -67,6 +68,7 @@ impl<N: Node> World<N> {
                 self.network.slow_links(count, random);
                 self.trace.line(now, Who::World, || "= some links are slow".to_owned());
             }
+            Fault::Partition if self.cuts_groups && random.chance(800) => self.cut_group(random),
             Fault::Partition => {
                 let what = self.network.partition(count, node, random);
                 self.trace.line(now, Who::World, || format!("= partition: {what}"));
@@ -161,6 +163,38 @@ impl<N: Node> World<N> {
                         self.queue.push(now.after(random.below(5 * SECOND)), Event::Heal);
                     }
                 }
+            }
+        }
+    }
+
+    /// Partitions one group, or the messages about the time and the support, while the nodes go on
+    /// hearing each other.
+    ///
+    /// A quiet group is chosen if there is one, and its followers are woken. That is the worst case
+    /// for a lease: they elect another leader, while their nodes go on supporting the old one.
+    fn cut_group(&mut self, random: &mut SeededRandom) {
+        let is_quiet = |group: &usize| {
+            let node = self.leader(*group).and_then(|at| self.machines[at].node.as_ref());
+            node.and_then(|node| node.raft_in(*group)).is_some_and(Raft::is_quiet)
+        };
+        let quiet: Vec<_> = self.judges.keys().copied().filter(is_quiet).collect();
+        let group = match quiet.len() as u64 {
+            _ if random.chance(150) => TIME_GROUP,
+            0 => self.any_group(random),
+            count => quiet[random.below(count) as usize],
+        };
+        let (count, now) = (self.machines.len(), self.now);
+        let leader = self.leader(group);
+        let one = leader.unwrap_or_else(|| self.victim(random));
+        let what = self.network.partition(count, one, random);
+        self.network.narrow(group);
+        self.trace.line(now, Who::World, || {
+            format!("= partition of the messages of one group{}: {what}", of_group(group))
+        });
+        self.queue.push(now.after(200 * MS + random.below(9 * SECOND)), Event::Heal);
+        for node in (0..count).filter(|node| leader.is_some_and(|leader| leader != *node)) {
+            if self.machines[node].paused_until <= now {
+                self.step_in(node, group, NodeInput::Wake);
             }
         }
     }

@@ -9,6 +9,9 @@
 //!
 //! Clients are on both sides of a partition: in most partitions they reach every node, in the
 //! others every node except one that is cut off from all others.
+//!
+//! A partition can be narrowed to the messages of one group. The nodes then still hear each other,
+//! as they do when a full link drops some of its messages.
 
 use env::SeededRandom;
 
@@ -29,6 +32,8 @@ pub(crate) struct Network {
     reorder: u64,
     /// `cut[from]` has a bit for each node that does not receive messages from `from`.
     cut: [u32; NODES_MAX],
+    /// Set if `cut` concerns only the messages of this group.
+    cut_group: Option<usize>,
     /// Clients cannot reach a node that is cut off from all others.
     cuts_clients: bool,
     /// Additional delay of each link, in microseconds.
@@ -46,6 +51,7 @@ impl Network {
             duplicate: intensities.of(Fault::Duplicate).div_ceil(5),
             reorder: intensities.of(Fault::Reorder).div_ceil(5),
             cut: [0; NODES_MAX],
+            cut_group: None,
             cuts_clients: false,
             slow: [[0; NODES_MAX]; NODES_MAX],
         }
@@ -59,13 +65,14 @@ impl Network {
     /// Ends all network faults.
     pub(crate) fn calm(&mut self) {
         (self.loss, self.duplicate, self.reorder) = (0, 0, 0);
-        self.cut = [0; NODES_MAX];
+        self.heal();
         self.slow = [[0; NODES_MAX]; NODES_MAX];
     }
 
     /// Returns the delay of each copy of a message; `None` for a copy that is lost or not made.
-    pub(crate) fn carry(&mut self, from: usize, to: usize) -> [Option<u64>; 2] {
-        if self.cut[from] & (1 << to) != 0 || self.random.chance(self.loss) {
+    pub(crate) fn carry(&mut self, from: usize, to: usize, group: usize) -> [Option<u64>; 2] {
+        let is_cut = self.cut[from] & (1 << to) != 0 && self.cut_group.is_none_or(|it| it == group);
+        if is_cut || self.random.chance(self.loss) {
             return [None, None];
         }
         let first = self.delay() + u64::from(self.slow[from][to]);
@@ -106,7 +113,12 @@ impl Network {
     }
 
     pub(crate) fn heal(&mut self) {
-        self.cut = [0; NODES_MAX];
+        (self.cut, self.cut_group) = ([0; NODES_MAX], None);
+    }
+
+    /// Narrows the partition to the messages of one group, until it ends.
+    pub(crate) fn narrow(&mut self, group: usize) {
+        (self.cut_group, self.cuts_clients) = (Some(group), false);
     }
 
     /// Partitions the nodes in a random way; `one` is the node singled out. Returns a description
@@ -175,8 +187,8 @@ impl Network {
         }
     }
 
-    /// Returns true if the link from one node to another is not cut.
+    /// Returns true if the link from one node to another is not cut, or only for one group.
     pub(crate) fn hears(&self, to: usize, from: usize) -> bool {
-        self.cut[from] & (1 << to) == 0
+        self.cut[from] & (1 << to) == 0 || self.cut_group.is_some()
     }
 }

@@ -119,6 +119,8 @@ pub(crate) struct World<N: Node> {
     pub(crate) is_calm: bool,
     /// All clients pause at times, so that a group may become quiet.
     has_lulls: bool,
+    /// Most partitions concern the messages of only one group.
+    pub(super) cuts_groups: bool,
     pub(super) sessions: Vec<Session>,
     pub(super) watchers: Watchers,
     /// The recorder of each set of clients.
@@ -217,6 +219,8 @@ impl<N: Node> World<N> {
             trace: Trace::new(setup.keeps_trace),
             is_calm: false,
             has_lulls: stream(seed, 103).chance(300),
+            // This stream chooses none of the worlds that are kept because they failed once.
+            cuts_groups: has_splits && stream(seed, 395).chance(400),
             sessions: Vec::new(),
             watchers: Watchers::default(),
             recorders: (0..sets).map(|_| Rc::new(Recorder::new())).collect(),
@@ -556,7 +560,7 @@ impl<N: Node> World<N> {
                 if target >= self.machines.len() {
                     return;
                 }
-                let copies = self.network.carry(index, target);
+                let copies = self.network.carry(index, target, group);
                 if self.trace.is_kept() {
                     let sign = if copies[0].is_some() { "->" } else { "x " };
                     let of = of_group(group);

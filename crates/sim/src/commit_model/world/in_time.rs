@@ -311,7 +311,7 @@ impl Parts {
         let (from, to) = (machine_of(message.from), machine_of(message.to));
         let [first, again] = match from == to {
             true => [Some(1), None],
-            false => self.network.carry(from, to),
+            false => self.network.carry(from, to, 0),
         };
         // A second CommitOne would be a bug of the coordinator (see `commit_model`), and responses
         // are not duplicated.
