@@ -69,6 +69,13 @@ impl From<Truncated> for DecodeError {
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
+/// Encodes a message between nodes that has only its kind and numbers.
+pub(crate) fn encode_numbers(kind: u8, numbers: &[u64]) -> Bytes {
+    let mut out = vec![kind];
+    numbers.iter().for_each(|number| put_varint(&mut out, *number));
+    Bytes::from(out)
+}
+
 /// Encodes a request.
 pub fn encode_request(request: &Request) -> Bytes {
     let mut out = vec![FORMAT, 0];

@@ -37,12 +37,13 @@
 
 use std::collections::BTreeMap;
 
-use base::codec::{Reader, put_varint};
+use base::codec::Reader;
 use bytes::Bytes;
 use env::SeededRandom;
 use raft::{Answers, ReplicaId, Ticks};
 use storage::sync::{Mutex, lock};
 
+use crate::codec::encode_numbers;
 use crate::ids::node_of;
 
 const QUESTION: u8 = 7;
@@ -146,7 +147,7 @@ impl Support {
             return Vec::new();
         }
         let wanted = received.of.iter().filter(|(_, supporter)| self.is_wanted(supporter, now));
-        let question = encode(QUESTION, &[self.process, now.0]);
+        let question = encode_numbers(QUESTION, &[self.process, now.0]);
         let questions: Vec<_> = wanted.map(|(node, _)| (*node, question.clone())).collect();
         let interval = (self.timeout_ticks / QUESTIONS_PER_TIMEOUT).max(1);
         received.asks_at = (!questions.is_empty()).then(|| now.after(interval));
@@ -169,7 +170,7 @@ impl Support {
         let (kind, process, sent) =
             (reader.u8().ok()?, reader.varint().ok()?, reader.varint().ok()?);
         if kind == QUESTION {
-            return Some(encode(ANSWER, &[process, sent, self.give(from, now)]));
+            return Some(encode_numbers(ANSWER, &[process, sent, self.give(from, now)]));
         }
         let epoch = reader.varint().ok()?;
         if process == self.process && Ticks(sent) <= now {
@@ -223,10 +224,4 @@ impl Support {
         }
         given.earlier_at.filter(|_| !cfg!(mutant = "votes_against_support"))
     }
-}
-
-fn encode(kind: u8, numbers: &[u64]) -> Bytes {
-    let mut out = vec![kind];
-    numbers.iter().for_each(|number| put_varint(&mut out, *number));
-    Bytes::from(out)
 }

@@ -16,6 +16,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use raft::{LogIndex, ReplicaId};
 
+use crate::codec::encode_numbers;
 use crate::replica::Part;
 
 const QUESTION: u8 = 3;
@@ -34,12 +35,6 @@ pub(super) enum Message {
 /// Returns true if a message is not about the time, but about comparisons.
 pub(in crate::node) fn is_about(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|kind| (QUESTION..=LEAVE).contains(kind))
-}
-
-fn encode_numbers(kind: u8, numbers: &[u64]) -> Bytes {
-    let mut out = vec![kind];
-    numbers.iter().for_each(|number| put_varint(&mut out, *number));
-    Bytes::from(out)
 }
 
 pub(super) fn encode_question(id: u64, part: &Part) -> Bytes {
