@@ -50,10 +50,10 @@ impl TransactionBuilder {
         self
     }
 
-    /// Has a transaction that has lost fail at its next call, not only when it commits: once it
-    /// writes, `get`, `put`, `delete` and the methods built on them return the `Conflict` as well.
-    /// After that it can only be rolled back. Saves the work of long transactions on contended
-    /// keys.
+    /// Has a transaction that has lost fail soon, not only when it commits: once it writes, `get`,
+    /// `put`, `delete` and the methods built on them return the `Conflict` as well. After that it
+    /// can only be rolled back. Saves the work of long transactions on contended keys. The more it
+    /// has read, the less often it is checked.
     pub fn fail_early(mut self) -> TransactionBuilder {
         self.fails_early = true;
         self

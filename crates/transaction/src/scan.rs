@@ -288,6 +288,7 @@ impl<'t> Scan<'t> {
             self.returned_before = self.last_returned().map(<[u8]>::to_vec);
         }
         let ends = std::mem::take(&mut self.ends);
+        self.taken = 0;
         // If no row of the last batch is kept any more, its buffer is reused.
         let buffer = std::mem::take(&mut self.batch).try_into_mut().map(|mut buffer| {
             buffer.clear();
@@ -346,7 +347,6 @@ impl<'t> Scan<'t> {
         self.batch_rows = (self.batch_rows * 4).min(BATCH_ROWS_MAX);
         self.batch = Bytes::from(batch.bytes);
         (self.ends, self.lacks_value) = (batch.ends, batch.lacks_value);
-        self.taken = 0;
         self.note_emptied();
         Ok(())
     }

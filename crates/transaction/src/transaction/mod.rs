@@ -229,9 +229,6 @@ impl Transaction {
         self.check_writable()?;
         check_key(&key)?;
         self.lock(&key)?;
-        if let Some(own) = self.writes.get(&key) {
-            return Ok(own.clone());
-        }
         // The newest value depends on how transactions end that have promised to write it.
         let settled = self.wait_settled_at(&[KeyRange::point(&key)], Timestamp::MAX);
         settled.inspect_err(|_| self.finish())?;
@@ -244,6 +241,9 @@ impl Transaction {
                 self.finish();
                 return Err(error);
             }
+        }
+        if let Some(own) = self.writes.get(&key) {
+            return Ok(own.clone());
         }
         let value = self.pin.get(&key)?.map(|(_, value)| value);
         self.reads.borrow_mut().add_point(key);
