@@ -100,7 +100,8 @@ impl BulkLoad {
     ///
     /// # Errors
     /// `NotEmpty` if the keyspace now has a row between the first key and the last; disk errors;
-    /// `Invalid` after one of those in [`BulkLoad::add`]. Nothing was loaded then.
+    /// `Invalid` after one of those in [`BulkLoad::add`]. Nothing was loaded then. Only after
+    /// `LogFailed` is that not known until the database is opened again.
     ///
     /// # Durability
     /// All rows survive the loss of power once this returns.

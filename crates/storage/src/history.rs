@@ -140,6 +140,28 @@ impl History {
     }
 }
 
+/// Records that a closed database has lost its commits after `kept`. Like a copy from before them,
+/// it begins a branch when it is opened, after `highest`: the last timestamp that it knows of.
+pub(crate) fn mark_cut(
+    disk: &dyn Disk,
+    folder: &Path,
+    kept: Timestamp,
+    highest: Timestamp,
+) -> Result<()> {
+    let path = folder.join(HISTORY_NAME);
+    let bytes = match disk.open(&path, OpenMode::Read).and_then(|file| file.read_all()) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(Error::io(&path, "read"))?,
+    };
+    let mut history = decode(&bytes).map_or_else(History::default, |(history, _)| history);
+    if kept < highest {
+        // A branch after zero would say that the database was filled.
+        let after = kept.max(Timestamp::ZERO.next());
+        history.branches.push(Gap { after, until: highest.next().max(history.resumed()) });
+    }
+    history.write_copied(disk, folder)
+}
+
 /// Records that a closed database was filled with the rows of another one, up to a timestamp. It
 /// shares no moment with that one, so none before is one to go on from.
 ///

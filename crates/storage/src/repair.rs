@@ -55,11 +55,12 @@ use base::{Timestamp, text};
 use env::{Disk, LockGuard, Overlay};
 
 use crate::directory::{
-    self, DatabaseId, Directory, FORMAT_NAME, FileKind, TABLES_FOLDER, WAL_FOLDER,
+    self, DatabaseId, Directory, FORMAT_NAME, FileKind, NODE_NAME, NODE_ONLY, TABLES_FOLDER,
+    WAL_FOLDER,
 };
-use crate::manifest::{MANIFEST_NAME, Manifest, ManifestState};
+use crate::manifest::{MANIFEST_NAME, Manifest, ManifestState, TableMeta};
 use crate::wal::{self, Lsn};
-use crate::{Error, Result, retention};
+use crate::{Error, Result, history, retention};
 
 use log::Log;
 use tables::{NewTables, Tables};
@@ -128,7 +129,21 @@ pub fn plan(disk: &Arc<dyn Disk>, path: &Path, owner: &str) -> Result<RepairPlan
 /// # Durability
 /// The repaired database survives a crash once this returns.
 pub fn apply(disk: &Arc<dyn Disk>, path: &Path, owner: &str) -> Result<RepairPlan> {
-    apply_within(disk, path, owner, Limits::DEFAULT)
+    apply_telling(disk, path, owner, &mut |_| ())
+}
+
+/// As [`apply`], and calls `tell` before anything is changed. If the repair fails later, its losses
+/// may be final, and the next one finds nothing of them.
+///
+/// # Errors
+/// As [`apply`].
+pub fn apply_telling(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    owner: &str,
+    tell: &mut dyn FnMut(&RepairPlan),
+) -> Result<RepairPlan> {
+    apply_within(disk, path, owner, Limits::DEFAULT, tell)
 }
 
 fn apply_within(
@@ -136,6 +151,7 @@ fn apply_within(
     path: &Path,
     owner: &str,
     limits: Limits,
+    tell: &mut dyn FnMut(&RepairPlan),
 ) -> Result<RepairPlan> {
     let (disk, _lock) = hold_and_lock(disk.clone(), path, owner)?;
     let salvage = Salvage::read(&disk, path)?;
@@ -145,6 +161,7 @@ fn apply_within(
             disk.create_dir_all(&folder).map_err(Error::io(&folder, "create"))?;
         }
         copies::keep_files(&*disk, path, &salvage.plan.copies)?;
+        tell(&salvage.plan);
         salvage.write(&disk, path, limits)?;
     }
     Ok(salvage.plan)
@@ -217,7 +234,10 @@ impl Salvage {
         let (mut loses_past, mut kept_in_tables) = (true, 0);
         let (tables, values, log) = match manifest {
             Some((state, _)) => {
-                plan.last_ts = state.last_ts;
+                // `state.last_ts` may be a watermark that has passed commits of the log.
+                let in_tables = state.tables.values().map(TableMeta::ts_max);
+                plan.last_ts = in_tables.fold(state.checkpoint_ts, Timestamp::max);
+                let highest_ts = state.last_ts;
                 let (start, index) = (Lsn(state.log_start), state.log_index);
                 doubt_manifest(&**disk, path, id, &state, &mut plan)?;
                 let named = state.values.iter().map(|(&number, &meta)| (number, Some(meta)));
@@ -227,7 +247,7 @@ impl Salvage {
                 let log = Log::read(&**disk, wal_folder, id, start, index, &mut plan)?;
                 // The lost parts may have contained older versions.
                 if loses_past {
-                    let last_ts = plan.last_ts;
+                    let last_ts = plan.last_ts.max(highest_ts);
                     plan.losses
                         .push(format!("the past before timestamp {last_ts}, also for holds"));
                 }
@@ -240,6 +260,14 @@ impl Salvage {
                     plan.doubts.push(format!(
                         "whether the tables have all of the log before position {start}: it has \
                          holes there, as a cached log has after a loss of power, and is left out"
+                    ));
+                }
+                let unreadable = wal::unreadable_before(&**disk, &wal_folder, id.0, start)?;
+                if !unreadable.is_empty() {
+                    plan.damages.extend(unreadable.iter().map(Error::to_string));
+                    plan.losses.push(format!(
+                        "the log before position {start}, as far as the tables lack it: later \
+                         transactions are kept without those"
                     ));
                 }
                 let there = tables::numbers(&**disk, &folder, FileKind::Values)?;
@@ -259,6 +287,11 @@ impl Salvage {
         if retention_is_damaged {
             plan.losses.push("the retention, and the past beyond the default one".into());
         }
+        // A node must not forget its votes, and gets its data from the others.
+        let node = path.join(NODE_NAME);
+        if plan.is_needed() && disk.exists(&node).map_err(Error::io(&node, "look for"))? {
+            return Err(Error::NotADatabase { path: path.to_path_buf(), what: NODE_ONLY.into() });
+        }
         Ok(Salvage {
             plan,
             id,
@@ -274,7 +307,10 @@ impl Salvage {
 
     /// Steps 2 to 4 of the module's header.
     fn write(&self, disk: &Arc<dyn Disk>, path: &Path, limits: Limits) -> Result<()> {
-        let last_ts = self.plan.last_ts;
+        let last_ts = match &self.tables {
+            Tables::Named { state, .. } => self.plan.last_ts.max(state.last_ts),
+            Tables::All(_) => self.plan.last_ts,
+        };
         let mut new = NewTables::new(&**disk, path.join(TABLES_FOLDER), &self.tables)?;
         let (mut state, mut edit) = match &self.tables {
             Tables::Named { state, broken, lost } => {
@@ -313,6 +349,10 @@ impl Salvage {
             }
         };
         new.sync_names()?;
+        if self.log.is_cut {
+            // A watch that has seen a lost commit has to begin again.
+            history::mark_cut(&**disk, path, self.plan.last_ts, last_ts)?;
+        }
         edit.checkpoint_ts = Some(last_ts.max(state.checkpoint_ts));
         edit.last_ts = Some(last_ts);
         edit.log_start = Some(self.log.new_start.0);

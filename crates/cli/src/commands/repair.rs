@@ -33,8 +33,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let owner = format!("pid {}, holm repair", std::process::id());
-    let repair = if args.yes { repair::apply } else { repair::plan };
-    let plan = repair(&disk, &directory, &owner)?;
+    let plan = match args.yes {
+        true => apply(&disk, &directory, &owner)?,
+        false => repair::plan(&disk, &directory, &owner)?,
+    };
     // Also if nothing is damaged any more, because an earlier run may have failed here.
     let named = if args.yes { name_keyspaces(context, plan.is_needed()) } else { Ok(()) };
     let told = show(&mut context.output, &plan, args.yes, &directory);
@@ -52,6 +54,22 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         )),
         false => Ok(()),
     }
+}
+
+/// Repairs. If that fails on the way, it tells the losses, which the next run may not find again.
+fn apply(disk: &Arc<dyn Disk>, directory: &Path, owner: &str) -> Result<RepairPlan> {
+    let mut begun = None;
+    let done =
+        repair::apply_telling(disk, directory, owner, &mut |plan| begun = Some(plan.clone()));
+    if let (Err(_), Some(plan)) = (&done, begun) {
+        plan.losses.iter().for_each(|loss| say(&format!("lost: {loss}")));
+        plan.doubts.iter().for_each(|doubt| say(&format!("not certain: {doubt}")));
+        say(&format!(
+            "the repair has not ended: run it again; the files as they were are in {}",
+            shown(&plan.copies)
+        ));
+    }
+    Ok(done?)
 }
 
 fn name_keyspaces(context: &Context, was_repaired: bool) -> Result {

@@ -193,3 +193,107 @@ fn a_put_that_is_refused_leaves_the_lifetime() {
     txn.commit().unwrap();
     assert!(db.lifetime(&rows, "a").unwrap().is_some());
 }
+
+/// The manifest was renamed, and the sync of its folder failed: the next opening had the rows.
+#[test]
+fn a_load_that_has_failed_does_not_appear_at_the_next_opening() {
+    let mut undecided = 0;
+    for (operation, is_lasting) in (0..).flat_map(|it| [(it, false), (it, true)]) {
+        let (disk, clock, db) = new(&tiny());
+        let rows = db.keyspace("rows").unwrap();
+        db.flush().unwrap();
+        let mut load = db.bulk_load(&rows);
+        load.add("a", "loaded").unwrap();
+        let failing = disk.operations() + operation;
+        match is_lasting {
+            true => disk.fail_from(failing, ErrorKind::Other),
+            false => disk.fail_at(failing, ErrorKind::Other),
+        }
+        let loaded = load.finish();
+        if disk.operations() <= failing {
+            break;
+        }
+        disk.heal();
+        let found = db.get(&rows, "a").unwrap();
+        assert_eq!(found.is_some(), loaded.is_ok());
+        if db.put(&rows, "b", "relies on what was found").is_err() {
+            assert!(is_lasting, "operation {operation}: {loaded:?}");
+            undecided += 1;
+            continue;
+        }
+        db.close().unwrap();
+        let db = open(&disk, &clock, &tiny()).unwrap();
+        assert_eq!(db.get(&rows, "a").unwrap(), found, "operation {operation}: {loaded:?}");
+    }
+    assert!(undecided > 0);
+}
+
+/// Damages the record of the log that has a text, and repairs the database.
+fn repair_without(disk: &SimDisk, text: &[u8]) -> storage::repair::RepairPlan {
+    let segments = disk.files().into_iter().filter(|(path, _)| path.starts_with("db/wal"));
+    let mut found = segments.filter_map(|(path, _)| {
+        let at = disk.read_file(&path).unwrap().windows(text.len()).position(|it| it == text)?;
+        Some((path, at as u64))
+    });
+    let (segment, offset) = found.next().unwrap();
+    disk.flip_bit(segment, offset, 0).unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    storage::repair::apply(&disk, Path::new("db"), "a test").unwrap()
+}
+
+#[test]
+fn a_watch_that_has_seen_what_a_repair_has_lost_begins_again() {
+    let (disk, clock, db) = new(&Options::new());
+    let rows = db.keyspace("rows").unwrap();
+    let kept = db.put(&rows, "a", "1").unwrap();
+    clock.advance(1000);
+    let lost = db.put(&rows, "a", "the lost one").unwrap();
+    db.close().unwrap();
+    clock.advance(1000);
+    repair_without(&disk, b"the lost one");
+    let db = open(&disk, &clock, &Options::new()).unwrap();
+    db.put(&rows, "b", "1").unwrap();
+    db.watch(&rows, .., WatchFrom::After(kept)).unwrap();
+    let refused = db.watch(&rows, .., WatchFrom::After(lost)).err();
+    assert!(matches!(refused, Some(holm::Error::TooOld { .. })), "{refused:?}");
+}
+
+/// It named the watermark of the last compaction, which had passed them.
+#[test]
+fn a_repair_names_a_timestamp_before_the_commits_that_it_loses() {
+    let (disk, clock, db) = new(&Options::new().retention(std::time::Duration::from_secs(1)));
+    let rows = db.keyspace("rows").unwrap();
+    for value in ["1", "2"] {
+        db.put(&rows, "a", value).unwrap();
+        db.flush().unwrap();
+    }
+    let lost = db.put(&rows, "b", "the lost one").unwrap();
+    clock.advance(1000);
+    let last = db.put(&rows, "c", "1").unwrap();
+    clock.advance(60_000);
+    db.compact().unwrap();
+    let disk = disk.crash(env::CrashMode::LoseUnsynced);
+    let plan = repair_without(&disk, b"the lost one");
+    assert!(plan.last_ts < lost, "{lost} is lost: {:?}", plan.losses);
+    let db = open(&disk, &clock, &Options::new()).unwrap();
+    db.put(&rows, "d", "1").unwrap();
+    assert!(db.watch(&rows, .., WatchFrom::After(last)).is_err());
+}
+
+/// Its last file stayed, so the directory counted as a damaged database.
+#[test]
+fn a_checkpoint_that_has_failed_can_be_made_again() {
+    for operation in 0.. {
+        let (disk, _, db) = new(&tiny());
+        db.put(&db.keyspace("rows").unwrap(), "a", "1").unwrap();
+        db.flush().unwrap();
+        let failing = disk.operations() + operation;
+        disk.fail_at(failing, ErrorKind::Other);
+        let made = db.checkpoint("copy");
+        if disk.operations() <= failing {
+            break;
+        }
+        let again = made.or_else(|_| db.checkpoint("copy"));
+        again.unwrap_or_else(|error| panic!("operation {operation}: {error}"));
+    }
+}

@@ -30,7 +30,7 @@ use crate::compaction::{self, Shape};
 use crate::manifest::{Edit, TableMeta};
 use crate::sync::{Ordering, lock};
 use crate::version::Opened;
-use crate::{Result, Value};
+use crate::{Error, Result, Value};
 
 /// Writes the tables of a bulk load. Removes them if dropped without [`BulkWriter::finish`].
 pub struct BulkWriter {
@@ -76,6 +76,7 @@ impl Engine {
     ///
     /// # Errors
     /// The system's errors, `DiskFull` among them, and `ReadOnly`: nothing was added then.
+    /// After `LogFailed`, the next opening may find all of the tables.
     ///
     /// # Durability
     /// What was added survives a crash once this returns.
@@ -105,10 +106,17 @@ impl Engine {
             log_index: Some(self.wal.last_index().max(manifest.state().log_index)),
             ..Edit::default()
         };
-        let applied = manifest.apply(&edit);
-        // If the state on disk is uncertain, it may name the tables: they must not be removed.
-        bulk.is_added = applied.is_ok() || !manifest.is_certain();
-        applied?;
+        if let Err(error) = manifest.apply(&edit) {
+            // The file may name the tables all the same, so the old state is written again.
+            if manifest.is_certain() || manifest.apply(&Edit::default()).is_ok() {
+                return Err(error);
+            }
+            // The next opening decides. Until then no commit may rely on the absence of the rows.
+            bulk.is_added = true;
+            self.wal.fail(&error);
+            return Err(Error::LogFailed { cause: error.to_string() });
+        }
+        bulk.is_added = true;
         // The cache of hot rows may contain tombstones of the added keys.
         let _closed = self.rows.invalidate([]);
         self.rows.clear();

@@ -104,5 +104,6 @@ fn write_checkpoint(
         made.push(target.join(RETENTION_NAME));
         retention::write(&**disk, target, Some(retention))?;
     }
+    made.push(target.join(directory::FORMAT_NAME));
     directory::write_format(&**disk, target, id)
 }

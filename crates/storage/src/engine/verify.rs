@@ -54,7 +54,7 @@ impl Engine {
     /// checked.
     ///
     /// # Errors
-    /// `Damaged` for the first thing that is wrong.
+    /// `Damaged` for the first thing that is wrong; the system's errors.
     pub fn scrub_next(&self, bytes_max: u64) -> Result<(u64, bool)> {
         let last = self.scrubbed.load(Ordering::Relaxed);
         let version = &self.version();
@@ -77,14 +77,26 @@ impl Engine {
         // Stored first, so that a damaged file does not keep the others from being checked.
         self.scrubbed.store(number, Ordering::Relaxed);
         self.counters.scrubbed_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let (disk, path) = (&**self.directory.disk(), self.directory.path());
-        let mut verified = Verified::default();
-        if let Some(table) = table {
-            verify_table(self.directory.disk(), path, &table.meta, &mut verified)?;
-        } else if let Some(values) = values {
-            verify_values(disk, path, values.meta(), &mut verified)?;
+        self.scrub(number).map(|()| (bytes, true))
+    }
+
+    /// Checks the table or value file with a number, unless it is gone.
+    ///
+    /// # Errors
+    /// As [`Engine::scrub_next`].
+    pub fn scrub(&self, number: u64) -> Result<()> {
+        let (version, verified) = (self.version(), &mut Verified::default());
+        let (disk, path) = (self.directory.disk(), self.directory.path());
+        if let Some(table) = version.tables().find(|table| table.meta.number == number) {
+            return verify_table(disk, path, &table.meta, verified);
         }
-        Ok((bytes, true))
+        let values = version.values().iter().find(|values| values.meta().number == number);
+        values.map_or(Ok(()), |values| verify_values(&**disk, path, values.meta(), verified))
+    }
+
+    /// Returns the number of the file that [`Engine::scrub_next`] has checked last.
+    pub fn last_scrubbed(&self) -> u64 {
+        self.scrubbed.load(Ordering::Relaxed)
     }
 
     /// Returns true if [`Engine::scrub_next`] has checked all files and would begin again.

@@ -27,6 +27,8 @@ pub(super) struct Log {
     /// A position beyond every record ever written.
     pub(super) new_start: Lsn,
     new_segment: u64,
+    /// Commits may be lost with a part of it.
+    pub(super) is_cut: bool,
 }
 
 impl Log {
@@ -49,21 +51,23 @@ impl Log {
                 plan.kept_transactions += u64::from(record.kind == RecordKind::Entry);
                 each_write(&folder, &record, |_, _| plan.kept_versions += 1)
             })?;
-        if let Some(damage) = damage {
+        let segments = wal::list_segment_files(disk, &folder)?;
+        let is_cut = damage.is_some() || segments.is_empty() && start == Lsn(0) && plan.is_needed();
+        if is_cut {
             plan.losses.push(format!(
                 "the log after position {}: the transactions after timestamp {}; how many they \
                  were cannot be told",
                 recovered.end.next, plan.last_ts
             ));
-            plan.damages.push(damage.into_error().to_string());
         }
-        let segments = wal::list_segment_files(disk, &folder)?;
+        plan.damages.extend(damage.map(|damage| damage.into_error().to_string()));
         let bytes: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
         let known = recovered.segments.last().map_or(start, |last| last.end.max(start));
         // No position may be used twice, not even one in a segment whose header cannot be read.
-        let new_start = Lsn((known.max(recovered.end.next).0 + bytes).next_multiple_of(8));
+        let new_start =
+            Lsn((known.max(recovered.end.next).0 + bytes).next_multiple_of(8)).max(wal::FIRST);
         let new_segment = segments.last().map_or(1, |(number, _)| number + 1);
-        Ok(Log { folder, id, start, last_index, new_start, new_segment })
+        Ok(Log { folder, id, start, last_index, new_start, new_segment, is_cut })
     }
 
     /// Writes the intact records to tables of level 0, a memtable at a time.

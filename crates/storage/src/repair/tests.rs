@@ -252,6 +252,47 @@ fn a_damaged_segment_header_loses_the_segment_and_what_follows() {
     assert_eq!(keys_in(&disk), (1..=kept).collect::<Vec<u64>>());
 }
 
+/// It was taken for a released one, so its commits were lost without a word.
+#[test]
+fn without_a_manifest_an_unreadable_first_segment_is_reported() {
+    let disk = database();
+    let (segment, _) = record_of(&disk, &key(401));
+    disk.flip_bit(&segment, 20, 2).unwrap();
+    disk.remove(&path().join(MANIFEST_NAME)).unwrap();
+    let plan = apply_to(&disk);
+    let name = segment.file_name().unwrap().to_str().unwrap();
+    assert!(plan.damages.iter().any(|damage| damage.contains(name)), "{plan:?}");
+    assert!(plan.losses.iter().any(|loss| loss.starts_with("the log before")), "{plan:?}");
+    assert!(!keys_in(&disk).contains(&401));
+}
+
+/// The new log began before its first position, and was damaged after one opening.
+#[test]
+fn without_a_manifest_and_a_log_the_tables_are_kept() {
+    let disk = database();
+    let is_lost = |file: &Path| file.starts_with("db/wal") || file.ends_with(MANIFEST_NAME);
+    let lost = disk.files().into_iter().filter(|(file, _)| is_lost(file));
+    lost.for_each(|(file, _)| disk.remove(&file).unwrap());
+    let plan = apply_to(&disk);
+    assert!(plan.losses.iter().any(|loss| loss.starts_with("the log after")), "{plan:?}");
+    let engine = open(&disk).unwrap();
+    commit(&engine, 401);
+    engine.close().unwrap();
+    drop(engine);
+    assert_eq!(keys_in(&disk).len(), 401);
+}
+
+/// The node had lost its votes, and could not join again beside the folder with the old files.
+#[test]
+fn the_directory_of_a_node_is_not_repaired() {
+    let disk = database();
+    disk.write_file(path().join(NODE_NAME), b"").unwrap();
+    disk.remove(&path().join(MANIFEST_NAME)).unwrap();
+    let refused = apply(&(Arc::new(disk.clone()) as Arc<dyn Disk>), &path(), "a test");
+    assert!(refused.unwrap_err().to_string().contains("a node of a cluster"));
+    assert!(!disk.exists(&path().join("damaged-1")).unwrap());
+}
+
 #[test]
 fn a_repair_that_is_interrupted_anywhere_can_be_made_again() {
     let mut stop = 0;
@@ -378,7 +419,7 @@ impl Layered {
     fn repair(&self) -> RepairPlan {
         let shared: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let planned = plan(&shared, &path(), "a test").unwrap();
-        assert_eq!(apply_within(&shared, &path(), "a test", TINY).unwrap(), planned);
+        assert_eq!(apply_within(&shared, &path(), "a test", TINY, &mut |_| ()).unwrap(), planned);
         planned
     }
 
@@ -511,7 +552,7 @@ fn a_long_log_becomes_several_tables() {
     let (segment, at) = record_of(&disk, b"key00550");
     disk.flip_bit(&segment, at, 1).unwrap();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    apply_within(&shared, &path(), "a test", TINY).unwrap();
+    apply_within(&shared, &path(), "a test", TINY, &mut |_| ()).unwrap();
     let (state, _) = Manifest::read(&disk, &path()).unwrap();
     assert!(state.tables.len() > 2, "{state:?}");
     assert_eq!(keys_in(&disk), (1..=549).collect::<Vec<u64>>());
@@ -527,18 +568,18 @@ fn a_repair_of_tables_and_of_a_manifest_can_be_interrupted_anywhere() {
         whole.disk.flip_bit(&file, offset, 1).unwrap();
         let undisturbed = whole.disk.crash(CrashMode::KeepUnsynced);
         let shared: Arc<dyn Disk> = Arc::new(undisturbed.clone());
-        assert!(apply_within(&shared, &path(), "a test", TINY).unwrap().is_needed());
+        assert!(apply_within(&shared, &path(), "a test", TINY, &mut |_| ()).unwrap().is_needed());
         let expected = rows_in(&undisturbed, whole.rows.keys());
         let mut stop = 0;
         loop {
             let disk = whole.disk.crash(CrashMode::KeepUnsynced);
             disk.stop_at(disk.operations() + stop);
             let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-            let done = apply_within(&shared, &path(), "a test", TINY).is_ok();
+            let done = apply_within(&shared, &path(), "a test", TINY, &mut |_| ()).is_ok();
             for mode in [CrashMode::LoseUnsynced, CrashMode::KeepUnsynced, CrashMode::Torn(stop)] {
                 let crashed = disk.crash(mode);
                 let shared: Arc<dyn Disk> = Arc::new(crashed.clone());
-                apply_within(&shared, &path(), "a test", TINY).unwrap();
+                apply_within(&shared, &path(), "a test", TINY, &mut |_| ()).unwrap();
                 let place = format!("{}, stop {stop}, {mode:?}", file.display());
                 assert!(rows_in(&crashed, whole.rows.keys()) == expected, "{place}");
             }

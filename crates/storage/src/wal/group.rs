@@ -132,7 +132,7 @@ pub(super) struct Taken {
 
 /// The position where the stream begins. Not zero, because that stands for a log that was never
 /// begun.
-const FIRST: Lsn = Lsn(record::ALIGN);
+pub(crate) const FIRST: Lsn = Lsn(record::ALIGN);
 
 /// Bytes kept free in each segment for the record that names the next one.
 const NEXT_RECORD_BYTES: u64 = record::record_bytes(record::NEXT_BYTES);

@@ -81,8 +81,9 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use group::FIRST;
 pub use group::{Wal, WalOptions, WalStats};
-pub(crate) use reader::salvage::{behind_holes, oldest_position};
+pub(crate) use reader::salvage::{behind_holes, oldest_position, unreadable_before};
 pub use reader::{LogEnd, Recovered, SegmentSummary, read_log, readable_segments};
 pub(crate) use reader::{check_headers, read_log_through_damage, read_up_to};
 pub(crate) use record::record_bytes;

@@ -29,6 +29,20 @@ pub(crate) fn oldest_position(disk: &dyn Disk, folder: &Path) -> Result<Lsn> {
     Ok(oldest)
 }
 
+/// Returns the damage of the segments before a position whose headers cannot be read. Only a
+/// manifest could tell whether they were released.
+pub(crate) fn unreadable_before(
+    disk: &dyn Disk,
+    folder: &Path,
+    id: [u8; 16],
+    start: Lsn,
+) -> Result<Vec<Error>> {
+    let (used, damaged) = list_used(disk, folder, id, None, &mut Recovered::default())?;
+    let first = used.iter().rfind(|segment| segment.base <= start).map_or(0, |it| it.number);
+    let before = damaged.into_iter().filter(|(number, _)| *number < first);
+    Ok(before.map(|(_, damage)| damage.into_error()).collect())
+}
+
 /// Returns where to begin instead of the oldest position if the log was cached, and has holes where
 /// tables have its records: at the first of those that lead without a gap to the last durable one.
 pub(crate) fn behind_holes(
