@@ -29,6 +29,8 @@ pub struct ChangedRows<'s> {
     /// The engine's keys that are still to be read.
     ranges: VecDeque<KeyRange>,
     page: VecDeque<ChangedRow>,
+    /// The iterator has returned an error, and ends with it.
+    has_failed: bool,
 }
 
 impl Snapshot {
@@ -107,7 +109,7 @@ impl Snapshot {
         };
         let ranges = keyspace.id.ranges(range).map(part).filter(|part| !part.is_empty());
         let (ranges, page) = (ranges.collect(), VecDeque::new());
-        ChangedRows { now: self, _before: None, since, ranges, page }
+        ChangedRows { now: self, _before: None, since, ranges, page, has_failed: false }
     }
 }
 
@@ -115,7 +117,8 @@ impl ChangedRows<'_> {
     /// Returns the next rows, about a megabyte of them; none at the end.
     ///
     /// # Errors
-    /// Disk errors, if a table must be read: `Damaged` names the file.
+    /// Disk errors, if a table must be read: `Damaged` names the file. The next call tries the same
+    /// rows again.
     pub fn next_page(&mut self) -> Result<Vec<ChangedRow>> {
         if !self.page.is_empty() {
             return Ok(std::mem::take(&mut self.page).into());
@@ -144,7 +147,7 @@ impl ChangedRows<'_> {
         while bytes < PAGE_BYTES
             && let Some(range) = self.ranges.front_mut()
         {
-            let mut last = None;
+            let (mut last, passed) = (None, page.len());
             let next =
                 self.now.core.changes(range, self.since, &mut left, |key, timestamp, value| {
                     let user_key = Bytes::copy_from_slice(&key[prefix_len(key)..]);
@@ -156,8 +159,13 @@ impl ChangedRows<'_> {
                     }
                     last = Some(successor(key));
                     ControlFlow::Break(())
-                })?;
-            match last.or(next) {
+                });
+            // The ranges of earlier buckets are gone, so their rows go first, and the error next.
+            if next.is_err() && passed > 0 {
+                page.truncate(passed);
+                return Ok(page);
+            }
+            match last.or(next?) {
                 Some(next) => {
                     range.start = next;
                     return Ok(page);
@@ -173,11 +181,11 @@ impl Iterator for ChangedRows<'_> {
     type Item = Result<ChangedRow>;
 
     fn next(&mut self) -> Option<Result<ChangedRow>> {
-        if self.page.is_empty() {
+        if self.page.is_empty() && !self.has_failed {
             match self.next_page() {
                 Ok(page) => self.page = page.into(),
                 Err(error) => {
-                    self.ranges.clear();
+                    self.has_failed = true;
                     return Some(Err(error));
                 }
             }

@@ -55,8 +55,8 @@ pub struct Stats {
     pub held_back: Duration,
     /// The error of the last flush or compaction in the background, if it failed.
     pub background_error: Option<String>,
-    /// Damage found when tables were checked or compacted: restore a backup, or see what
-    /// `holm repair` can save.
+    /// Damage that the background has found in a table: restore a backup, or see what
+    /// `holm repair` can save. A file that cannot be read counts until a later check succeeds.
     pub damage: Option<String>,
 }
 
@@ -523,7 +523,8 @@ impl Db {
             engine: shard.engine().stats(),
             visible: shard.visible(),
             background_error: read(&self.inner.flush_error).or(read(&self.inner.compaction_error)),
-            damage: read(&self.inner.damage),
+            damage: read(&self.inner.damage)
+                .or_else(|| Some(self.inner.unchecked().first()?.error.clone())),
         }
     }
 

@@ -35,6 +35,7 @@
 
 pub mod parts;
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -67,6 +68,13 @@ const AGAIN: Duration = Duration::from_millis(20);
 /// The same after an error, such as a full disk.
 const AGAIN_AFTER_ERROR: Duration = Duration::from_secs(1);
 
+/// The same for a key that lies in a damaged place.
+const AGAIN_AFTER_DAMAGE: Duration = Duration::from_secs(600);
+
+/// Due keys that could not be read, by their time and key, and when each is tried again, in
+/// milliseconds. They stay, because the damage may hide a later value without a lifetime.
+type Damaged = HashMap<(u64, Bytes), u64>;
+
 /// When the next key is due.
 pub(crate) struct Lifetimes {
     /// In milliseconds of [`crate::clock::DatabaseClock::hold_ms`]; `u64::MAX` without a lifetime.
@@ -76,7 +84,7 @@ pub(crate) struct Lifetimes {
     /// The largest value of [`Inner::ahead_ms`] so far.
     ahead_ms: AtomicU64,
     /// Held while keys are deleted.
-    ending: Mutex<()>,
+    ending: Mutex<Damaged>,
     /// Wakes the background thread.
     pub(crate) signal: Arc<Signal>,
 }
@@ -85,7 +93,7 @@ impl Default for Lifetimes {
     fn default() -> Lifetimes {
         let signal = Arc::default();
         let [next_ms, ending_ms, ahead_ms] = [u64::MAX, u64::MAX, 0].map(AtomicU64::new);
-        Lifetimes { next_ms, ending_ms, ahead_ms, ending: Mutex::new(()), signal }
+        Lifetimes { next_ms, ending_ms, ahead_ms, ending: Mutex::default(), signal }
     }
 }
 
@@ -115,7 +123,8 @@ pub struct Due {
 
 impl Transaction {
     /// Gives a key a lifetime: the database deletes the key when that time has passed, unless the
-    /// key is written again before. Returns false if the key does not exist.
+    /// key is written again before. The time counts from this call. Returns false if the key does
+    /// not exist.
     ///
     /// Call it after [`Transaction::put`] for a new value, or alone to renew the lifetime of a key.
     /// Reads at earlier timestamps still find the key after its end, and watches return the
@@ -284,7 +293,7 @@ impl Inner {
     pub(crate) fn end_some(&self) -> Option<Duration> {
         let is_mine = !self.options.is_read_only && !self.is_part;
         let rows = self.lifetimes_if_any().filter(|_| is_mine)?;
-        let _ending = self.lifetimes.ending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut damaged = self.lifetimes.ending.lock().unwrap_or_else(PoisonError::into_inner);
         self.lifetimes.ending_ms.store(self.lifetimes.due_ms(), Ordering::Release);
         // A lifetime that is noted from here on is not lost. An earlier one is visible below, or
         // its commit is in flight.
@@ -293,13 +302,17 @@ impl Inner {
         let now_ms = self.clock.hold_ms();
         let again = |pause: Duration| now_ms + pause.as_millis() as u64;
         let all = rows.id.range(&KeyRange::prefix(&[BY_TIME]));
-        let ended = self.find_due(&rows, all, now_ms).and_then(|(due, next_ms)| {
-            Ok((due.is_empty() || self.delete_due(&rows, &due)?, next_ms))
+        damaged.retain(|_, again_ms| *again_ms > now_ms);
+        let ended = self.find_due(&rows, all, now_ms, &damaged).and_then(|(due, next_ms)| {
+            Ok((due.is_empty() || self.delete_due(&rows, &due, &mut damaged)?, next_ms))
         });
         let next_ms = match ended {
             Ok((true, next_ms)) if is_settled => next_ms,
             Ok((_, next_ms)) => next_ms.min(again(AGAIN)),
-            Err(_) => again(AGAIN_AFTER_ERROR),
+            Err(error) => {
+                self.note_damage(&error);
+                again(AGAIN_AFTER_ERROR)
+            }
         };
         self.lifetimes.next_ms.fetch_min(next_ms, Ordering::AcqRel);
         self.lifetimes.ending_ms.store(u64::MAX, Ordering::Release);
@@ -307,8 +320,14 @@ impl Inner {
     }
 
     /// Returns keys whose time is over, and when the key after them is due. `by_time` are rows in
-    /// order of time. Locked keys are left for later: those of a range would hold up all others.
-    fn find_due(&self, rows: &Keyspace, by_time: KeyRange, now_ms: u64) -> Result<(Vec<Due>, u64)> {
+    /// order of time. Locked and damaged keys are left for later: they would hold up all others.
+    fn find_due(
+        &self,
+        rows: &Keyspace,
+        by_time: KeyRange,
+        now_ms: u64,
+        damaged: &Damaged,
+    ) -> Result<(Vec<Due>, u64)> {
         let snapshot = self.shard.snapshot();
         let (mut due, mut next_ms) = (Vec::new(), u64::MAX);
         for row in snapshot.scan(by_time, Direction::Forward) {
@@ -316,26 +335,31 @@ impl Inner {
             if until > now_ms || due.len() == KEYS_AT_ONCE {
                 return Ok((due, until.min(next_ms)));
             }
-            match self.shard.is_locked(&key) {
-                true => next_ms = now_ms + AGAIN.as_millis() as u64,
-                false => due.push(Due { until_ms: until, key }),
+            let unlocked_ms = self.shard.is_locked(&key).then(|| now_ms + AGAIN.as_millis() as u64);
+            match damaged.get(&(until, key.clone())).copied().or(unlocked_ms) {
+                Some(again_ms) => next_ms = next_ms.min(again_ms),
+                None => due.push(Due { until_ms: until, key }),
             }
         }
         Ok((due, next_ms))
     }
 
-    /// Deletes keys in one commit, or in several if that conflicts with a transaction. Returns
-    /// false if some are left.
-    fn delete_due(&self, rows: &Keyspace, due: &[Due]) -> Result<bool> {
-        match self.try_delete(rows, due) {
-            Ok(true) => Ok(true),
-            Err(error) if !error.is_retryable() => Err(error),
-            _ if due.len() == 1 => Ok(false),
-            _ => {
-                let (some, others) = due.split_at(due.len() / 2);
-                Ok(self.delete_due(rows, some)? & self.delete_due(rows, others)?)
-            }
+    /// Deletes keys in one commit, or in several if that conflicts with a transaction or meets
+    /// damage. Returns false if some are left.
+    fn delete_due(&self, rows: &Keyspace, due: &[Due], damaged: &mut Damaged) -> Result<bool> {
+        let is_damaged = match self.try_delete(rows, due) {
+            Ok(true) => return Ok(true),
+            Err(error) if self.note_damage(&error) => true,
+            Err(error) if !error.is_retryable() => return Err(error),
+            _ => false,
+        };
+        if let [only] = due {
+            let again_ms = self.clock.hold_ms() + AGAIN_AFTER_DAMAGE.as_millis() as u64;
+            damaged.extend(is_damaged.then(|| ((only.until_ms, only.key.clone()), again_ms)));
+            return Ok(false);
         }
+        let (some, others) = due.split_at(due.len() / 2);
+        Ok(self.delete_due(rows, some, damaged)? & self.delete_due(rows, others, damaged)?)
     }
 
     /// Returns false if another transaction holds a lock on one of the keys.

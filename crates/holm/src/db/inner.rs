@@ -73,7 +73,8 @@ pub(crate) struct Inner {
     /// The errors of the last flush and of the last compaction, if they failed.
     pub(super) flush_error: RwLock<Option<String>>,
     pub(super) compaction_error: RwLock<Option<String>>,
-    /// Damage found by the background's check of tables, or by a compaction.
+    pub(super) unchecked: Mutex<Vec<super::work::Unchecked>>,
+    /// Damage that the background has found.
     pub(super) damage: RwLock<Option<String>>,
     /// True once this opening has given up the versions past the retention.
     pub(super) has_collected: AtomicBool,
@@ -131,6 +132,7 @@ impl Inner {
             unwritten: AtomicBool::new(false),
             flush_error: RwLock::default(),
             compaction_error: RwLock::default(),
+            unchecked: Mutex::default(),
             damage: RwLock::default(),
             has_collected: AtomicBool::new(false),
             compacts_at_close: AtomicBool::new(false),

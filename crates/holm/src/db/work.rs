@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{MutexGuard, PoisonError, RwLock};
 
 use base::Timestamp;
 use storage::compaction::Progress;
@@ -23,8 +23,19 @@ const SCRUB_BYTES_MAX: u64 = 1 << 30;
 /// database should take no processor time.
 const SCRUB_REST_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// Pause before a file is checked again that could not be read, in milliseconds.
+const SCRUB_AGAIN_MS: u64 = 60_000;
+
 /// Bytes that a closing database may read for compactions, unless it has too many runs.
 const CLOSING_BYTES: u64 = 32 << 20;
+
+/// A file whose check has failed with an error that may pass, such as too many open files. It may
+/// also be a bad sector, so it counts as damaged until a check succeeds.
+pub(super) struct Unchecked {
+    file: u64,
+    failed_ms: u64,
+    pub(super) error: String,
+}
 
 impl Inner {
     /// Writes commits to the disk if no thread waits for them, and prepares the log's next segment.
@@ -191,6 +202,7 @@ impl Inner {
             (self.environment.clock.passed_ms(), self.scrub_from_ms.load(Ordering::Relaxed));
         // The clock may have been set back.
         self.scrub_from_ms.store(from_ms.min(now_ms + SCRUB_REST_MS), Ordering::Relaxed);
+        self.scrub_again(now_ms);
         if now_ms < from_ms {
             return;
         }
@@ -199,8 +211,7 @@ impl Inner {
             Ok((bytes, true)) => allowed - bytes,
             Ok((_, false)) => allowed.min(SCRUB_BYTES_MAX),
             Err(error) => {
-                let mut damage = self.damage.write().unwrap_or_else(PoisonError::into_inner);
-                *damage = Some(error.to_string());
+                self.note_unchecked(self.shard.engine().last_scrubbed(), &error.into(), now_ms);
                 0
             }
         };
@@ -208,6 +219,28 @@ impl Inner {
         if self.shard.engine().is_scrubbed() {
             self.scrub_from_ms.store(now_ms + SCRUB_REST_MS, Ordering::Relaxed);
         }
+    }
+
+    /// Checks a file again whose check has failed a while ago, and forgets that if it passes.
+    fn scrub_again(&self, now_ms: u64) {
+        let is_due = |it: &&Unchecked| now_ms.abs_diff(it.failed_ms) >= SCRUB_AGAIN_MS;
+        let Some(file) = self.unchecked().iter().find(is_due).map(|it| it.file) else { return };
+        match self.shard.engine().scrub(file) {
+            Ok(()) => self.unchecked().retain(|it| it.file != file),
+            Err(error) => self.note_unchecked(file, &error.into(), now_ms),
+        }
+    }
+
+    fn note_unchecked(&self, file: u64, error: &Error, failed_ms: u64) {
+        let mut unchecked = self.unchecked();
+        unchecked.retain(|it| it.file != file);
+        if !self.note_damage(error) {
+            unchecked.push(Unchecked { file, failed_ms, error: error.to_string() });
+        }
+    }
+
+    pub(super) fn unchecked(&self) -> MutexGuard<'_, Vec<Unchecked>> {
+        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn stop_or_go(&self) -> ControlFlow<()> {
@@ -251,10 +284,17 @@ impl Inner {
     fn note_compaction(&self, done: Result<Compacted>) -> Result<Compacted> {
         let error = done.as_ref().err();
         note(&self.compaction_error, error);
-        if let Some(storage::Error::Damaged { .. }) = error.and_then(Error::as_storage) {
-            note(&self.damage, error);
-        }
+        error.inspect(|error| _ = self.note_damage(error));
         done
+    }
+
+    /// Records an error for good if it is damage, and returns true then.
+    pub(crate) fn note_damage(&self, error: &Error) -> bool {
+        let is_damage = matches!(error.as_storage(), Some(storage::Error::Damaged { .. }));
+        if is_damage {
+            note(&self.damage, Some(error));
+        }
+        is_damage
     }
 }
 
@@ -286,6 +326,32 @@ mod tests {
         db.inner().compact_work();
         assert!(db.stats().engine.oldest_readable > old);
         assert!(matches!(db.at(old), Err(Error::TooOld { .. })));
+    }
+
+    /// It counted for good, so a server was not ready until it was restarted.
+    #[test]
+    fn a_check_of_a_table_that_fails_is_reported_only_until_it_succeeds() {
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));
+        let environment = Environment {
+            disk: disk.clone(),
+            clock: clock.clone(),
+            seed: 1,
+            has_background: false,
+        };
+        let db = Options::new().open_in(environment, "db").unwrap();
+        db.put(&db.keyspace("rows").unwrap(), "k", "1").unwrap();
+        db.flush().unwrap();
+        clock.advance(super::SCRUB_REST_MS);
+        disk.count_reads(true);
+        disk.fail_from(disk.operations(), std::io::ErrorKind::Other);
+        for is_failing in [true, true, false] {
+            if !is_failing {
+                disk.heal();
+            }
+            db.inner().scrub_work();
+            assert_eq!(db.stats().damage.is_some(), is_failing);
+            clock.advance(super::SCRUB_AGAIN_MS);
+        }
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl Db {
     /// As [`Db::get`].
     pub fn find_due(&self, within: KeyRange, now_ms: u64) -> Result<(Vec<Due>, u64)> {
         match self.inner().names().find(NAME) {
-            Some(rows) => self.inner().find_due(&rows, within, now_ms),
+            Some(rows) => self.inner().find_due(&rows, within, now_ms, &Default::default()),
             None => Ok((Vec::new(), u64::MAX)),
         }
     }

@@ -23,6 +23,7 @@
 //! | `clock.rs` | a clock that is wrong, and is corrected |
 //! | `holds.rs` | held versions, after any crash |
 //! | `rot.rs` | any byte that changes while the database is closed, any file cut or missing |
+//! | `failed_reads.rs` | what goes on after a read has failed |
 //! | `model.rs` | random programs against a model, under several layouts |
 //!
 //! `HOLM_CRASH_SEEDS` multiplies the seeds of the first two, `PROPTEST_CASES` sets those of the
@@ -34,6 +35,7 @@ mod afterwards;
 mod bulk;
 mod clock;
 mod day;
+mod failed_reads;
 mod faults;
 mod filling;
 mod history;
