@@ -30,6 +30,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// lets the server use another CPU, and a repeated call take another path.
 pub const CONNECTIONS: usize = 2;
 
+/// Limit of [`Options::connections`]: each takes memory before it is used.
+const CONNECTIONS_MAX: usize = 1024;
+
 /// Interval and timeout of keep-alive pings on a connection with calls, so that a machine that
 /// vanished is noticed about when its cluster has other leaders.
 #[cfg(feature = "remote")]
@@ -125,9 +128,9 @@ impl Options {
         self
     }
 
-    /// Sets the number of connections to a server; at least one.
+    /// Sets the number of connections to a server; at least one, and at most 1,024.
     pub fn connections(mut self, connections: usize) -> Options {
-        self.connections = connections.max(1);
+        self.connections = connections.clamp(1, CONNECTIONS_MAX);
         self
     }
 

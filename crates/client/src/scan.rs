@@ -16,6 +16,7 @@ use crate::embedded;
 use crate::keyspace::Keyspace;
 #[cfg(feature = "remote")]
 use crate::remote;
+use crate::transaction::Lost;
 
 /// One row of a scan.
 #[derive(Clone, PartialEq, Eq)]
@@ -93,6 +94,8 @@ pub struct Scan<'t> {
     /// True once the program has learnt that the range has no more rows.
     has_ended: bool,
     has_failed: bool,
+    /// Is told of errors, in a transaction.
+    lost: Option<&'t Lost>,
 }
 
 /// What a scan is asked for.
@@ -157,7 +160,13 @@ impl<'t> Scan<'t> {
             returned: None,
             has_ended: false,
             has_failed: false,
+            lost: None,
         }
+    }
+
+    pub(crate) fn noting(mut self, lost: &'t Lost) -> Scan<'t> {
+        self.lost = Some(lost);
+        self
     }
 
     /// Reverses the order, from the last key to the first. Call this before taking the first row.
@@ -226,7 +235,10 @@ impl<'t> Scan<'t> {
             // After an error, the range must not count as completely read.
             Err(_) => self.has_failed = true,
         }
-        Poll::Ready(row)
+        Poll::Ready(match self.lost {
+            Some(lost) => lost.note(row),
+            None => row,
+        })
     }
 
     fn poll_any(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Row>>> {

@@ -29,7 +29,7 @@ pub(crate) async fn transact<R>(
             Err(error) => Err(error),
         };
         // The closure may have converted the conflict to another error, or ignored it.
-        let done = match txn.take_lost() {
+        let done = match txn.lost.take() {
             Some(error) => Err(error),
             None => done,
         };

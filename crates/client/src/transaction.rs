@@ -71,10 +71,10 @@ impl TransactionBuilder {
         self
     }
 
-    /// Has a transaction that has lost fail at its next call, not only when it commits: once it
-    /// writes, its reads return the `Conflict` as well. After that it can only be rolled back.
-    /// Saves the work of long transactions on contended keys; a server is asked for it at most
-    /// every 20 milliseconds.
+    /// Has a transaction that has lost fail soon, not only when it commits: once it writes, its
+    /// reads return the `Conflict` as well. After that it can only be rolled back. Saves the work
+    /// of long transactions on contended keys. The more it has read, the less often it is checked,
+    /// and a server is asked at most every 20 milliseconds.
     pub fn fail_early(mut self) -> TransactionBuilder {
         self.settings.fails_early = true;
         self
@@ -119,7 +119,7 @@ impl TransactionBuilder {
                 remote::transaction::Transaction::new(remote.clone(), self.settings),
             )),
         };
-        Transaction { core, must_retry: Mutex::default() }
+        Transaction { core, lost: Lost::default() }
     }
 
     /// Runs a closure in a transaction with these settings until it commits; see
@@ -142,9 +142,27 @@ impl TransactionBuilder {
 /// [`Transaction::read_timestamp`] chooses it now.
 pub struct Transaction {
     pub(crate) core: Core,
-    /// An error after which the transaction can only be retried. It is kept here because the
-    /// closure may convert it to another error, and `transact` needs it.
-    must_retry: Mutex<Option<Error>>,
+    pub(crate) lost: Lost,
+}
+
+/// An error after which a transaction can only be retried. It is kept because the closure may
+/// convert it to another error, and `transact` needs it.
+#[derive(Default)]
+pub(crate) struct Lost(Mutex<Option<Error>>);
+
+impl Lost {
+    /// Keeps the error of a call, if it is such a one.
+    pub(crate) fn note<R>(&self, done: Result<R>) -> Result<R> {
+        done.inspect_err(|error| {
+            if error.is_retryable() {
+                *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
+            }
+        })
+    }
+
+    pub(crate) fn take(&mut self) -> Option<Error> {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).take()
+    }
 }
 
 pub(crate) enum Core {
@@ -155,20 +173,6 @@ pub(crate) enum Core {
 }
 
 impl Transaction {
-    /// Returns the error after which it can only be retried, if there was one.
-    pub(crate) fn take_lost(&mut self) -> Option<Error> {
-        self.must_retry.get_mut().unwrap_or_else(PoisonError::into_inner).take()
-    }
-
-    fn note_lost<R>(&self, done: Result<R>) -> Result<R> {
-        done.inspect_err(|error| {
-            if error.is_retryable() {
-                let mut lost = self.must_retry.lock().unwrap_or_else(PoisonError::into_inner);
-                *lost = Some(error.clone());
-            }
-        })
-    }
-
     /// Checks that nothing has changed that this transaction has read, or read and written:
     /// otherwise it can commit no writes. Call it before work that would be in vain then;
     /// [`TransactionBuilder::fail_early`] has its reads do so.
@@ -176,7 +180,7 @@ impl Transaction {
     /// # Errors
     /// The `Conflict` that the commit would return; `Finished`.
     pub async fn check(&self) -> Result<()> {
-        self.note_lost(match &self.core {
+        self.lost.note(match &self.core {
             #[cfg(feature = "embedded")]
             Core::Embedded(txn) => txn.check(),
             #[cfg(feature = "remote")]
@@ -212,7 +216,7 @@ impl Transaction {
     /// # Errors
     /// `TooLarge`, `Finished`.
     pub async fn get(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        self.note_lost(match &self.core {
+        self.lost.note(match &self.core {
             #[cfg(feature = "embedded")]
             Core::Embedded(txn) => txn.get(keyspace, key.as_ref()),
             #[cfg(feature = "remote")]
@@ -241,7 +245,7 @@ impl Transaction {
             #[cfg(feature = "remote")]
             Core::Remote(txn) => txn.get_for_update(keyspace, key.as_ref()).await,
         };
-        self.note_lost(locked)
+        self.lost.note(locked)
     }
 
     /// Locks all keys of a range until the transaction ends, also those that do not exist yet.
@@ -267,7 +271,7 @@ impl Transaction {
             #[cfg(feature = "remote")]
             Core::Remote(txn) => txn.lock_range(keyspace, range).await,
         };
-        self.note_lost(locked)
+        self.lost.note(locked)
     }
 
     /// Returns the rows of a range: `b"a"..b"b"`, `..`, or [`KeyRange::prefix`]. Only the part of
@@ -279,7 +283,7 @@ impl Transaction {
             #[cfg(feature = "remote")]
             Core::Remote(txn) => Source::Remote(remote::scan::Source::Transaction(txn)),
         };
-        Scan::new(source, keyspace, range.into())
+        Scan::new(source, keyspace, range.into()).noting(&self.lost)
     }
 
     /// Writes a value.
@@ -298,7 +302,7 @@ impl Transaction {
             #[cfg(feature = "remote")]
             Core::Remote(txn) => txn.write(keyspace, key.as_ref(), Some(value.as_ref())),
         };
-        self.note_lost(done)
+        self.lost.note(done)
     }
 
     /// Deletes a key; does nothing if the key does not exist.
@@ -312,7 +316,7 @@ impl Transaction {
             #[cfg(feature = "remote")]
             Core::Remote(txn) => txn.write(keyspace, key.as_ref(), None),
         };
-        self.note_lost(done)
+        self.lost.note(done)
     }
 
     /// Gives a key a lifetime: the database deletes the key when that time has passed, unless the
@@ -321,6 +325,8 @@ impl Transaction {
     /// Call it after [`Transaction::put`] for a new value, or alone to renew the lifetime of a key.
     /// Reads at earlier timestamps still find the key after its end, and watches return the
     /// deletion. If the future is dropped, the key may have got the lifetime or not.
+    ///
+    /// On a directory the time counts from this call, and on a server from the commit.
     ///
     /// # Errors
     /// As [`Transaction::put`], and for a server also when the transaction commits; `TooLarge` for
@@ -332,12 +338,13 @@ impl Transaction {
         key: impl AsRef<[u8]>,
         lifetime: Duration,
     ) -> Result<bool> {
-        match &mut self.core {
+        let done = match &mut self.core {
             #[cfg(feature = "embedded")]
             Core::Embedded(txn) => txn.set_lifetime(keyspace, key.as_ref(), lifetime).await,
             #[cfg(feature = "remote")]
             Core::Remote(txn) => txn.set_lifetime(keyspace, key.as_ref(), lifetime).await,
-        }
+        };
+        self.lost.note(done)
     }
 
     /// Deletes all keys of a range and returns their number.
@@ -356,7 +363,7 @@ impl Transaction {
             #[cfg(feature = "remote")]
             Core::Remote(txn) => txn.delete_range(keyspace, range).await,
         };
-        self.note_lost(done)
+        self.lost.note(done)
     }
 
     /// Writes `new` if the key has the value `expected`, and returns whether it did. `None` means
@@ -427,7 +434,8 @@ impl Transaction {
     }
 
     /// Commits; returns the commit timestamp. A transaction without writes always commits, at its
-    /// read timestamp.
+    /// read timestamp. If it has read nothing either, no server is asked: the timestamp is then the
+    /// newest one that this client has seen.
     ///
     /// If the server's reply is lost, the client asks for the outcome until it is known. Dropping
     /// the future does not cancel a commit that is already on its way.

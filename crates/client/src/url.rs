@@ -69,6 +69,9 @@ pub fn parse(url: &str) -> Result<Place> {
             "{url:?} could be a server or a directory: write {SCHEME}{url} or ./{url}"
         ));
     }
+    if let Some(rest) = url.strip_prefix("holm:/").filter(|_| !Path::new(url).exists()) {
+        return invalid(format!("{url:?} lacks a slash: write {SCHEME}{rest} or ./{url}"));
+    }
     directory(url)
 }
 
@@ -206,6 +209,7 @@ mod tests {
         refused("file:", "names no directory");
         refused("file://host/data", "write file:///PATH");
         refused("localhost:4656", "write holm://localhost:4656 or ./localhost:4656");
+        refused("holm:/db:4656", "write holm://db:4656 or ./holm:/db:4656");
         refused("redis://db:6379", "write holm://db:6379");
         refused("holm://", "a host is missing");
         refused("holm://a,,b", "a host is missing");

@@ -331,6 +331,53 @@ async fn a_transaction_that_has_lost_can_know_before_it_commits() {
     .await;
 }
 
+/// The caller got the conflict, as an error of its closure.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_early_conflict_of_a_scan_or_a_lifetime_is_tried_again() {
+    type Own = Box<dyn std::error::Error + Send + Sync>;
+    everywhere(async |db| {
+        let keys = db.keyspace("k").await.unwrap();
+        for is_in_scan in [true, false] {
+            let mut attempts = 0;
+            let done = db.transaction().fail_early().try_run(async |txn| -> Result<(), Own> {
+                attempts += 1;
+                txn.get(&keys, "a").await?;
+                txn.put(&keys, "b", "1")?;
+                if attempts > 1 {
+                    return Ok(());
+                }
+                db.put(&keys, "a", "2").await?;
+                loop {
+                    match is_in_scan {
+                        true => _ = txn.scan(&keys, "x"..).collect().await?,
+                        false => _ = txn.set_lifetime(&keys, "absent", Duration::MAX).await?,
+                    }
+                }
+            });
+            done.await.unwrap();
+            assert_eq!(attempts, 2);
+        }
+    })
+    .await;
+}
+
+/// On a directory the snapshot stayed, and the commit failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_moves_the_snapshot_also_if_its_key_was_written_before() {
+    everywhere(async |db| {
+        let keys = db.keyspace("k").await.unwrap();
+        let mut txn = db.begin();
+        txn.get(&keys, "read").await.unwrap();
+        txn.put(&keys, "locked", "mine").unwrap();
+        db.put(&keys, "other", "2").await.unwrap();
+        db.put(&keys, "locked", "theirs").await.unwrap();
+        assert_eq!(txn.get_for_update(&keys, "locked").await.unwrap().unwrap(), "mine");
+        assert_eq!(txn.get(&keys, "other").await.unwrap().unwrap(), "2");
+        txn.commit().await.unwrap();
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn many_who_add_to_one_counter_all_get_their_turn() {
     everywhere(async |db| {
