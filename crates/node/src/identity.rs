@@ -95,6 +95,8 @@ impl Identity {
             text.push('\n');
         }
         for (node, Place { address, since_ms }) in self.addresses.with_empty() {
+            // Another node has named it. With a line end, the file could not be read again.
+            let address = address.replace(char::is_control, "?");
             let _ = writeln!(text, "at {node} {since_ms} {address}");
         }
         let sum = checksum::of(&[text.as_bytes()]);
@@ -178,5 +180,7 @@ mod tests {
             assert!(parse(&bad).is_err(), "byte {at}");
             assert!(parse(&text.as_bytes()[..at]).is_err(), "cut at {at}");
         }
+        identity.addresses.learn(NodeId(2), Place { address: "a\nb:1".into(), since_ms: 7 });
+        assert!(parse(identity.to_text().as_bytes()).is_ok());
     }
 }

@@ -41,7 +41,7 @@ use crate::deadlocks::keep_last;
 use crate::host::Host;
 use crate::observe::Operation;
 use crate::relay;
-use crate::route::{Route, Served, no_leader};
+use crate::route::{HANDED_ON, Route, Served, UNREAD, no_leader};
 
 /// The refusal of an operator's call while the first shard has no leader.
 const NOT_LED: &str = "no node leads the cluster: `holm cluster` says what to do";
@@ -235,7 +235,11 @@ impl Cluster for ClusterCalls {
     }
 
     async fn split(&self, request: Request<v1::SplitRequest>) -> Answered<v1::SplitResponse> {
+        let is_of_node = request.metadata().get(HANDED_ON).is_some_and(|how| how != UNREAD);
         let request = self.host.admit(Operation::Split, request)?;
+        if request.shard > 0 && !is_of_node {
+            return Err(shards::wrong_number(request.shard));
+        }
         let Part::Node(node) = &self.part else { return Err(no_node()) };
         let shard = shards::split(&self.route, node, request).await?;
         Ok(Response::new(v1::SplitResponse { shard }))

@@ -58,6 +58,8 @@ pub(crate) const OUTDATED: &str =
 pub(crate) struct Peer {
     /// It is on this machine.
     pub(crate) is_local: bool,
+    /// Its certificate is not that of a node. Without certificates, any program can pass for one.
+    pub(crate) is_client: bool,
     /// The name in its certificate.
     pub(crate) name: Option<Arc<str>>,
 }
@@ -202,8 +204,9 @@ impl Users {
         let table = self.table.load();
         let access = message.access();
         if table.is_empty() {
-            let is_local = connection.get::<Peer>().is_none_or(|peer| peer.is_local)
-                || headers.contains_key(HANDED_ON);
+            // A node that hands a call on has checked this itself.
+            let is_checked = |peer: &Peer| !peer.is_client && headers.contains_key(HANDED_ON);
+            let is_local = connection.get::<Peer>().is_none_or(|it| it.is_local || is_checked(it));
             if access != Access::FirstUser {
                 return Ok(Caller::Anybody);
             }

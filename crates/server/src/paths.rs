@@ -32,10 +32,33 @@ pub fn given(path: &OsStr) -> Result<PathBuf, String> {
 /// The same for the place of backups, which may also be an address.
 ///
 /// # Errors
-/// As [`given`].
+/// As [`given`] and [`refuse_address`].
 pub fn target(text: &str) -> Result<String, String> {
+    let is_file_url = text.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case("file:"));
+    if !text.contains("://") && !is_file_url {
+        refuse_address(text.as_ref())?;
+    }
     let meant = given(text.as_ref())?.into_os_string().into_string();
     meant.map_err(|_| "the name of the home directory is not UTF-8".to_string())
+}
+
+/// Refuses a new path that begins like an address, as in `host:/srv` or `s3:/bucket`. Its user
+/// would believe that a copy is on another machine.
+///
+/// # Errors
+/// What to write instead.
+pub fn refuse_address(path: &Path) -> Result<(), String> {
+    let first = path.iter().next().filter(|first| first.as_encoded_bytes().ends_with(b":"));
+    match first.filter(|_| !path.exists()) {
+        None => Ok(()),
+        Some(first) => {
+            let first = base::text::escape(first.as_encoded_bytes());
+            Err(format!(
+                "{first} begins like an address, and would be a folder of this machine: write \
+                 ./{first} for that"
+            ))
+        }
+    }
 }
 
 fn with_home(path: &Path, home: Option<&Path>) -> Result<PathBuf, String> {
@@ -80,6 +103,16 @@ mod tests {
         check("~out.jsonl", "~out.jsonl");
         check("", "");
         check("/", "/");
+    }
+
+    #[test]
+    fn a_place_for_backups_does_not_only_look_like_another_machine() {
+        for text in ["host:/srv/backups", "s3:/bucket/folder"] {
+            assert!(target(text).unwrap_err().contains("like an address"), "{text}");
+        }
+        for text in ["s3://bucket/folder", "file:/srv/backups", "./host:/srv", "at-10:30", ""] {
+            assert_eq!(target(text).as_deref(), Ok(text));
+        }
     }
 
     #[test]

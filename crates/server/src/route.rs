@@ -39,6 +39,9 @@ const LEADER_TIME: Duration = Duration::from_secs(3);
 /// Marks calls that another node has forwarded.
 pub(crate) const HANDED_ON: &str = "holm-handed-on";
 
+/// Its value if the node has not looked into the call: all fields are as its client has set them.
+pub(crate) const UNREAD: &str = "unread";
+
 /// The beginning of the paths of the calls about keys.
 const DATABASE: &str = "/holm.v1.Database/";
 

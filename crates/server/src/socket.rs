@@ -35,15 +35,15 @@ impl Socket {
 
     /// Returns what is known of the other end.
     pub(crate) fn peer(&self) -> Peer {
-        let (stream, name) = match self {
-            Socket::Plain(stream) => (stream, None),
+        let (stream, is_client, name) = match self {
+            Socket::Plain(stream) => (stream, false, None),
             Socket::Tls(stream) => {
                 let (stream, connection) = stream.get_ref();
-                (stream, client_name(connection.peer_certificates()))
+                let chain = connection.peer_certificates();
+                (stream, !is_node(chain), client_name(chain))
             }
         };
-        let is_local = is_local(stream);
-        Peer { is_local, name: name.map(Into::into) }
+        Peer { is_local: is_local(stream), is_client, name: name.map(Into::into) }
     }
 
     /// Converts the connection of another node into a blocking one, for threads.

@@ -130,6 +130,11 @@ pub(super) async fn split(
     };
     let at = first_key(id, &request)?;
     if request.shard > 0 {
+        // Two shards with one number would stop every node that has both.
+        let is_taken = has(route, request.shard) && beginning_at(route, &at) != Some(request.shard);
+        if is_taken || request.shard >= FIRST_REPLACEMENT {
+            return Err(wrong_number(request.shard));
+        }
         // Another node has given it the number, and asks again if this one does not lead.
         return match split_at(route, node, &request, &at).await? {
             true => Ok(request.shard),
@@ -185,6 +190,12 @@ pub(super) async fn split(
     let at_most = if request.may_merge { NEWS_TIME } else { left.max(NEWS_TIME) };
     await_news(at_most, || has(route, shard).then_some(())).await;
     Ok(shard)
+}
+
+/// Returns the refusal of a split that brings its own number for the new shard.
+pub(super) fn wrong_number(shard: u64) -> Status {
+    let what = format!("the new shard cannot have the number {shard}: leave `shard` out");
+    to_status(&Error::Invalid(what))
 }
 
 /// Looks for something until this node would have heard of it.

@@ -210,7 +210,10 @@ pub static SETTINGS: [Setting; 26] = [
         default: "",
         what: "Where backups go by themselves: a directory, or an object store such as \
                s3://BUCKET/FOLDER. The leader of a cluster makes them",
-        set: Set::Text(|config, text, _| paths::target(text).map(|it| config.backup = it)),
+        set: Set::Text(|config, text, _| {
+            // Other settings are switched off with this word.
+            paths::target(if text == "off" { "" } else { text }).map(|it| config.backup = it)
+        }),
     },
     Setting {
         name: "backup-every",

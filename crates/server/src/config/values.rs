@@ -50,17 +50,21 @@ pub(super) fn directory(path: &OsStr) -> Result<PathBuf, String> {
     paths::given(path)
 }
 
+/// Maximum length of a host's name (RFC 1035).
+const HOST_BYTES_MAX: usize = 255;
+
 /// Parses the addresses of nodes, as HOST:PORT or as a client's URL.
 pub(super) fn nodes(text: &str) -> Result<Vec<String>, String> {
     let text = text.trim().strip_prefix("holm://").unwrap_or(text.trim());
+    let is_foreign = |c: char| matches!(c, '/' | '@') || c.is_whitespace() || c.is_control();
     let node = |node: &str| {
         let node = node.trim().trim_end_matches('/');
         let is_bare = !node.contains(':') || node.ends_with(']');
         let node = if is_bare { format!("{node}:{}", protocol::PORT) } else { node.to_string() };
         match node.rsplit_once(':') {
             Some((host, port))
-                if !host.is_empty()
-                    && !host.contains(['/', ' ', '@'])
+                if (1..=HOST_BYTES_MAX).contains(&host.len())
+                    && !host.contains(is_foreign)
                     && (!host.contains(':') || host.starts_with('['))
                     && port.parse::<u16>().is_ok_and(|port| port != 0) =>
             {
@@ -72,8 +76,13 @@ pub(super) fn nodes(text: &str) -> Result<Vec<String>, String> {
     text.split(',').filter(|node| !node.trim().is_empty()).map(node).collect()
 }
 
+/// Takes the address at which others reach this node.
 pub(super) fn one_node(mut nodes: Vec<String>) -> Result<Option<String>, String> {
+    let is_any = |node: &str| node.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified());
     match nodes.len() {
+        1 if is_any(&nodes[0]) => {
+            Err("that is no address of a machine: name the one that others reach".to_string())
+        }
         0 | 1 => Ok(nodes.pop()),
         _ => Err("one address is wanted".to_string()),
     }
@@ -196,5 +205,22 @@ pub(super) fn durability(text: &str) -> Result<Durability, String> {
         "buffered" => Ok(Durability::Buffered),
         "none" => Ok(Durability::None),
         _ => Err("it is sync, buffered or none".to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It was written to the file NODE of each node, and none of them started again.
+    #[test]
+    fn an_address_is_one_word_and_names_a_machine() {
+        for text in ["a\nb:4656", "a\tb", "a\u{1b}b", &"a".repeat(300)] {
+            assert!(nodes(text).is_err(), "{text:?}");
+        }
+        for text in ["0.0.0.0", "[::]:1"] {
+            assert!(nodes(text).and_then(one_node).is_err(), "{text}");
+        }
+        assert_eq!(nodes("a:1,\nb\n").unwrap(), ["a:1", "b:4656"]);
     }
 }

@@ -210,6 +210,20 @@ fn only_nodes_can_prove_that_they_are_nodes() {
     assert!(ask(None).is_err() && ask(Some("00".parse().unwrap())).is_err());
 }
 
+/// A client that said so was believed, and became the only administrator.
+#[test]
+fn only_a_node_can_hand_the_first_user_on() {
+    let users = Users::default();
+    let headers = HeaderMap::from_iter([(HANDED_ON.parse().unwrap(), "1".parse().unwrap())]);
+    for is_client in [false, true] {
+        let mut connection = Extensions::default();
+        connection.insert(Peer { is_client, ..Peer::default() });
+        let asked = ChangeUserRequest::default();
+        let admitted = users.admit(Operation::ChangeUser, &headers, &connection, &asked);
+        assert_eq!(admitted.is_err(), is_client);
+    }
+}
+
 /// It took any password, and made plans for anyone.
 #[test]
 fn a_node_without_data_does_not_take_that_for_no_users() {

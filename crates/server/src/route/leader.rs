@@ -28,7 +28,7 @@ use tonic_health::pb::health_client::HealthClient;
 use tower::Service as _;
 
 use super::reach::Reach;
-use super::{HANDED_ON, LEADER_TIME, no_leader};
+use super::{HANDED_ON, LEADER_TIME, UNREAD, no_leader};
 use crate::identity::{NODE, Peer, Users, not_local, unknown};
 use crate::service::Place;
 
@@ -366,7 +366,7 @@ impl Leader {
             let connections = self.connections();
             if is_stream { connections.streams.clone() } else { connections.channel.clone() }
         };
-        request.headers_mut().insert(HANDED_ON, HeaderValue::from_static("1"));
+        request.headers_mut().insert(HANDED_ON, HeaderValue::from_static(UNREAD));
         request.headers_mut().insert(DATABASE, self.mark.database.clone());
         self.name_user(&mut request)?;
         let ready = std::future::poll_fn(|cx| channel.poll_ready(cx)).await;

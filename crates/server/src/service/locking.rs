@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::Context;
 use std::time::Duration;
 
+use base::limits::LABEL_BYTES_MAX;
 use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use holm::{Error, Keyspace, Result, Transaction, TxnId};
@@ -31,9 +32,11 @@ struct Wanted {
 impl Service {
     pub(super) async fn lock(
         &self,
-        request: v1::LockKeysRequest,
+        mut request: v1::LockKeysRequest,
         call: &mut Call,
     ) -> Result<v1::LockKeysResponse> {
+        // It is kept, listed and logged. Only a commit refuses a long one, as on a directory.
+        request.label.truncate(request.label.floor_char_boundary(LABEL_BYTES_MAX));
         if request.is_precedence {
             return self.host.precedences.hear(&request);
         }

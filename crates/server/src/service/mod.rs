@@ -599,6 +599,8 @@ pub(crate) fn going_down() -> Status {
 /// Returns the anchor of a transaction: the first key that it writes, if its client will name it.
 fn anchor(db: &Db, is_anchored: bool, first: Option<(&str, &Bytes)>) -> Result<Option<Anchor>> {
     let Some((keyspace, key)) = first.filter(|_| is_anchored) else { return Ok(None) };
+    // It becomes a part of the record's key, which has no limit of its own.
+    reading::check_key(key)?;
     Ok(Some(Anchor::new(&find_keyspace(db, keyspace)?, key)))
 }
 

@@ -261,7 +261,7 @@ async fn two_that_wait_for_each_other_are_told_apart() {
     let (one, two) = (world.id(), world.id());
     let named = |label: &str, request| LockKeysRequest { label: label.into(), ..request };
     client.lock_keys(named("payroll", lock(one, &["a"]))).await.unwrap();
-    client.lock_keys(named("audit", lock(two, &["b"]))).await.unwrap();
+    client.lock_keys(named(&"ä".repeat(1000), lock(two, &["b"]))).await.unwrap();
     let mut other = world.client.clone();
     let waiting = tokio::spawn(async move { other.lock_keys(lock(one, &["b"])).await });
     until(|| world.server.holding().lock_waits == 1).await;
@@ -278,9 +278,11 @@ async fn two_that_wait_for_each_other_are_told_apart() {
         let LockWait { key, holder, label } = it.waits.clone().unwrap();
         (it.id, &it.label[..], key.unwrap().key, holder, label)
     });
+    // A label that is too long is cut.
+    let cut = "ä".repeat(127);
     let expected = [
-        (two, "audit", bytes("a"), one, "payroll".to_string()),
-        (one, "payroll", bytes("b"), two, "audit".to_string()),
+        (two, &cut[..], bytes("a"), one, "payroll".to_string()),
+        (one, "payroll", bytes("b"), two, cut.clone()),
     ];
     assert_eq!(waits.collect::<Vec<_>>(), expected);
 }
