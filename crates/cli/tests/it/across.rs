@@ -37,6 +37,22 @@ fn a_transaction_learns_early_that_it_has_lost_in_any_shard() {
     });
 }
 
+/// The commit was still a promise in its shards, and the check did not wait for its end.
+#[test]
+fn a_check_knows_a_commit_in_several_shards_once_that_is_acknowledged() {
+    in_three_shards(async |db, keys| {
+        for (read, written) in [("j", "c"), ("r", "c"), ("c", "r")].repeat(3) {
+            let mut txn = db.begin();
+            txn.get(&keys, read).await.unwrap();
+            txn.put(&keys, written, "1").unwrap();
+            let mut winner = db.begin();
+            ["j", "r"].iter().for_each(|key| winner.put(&keys, key, "new").unwrap());
+            winner.commit().await.unwrap();
+            assert!(txn.check().await.is_err_and(|lost| lost.as_conflict().is_some()), "{read}");
+        }
+    });
+}
+
 /// Only those in the first shard were.
 #[test]
 fn transactions_in_all_shards_are_counted() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use holm_client::{Admin, Database};
 use protocol::ids::home_of_client;
 use protocol::v1;
+use protocol::v1::cluster_client::ClusterClient;
 use protocol::v1::database_client::DatabaseClient;
 use protocol::v1::operation::Action;
 use tokio::time::timeout;
@@ -96,6 +97,32 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             ..Default::default()
         };
         patiently(async || client.commit(asked.clone()).await).await.unwrap();
+
+        // Without writes a commit cannot conflict, although these keys have just been written.
+        let keys = vec!["b".into(), "r".into()];
+        let reads = vec![v1::ReadSet { keyspace: "default".into(), keys, ranges: Vec::new() }];
+        let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 3 });
+        let asked = v1::CommitRequest { id, read_ts: start, reads, ..Default::default() };
+        let committed = patiently(async || client.commit(asked.clone()).await).await;
+        assert_eq!(committed.unwrap().get_ref().commit_ts, start);
+
+        // It was stored with the outcome, however long it was.
+        let anchor = Some(v1::Anchor { keyspace: "default".into(), key: vec![7; 1 << 20].into() });
+        let asked = v1::TransactionStatusRequest { id, settle: true, anchor, route: None };
+        let refused = patiently(async || client.transaction_status(asked.clone()).await).await;
+        assert!(refused.unwrap_err().message().contains("shorter key"));
+
+        // With the number of another shard, it stopped all nodes for good.
+        for node in &nodes {
+            let address = Endpoint::from_shared(format!("http://{}", node.address)).unwrap();
+            let mut cluster = ClusterClient::new(address.connect().await.unwrap());
+            for shard in [3, 1000, u64::MAX] {
+                let (keyspace, key) = ("default".into(), "c".into());
+                let asked = v1::SplitRequest { keyspace, key, shard, ..Default::default() };
+                let refused = patiently(async || cluster.split(asked.clone()).await).await;
+                assert!(refused.unwrap_err().message().contains("leave `shard` out"));
+            }
+        }
 
         // A lock call that its rollback has overtaken, in shards that have had no locks.
         let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 2 });

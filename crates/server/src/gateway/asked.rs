@@ -404,9 +404,7 @@ impl Asked for LockKeysRequest {
 
     /// So it waits for promises before it has any lock, and only as long as its caller does.
     fn reads(&self, id_of: &dyn Fn(&str) -> Option<KeyspaceId>) -> Vec<KeyRange> {
-        let sets = self.keys.iter().filter_map(|set| Some((id_of(&set.keyspace)?, &set.keys)));
-        let keys = sets.flat_map(|(id, keys)| keys.iter().map(move |key| id.encode(key)));
-        keys.map(|key| KeyRange::point(&key)).collect()
+        points(&self.keys, id_of)
     }
 }
 
@@ -422,8 +420,9 @@ impl Asked for CheckRequest {
         read.chain(self.written.iter().map(|set| &*set.keyspace)).collect()
     }
 
+    /// Without `through_ts` the newest: a commit that was acknowledged may still be a promise here.
     fn moment(&self) -> Moment {
-        if self.through_ts == 0 { Moment::Any } else { moment(self.through_ts) }
+        moment(self.through_ts)
     }
 
     fn reads(&self, id_of: &dyn Fn(&str) -> Option<KeyspaceId>) -> Vec<KeyRange> {
@@ -433,8 +432,16 @@ impl Asked for CheckRequest {
             let ranges = set.ranges.iter().filter_map(|range| key_range(Some(range)).ok());
             all.extend(ranges.map(|range| id.range(&range)));
         }
+        all.extend(points(&self.written, id_of));
         all
     }
+}
+
+/// Returns the engine's keys as ranges.
+fn points(sets: &[Keys], id_of: &dyn Fn(&str) -> Option<KeyspaceId>) -> Vec<KeyRange> {
+    let sets = sets.iter().filter_map(|set| Some((id_of(&set.keyspace)?, &set.keys)));
+    let keys = sets.flat_map(|(id, keys)| keys.iter().map(move |key| id.encode(key)));
+    keys.map(|key| KeyRange::point(&key)).collect()
 }
 
 impl Asked for TransactionStatusRequest {

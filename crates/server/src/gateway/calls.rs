@@ -7,6 +7,7 @@ use base::range::successor;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use futures_util::{StreamExt, TryStreamExt};
 use holm::Error;
+use protocol::anchor::of_writes;
 use protocol::error::to_status;
 use protocol::ids;
 use protocol::lifetimes::LIFETIMES;
@@ -44,7 +45,8 @@ impl Gateway {
             true => (id.range(&range), self.left_of(&id.range(&range))?),
             false => self.ranged(id, asked.range.as_ref(), asked.route.as_ref())?,
         };
-        if let Some(behind) = asked.behind.as_ref().filter(|_| shards.len() > 1) {
+        let behind = asked.behind.as_ref().filter(|_| asked.since.is_some());
+        if let Some(behind) = behind.filter(|_| shards.len() > 1) {
             keys.start = keys.start.max(successor(&id.encode(behind)));
             shards = if keys.is_empty() {
                 shards.end - 1..shards.end
@@ -277,6 +279,9 @@ impl Database for Gateway {
                     // Programs that know no anchors may use the name again after a deadlock.
                     false => self.ask_or_give_way(shard, &head, asked.id, asked).await,
                 }
+            }
+            [_, _, ..] if !has_lifetimes && of_writes(&asked.writes).is_none() => {
+                self.commit_reads(&shards, &head, asked).await
             }
             _ => self.commit_in(&shards, &head, asked).await,
         }

@@ -215,7 +215,7 @@ impl Gateway {
         }
         let none = || Ok(Response::new(GetResponse::default()));
         let Some(rows) = self.find_lifetimes().await? else { return none() };
-        if asked.route.is_some() {
+        if asked.route.is_some_and(|route| route.shard != 0) {
             return self.ask(self.find(&rows.encode(&asked.key))?, head, asked).await;
         }
         let (keyspace, key) = lifetimes::named_key(&asked.key).map_err(|error| failed(&error))?;

@@ -177,7 +177,8 @@ fn unknown() -> tonic::Status {
 /// Collects the shards that a transaction touches.
 pub(super) struct Touched<'m> {
     map: &'m Map,
-    found: Vec<usize>,
+    /// Their positions. As ranges, because each of many scans may reach over all shards.
+    found: Vec<Range<usize>>,
 }
 
 impl<'m> Touched<'m> {
@@ -191,8 +192,8 @@ impl<'m> Touched<'m> {
 
     pub(super) fn engine_key(&mut self, key: &[u8]) -> Answered<()> {
         let at = self.map.find(key)?;
-        if self.found.last() != Some(&at) {
-            self.found.push(at);
+        if self.found.last().is_none_or(|last| !last.contains(&at)) {
+            self.found.push(at..at + 1);
         }
         Ok(())
     }
@@ -202,18 +203,22 @@ impl<'m> Touched<'m> {
     }
 
     pub(super) fn engine_range(&mut self, keys: &KeyRange) -> Answered<()> {
-        self.found.extend(self.map.within(keys)?);
+        self.found.push(self.map.within(keys)?);
         Ok(())
     }
 
     /// Returns the shards: the first one if there was no key.
     pub(super) fn all(mut self) -> Answered<Vec<&'m Shard>> {
-        self.found.sort_unstable();
-        self.found.dedup();
-        match self.found.is_empty() {
-            true => Ok(vec![self.map.first()?]),
-            false => Ok(self.found.iter().map(|at| &self.map.shards[*at]).collect()),
+        self.found.sort_unstable_by_key(|found| found.start);
+        let (mut all, mut next) = (Vec::new(), 0);
+        for Range { start, end } in self.found {
+            all.extend((start.max(next)..end).map(|at| &self.map.shards[at]));
+            next = next.max(end);
         }
+        if all.is_empty() {
+            all.push(self.map.first()?);
+        }
+        Ok(all)
     }
 
     /// Returns the only shard, which is the first one if there was no key.
@@ -257,6 +262,19 @@ mod tests {
             copy: None,
         };
         Map::new(bounds.array_windows().enumerate().map(shard).collect())
+    }
+
+    #[test]
+    fn each_shard_is_touched_once_and_a_range_takes_one_entry() {
+        let map = map();
+        let mut touched = Touched::new(&map);
+        touched.key(ORDERS, b"z").unwrap();
+        for keyspace in [PEOPLE, ORDERS, PEOPLE] {
+            touched.range(keyspace, &KeyRange::all()).unwrap();
+        }
+        assert_eq!(touched.found.len(), 4);
+        let shards = touched.all().unwrap().into_iter().map(|shard| shard.place.shard);
+        assert_eq!(shards.collect::<Vec<_>>(), [2, 3, 4]);
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! leader, the past can still be read. Other reads of single keys go to the leader at once, if
 //! there is one: the question would take as long as the answer.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -62,11 +63,11 @@ impl Gateway {
                 || (message.is_large() || self.node.is_past(ts)) && !copy.is_resting()
         };
         let own = shard.copy.as_ref().filter(is_wanted)?;
-        let mut known = Vec::new();
+        let mut known = HashMap::new();
         for name in message.keyspaces() {
-            known.push((name, self.keyspace(name).await.ok()?));
+            known.insert(name, self.keyspace(name).await.ok()?);
         }
-        let id_of = |name: &str| known.iter().find(|(of, _)| *of == name).map(|(_, id)| *id);
+        let id_of = |name: &str| known.get(name).copied();
         let ranges = message.reads(&id_of as &dyn Fn(&str) -> Option<KeyspaceId>);
         if ranges.iter().all(KeyRange::is_empty) {
             return None;

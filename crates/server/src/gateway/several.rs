@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use base::limits::TRANSACTION_SHARDS_MAX;
+use base::limits::{KEY_BYTES_MAX, TRANSACTION_SHARDS_MAX};
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -15,7 +15,7 @@ use protocol::v1;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Response, Status};
-use transaction::check::{check_key, check_value};
+use transaction::check::{check_key, check_label, check_value};
 use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
@@ -119,6 +119,31 @@ impl Gateway {
         call.label.clone_from(&asked.label);
         let answer = self.commit_admitted(shards, head, asked, &mut call).await;
         call.end_with(answer)
+    }
+
+    /// Commits a transaction that has only read, in these shards: at its read timestamp.
+    pub(super) async fn commit_reads(
+        &self,
+        shards: &[&Shard],
+        head: &Head,
+        asked: v1::CommitRequest,
+    ) -> Answered<Response<v1::CommitResponse>> {
+        let (asked, call) = self.admit(head, Operation::Commit, Needs::Old, asked)?;
+        let answer = async {
+            let id = named(asked.id).map_err(|error| to_status(&error))?;
+            has_read(&asked).map_err(|error| to_status(&error))?;
+            if asked.has_locks {
+                // Other nodes may have taken them.
+                self.note_locks(asked.id);
+            }
+            let (asked, newest) = (Timestamp::from_raw(asked.read_ts), self.now(head).await?);
+            if asked > newest {
+                return Err(to_status(&Error::InTheFuture { asked, newest }));
+            }
+            self.release_in(shards.iter().copied(), id);
+            Ok(Response::new(v1::CommitResponse { commit_ts: asked.raw(), pause_ms: 0 }))
+        };
+        call.end_with(answer.await)
     }
 
     async fn commit_admitted(
@@ -296,6 +321,7 @@ impl Gateway {
     ) -> Answered<WideCommit> {
         let id = txn_id(asked.id);
         let has_read = has_read(&asked).map_err(|error| to_status(&error))?;
+        check_label(Some(&asked.label)).map_err(|error| to_status(&error))?;
         let mut commit = WideCommit {
             id,
             read_ts: if has_read { Timestamp::from_raw(asked.read_ts) } else { id.start },
@@ -307,7 +333,9 @@ impl Gateway {
         };
         for v1::ReadSet { keyspace, keys, ranges } in asked.reads {
             let id = self.keyspace(&keyspace).await?;
-            keys.iter().for_each(|key| commit.reads.add_point(id.encode(key).into()));
+            // A longer key cannot change, and would go through the logs of the shards.
+            let keys = keys.iter().filter(|key| key.len() <= KEY_BYTES_MAX);
+            keys.for_each(|key| commit.reads.add_point(id.encode(key).into()));
             for range in &ranges {
                 commit.reads.add_scanned(id, &range_of(Some(range))?);
             }
