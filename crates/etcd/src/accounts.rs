@@ -171,7 +171,7 @@ impl Accounts {
                 self.users.insert(name.clone(), user);
             }
             Change::DeleteUser(name) => {
-                refuse_if(is_needed(name), refusal::ROOT_IS_NEEDED)?;
+                refuse_if(is_needed(name), refusal::WRONG_ACCOUNTS)?;
                 self.users.remove(name).ok_or(refusal::USER_NOT_FOUND)?;
             }
             Change::SetPassword { name, password } => {
@@ -185,7 +185,7 @@ impl Accounts {
                 user.roles.insert(role.clone());
             }
             Change::RevokeRole { user, role } => {
-                refuse_if(is_needed(user) && role == ROOT, refusal::ROOT_IS_NEEDED)?;
+                refuse_if(is_needed(user) && role == ROOT, refusal::WRONG_ACCOUNTS)?;
                 refuse_if(!self.user(user)?.roles.remove(role), refusal::ROLE_NOT_GRANTED)?;
             }
             Change::AddRole(name) => {
@@ -194,7 +194,7 @@ impl Accounts {
                 self.roles.insert(name.clone(), Role::default());
             }
             Change::DeleteRole(name) => {
-                refuse_if(is_needed(name), refusal::ROOT_IS_NEEDED)?;
+                refuse_if(is_needed(name), refusal::WRONG_ACCOUNTS)?;
                 self.roles.remove(name).ok_or(refusal::ROLE_NOT_FOUND)?;
                 self.users.values_mut().for_each(|user| _ = user.roles.remove(name));
             }

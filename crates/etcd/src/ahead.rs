@@ -8,6 +8,7 @@
 //! restart there are thousands.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use base::Timestamp;
@@ -17,7 +18,7 @@ use crate::row::Revisions;
 use crate::store::{Store, read, revisions_between};
 
 /// Revisions whose rows are read at once, and the bytes of those rows, at most.
-const REVISIONS_MAX: i64 = 1024;
+const REVISIONS_MAX: usize = 1024;
 const BYTES_MAX: usize = 4 << 20;
 
 /// The limit in bytes of the first read, and of a read after one whose rows were mostly unused.
@@ -39,15 +40,26 @@ struct Rows {
 
 /// The rows of all watches that catch up, while there is one.
 #[derive(Default)]
-pub(crate) struct SharedRows(Mutex<Weak<tokio::sync::Mutex<Rows>>>);
+pub(crate) struct SharedRows {
+    rows: Mutex<Weak<tokio::sync::Mutex<Rows>>>,
+    /// The bytes of rows for each revision, in the last read of any watch that found some.
+    revision_bytes: AtomicUsize,
+}
 
 impl SharedRows {
     /// As [`Ahead::at`], with these rows.
     pub(crate) fn ahead(&self, next: i64) -> Ahead {
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
         let rows = shared.upgrade().unwrap_or_default();
         *shared = Arc::downgrade(&rows);
         Ahead { rows, ..Ahead::at(next) }
+    }
+
+    /// Returns how many revisions have rows of about so many bytes. A read asks for no more,
+    /// because a server sends megabytes ahead of a reader that stops early.
+    fn revisions_in(&self, bytes: usize) -> i64 {
+        let revision_bytes = self.revision_bytes.load(Ordering::Relaxed).max(1);
+        (bytes / revision_bytes).min(REVISIONS_MAX) as i64
     }
 }
 
@@ -131,15 +143,19 @@ impl Ahead {
         {
             first = *end;
         }
-        let range = revisions_between(first, first.saturating_add(REVISIONS_MAX));
-        let (mut rows, mut bytes) = (now.changes(&store.revisions, range, None), 0);
+        let last = first.saturating_add(store.replayed.revisions_in(bytes_max));
+        let mut rows = now.changes(&store.revisions, revisions_between(first, last), None);
+        let mut bytes = 0;
         while bytes < bytes_max
             && let Some(row) = rows.try_next().await?
         {
             let value = row.value.unwrap_or_default();
             bytes += value.len();
             let Ok(revisions) = read::<Revisions>(&value).map(Arc::new) else { continue };
-            kept.stretches.insert(first, revisions.last.saturating_add(1));
+            let end = revisions.last.saturating_add(1);
+            let revision_bytes = bytes / end.abs_diff(first).max(1) as usize;
+            store.replayed.revision_bytes.store(revision_bytes, Ordering::Relaxed);
+            kept.stretches.insert(first, end);
             self.own.insert(row.timestamp, revisions.clone());
             if kept.by_commit.insert(row.timestamp, revisions).is_none() {
                 kept.bytes += value.len() + ROW_BYTES;
@@ -157,7 +173,54 @@ fn next_bytes_max((rows, bytes_max): (usize, usize), unused: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use holm_client::Database;
+
     use super::*;
+    use crate::row::{Overwritten, Record};
+    use crate::store::write;
+
+    /// Returns a store with a transaction for each revision from 2 on, and their timestamps. The
+    /// row of each has an overwritten value of the given length.
+    async fn stored(directory: &tempfile::TempDir, lengths: &[usize]) -> (Store, Vec<Timestamp>) {
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let store = Store::open(db).await.unwrap();
+        let mut commits = Vec::new();
+        for (revision, length) in (2_u64..).zip(lengths) {
+            let record = Record { value: vec![7; *length], ..Record::default() };
+            let overwritten = vec![Overwritten { key: b"hot".into(), record }];
+            let row = write(&Revisions { overwritten, ..Revisions::until(revision as i64) });
+            let put = store.db.put(&store.revisions, typed::encode(&revision), row.unwrap());
+            commits.push(put.await.unwrap());
+        }
+        (store, commits)
+    }
+
+    #[tokio::test]
+    async fn a_watch_that_uses_all_rows_needs_few_reads_whatever_their_length() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, commits) = stored(&directory, &[[BYTES_MIN / 2; 60], [1; 60]].concat()).await;
+        let mut ahead = Ahead::at(2);
+        for (revision, commit) in (2..).zip(commits) {
+            let row = ahead.revisions_at(&store, commit).await.unwrap().unwrap();
+            assert_eq!(row.last, revision);
+            ahead.next = revision + 1;
+        }
+        assert!(ahead.reads <= 7, "{} reads", ahead.reads);
+    }
+
+    /// Each quiet watch had the server send 4 MiB of another key's values for one deletion.
+    #[tokio::test]
+    async fn after_a_read_of_long_rows_other_watches_ask_for_few_revisions() {
+        let directory = tempfile::tempdir().unwrap();
+        let lengths = [&[BYTES_MIN / 8; 20][..], &[1; 20]].concat();
+        let (store, commits) = stored(&directory, &lengths).await;
+        for (at, expected) in [(0, 6..=8), (20, 500..=1024)] {
+            let mut ahead = store.replayed.ahead(2 + at as i64);
+            ahead.revisions_at(&store, commits[at]).await.unwrap().unwrap();
+            let asked = store.replayed.revisions_in(BYTES_MIN);
+            assert!(expected.contains(&asked), "{asked} revisions");
+        }
+    }
 
     #[test]
     fn reads_grow_only_while_most_of_their_rows_are_used() {

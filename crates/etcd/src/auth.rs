@@ -230,6 +230,10 @@ impl pb::auth_server::Auth for Api {
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.get_ref().clone();
         let authpb::Permission { perm_type, key, range_end } =
             perm.ok_or(refusal::PERMISSION_NOT_GIVEN)?;
+        // Otherwise a script with an empty variable would give a right to all keys.
+        if key.is_empty() || Span::new(&key, &range_end).is_empty() {
+            return Err(refusal::WRONG_ACCOUNTS.into());
+        }
         let permission = Permission { kind: perm_type, key, end: range_end };
         let header = self.change(&request, Change::Grant { role: name, permission }).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))

@@ -137,24 +137,7 @@ pub async fn import(
     source: &Source,
     progress: &mut (dyn FnMut(u64) + Send),
 ) -> Result<Imported> {
-    let store = Store::open(db.clone()).await?;
-    let now = store.db.snapshot().await?;
-    let head = store.head(&now).await?;
-    let origin = origin(&store, &now).await?;
-    let number = now.get(&store.revisions, typed::encode(&IMPORTS)).await?;
-    let mut target = Target {
-        store,
-        head,
-        number,
-        keys: 0,
-        deleted: 0,
-        portion: Portion::default(),
-        progress,
-        is_continued: false,
-        attached: HashMap::new(),
-        is_empty: false,
-        newest: Newest::default(),
-    };
+    let (mut target, origin) = Target::open(db, progress).await?;
     match source {
         Source::File(path) => {
             target.look(false).await?;
@@ -190,7 +173,31 @@ struct Target<'p> {
 /// A changed key, and its row unless it was deleted.
 type Change = (Vec<u8>, Option<KeyValue>);
 
-impl Target<'_> {
+impl<'p> Target<'p> {
+    /// Returns it with the origin of the last import.
+    async fn open(
+        db: &Database,
+        progress: &'p mut (dyn FnMut(u64) + Send),
+    ) -> Result<(Target<'p>, Option<Origin>)> {
+        let store = Store::open(db.clone()).await?;
+        let now = store.db.snapshot().await?;
+        let origin = origin(&store, &now).await?;
+        let target = Target {
+            head: store.head(&now).await?,
+            number: now.get(&store.revisions, typed::encode(&IMPORTS)).await?,
+            store,
+            keys: 0,
+            deleted: 0,
+            portion: Portion::default(),
+            progress,
+            is_continued: false,
+            attached: HashMap::new(),
+            is_empty: false,
+            newest: Newest::default(),
+        };
+        Ok((target, origin))
+    }
+
     /// Checks that nothing was written here, unless the last write was an import from this source.
     async fn look(&mut self, is_from_source: bool) -> Result<()> {
         if self.head.revision > Head::default().revision && !is_from_source {
@@ -401,14 +408,19 @@ impl Target<'_> {
         let new = new.map(|(id, ttl)| (*id, Some(Lease::new(*ttl))));
         let changes: Vec<(i64, Option<Lease>)> = gone.chain(new).collect();
         for part in changes.chunks(ROWS_TOGETHER) {
-            let mut batch = self.batch();
-            for (id, lease) in part {
-                batch = match lease {
-                    Some(lease) => batch.put(&store.leases, typed::encode(id), write(lease)?),
-                    None => batch.delete(&store.leases, typed::encode(id)),
-                };
+            // An import without changes has not kept clients from writing keys with these leases.
+            loop {
+                let (_, mut batch) = self.unchanged().await?;
+                for (id, lease) in part {
+                    batch = match lease {
+                        Some(lease) => batch.put(&store.leases, typed::encode(id), write(lease)?),
+                        None => batch.delete(&store.leases, typed::encode(id)),
+                    };
+                }
+                if store.db.execute(batch).await?.is_committed() {
+                    break;
+                }
             }
-            self.commit(batch).await?;
         }
         Ok(())
     }
@@ -478,6 +490,27 @@ fn check_length(part: &str, key: &[u8], bytes: usize, limit: usize) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::login::Caller;
+    use crate::proto::etcdserverpb::PutRequest;
+    use crate::turn::Ask;
+    use crate::writer::Writer;
+
+    /// It failed only after it had replaced the leases, so the keys of clients ended.
+    #[tokio::test]
+    async fn an_import_leaves_the_leases_alone_once_a_client_has_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
+        let progress = &mut |_| {};
+        let (mut target, _) = Target::open(&db, progress).await.unwrap();
+        target.look(false).await.unwrap();
+        let (store, lease) = (target.store.clone(), Lease::new(3600));
+        db.put(&store.leases, typed::encode(&7_i64), write(&lease).unwrap()).await.unwrap();
+        let put = PutRequest { key: b"lock".into(), lease: 7, ..PutRequest::default() };
+        Writer::start(store.clone()).ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        let ended = target.end(1, &BTreeMap::new(), None).await;
+        assert!(matches!(ended, Err(ImportError::HasData { .. })), "{ended:?}");
+        assert_eq!(store.leases(&db.snapshot().await.unwrap()).await.unwrap(), [(7, lease)]);
+    }
 
     #[test]
     fn a_key_that_is_too_long_is_named() {

@@ -38,7 +38,7 @@ refusals! {
     NO_USERS FailedPrecondition "authentication is not enabled"
     NO_ROOT_USER FailedPrecondition "root user does not exist"
     NO_ROOT_ROLE FailedPrecondition "root user does not have root role"
-    ROOT_IS_NEEDED InvalidArgument "invalid auth management"
+    WRONG_ACCOUNTS InvalidArgument "invalid auth management"
     USER_EXISTS FailedPrecondition "user name already exists"
     USER_EMPTY InvalidArgument "user name is empty"
     USER_NOT_FOUND FailedPrecondition "user name not found"

@@ -41,6 +41,11 @@ async fn a_transaction_inside_another_needs_the_same_rights() {
     call("auth/role/add", None, json!({ "name": "r" })).await;
     let own = json!({ "name": "r", "perm": { "permType": "READWRITE", "key": "own" } });
     call("auth/role/grant", None, own).await;
+    for (key, end) in [("", "\0"), ("z", "a"), ("a", "a")] {
+        let wrong = json!({ "name": "r", "perm": { "key": key, "range_end": end } });
+        let refused = call("auth/role/grant", None, wrong).await.to_string();
+        assert!(refused.contains("invalid auth management"), "{refused}");
+    }
     call("auth/user/grant", None, json!({ "user": "ada", "role": "r" })).await;
     call("auth/enable", None, json!({})).await;
     let login = call("auth/authenticate", None, json!({ "name": "ada", "password": "ada" })).await;
