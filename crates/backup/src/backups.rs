@@ -433,13 +433,13 @@ impl Backups {
         // Listed first: what is named later is still there, or new.
         let parts = self.place.list(PARTS).await?;
         let mut named: BTreeSet<String> = BTreeSet::new();
-        for unfinished in self.unfinished_sets().await? {
+        let oldest = Utc::now() - STRAY_AFTER;
+        for unfinished in self.unfinished_sets(oldest).await? {
             named.extend(unfinished.parts.into_iter().map(|part| part.name));
         }
         for set in self.stored_sets().await? {
             named.extend(set.parts.into_iter().map(|part| part.name));
         }
-        let oldest = Utc::now() - STRAY_AFTER;
         let mut bytes = 0;
         for folder in [SETS, PARTS, UNFINISHED] {
             self.place.sweep(folder, oldest.into()).map_err(|error| Error::Place {

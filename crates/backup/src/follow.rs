@@ -94,11 +94,15 @@ impl Backups {
         let (mut is_stopping, mut can_watch) = (false, true);
         let mut begin = options.clone();
         let all = SaveOptions { is_full: true, ..options.clone() };
-        let mut full: Full<'_> = None;
+        let (mut full, mut full_from): (Full<'_>, _) = (None, Instant::now());
         let (mut copy_attempts, mut in_doubt) = (0, None);
         loop {
             let run = async {
                 backups.settle(db, &mut in_doubt, options.kept_for).await?;
+                if full.is_some() && !(can_watch && spaces(db).await?.len() <= WATCHED_MAX) {
+                    // Without a log it is not continued, and would keep its moment for good.
+                    full = None;
+                }
                 let stop = &mut stop;
                 let begun = backups.begin(
                     db,
@@ -118,9 +122,9 @@ impl Backups {
                                 (follower.full_bytes, follower.changed_bytes) = (set.weight(), 0);
                                 told(Ok(&set));
                             }
-                            // It is begun again after the next step.
                             Err(error) => {
                                 follower.needs_full = true;
+                                full_from = Instant::now() + AGAIN_AFTER;
                                 told(Err(&error));
                             }
                         },
@@ -132,7 +136,8 @@ impl Backups {
                         return Ok(());
                     }
                     let is_worth = is_worth_full(follower.full_bytes, follower.changed_bytes);
-                    if full.is_none() && (std::mem::take(&mut follower.needs_full) || is_worth) {
+                    let may_begin = full.is_none() && Instant::now() >= full_from;
+                    if may_begin && (std::mem::take(&mut follower.needs_full) || is_worth) {
                         full =
                             Some(self.save_since(db, None, &all).map_ok(|saved| saved.0).boxed());
                     }
@@ -306,6 +311,13 @@ impl Follower<'_> {
         let until = self.db.now().await?;
         // One that is not there yet has no changes up to `until`.
         let keyspaces = spaces(self.db).await?;
+        if keyspaces.len() > WATCHED_MAX && !is_last {
+            // Their watches would be missing for the clients of the server.
+            let what = format!(
+                "there are more than {WATCHED_MAX} keyspaces now, so one moment a minute is kept"
+            );
+            return Err(Error::Place { place: self.backups.place.name().into(), what });
+        }
         let mut before = self.log.bytes();
         let mut quiet_since = self.at;
         while self.at < until {

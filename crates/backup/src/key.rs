@@ -35,8 +35,11 @@ impl Key {
     /// `Place` if it cannot be read, `Invalid` if it holds something else.
     pub fn read(path: &Path) -> Result<Key> {
         let place = path.display().to_string();
-        let file = std::fs::read(path)
-            .map_err(|error| Error::Place { place: place.clone(), what: error.to_string() })?;
+        let file = std::fs::read(path).map_err(|error| match Key::parse(&place) {
+            // The error goes to logs, so it must not repeat the name.
+            Ok(_) => Error::Invalid("name a file with the key, not the key itself".into()),
+            Err(_) => Error::Place { place: place.clone(), what: error.to_string() },
+        })?;
         Key::parse(base::text::ascii_lines(&file).trim()).map_err(|_| {
             Error::Invalid(format!(
                 "{place}: a key is 64 hexadecimal digits: `openssl rand -hex 32` makes one"

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::Timestamp;
+use chrono::{DateTime, Utc};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt, StreamExt};
 use holm_client::{Bytes, ChangedRow, Database, Keyspace, Snapshot};
@@ -212,12 +213,15 @@ impl Backups {
         Ok((writer.finish().await?, has_gone_on))
     }
 
-    /// Returns what is there of backups that are not finished.
-    pub(crate) async fn unfinished_sets(&self) -> Result<Vec<Set>> {
+    /// Returns what is there of backups that are not finished. A note that cannot be read is left
+    /// out if it is older than `stray_before`: it would stop every pruning.
+    pub(crate) async fn unfinished_sets(&self, stray_before: DateTime<Utc>) -> Result<Vec<Set>> {
         let mut found = Vec::new();
         for file in self.place.descriptions(UNFINISHED).await? {
-            let read = self.read::<Unfinished>(&format!("{UNFINISHED}/{}", file.name)).await?;
-            found.extend(read.map(|unfinished| unfinished.set));
+            match self.read::<Unfinished>(&format!("{UNFINISHED}/{}", file.name)).await {
+                Err(Error::Damaged { .. }) if file.changed < stray_before => {}
+                read => found.extend(read?.map(|unfinished| unfinished.set)),
+            }
         }
         Ok(found)
     }
@@ -604,7 +608,7 @@ mod tests {
             writer.write("keys", Some(Bytes::copy_from_slice(&[n])));
             // Returns when at most two files are being written.
             writer.step("keys", None).await.unwrap();
-            let sets = backups.unfinished_sets().await.unwrap();
+            let sets = backups.unfinished_sets(DateTime::UNIX_EPOCH).await.unwrap();
             noted_parts.push(sets.first().map_or(0, |set| set.parts.len()));
         }
         assert!((1..=3).contains(&noted_parts[9]), "{noted_parts:?}");

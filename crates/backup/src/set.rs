@@ -161,7 +161,8 @@ pub(crate) fn lead(sets: &[Set], to: Option<Timestamp>) -> Result<Vec<&Set>> {
         way.push(next);
     }
     match to {
-        Some(to) if at < to => {
+        // A date stands for the end of its millisecond, and backups are listed by their dates.
+        Some(to) if at < to && to != time::end_of_ms(at.wall_ms()) => {
             let later = sets.iter().map(|set| set.through).filter(|ts| *ts > to).min();
             Err(Error::Invalid(match later {
                 Some(later) => format!(
@@ -274,6 +275,10 @@ pub(crate) mod tests {
             let error = way(Some(to)).unwrap_err().to_string();
             assert!(error.contains(said), "{to}: {error}");
         }
+        assert_eq!(
+            way(Some(time::parse(&time::show(sets[6].through)).unwrap().raw())).ok(),
+            way(None).ok()
+        );
         assert!(lead(&[], None).unwrap_err().to_string().contains("no backup here"));
         let text = serde_json::to_string(&sets[3]).unwrap();
         assert_eq!(serde_json::from_str::<Set>(&text).unwrap(), sets[3]);

@@ -17,7 +17,12 @@ pub fn show(ts: Timestamp) -> String {
 pub fn parse(text: &str) -> Option<Timestamp> {
     let date = DateTime::parse_from_rfc3339(text).ok()?;
     let ms = u64::try_from(date.timestamp_millis()).ok()?;
-    Some(Timestamp::from_parts(ms.min(Timestamp::MAX.wall_ms()), u64::MAX))
+    Some(end_of_ms(ms))
+}
+
+/// Returns the last timestamp of a millisecond.
+pub(crate) fn end_of_ms(ms: u64) -> Timestamp {
+    Timestamp::from_parts(ms.min(Timestamp::MAX.wall_ms()), u64::MAX)
 }
 
 /// Returns the timestamp of some time ago, by this machine's clock.

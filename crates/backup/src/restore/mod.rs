@@ -174,6 +174,7 @@ impl Backups {
             keyspace: only.map_or(target, |only| &only.keyspace).to_string(),
             prefix: only.map_or(Vec::new(), |only| only.prefix.clone()),
             is_newest: options.to.is_none(),
+            is_only: only.is_some(),
             base: None,
             run: String::new(),
         }
@@ -192,7 +193,7 @@ impl Backups {
             let name = String::from_utf8_lossy(row.key()).into_owned();
             let Ok(found) = serde_json::from_slice::<Note>(row.value()) else { continue };
             let Some(to) = found.to.parse().ok().map(Timestamp::from_raw) else { continue };
-            let is_wanted = options.only.as_ref().is_none_or(|only| only.into == name);
+            let is_wanted = options.only.as_ref().map_or(!found.is_only, |only| only.into == name);
             let is_then = options.to.is_none_or(|wanted| wanted == to);
             let goes_on = is_wanted && is_then && self.note(&name, options, to).goes_on_as(&found);
             if !goes_on {
@@ -258,6 +259,13 @@ impl Backups {
                          --into NAME), or into a new directory",
                         base::text::shell_word(name)
                     ),
+                    Some(Note { is_only: true, keyspace, .. }) if options.only.is_none() => {
+                        format!(
+                            "the keyspace {into:?} is left of a restore with --only {}: delete its \
+                         rows (with --keyspace, `delete --all`), or go on with that one",
+                            base::text::shell_word(&keyspace)
+                        )
+                    }
                     Some(Note { to: then, is_newest, .. }) if then != to.to_string() => format!(
                         "the keyspace {into:?} is left of a restore to another moment: delete its \
                          rows (with --keyspace, `delete --all`), or go on with that one ({})",

@@ -26,6 +26,9 @@ pub(super) struct Note {
     pub(super) prefix: Vec<u8>,
     /// Whether the newest moment was wanted, and not a certain one.
     pub(super) is_newest: bool,
+    /// Whether only this keyspace was wanted. A restore of all keyspaces must not take its moment.
+    #[serde(default)]
+    pub(super) is_only: bool,
     /// The timestamp of the full backup with which it begins; none from earlier programs. A later
     /// one would not delete all that this one has written.
     #[serde(default)]
@@ -38,7 +41,8 @@ pub(super) struct Note {
 impl Note {
     /// Returns true if the rows of this restore do not get in the way of another.
     pub(super) fn goes_on_as(&self, other: &Note) -> bool {
-        Note { base: self.base.or(other.base), run: other.run.clone(), ..self.clone() } == *other
+        let (base, run, is_only) = (self.base.or(other.base), other.run.clone(), other.is_only);
+        Note { base, run, is_only, ..self.clone() } == *other
     }
 }
 

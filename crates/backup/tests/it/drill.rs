@@ -412,6 +412,30 @@ async fn a_restore_that_was_given_up_decides_nothing_for_the_next() {
     assert_eq!(backups.restore(&db, &to(None)).await.unwrap().timestamp, newest.through);
 }
 
+/// All keyspaces were restored as of its old moment.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_restore_of_one_keyspace_decides_nothing_for_one_of_all() {
+    let mut world = World::new(9).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    let mut sets = Vec::new();
+    for _ in 0..2 {
+        world.work(50).await;
+        sets.push(backups.save(&world.db, &SaveOptions::default()).await.unwrap());
+    }
+    let db = Database::open(&world.target("restored")).await.unwrap();
+    let changes = world.target(&format!("b/parts/{}-000000", sets[1].id));
+    let only = Selection { keyspace: "ordered".into(), into: "ordered".into(), prefix: Vec::new() };
+    let only = RestoreOptions { only: Some(only), ..RestoreOptions::default() };
+    std::fs::rename(&changes, world.target("aside")).unwrap();
+    backups.restore(&db, &only).await.unwrap_err();
+    std::fs::rename(world.target("aside"), &changes).unwrap();
+    world.work(50).await;
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    let said = backups.restore(&db, &RestoreOptions::default()).await.unwrap_err().to_string();
+    assert!(said.contains("--only ordered"), "{said}");
+    assert_eq!(backups.restore(&db, &only).await.unwrap().timestamp, sets[1].through);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_that_is_stopped_before_its_end_says_so() {
     let world = World::new(10).await;

@@ -59,6 +59,30 @@ async fn a_backup_that_goes_on_notices_what_is_deleted() {
     assert!(said.contains("the backups that were here are gone"), "{said}");
 }
 
+/// It took a watch for each, until the server had none left for its clients.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_goes_on_gives_its_watches_up_once_there_are_many_keyspaces() {
+    let (world, backups, _) = saved(1).await;
+    let create = async || {
+        for number in 0..500 {
+            world.db.keyspace(&format!("k{number}")).await.unwrap();
+        }
+    };
+    let said = error_after(&backups, &world.db, create).await;
+    assert!(said.contains("more than 500 keyspaces"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_note_that_cannot_be_read_does_not_stop_a_pruning() {
+    let (world, backups, _) = saved(2).await;
+    let note = world.target("b/unfinished/1.json");
+    std::fs::create_dir_all(world.target("b/unfinished")).unwrap();
+    std::fs::write(&note, "x").unwrap();
+    std::fs::File::open(&note).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    backups.prune(Duration::from_secs(60)).await.unwrap();
+    assert!(!Path::new(&note).exists());
+}
+
 /// Restores had rows that the cluster had lost, and lacked those whose deletion it had lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_backup_after_a_recovery_is_full() {
