@@ -88,6 +88,12 @@ fn create(
     usages: Vec<ExtendedKeyUsagePurpose>,
 ) -> Result<(), Error> {
     let (trusted, authority) = read_authority(folder)?;
+    let copy = out.join("ca.crt");
+    if read_pem(&copy).is_ok_and(|there| certificate_of(authority.key(), &there).is_none()) {
+        let signer = folder.join("ca.crt");
+        let what = format!("it lacks the authority that signs: add {} to it", signer.display());
+        return Err(Error::new(&copy, what));
+    }
     let wrong = |error| Error::new(folder, error);
     let mut params = params(folder, name, names)?;
     params.extended_key_usages = usages;
@@ -96,7 +102,6 @@ fn create(
     let certificate = params.signed_by(&key, &authority).map_err(wrong)?;
     fs::create_dir_all(out).map_err(|error| Error::new(out, error))?;
     write(out, file, &certificate.pem(), &key)?;
-    let copy = out.join("ca.crt");
     match copy.exists() {
         true => Ok(()),
         false => write_new(&copy, &trusted, 0o644),
@@ -115,16 +120,20 @@ fn read_authority(folder: &Path) -> Result<(Vec<u8>, Issuer<'static, KeyPair>), 
         let hint = "a key in PKCS #8 is wanted, as from `openssl pkcs8 -topk8 -nocrypt`";
         Error::new(&key_path, format!("{error}: {hint}"))
     })?;
-    let is_of_key = |certificate: &CertificateDer<'_>| {
-        parse_x509_certificate(certificate)
-            .is_ok_and(|(_, it)| *it.public_key().subject_public_key.data == *key.public_key_raw())
-    };
-    let found = CertificateDer::pem_slice_iter(&trusted).flatten().find(is_of_key);
-    let found = found.ok_or_else(|| {
+    let found = certificate_of(&key, &trusted).ok_or_else(|| {
         Error::new(&key_path, "it belongs to another authority than ca.crt: bring the right one")
     })?;
     let authority = Issuer::from_ca_cert_der(&found, key);
     Ok((trusted, authority.map_err(|error| Error::new(&trusted_path, error))?))
+}
+
+/// Returns the one of some certificates that belongs to a key.
+fn certificate_of(key: &KeyPair, pem: &[u8]) -> Option<CertificateDer<'static>> {
+    let is_of_key = |certificate: &CertificateDer<'_>| {
+        parse_x509_certificate(certificate)
+            .is_ok_and(|(_, it)| *it.public_key().subject_public_key.data == *key.public_key_raw())
+    };
+    CertificateDer::pem_slice_iter(pem).flatten().find(is_of_key)
 }
 
 fn params(folder: &Path, name: &str, names: Vec<String>) -> Result<CertificateParams, Error> {

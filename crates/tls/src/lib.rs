@@ -309,6 +309,8 @@ mod tests {
         let other = folder.join("other");
         create_authority(&other).unwrap();
         let new = std::fs::read(other.join("ca.crt")).unwrap();
+        let refused = create_client_in(&other, &folder, "app").unwrap_err().to_string();
+        assert!(refused.contains("lacks the authority"), "{refused}");
         std::fs::write(folder.join("ca.crt"), [new, old].concat()).unwrap();
         assert_eq!(NodeCerts::open(&folder).unwrap().server().alpn_protocols, [HTTP2.to_vec()]);
         certs.refresh().unwrap();
