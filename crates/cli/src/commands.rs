@@ -41,12 +41,26 @@ use clap::{Arg, Args};
 use crate::args::{Cli, Command, Global};
 use crate::exit::{self, Result};
 use crate::output::Output;
-use crate::target::Target;
+use crate::target::{DEFAULT_KEYSPACE, Target};
 
 /// The state that every command gets.
 pub(crate) struct Context {
     pub(crate) target: Target,
     pub(crate) output: Output,
+}
+
+impl Context {
+    /// Returns the keyspace that `--keyspace` names, unless that is the default.
+    fn named_keyspace(&self) -> Option<&str> {
+        Some(&self.target.keyspace[..]).filter(|name| *name != DEFAULT_KEYSPACE)
+    }
+
+    /// Warns if `--keyspace` is given to a command that takes all keyspaces.
+    fn warn_of_keyspace(&self, instead: &str) {
+        if self.named_keyspace().is_some() {
+            exit::say(&format!("--keyspace has no effect here: {instead}"));
+        }
+    }
 }
 
 /// Returns global flags hidden from the help of a command that does not use them. The command still

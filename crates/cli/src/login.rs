@@ -44,7 +44,10 @@ pub(crate) fn log_in(
     };
     let password = match (text("HOLM_PASSWORD")?, variable("HOLM_PASSWORD_FILE")) {
         (Some(password), _) => password,
-        (None, Some(file)) => FILE.get(Path::new(&file), first_line_of)?,
+        (None, Some(file)) => {
+            let wrong = |what| Failure::usage(format!("HOLM_PASSWORD_FILE: {what}"));
+            FILE.get(&server::paths::given(&file).map_err(wrong)?, first_line_of)?
+        }
         (None, None) => match TYPED.get() {
             Some(typed) => typed.clone(),
             None => {
@@ -97,9 +100,12 @@ fn first_line_of(path: &Path) -> Result<String> {
 }
 
 fn first_line(from: impl Read + 'static, place: &str) -> Result<String> {
-    let mut line = String::new();
-    let read = decoded(from).and_then(|text| BufReader::new(text).read_line(&mut line));
+    let mut line = Vec::new();
+    let read = decoded(from).and_then(|text| BufReader::new(text).read_until(b'\n', &mut line));
     read.map_err(|error| Failure::new(format!("{place}: {error}")))?;
+    let line = String::from_utf8(line).map_err(|_| {
+        Failure::new(format!("{place}: the password is not UTF-8: save it as that"))
+    })?;
     let password = line.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches(['\r', '\n']);
     match password.is_empty() {
         true => Err(Failure::usage(format!("{place} has no password in its first line"))),

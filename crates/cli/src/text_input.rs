@@ -18,6 +18,7 @@
 
 pub(crate) mod encoding;
 mod foreign;
+mod gzip;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -25,9 +26,8 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::rc::Rc;
 
-use flate2::read::MultiGzDecoder;
-
 use self::encoding::{ByteOrder, Utf16};
+use self::gzip::Unpacked;
 use crate::exit::{Failure, Result};
 use crate::file_format::is_standard;
 use crate::form::shown;
@@ -75,7 +75,7 @@ impl TextInput {
         let bytes = Counted { bytes, taken: taken.clone() };
         let (head, bytes) = look_ahead(bytes)?;
         let text = if head.starts_with(GZIP) {
-            let (head, bytes) = look_ahead(Unpacked(MultiGzDecoder::new(bytes)))?;
+            let (head, bytes) = look_ahead(Unpacked::new(bytes))?;
             text_of(&head, bytes)?
         } else {
             text_of(&head, bytes)?
@@ -186,23 +186,6 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// A gzip reader with understandable error messages.
-struct Unpacked<R>(MultiGzDecoder<R>);
-
-impl<R: Read> Read for Unpacked<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => {
-                invalid("its gzip data ends too early: the file is cut off, so copy it again")
-            }
-            io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
-                invalid(format!("its gzip data is damaged ({error}): copy the file again"))
-            }
-            _ => error,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -263,6 +246,9 @@ mod tests {
         // Two concatenated gzip files.
         let joined = [gzip(b"a\n"), gzip(b"b\n")].concat();
         assert_eq!(read(&joined), Ok("a\nb\n".to_string()));
+        let padded = [&joined[..], &[0; 20_000]].concat();
+        assert_eq!(read(&padded), Ok("a\nb\n".to_string()));
+        assert!(read(&[&padded[..], b"more than a header"].concat()).is_err());
         for short in ["", "a", "P", "\n", "PK", "[]"] {
             assert_eq!(read(short.as_bytes()), Ok(short.to_string()));
         }

@@ -60,9 +60,7 @@ pub(crate) fn length(text: &str) -> std::result::Result<Duration, String> {
     match quantity::duration(text) {
         None => Err(wanted.to_string()),
         Some(Duration::ZERO) => Err(format!("it would be over at once: {wanted}")),
-        Some(length) if length > LENGTH_MAX => {
-            Err("36500d are the most: leave --for out to hold it until it is released".to_string())
-        }
+        Some(length) if length > LENGTH_MAX => Err("36500d are the most".to_string()),
         Some(length) => Ok(length),
     }
 }

@@ -150,7 +150,11 @@ fn save(context: &mut Context, args: Args) -> Result {
     if args.every.is_some() && !args.follow {
         say("one backup is made: --every has no effect without --follow");
     }
+    context.warn_of_keyspace("a backup has all keyspaces");
     let key = args.key.read()?;
+    if key.is_none() && crate::args::variable("HOLM_BACKUP_KEY").is_some() {
+        say("HOLM_BACKUP_KEY is a setting of servers: only --key-file encrypts this backup");
+    }
     let target = args.target.unwrap_or_default();
     let db = context.target.open()?.asynchronous()?;
     let bar = progress::bytes(None);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde_json::json;
-use server::paths::given;
+use server::paths::{given, refuse_address};
 
 use super::Context;
 use crate::exit::{Failure, Result};
@@ -24,6 +24,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
+    context.warn_of_keyspace("a checkpoint has all keyspaces");
+    refuse_address(&args.directory).map_err(Failure::usage)?;
     let db = context.target.open()?;
     let directory = match &db {
         // A path on the server's machine, where `~` is another directory.

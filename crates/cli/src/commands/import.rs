@@ -28,6 +28,7 @@ mod objects;
 mod record;
 mod rows;
 mod sink;
+mod skipping;
 mod sort;
 mod source;
 mod stop;
@@ -244,7 +245,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let path = &file;
     let spaced = Met::default();
     let skip_bad = args.skip_bad;
-    let mut import = Import { sink, notes, note, path, skip_bad, spaced, bar, is_assumed };
+    let mut import =
+        Import { sink, notes, note, committed: already, path, skip_bad, spaced, bar, is_assumed };
     import.run(&mut source, records, first)?;
     let imported = import.finish(&db, already)?;
     report(context, &imported, already)
@@ -296,6 +298,8 @@ struct Import<'a> {
     notes: Notes<'a>,
     /// The position of the import, including records that the sink still holds.
     note: Note,
+    /// The number of records that are in the database.
+    committed: u64,
     path: &'a Path,
     skip_bad: bool,
     /// Keys that begin or end with a space.
@@ -341,7 +345,7 @@ impl Import<'_> {
             if (self.note.records + self.note.bad).is_multiple_of(BAR_RECORDS) {
                 self.bar.set_position(source.progress().1);
             }
-            next = records.next(source)?;
+            next = records.next(source).map_err(|failure| self.after_failed_read(failure))?;
         }
         self.bar.finish_and_clear();
         if self.note.records == 0 && self.note.bad > 0 {
@@ -363,6 +367,18 @@ impl Import<'_> {
         Ok(())
     }
 
+    /// Adds to an error of the input what is left of it in the database. A checksum stands at the
+    /// end of its file, so that may be wrong.
+    fn after_failed_read(&self, failure: Failure) -> Failure {
+        match self.committed {
+            0 => failure,
+            records => failure.and(&format!(
+                "; {} imported so far, which damage may have changed: import the whole file again",
+                count(records, "record")
+            )),
+        }
+    }
+
     fn remark(&self, what: Option<String>) {
         if let Some(what) = what {
             say(&format!("{}: {what}", shown(self.path)));
@@ -379,7 +395,9 @@ impl Import<'_> {
                     true => Durability::Buffered,
                     false => Durability::Sync,
                 };
-                batch.commit(durability, |txn| self.notes.write(txn, &self.note))
+                batch.commit(durability, |txn| self.notes.write(txn, &self.note))?;
+                self.committed = self.note.records;
+                Ok(())
             }
             Sink::Bulk(_) => Ok(()),
         }

@@ -88,6 +88,7 @@ async fn open(target: &str, key: Option<holm_backup::Key>, to: Option<Moment>) -
 }
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
+    context.warn_of_keyspace("--only restores a single keyspace");
     let key = args.key.read()?;
     let only = args.only.map(|keyspace| Selection {
         into: args.into.unwrap_or_else(|| keyspace.clone()),

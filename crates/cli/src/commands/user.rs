@@ -199,6 +199,12 @@ fn change_rights(
     change: fn(Grant) -> Change,
     done: &str,
 ) -> Result {
+    if what.place.is_none() && context.named_keyspace().is_some() {
+        return Err(Failure::usage(
+            "--keyspace does not limit rights: write the keyspace after them, or leave --keyspace \
+             out for all keyspaces",
+        ));
+    }
     let grants = what.grants()?;
     let db = context.target.open()?;
     // One that is refused does not keep the others from being taken back.

@@ -540,3 +540,39 @@ fn an_import_whose_rows_were_deleted_is_not_continued() {
     assert!(said.code == 0 && said.err.contains("begins anew"), "{said:?}");
     assert_eq!(bed.ok(&["scan"]), "a\t1\nb\t2\n");
 }
+
+/// With `--skip-bad`, all records after the bad one were lost, and the import succeeded.
+#[test]
+fn a_bad_record_between_braces_on_one_line_takes_no_other_with_it() {
+    let list = |first| format!("[ {{\n    \"x\" : {first}\n  }}, {{\n    \"id\" : 9\n  }} ]");
+    let record = |id, more| format!("{{\n  \"id\" : {id},\n  \"list\" : {}\n}}", list(more));
+    let array = |bad| format!("[ {}, {}, {} ]", record(1, "1"), record(2, bad), record(3, "1"));
+    let import = ["import", "-", "--format", "jsonl", "--key", "id", "--value", "id", "--skip-bad"];
+    let bed = Bed::new();
+    let said = bed.holm(&import, array("NaN").as_bytes());
+    assert_eq!((said.code, &bed.ok(&["scan"])[..]), (0, "1\t1\n3\t3\n"), "{said:?}");
+    // Its end cannot be found.
+    let within_a_line = "[{\"id\":1,\n\"x\":NaN}, {\"id\":2,\n\"x\":1}]".to_string();
+    for text in [array("{"), format!("{}\n{}", array("{"), array("1")), within_a_line] {
+        let said = bed.holm(&import, text.as_bytes());
+        assert!(said.code == 1 && said.err.contains("mend the line"), "{said:?}");
+    }
+    let said = bed.holm(&import, b"[\n{\"id\":1},\n{\"id\":NaN},\n{\"id\":3},\n");
+    assert!(said.err.contains("cut off"), "{said:?}");
+}
+
+#[test]
+fn joined_files_may_each_begin_with_a_byte_order_mark_and_a_quote() {
+    let header = "\u{feff}\"id\",\"name\"\r\n";
+    check_table("joined.csv", format!("{header}\"1\",\"Anna\"\r\n{header}\"2\",\"Ben\"\r\n"));
+}
+
+#[test]
+fn an_import_of_a_damaged_archive_says_that_its_rows_may_be_wrong() {
+    let rows: String = (0..20_000).map(|id| format!("{id},100\n")).collect();
+    let mut packed = gzip(format!("key,value\n{rows}").as_bytes());
+    let checksum = packed.len() - 6;
+    packed[checksum] ^= 1;
+    let said = Bed::new().holm(&["import", "-", "--format", "csv", "--batches"], &packed);
+    assert!(said.code == 1 && said.err.contains("damage may have changed"), "{said:?}");
+}

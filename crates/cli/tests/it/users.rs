@@ -283,6 +283,8 @@ fn certificates_name_users() {
     let said = bed.holm(&["revoke", "ada", "write,read", "default/a"], b"");
     assert!(said.code == 1 && said.err.contains("ada has the right no more: read"), "{said:?}");
     assert_eq!(bed.holm(&["grant", "ada", "read", "default\r"], b"").code, 1);
+    // It gave the right to all keyspaces.
+    assert_eq!(bed.holm(&["--keyspace", "orders", "grant", "ada", "read"], b"").code, 2);
     assert!(!bed.ok(&["user"]).contains("default/a"));
     bed.ok(&["grant", "ada", "read", "default/a"]);
     bed.ok(&["revoke", "ada", "read", "default/a"]);

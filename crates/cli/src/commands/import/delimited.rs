@@ -46,6 +46,16 @@ impl Delimited {
                 return Ok(None);
             }
             let is_long = text.len() > RECORD_BYTES_MAX;
+            // A byte-order mark begins each of several joined files, also before a quote.
+            if let Some(rest) = text.strip_prefix(BYTE_ORDER_MARK.as_bytes())
+                && let (End::After(end), Ok(())) =
+                    self.header.dialect.split(rest, is_last, &mut self.row)
+                && self.is_header()
+            {
+                self.headers.on(source.place().line);
+                source.advance(BYTE_ORDER_MARK.len() + end);
+                continue;
+            }
             let (end, fault) = self.header.dialect.split(text, is_last || is_long, &mut self.row);
             let End::After(end) = end else {
                 source.read_more()?;
@@ -119,15 +129,14 @@ impl Delimited {
     /// heading.
     fn repeats_header(&self) -> bool {
         let columns = self.header.columns.len();
+        let may_be_data = columns == 1 || self.is_export() && columns < CSV_COLUMNS.len();
+        !may_be_data && self.is_header()
+    }
+
+    fn is_header(&self) -> bool {
         let first = self.row.get(0).unwrap_or_default();
-        let is_word = columns == 1 && !first.starts_with(BYTE_ORDER_MARK);
-        if is_word || self.is_export() && columns < CSV_COLUMNS.len() {
-            return false;
-        }
-        let first = first.strip_prefix(BYTE_ORDER_MARK).unwrap_or(first);
         let is_separator = first.eq_ignore_ascii_case("sep=") && self.row.len() == 2;
-        is_separator
-            || self.header.is_repeated_by(std::iter::once(first).chain(self.row.iter().skip(1)))
+        is_separator || self.header.is_repeated_by(self.row.iter())
     }
 
     fn record(&self, is_open: bool) -> std::result::Result<Record, Fault> {

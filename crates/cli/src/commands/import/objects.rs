@@ -8,10 +8,7 @@
 //! Line ends of any kind, commas, brackets and byte-order marks between objects are ignored. All
 //! these files are therefore one format, and only one object is held in memory.
 //!
-//! After an invalid object, the next one has to be found. If the object's brackets match within its
-//! line, it ends there. Otherwise the next object begins on a later line that is not indented
-//! further. If more objects follow on the line, the object is not skipped, because the others would
-//! be lost with it.
+//! After an invalid object, [`super::skipping`] finds the next one.
 
 use std::fmt;
 
@@ -23,6 +20,7 @@ use super::keys;
 use super::record::{
     Fault, Item, RECORD_BYTES_MAX, Record, Shape, either, listed, one_more, within_limits,
 };
+use super::skipping::{Passed, line_length, matched, pass_over_record};
 use super::source::{Source, line_ends};
 use crate::exit::Result;
 use crate::file_format::CSV_COLUMNS;
@@ -37,7 +35,8 @@ pub(super) struct Objects {
     arrays: u64,
     /// Whether there was other text before the record on its line.
     shares_line: bool,
-    has_fault: bool,
+    /// Whether text was skipped that may have had the end of an array.
+    has_skipped: bool,
 }
 
 /// What is around a place between objects, for an import that goes on there.
@@ -61,7 +60,7 @@ enum Read {
 impl Objects {
     /// Begins at a place that is inside of these.
     pub(super) fn new(shape: Shape, Around { arrays, shares_line }: Around) -> Objects {
-        Objects { shape, arrays, shares_line, has_fault: false }
+        Objects { shape, arrays, shares_line, has_skipped: false }
     }
 
     /// Returns what is around the next object.
@@ -71,7 +70,7 @@ impl Objects {
 
     pub(super) fn next(&mut self, source: &mut Source) -> Result<Option<Item>> {
         if !self.go_to_object(source)? {
-            let is_cut = std::mem::take(&mut self.arrays) > 0 && !self.has_fault;
+            let is_cut = std::mem::take(&mut self.arrays) > 0 && !self.has_skipped;
             let what = "the file ends, and the array around its records does not: it seems to be \
                         cut off";
             let record = Err(Fault::Cut(what.to_string()));
@@ -187,7 +186,6 @@ impl Objects {
 
     /// Skips an invalid record, up to where the next one may begin.
     fn bad(&mut self, source: &mut Source, line: u64, what: String) -> Result<Option<Item>> {
-        self.has_fault = true;
         let text = source.ahead();
         if let Some(length) = matched(text) {
             source.advance(length);
@@ -197,14 +195,11 @@ impl Objects {
         if self.shares_line && text[1..line_length(text).max(1)].contains(&b'{') {
             return Ok(Some(Item { line, record: Err(Fault::Rest(what)) }));
         }
-        let is_object = text.starts_with(b"{");
-        let indent = source.column();
-        pass_over_line(source)?;
-        while is_object && !begins_object(source, indent)? {
-            pass_over_line(source)?;
-        }
-        self.shares_line = false;
-        Ok(Some(Item { line, record: Err(Fault::Record(what)) }))
+        let passed = pass_over_record(source)?;
+        self.shares_line = passed == Passed::ToItsEnd;
+        self.has_skipped |= passed != Passed::ToItsEnd;
+        let fault = if passed == Passed::Others { Fault::Rest(what) } else { Fault::Record(what) };
+        Ok(Some(Item { line, record: Err(fault) }))
     }
 }
 
@@ -259,66 +254,6 @@ fn read_line(source: &mut Source) -> Result<usize> {
         && source.read_more()?
     {}
     Ok(line_length(source.ahead()))
-}
-
-/// Returns the length of the first line, without its end.
-fn line_length(text: &[u8]) -> usize {
-    text.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(text.len())
-}
-
-fn pass_over_line(source: &mut Source) -> Result {
-    loop {
-        let ahead = source.ahead();
-        let length = line_length(ahead);
-        if length < ahead.len() {
-            source.advance(length + 1);
-            return Ok(());
-        }
-        source.advance(length);
-        if !source.read_more()? {
-            return Ok(());
-        }
-    }
-}
-
-/// Returns true if a line begins with an object that is indented less than the given column. Also
-/// returns true at the end of the input.
-fn begins_object(source: &mut Source, indent: usize) -> Result<bool> {
-    loop {
-        let ahead = source.ahead();
-        let blanks = ahead.iter().take_while(|byte| b" \t,[\xef\xbb\xbf".contains(byte)).count();
-        if let Some(byte) = ahead.get(blanks) {
-            return Ok(*byte == b'{' && blanks < indent);
-        }
-        if !source.read_more()? {
-            return Ok(true);
-        }
-    }
-}
-
-/// Returns the length of an object whose brackets match within its line.
-fn matched(text: &[u8]) -> Option<usize> {
-    let (mut closing, mut is_text, mut is_escaped) = (Vec::new(), false, false);
-    for (index, byte) in text.iter().enumerate() {
-        match byte {
-            b'\n' | b'\r' => return None,
-            _ if is_escaped => is_escaped = false,
-            b'\\' if is_text => is_escaped = true,
-            b'"' => is_text = !is_text,
-            _ if is_text => {}
-            b'{' => closing.push(b'}'),
-            b'[' => closing.push(b']'),
-            b'}' | b']' => {
-                closing.pop().filter(|expected| expected == byte)?;
-                if closing.is_empty() {
-                    return Some(index + 1);
-                }
-            }
-            _ if closing.is_empty() => return None,
-            _ => {}
-        }
-    }
-    None
 }
 
 /// Returns the byte offset of a line and a column, both counted from 1.

@@ -1,5 +1,7 @@
 //! The commands of the shell.
 
+use std::path::Path;
+
 use clap::{FromArgMatches, Parser, Subcommand};
 
 use super::words;
@@ -129,6 +131,13 @@ impl Grammar {
         if words.is_empty() {
             return Ok(None);
         }
+        // The parser takes the first word for a path, and would run `//delete` and `delete.old`.
+        if Path::new(&words[0]).file_stem() != Some(words[0].as_ref()) {
+            let word = base::text::escape(words[0].as_bytes());
+            return Err(format!(
+                "there is no command '{word}'; `help` lists them, and a comment begins with #"
+            ));
+        }
         // The parser takes only some negative numbers for values: not -.5 or -1e-5.
         if let [put, key, value] = &words[..]
             && put == "put"
@@ -223,6 +232,10 @@ mod tests {
         assert!(shown("ptu a b").contains("`help` lists them"), "{}", shown("ptu a b"));
         assert!(shown(r"get a\q").contains("column 2"), "{}", shown(r"get a\q"));
         assert!(shown("get").contains("<KEY>"), "{}", shown("get"));
+        for line in ["//delete z", "// delete z", "./commit", "put.old a 1", "..", r#""""#] {
+            assert!(shown(line).contains("a comment begins with #"), "{line}: {}", shown(line));
+        }
+        assert!(shown(&"'a ".repeat(100_000)).contains("double quotes"));
     }
 
     #[test]

@@ -11,6 +11,10 @@ use crate::text_input::BYTE_ORDER_MARK;
 /// Maximum length of JSON that a message repeats, in characters.
 const EXAMPLE_CHARS_MAX: usize = 200;
 
+/// Maximum number of words of a line; no command has as many. Each may search the rest of the line
+/// for its closing quote.
+const WORDS_MAX: usize = 100;
+
 type Rest<'a> = Peekable<CharIndices<'a>>;
 
 /// Splits a line at spaces and tabs. A word in double quotes may contain spaces, and `\"` for a
@@ -23,7 +27,7 @@ type Rest<'a> = Peekable<CharIndices<'a>>;
 ///
 /// # Errors
 /// A sentence with the column of a quote that is not closed or is closed too early, or of a space
-/// in unquoted JSON.
+/// in unquoted JSON; or that there are too many words.
 pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     let mut words = Vec::new();
@@ -32,6 +36,10 @@ pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
         if is_space(c) {
             chars.next();
             continue;
+        }
+        if words.len() == WORDS_MAX {
+            let what = "a value with spaces stands in double quotes";
+            return Err(format!("this line has more than {WORDS_MAX} words: {what}"));
         }
         let quoted = match c {
             '"' => Some(double_quoted(line, &mut chars)?),

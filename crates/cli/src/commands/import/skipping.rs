@@ -1,0 +1,125 @@
+//! Finds the end of an invalid JSON object, so that an import can go on behind it.
+//!
+//! If its brackets match within its line, it ends there. Otherwise it ends at the first later line
+//! that is not indented further, and begins with its closing brace or with another object.
+//! If other records seem to begin before that, the import is told, because they would be lost.
+
+use super::source::Source;
+use crate::exit::Result;
+
+/// How far the text of an invalid record was passed over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Passed {
+    /// Up to its closing brace.
+    ToItsEnd,
+    /// In whole lines, up to the next record or the end of the input.
+    Lines,
+    /// The same, over places such as `}, {` that seem to begin other records.
+    Others,
+}
+
+/// Tells the brackets of a line from the characters of its strings.
+#[derive(Default)]
+struct Strings {
+    is_text: bool,
+    is_escaped: bool,
+}
+
+impl Strings {
+    /// Takes the next byte, and returns true if it belongs to a string.
+    fn has(&mut self, byte: u8) -> bool {
+        let was_text = self.is_text;
+        match byte {
+            _ if self.is_escaped => self.is_escaped = false,
+            b'\\' => self.is_escaped = self.is_text,
+            b'"' => self.is_text = !self.is_text,
+            _ => {}
+        }
+        was_text || self.is_text
+    }
+}
+
+/// Returns the length of the first line, without its end.
+pub(super) fn line_length(text: &[u8]) -> usize {
+    text.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(text.len())
+}
+
+/// Returns the length of an object whose brackets match within its line.
+pub(super) fn matched(text: &[u8]) -> Option<usize> {
+    let (mut closing, mut strings) = (Vec::new(), Strings::default());
+    for (index, byte) in text.iter().enumerate() {
+        match byte {
+            b'\n' | b'\r' => return None,
+            _ if strings.has(*byte) => {}
+            b'{' => closing.push(b'}'),
+            b'[' => closing.push(b']'),
+            b'}' | b']' => {
+                closing.pop().filter(|expected| expected == byte)?;
+                if closing.is_empty() {
+                    return Some(index + 1);
+                }
+            }
+            _ if closing.is_empty() => return None,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Passes over an object whose brackets do not match within its line, or over a line without one.
+pub(super) fn pass_over_record(source: &mut Source) -> Result<Passed> {
+    let (is_object, indent) = (source.ahead().starts_with(b"{"), source.column());
+    // Lines such as `}, {` are those of a nested list if the object's own brace comes after them.
+    let (mut open, mut has_others, mut may_have_others) = (0, false, false);
+    pass_over_line(source, &mut open)?;
+    if !is_object {
+        return Ok(Passed::Lines);
+    }
+    while let Some((blanks, first)) = first_of_line(source)? {
+        let is_outer = blanks < indent;
+        if is_outer && first == b'{' {
+            break;
+        }
+        if is_outer && first == b'}' && open == 1 && !has_others {
+            source.advance(blanks + 1);
+            return Ok(Passed::ToItsEnd);
+        }
+        let before = open;
+        has_others |= pass_over_line(source, &mut open)?;
+        may_have_others |= is_outer && first == b'}' && open >= before;
+    }
+    Ok(if has_others || may_have_others { Passed::Others } else { Passed::Lines })
+}
+
+/// Passes over a line, and counts the braces that are open. Returns true if one opens after all
+/// were closed.
+fn pass_over_line(source: &mut Source, open: &mut i64) -> Result<bool> {
+    let (mut begins_another, mut strings) = (false, Strings::default());
+    loop {
+        let ahead = source.ahead();
+        let length = line_length(ahead);
+        for byte in ahead[..length].iter().filter(|byte| !strings.has(**byte)) {
+            begins_another |= *byte == b'{' && *open == 0;
+            *open += i64::from(*byte == b'{') - i64::from(*byte == b'}');
+        }
+        let has_end = length < ahead.len();
+        source.advance(length + usize::from(has_end));
+        if has_end || !source.read_more()? {
+            return Ok(begins_another);
+        }
+    }
+}
+
+/// Returns the indent of a line and its first byte after that; `None` at the end of the input.
+fn first_of_line(source: &mut Source) -> Result<Option<(usize, u8)>> {
+    loop {
+        let ahead = source.ahead();
+        let blanks = ahead.iter().take_while(|byte| b" \t,[\xef\xbb\xbf".contains(byte)).count();
+        if let Some(byte) = ahead.get(blanks) {
+            return Ok(Some((blanks, *byte)));
+        }
+        if !source.read_more()? {
+            return Ok(None);
+        }
+    }
+}
