@@ -503,7 +503,7 @@ mod tests {
         let progress = &mut |_| {};
         let (mut target, _) = Target::open(&db, progress).await.unwrap();
         target.look(false).await.unwrap();
-        let (store, lease) = (target.store.clone(), Lease::new(3600));
+        let (store, lease) = (target.store.clone(), Lease::new(60));
         db.put(&store.leases, typed::encode(&7_i64), write(&lease).unwrap()).await.unwrap();
         let put = PutRequest { key: b"lock".into(), lease: 7, ..PutRequest::default() };
         Writer::start(store.clone()).ask(Caller::Server, Ask::Put(put)).await.unwrap();
