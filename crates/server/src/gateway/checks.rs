@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use base::KeyspaceId;
+use base::{KeyRange, KeyspaceId};
+use bytes::Bytes;
 use futures_util::StreamExt;
-use protocol::v1::{CheckRequest, CheckResponse, Keys, ReadSet};
+use protocol::v1::{self, CheckRequest, CheckResponse, Keys, ReadSet};
 use tonic::Response;
 
 use super::calls::range_of;
@@ -48,18 +49,18 @@ fn parts(
     let has_read = asked.has_read || !asked.reads.is_empty();
     let empty = || CheckRequest { route, read_ts, has_read, through_ts, ..Default::default() };
     let mut parts = BTreeMap::new();
-    for ReadSet { keyspace, keys, ranges } in &asked.reads {
+    for (keyspace, (keys, ranges)) in by_keyspace(&asked.reads)? {
         let (id, mut sets) = (id_of(keyspace), BTreeMap::<_, ReadSet>::new());
         for key in keys {
             sets.entry(map.find(&id.encode(key))?).or_default().keys.push(key.clone());
         }
-        for range in ranges {
-            let keys = range_of(Some(range))?;
-            let shards = if keys.is_empty() { 0..0 } else { map.within(&id.range(&keys))? };
+        for keys in ranges {
+            let shards = map.within(&id.range(&keys))?;
+            let range = v1::KeyRange { start: keys.start, end: keys.end };
             shards.for_each(|at| sets.entry(at).or_default().ranges.push(range.clone()));
         }
         for (at, set) in sets {
-            let set = ReadSet { keyspace: keyspace.clone(), ..set };
+            let set = ReadSet { keyspace: keyspace.to_string(), ..set };
             parts.entry(at).or_insert_with(empty).reads.push(set);
         }
     }
@@ -80,12 +81,35 @@ fn parts(
     Ok(parts)
 }
 
+/// The keys and the ranges that were read in a keyspace.
+type Read<'r> = (Vec<&'r Bytes>, Vec<KeyRange>);
+
+/// Returns the reads of each keyspace. Ranges that overlap are joined, because each may go to all
+/// shards.
+fn by_keyspace(reads: &[ReadSet]) -> Answered<BTreeMap<&str, Read<'_>>> {
+    let mut all = BTreeMap::<_, Read<'_>>::new();
+    for set in reads {
+        let (keys, ranges) = all.entry(&set.keyspace[..]).or_default();
+        keys.extend(&set.keys);
+        for range in &set.ranges {
+            ranges.extend(Some(range_of(Some(range))?).filter(|range| !range.is_empty()));
+        }
+    }
+    for (_, ranges) in all.values_mut() {
+        ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+        ranges.dedup_by(|next, last| match <[_; 1]>::try_from(last.union(next)) {
+            Ok([both]) => {
+                *last = both;
+                true
+            }
+            Err(_) => false,
+        });
+    }
+    Ok(all)
+}
+
 #[cfg(test)]
 mod tests {
-    use base::KeyRange;
-    use bytes::Bytes;
-    use protocol::v1;
-
     use super::*;
     use crate::gateway::{At, Shard};
     use crate::service::Place;
@@ -111,7 +135,8 @@ mod tests {
         let written = vec![Keys { keyspace: "k".into(), keys: keys(&["u"]) }];
         let asked = CheckRequest {
             read_ts: 9,
-            reads: read(&["b", "j", "d"]),
+            // The range comes twice, and is passed on once.
+            reads: [read(&["b", "j"]), read(&["d"])].concat(),
             written: written.clone(),
             ..Default::default()
         };
