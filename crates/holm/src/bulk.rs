@@ -75,7 +75,7 @@ impl BulkLoad {
         if self.writer.rows() == 0 && shard.engine().has_in_memory(&all()) {
             // Without the manifest, a repair takes tables with later numbers for newer: so the
             // deletions that have made room for these rows come first.
-            shard.flush()?;
+            shard.flush().inspect_err(|error| self.failure = Some(error.to_string()))?;
         }
         self.last.clear();
         self.last.extend_from_slice(&self.keyspace.id.prefix());

@@ -356,6 +356,10 @@ impl Shard {
     /// directory was removed. Call this now and then.
     pub fn look_after_disk(&self) {
         self.engine.look_after_disk(&|| self.publish());
+        // If that has ended the log, no call gets the error and wakes those who wait.
+        if self.log.failure().is_some() {
+            self.end();
+        }
     }
 
     /// Makes everything committed so far durable and visible.

@@ -219,6 +219,9 @@ fn a_load_that_has_failed_does_not_appear_at_the_next_opening() {
         if db.put(&rows, "b", "relies on what was found").is_err() {
             assert!(is_lasting, "operation {operation}: {loaded:?}");
             undecided += 1;
+            // Its rows would be invisible.
+            let mut load = db.bulk_load(&rows);
+            load.add("c", "next").and_then(|()| load.finish()).unwrap_err();
             continue;
         }
         db.close().unwrap();
@@ -256,6 +259,18 @@ fn a_watch_that_has_seen_what_a_repair_has_lost_begins_again() {
     db.watch(&rows, .., WatchFrom::After(kept)).unwrap();
     let refused = db.watch(&rows, .., WatchFrom::After(lost)).err();
     assert!(matches!(refused, Some(holm::Error::TooOld { .. })), "{refused:?}");
+}
+
+#[test]
+fn so_does_it_if_the_repair_has_lost_everything() {
+    let (disk, clock, db) = new(&Options::new());
+    let lost = db.put(&db.keyspace("the-first-commit").unwrap(), "a", "1").unwrap();
+    db.close().unwrap();
+    clock.advance(1000);
+    assert_eq!(repair_without(&disk, b"the-first-commit").kept_transactions, 0);
+    let db = open(&disk, &clock, &Options::new()).unwrap();
+    let rows = db.keyspace("the-first-commit").unwrap();
+    assert!(db.watch(&rows, .., WatchFrom::After(lost)).is_err());
 }
 
 /// It named the watermark of the last compaction, which had passed them.
@@ -296,4 +311,54 @@ fn a_checkpoint_that_has_failed_can_be_made_again() {
         let again = made.or_else(|_| db.checkpoint("copy"));
         again.unwrap_or_else(|error| panic!("operation {operation}: {error}"));
     }
+}
+
+/// They waited for ever, until another call met the log.
+#[test]
+fn those_who_wait_learn_of_a_log_that_has_failed_in_the_background() {
+    let (disk, _, db) = new(&tiny().memtable_bytes(256 << 10).log_bytes(1 << 20));
+    let rows = db.keyspace("rows").unwrap();
+    let mut watch = db.watch(&rows, .., WatchFrom::Now).unwrap();
+    let mut txn = db.begin();
+    txn.get_for_update(&rows, "a").unwrap();
+    txn.put(&rows, "a", "1").unwrap();
+    disk.set_copy_on_write(true);
+    disk.set_capacity_bytes(0);
+    let pending = pin!(txn.commit_pending().unwrap());
+    db.maintain();
+    // There is space again, and the write that has waited for it fails.
+    disk.set_capacity_bytes(u64::MAX);
+    disk.fail_from(disk.operations(), ErrorKind::Other);
+    db.maintain();
+    disk.heal();
+    let polled = pending.poll(&mut Context::from_waker(Waker::noop()));
+    assert!(matches!(polled, Poll::Ready(Err(_))), "{polled:?}");
+    watch.try_next().unwrap_err();
+    db.put(&rows, "a", "it needs the lock").unwrap_err();
+}
+
+#[test]
+fn a_watch_ends_when_the_directory_is_removed() {
+    let (disk, _, db) = new(&tiny());
+    let mut watch = db.watch(&db.keyspace("rows").unwrap(), .., WatchFrom::Now).unwrap();
+    disk.remove(Path::new("db/FORMAT")).unwrap();
+    db.maintain();
+    watch.try_next().unwrap_err();
+}
+
+#[test]
+fn a_bulk_load_cannot_be_finished_after_its_first_flush_has_failed() {
+    let mut refused = 0;
+    for operation in 0..10 {
+        let (disk, _, db) = new(&tiny());
+        let rows = db.keyspace("rows").unwrap();
+        db.put(&rows, "z", "in memory").unwrap();
+        disk.fail_at(disk.operations() + operation, ErrorKind::Other);
+        let mut load = db.bulk_load(&rows);
+        if load.add("a", "1").is_err() {
+            refused += 1;
+            assert!(load.add("b", "2").and_then(|()| load.finish()).is_err(), "{operation}");
+        }
+    }
+    assert!(refused > 0);
 }

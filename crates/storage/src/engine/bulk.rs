@@ -86,6 +86,9 @@ impl Engine {
         // level where these go.
         let compactions = lock(&self.compacting);
         let mut manifest = lock(&self.manifest);
+        if let Some(cause) = self.wal.failure() {
+            return Err(Error::LogFailed { cause });
+        }
         let version = self.view.load().version.clone();
         let shape = Shape::from(&*version);
         let run = self.tables.new_number();
