@@ -311,6 +311,8 @@ impl Salvage {
             Tables::Named { state, .. } => self.plan.last_ts.max(state.last_ts),
             Tables::All(_) => self.plan.last_ts,
         };
+        // A database without any timestamp would count as new, and begin no branch.
+        let last_ts = if self.log.is_cut { last_ts.max(Timestamp::ZERO.next()) } else { last_ts };
         let mut new = NewTables::new(&**disk, path.join(TABLES_FOLDER), &self.tables)?;
         let (mut state, mut edit) = match &self.tables {
             Tables::Named { state, broken, lost } => {
