@@ -99,12 +99,13 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
         patiently(async || client.commit(asked.clone()).await).await.unwrap();
 
         // Without writes a commit cannot conflict, although these keys have just been written.
-        let keys = vec!["b".into(), "r".into()];
-        let reads = vec![v1::ReadSet { keyspace: "default".into(), keys, ranges: Vec::new() }];
         let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 3 });
-        let asked = v1::CommitRequest { id, read_ts: start, reads, ..Default::default() };
-        let committed = patiently(async || client.commit(asked.clone()).await).await;
-        assert_eq!(committed.unwrap().get_ref().commit_ts, start);
+        for keys in [vec!["b".into(), "r".into()], vec!["r".into()]] {
+            let reads = vec![v1::ReadSet { keyspace: "default".into(), keys, ranges: Vec::new() }];
+            let asked = v1::CommitRequest { id, read_ts: start, reads, ..Default::default() };
+            let committed = patiently(async || client.commit(asked.clone()).await).await;
+            assert_eq!(committed.unwrap().get_ref().commit_ts, start);
+        }
 
         // It was stored with the outcome, however long it was.
         let anchor = Some(v1::Anchor { keyspace: "default".into(), key: vec![7; 1 << 20].into() });

@@ -280,7 +280,7 @@ impl Database for Gateway {
                     false => self.ask_or_give_way(shard, &head, asked.id, asked).await,
                 }
             }
-            [_, _, ..] if !has_lifetimes && of_writes(&asked.writes).is_none() => {
+            _ if asked.read_ts != 0 && !has_lifetimes && of_writes(&asked.writes).is_none() => {
                 self.commit_reads(&shards, &head, asked).await
             }
             _ => self.commit_in(&shards, &head, asked).await,
