@@ -209,7 +209,7 @@ pub static SETTINGS: [Setting; 26] = [
         form: "TARGET",
         default: "",
         what: "Where backups go by themselves: a directory, or an object store such as \
-               s3://BUCKET/FOLDER. The leader of a cluster makes them",
+               s3://BUCKET/FOLDER; off: nowhere. The leader of a cluster makes them",
         set: Set::Text(|config, text, _| {
             // Other settings are switched off with this word.
             paths::target(if text == "off" { "" } else { text }).map(|it| config.backup = it)
