@@ -38,6 +38,12 @@ pub(crate) const UNFINISHED: &str = "unfinished";
 /// Files that are read at once.
 const AT_ONCE: usize = 8;
 
+/// Descriptions on which a key is tried before it counts as wrong: more than damage usually hits.
+const KEY_TRIES: usize = 16;
+
+/// What to do about a damaged description.
+const MOVE_IT: &str = "to use the other backups, move it and its files in parts/ elsewhere";
+
 /// How often sets are listed again that change meanwhile.
 const ATTEMPTS: u32 = 100;
 
@@ -209,8 +215,14 @@ impl Backups {
         let contents = match &self.key {
             Some(key) => match key.open(name, &contents) {
                 Some(opened) => Bytes::from(opened),
+                None if self.opens_no_set(key).await? => {
+                    return invalid(format!(
+                        "{place}: its key is another one, unless all backups here are damaged: \
+                         name the file with the key that they were made with"
+                    ));
+                }
                 None => {
-                    let what = "its key is another one, or it was changed".to_string();
+                    let what = format!("it was changed, or has a key of its own: {MOVE_IT}");
                     return Err(Error::Damaged { place, what });
                 }
             },
@@ -218,11 +230,23 @@ impl Backups {
         };
         decode(&place, &contents).map(Some).map_err(|error| match error {
             Error::Damaged { place, what } => {
-                let advice = "to use the other backups, move it and its files in parts/ elsewhere";
-                Error::Damaged { place, what: format!("{what}: {advice}") }
+                Error::Damaged { place, what: format!("{what}: {MOVE_IT}") }
             }
             error => error,
         })
+    }
+
+    /// Returns true if there are sets, and a key opens none of the first ones. That tells a wrong
+    /// key from damage, which a single file cannot.
+    async fn opens_no_set(&self, key: &Key) -> Result<bool> {
+        let files = self.place.description_names(SETS).await?;
+        for file in files.iter().take(KEY_TRIES) {
+            let name = format!("{SETS}/{file}");
+            if self.place.get(&name).await?.is_some_and(|it| key.open(&name, &it).is_some()) {
+                return Ok(false);
+            }
+        }
+        Ok(!files.is_empty())
     }
 
     /// Returns all sets, the oldest first.

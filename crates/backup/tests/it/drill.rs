@@ -114,7 +114,13 @@ async fn each_backup_brings_back_what_was_there() {
     assert!(refused.to_string().contains("a key is needed"));
     let other = Key::parse(&"0b".repeat(32)).unwrap();
     let other = Backups::open(&world.target("backups"), Some(other)).await.unwrap();
-    assert!(other.sets().await.unwrap_err().to_string().contains("its key is another one"));
+    let refused = other.sets().await.unwrap_err();
+    assert!(matches!(&refused, Error::Invalid(what) if what.contains("its key is another one")));
+    // With the right key, the same failure is damage.
+    let sets = std::path::Path::new(&world.target("backups")).join("sets");
+    let file = std::fs::read_dir(sets).unwrap().next().unwrap().unwrap().path();
+    std::fs::write(file, [0; 100]).unwrap();
+    assert!(matches!(backups.sets().await, Err(Error::Damaged { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
