@@ -220,6 +220,8 @@ pub(crate) struct DatabaseClock {
     offset_ms: AtomicI64,
     /// The value of `offset_ms` when the database was opened.
     first_offset_ms: i64,
+    /// The time in timestamps minus the elapsed time, when the database was opened.
+    first_stamp_offset_ms: AtomicI64,
     /// True if timestamps are the clock's time, and will be until it is set.
     is_plain: AtomicBool,
     timeline: Mutex<Timeline>,
@@ -233,6 +235,7 @@ impl DatabaseClock {
             system,
             offset_ms: AtomicI64::new(0),
             first_offset_ms: 0,
+            first_stamp_offset_ms: AtomicI64::new(i64::MIN),
             is_plain: AtomicBool::new(false),
             timeline: Mutex::default(),
             saved: AtomicU64::new(0),
@@ -271,6 +274,13 @@ impl DatabaseClock {
         }
         let (timeline, clock_ms, _) = self.look(newest);
         timeline.last().stamp_ms(clock_ms)
+    }
+
+    /// Returns the latest time that timestamps can have reached without the help of transaction
+    /// ids. [`DatabaseClock::stamp_ms`] follows those, as it follows a clock that was ahead.
+    pub(crate) fn unmoved_ms(&self) -> u64 {
+        let offset_ms = self.first_stamp_offset_ms.load(Relaxed);
+        self.system.passed_ms().saturating_add_signed(offset_ms).max(self.system.wall_ms())
     }
 
     /// Checks whether the clock was set; returns its time and the elapsed time.
@@ -332,14 +342,16 @@ impl DatabaseClock {
             timeline.steps.push(step);
         }
         self.saved.store(timeline.forgotten + timeline.steps.len() as u64, Relaxed);
+        let (clock_ms, passed_ms) = self.read();
         if newest > Timestamp::ZERO {
-            let (clock_ms, _) = self.read();
             if is_taken_over {
                 timeline.take_over(clock_ms, newest.wall_ms());
             }
             timeline.compare(clock_ms, newest.wall_ms());
             timeline.catch_up(clock_ms, newest.wall_ms());
         }
+        let stamp_ms = timeline.last().stamp_ms(clock_ms).max(newest.wall_ms());
+        self.first_stamp_offset_ms.store(offset(stamp_ms, passed_ms), Relaxed);
         Ok(())
     }
 

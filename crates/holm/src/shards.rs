@@ -24,7 +24,7 @@ use base::key::HOLD_PREFIX;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use bytes::Bytes;
 use transaction::Shard;
-use types::{Error, Outcome, Result, TxnId};
+use types::{Durability, Error, Outcome, Result, TxnId};
 
 use crate::background::Background;
 use crate::catalogue::catalogue;
@@ -192,6 +192,15 @@ impl Db {
         Ok(outcome)
     }
 
+    /// Makes a commit as durable as a request that repeats it asks for; `None` is the default.
+    ///
+    /// # Errors
+    /// As [`Db::sync`].
+    pub fn secure_repeated(&self, ts: Timestamp, durability: Option<Durability>) -> Result<()> {
+        let inner = self.inner();
+        inner.shard.secure_repeated(ts, durability.unwrap_or(inner.options.durability))
+    }
+
     /// Waits until it is decided how a transaction ends that has promised its part here, together
     /// with the record. Its client may know already that it has committed.
     pub async fn decided_beside(&self, id: TxnId, anchor: Option<&Anchor>) {
@@ -221,6 +230,7 @@ impl Db {
                 inner.shard.log().check_progress()?;
                 return Ok(record);
             }
+            inner.check_id(&id)?;
             let key = anchor.map(|anchor| &anchor.key[..]);
             match inner.shard.give_up(&id, key, inner.stamp_ms()) {
                 // The transaction has just committed, or another call has aborted it.

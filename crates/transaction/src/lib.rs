@@ -42,7 +42,7 @@ pub use scan::{Row, Scan};
 pub use sequencer::{Commit, Part, Promise, Sequencer};
 pub use shard::{Shard, ShardStats};
 pub use snapshot::ReadSnapshot;
-pub use transaction::{Ordered, PendingCommit, Transaction};
+pub use transaction::{ID_AHEAD_MS_MAX, Ordered, PendingCommit, Transaction};
 pub use types::{
     Change, ChangeSet, Conflict, Direction, Durability, Emptied, Error, Isolation, KeyspaceName,
     Outcome, ReadSet, Result, Retry, Savepoint, Touched, TxnId, WriteSet, check,

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use storage::Recovery;
-use transaction::Shard;
-use types::{Error, Result};
+use transaction::{ID_AHEAD_MS_MAX, Shard};
+use types::{Error, Result, TxnId};
 
 use crate::background::{Background, Signal, compaction_threads};
 use crate::clock::DatabaseClock;
@@ -167,6 +167,20 @@ impl Inner {
             return (self.time.load(Ordering::Relaxed) + clock.passed_ms()).min(clock.wall_ms());
         }
         self.clock.stamp_ms(self.shard.visible())
+    }
+
+    /// Refuses a transaction id that would move the time forward, if ids have moved it as far as
+    /// they may. Otherwise each could add a minute, and end the retention and lifetimes early.
+    pub(crate) fn check_id(&self, id: &TxnId) -> Result<()> {
+        // The time of the other shards never runs ahead of the clock.
+        let is_ahead = id.start > self.shard.visible()
+            && !self.takes_time
+            && id.start.wall_ms() > self.clock.unmoved_ms() + ID_AHEAD_MS_MAX
+            && id.start.wall_ms() > self.stamp_ms().max(self.shard.last_issued().wall_ms());
+        match is_ahead {
+            true => Err(Error::InTheFuture { asked: id.start, newest: self.shard.visible() }),
+            false => Ok(()),
+        }
     }
 
     /// Adds the names of keyspaces to an error.

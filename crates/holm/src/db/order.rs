@@ -82,6 +82,9 @@ impl Inner {
     ) -> Result<(O, Duration)> {
         let durability = txn.options().durability;
         let bytes = txn.write_bytes();
+        if let Some(id) = txn.options().id.as_ref().filter(|_| bytes > 0) {
+            self.check_id(id)?;
+        }
         let engine = self.shard.engine();
         // There may be space by now. Without a background, this also flushes memtables that durable
         // commits have filled: at the end of this function, such a commit is not visible yet.

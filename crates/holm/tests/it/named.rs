@@ -247,3 +247,59 @@ fn rows_that_were_loaded_first_of_all_are_there_to_go_on_from() {
     txn.put(&keys, "a", "2").unwrap();
     txn.commit().unwrap();
 }
+
+/// The repetition was acknowledged at once, and a crash took the commit.
+#[test]
+fn a_repetition_is_as_durable_as_it_asks_for() {
+    // Found by its record, or by a conflict; remembered, or before thousands of others.
+    for (begins_at_start, others) in [(false, 0), (true, 0), (false, 5000)] {
+        let mut world = World::new();
+        let db = world.open();
+        let keys = db.keyspace("k").unwrap();
+        let id = id(&db, 1);
+        let attempt = |durability| {
+            let builder = db.transaction().id(id).durability(durability);
+            let mut txn =
+                builder.begin_at(if begins_at_start { id.start } else { db.now() }).unwrap();
+            txn.put(&keys, "a", "1").unwrap();
+            txn.commit().unwrap()
+        };
+        let ts = attempt(Durability::None);
+        for _ in 0..others {
+            let mut txn = db.transaction().durability(Durability::None).begin();
+            txn.put(&keys, "b", "").unwrap();
+            txn.commit().unwrap();
+        }
+        assert_eq!(attempt(Durability::Sync), ts);
+        world.disk = world.disk.crash(CrashMode::LoseUnsynced);
+        assert_eq!(world.open().outcome(id).unwrap(), Some(Outcome::Committed(ts)));
+    }
+}
+
+/// The bound of an id followed the time that ids had moved, so each of them could add a minute.
+#[test]
+fn ids_move_the_time_by_a_minute_in_all() {
+    for settles in [false, true] {
+        let world = World::new();
+        let db = world.open();
+        let keys = db.keyspace("k").unwrap();
+        let ahead = |ms, nonce| {
+            let start = Timestamp::from_parts(db.now().wall_ms() + ms, 0);
+            let id = TxnId { start, home: 1, nonce };
+            if settles {
+                return db.settle(id).map(drop);
+            }
+            let mut txn = db.transaction().id(id).begin();
+            txn.put(&keys, "a", "1").unwrap();
+            txn.commit().map(drop)
+        };
+        ahead(50_000, 1).unwrap();
+        assert!(matches!(ahead(50_000, 2), Err(Error::InTheFuture { .. })));
+        assert_eq!(db.clock_ahead().as_secs(), 50);
+        // A client whose clock stays ahead goes on.
+        for nonce in 3..10 {
+            world.clock.advance(30_000);
+            ahead(30_000, nonce).unwrap();
+        }
+    }
+}

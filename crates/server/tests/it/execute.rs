@@ -79,6 +79,22 @@ async fn a_repetition_writes_nothing_and_is_answered_as_the_first_one_was() {
     assert_eq!(world.get("n").await.unwrap(), "9");
 }
 
+/// It was answered from the record of the first attempt, which was only in memory.
+#[tokio::test]
+async fn a_repetition_that_asks_for_the_disk_gets_it() {
+    let world = World::new().await;
+    let mut client = world.client.clone();
+    let syncs = || world.db.stats().engine.wal.syncs;
+    for action in [put("a", "1"), add("a", 1)] {
+        let request = steps(&world, [action]);
+        let with = |it: Durability| ExecuteRequest { durability: it.into(), ..request.clone() };
+        let before = syncs();
+        client.execute(with(Durability::None)).await.unwrap();
+        client.execute(with(Durability::Sync)).await.unwrap();
+        assert!(syncs() > before);
+    }
+}
+
 #[tokio::test]
 async fn a_transaction_that_was_given_up_does_not_take_place() {
     let world = World::new().await;

@@ -417,6 +417,14 @@ impl Sequencer {
         hidden.find(|listed| listed.commit.writes.get(key).is_some()).map(|listed| listed.ts)
     }
 
+    /// Returns a position of the log at or behind the end of a commit: its own end, while it is
+    /// remembered. `None` if neither it nor a later commit is.
+    pub(crate) fn end_of(&self, ts: Timestamp) -> Option<Lsn> {
+        let order = lock(&self.order);
+        let place = order.commits.partition_point(|listed| listed.ts < ts);
+        Some(order.commits.get(place)?.commit.end)
+    }
+
     /// Returns the newest timestamp that was issued.
     pub(crate) fn last(&self) -> Timestamp {
         lock(&self.order).last

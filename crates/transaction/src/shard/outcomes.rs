@@ -9,7 +9,7 @@ use super::Shard;
 use crate::options::TransactionOptions;
 use crate::record::{Outcome, TxnId};
 use crate::transaction::Transaction;
-use crate::{Error, Result};
+use crate::{Durability, Error, Result};
 
 impl Shard {
     /// Returns how the transaction with this id and anchor ended; `None` if it has not committed.
@@ -34,6 +34,27 @@ impl Shard {
         let decoded = Outcome::decode(&bytes, ts);
         let path = self.engine.directory().path();
         Ok(Some(decoded.map_err(|what| storage::Error::damaged(path, 0, what))?))
+    }
+
+    /// Makes a visible commit as durable as its repetition asks for. Writes to the disk only if the
+    /// first attempt asked for less, and may not be there yet.
+    ///
+    /// # Errors
+    /// With `Sync`: `LogFailed`, and `Unconfirmed` if the log waits for space.
+    pub fn secure_repeated(&self, ts: Timestamp, durability: Durability) -> Result<()> {
+        // A replicated log shows only confirmed commits, and opening syncs what it replays.
+        if durability == Durability::None || self.log.is_replicated() || ts <= self.recovered {
+            return Ok(());
+        }
+        let end = self.sequencer.end_of(ts).unwrap_or_else(|| self.log.end());
+        if end <= self.log.confirmed() {
+            return Ok(());
+        }
+        match self.sync_up_to(end) {
+            // A `Buffered` commit is acknowledged without the disk.
+            Err(_) if durability == Durability::Buffered => Ok(()),
+            synced => synced,
+        }
     }
 
     /// Returns when the transaction with this id and anchor has committed, and a key of each of its

@@ -17,7 +17,7 @@ use crate::{Durability, Error, Result};
 /// How far a transaction id may be ahead of the database, in milliseconds: since it was chosen, a
 /// crash may have taken back commits that were not synced. Without a bound, one client could use up
 /// the timestamps.
-const AHEAD_MS_MAX: u64 = 60_000;
+pub const ID_AHEAD_MS_MAX: u64 = 60_000;
 
 /// When a transaction has lost against another commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -231,10 +231,11 @@ impl Transaction {
 
     /// Checks that a commit after a timestamp does not move the time far forward.
     pub(super) fn check_time(&self, after: Timestamp, wall_ms: u64) -> Result<()> {
-        // The recovered timestamp limits this, because no transaction id can move it forward.
+        // Not the last timestamp, because ids can move that forward. If they also move `wall_ms`,
+        // the caller has to bound them.
         let known_ms = wall_ms.max(self.shard.recovered().wall_ms());
         // The time of a cluster may be far ahead of this clock, and pass before it is visible.
-        match after.wall_ms() > known_ms + AHEAD_MS_MAX && after > self.shard.last_issued() {
+        match after.wall_ms() > known_ms + ID_AHEAD_MS_MAX && after > self.shard.last_issued() {
             true => Err(Error::InTheFuture { asked: after, newest: self.shard.visible() }),
             false => Ok(()),
         }
@@ -264,6 +265,7 @@ impl Transaction {
         self.finish();
         match ended {
             Outcome::Committed(ts) => {
+                self.shard.secure_repeated(ts, self.options.durability)?;
                 let shard = self.shard.clone();
                 Ok(PendingCommit { shard, ts, commit: None, is_repetition: true })
             }

@@ -29,7 +29,7 @@ use crate::{Durability, Isolation};
 use crate::{Error, KeyspaceName, Result, Touched};
 use crate::{Savepoint, WriteSet};
 
-pub use self::commit::Ordered;
+pub use self::commit::{ID_AHEAD_MS_MAX, Ordered};
 pub use self::pending::PendingCommit;
 
 /// A transaction. Dropping it rolls it back.
