@@ -71,9 +71,33 @@ const AGAIN_AFTER_ERROR: Duration = Duration::from_secs(1);
 /// The same for a key that lies in a damaged place.
 const AGAIN_AFTER_DAMAGE: Duration = Duration::from_secs(600);
 
+/// Locked keys for which the next search through all of them is put off by a millisecond. One takes
+/// less than a microsecond, so reads wait for such searches a few percent of the time.
+const LOCKED_PER_MS: u64 = 50;
+
 /// Due keys that could not be read, by their time and key, and when each is tried again, in
 /// milliseconds. They stay, because the damage may hide a later value without a lifetime.
 type Damaged = HashMap<(u64, Bytes), u64>;
+
+/// The due keys that earlier searches have left.
+#[derive(Default)]
+struct Left {
+    damaged: Damaged,
+    /// If many are locked: the row at which the next search begins, and when one begins with the
+    /// first row again, in milliseconds.
+    passed: Option<(Bytes, u64)>,
+}
+
+/// The result of a search for keys whose time is over.
+struct Found {
+    due: Vec<Due>,
+    /// When the next key is due, or a damaged one is tried again.
+    next_ms: u64,
+    /// Number of due keys that are locked.
+    locked: u64,
+    /// The row at which a search finds the keys that this one has not met.
+    rest: Bytes,
+}
 
 /// When the next key is due.
 pub(crate) struct Lifetimes {
@@ -84,7 +108,7 @@ pub(crate) struct Lifetimes {
     /// The largest value of [`Inner::ahead_ms`] so far.
     ahead_ms: AtomicU64,
     /// Held while keys are deleted.
-    ending: Mutex<Damaged>,
+    ending: Mutex<Left>,
     /// Wakes the background thread.
     pub(crate) signal: Arc<Signal>,
 }
@@ -234,7 +258,7 @@ impl Db {
         let Some(rows) = self.inner().lifetimes_if_any() else { return Ok(None) };
         let (snapshot, key) = (self.snapshot().core, keyspace.key(key.as_ref()));
         let until = snapshot.get_versioned(&by_key(&rows, &key))?;
-        let written = snapshot.get_versioned(&key)?.map(|(ts, _)| ts);
+        let written = snapshot.written_ts(&key)?;
         let Some((_, until)) = until.filter(|(ts, _)| Some(*ts) == written) else {
             return Ok(None);
         };
@@ -293,7 +317,7 @@ impl Inner {
     pub(crate) fn end_some(&self) -> Option<Duration> {
         let is_mine = !self.options.is_read_only && !self.is_part;
         let rows = self.lifetimes_if_any().filter(|_| is_mine)?;
-        let mut damaged = self.lifetimes.ending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = self.lifetimes.ending.lock().unwrap_or_else(PoisonError::into_inner);
         self.lifetimes.ending_ms.store(self.lifetimes.due_ms(), Ordering::Release);
         // A lifetime that is noted from here on is not lost. An earlier one is visible below, or
         // its commit is in flight.
@@ -301,12 +325,7 @@ impl Inner {
         let is_settled = self.shard.is_settled();
         let now_ms = self.clock.hold_ms();
         let again = |pause: Duration| now_ms + pause.as_millis() as u64;
-        let all = rows.id.range(&KeyRange::prefix(&[BY_TIME]));
-        damaged.retain(|_, again_ms| *again_ms > now_ms);
-        let ended = self.find_due(&rows, all, now_ms, &damaged).and_then(|(due, next_ms)| {
-            Ok((due.is_empty() || self.delete_due(&rows, &due, &mut damaged)?, next_ms))
-        });
-        let next_ms = match ended {
+        let next_ms = match self.end_next(&rows, now_ms, &mut left) {
             Ok((true, next_ms)) if is_settled => next_ms,
             Ok((_, next_ms)) => next_ms.min(again(AGAIN)),
             Err(error) => {
@@ -319,29 +338,52 @@ impl Inner {
         (next_ms < u64::MAX).then(|| Duration::from_millis(next_ms.saturating_sub(now_ms)))
     }
 
-    /// Returns keys whose time is over, and when the key after them is due. `by_time` are rows in
-    /// order of time. Locked and damaged keys are left for later: they would hold up all others.
+    /// Deletes the next due keys. Returns false if some of those are left, and when to go on.
+    fn end_next(&self, rows: &Keyspace, now_ms: u64, left: &mut Left) -> Result<(bool, u64)> {
+        left.damaged.retain(|_, again_ms| *again_ms > now_ms);
+        let mut by_time = rows.id.range(&KeyRange::prefix(&[BY_TIME]));
+        let mut all_ms = None;
+        if let Some((rest, again_ms)) = left.passed.take().filter(|(_, ms)| *ms > now_ms) {
+            (by_time.start, all_ms) = (rest, Some(again_ms));
+        }
+        let Found { due, mut next_ms, locked, rest } =
+            self.find_due(rows, by_time, now_ms, &left.damaged)?;
+        let (pause_ms, usual_ms) = (locked / LOCKED_PER_MS, AGAIN.as_millis() as u64);
+        if let Some(all_ms) = all_ms.or((pause_ms > usual_ms).then_some(now_ms + pause_ms)) {
+            (left.passed, next_ms) = (Some((rest, all_ms)), next_ms.min(all_ms));
+        } else if locked > 0 {
+            next_ms = next_ms.min(now_ms + usual_ms);
+        }
+        Ok((due.is_empty() || self.delete_due(rows, &due, &mut left.damaged)?, next_ms))
+    }
+
+    /// Looks for keys whose time is over, among rows in order of time. Locked and damaged keys are
+    /// left for later: they would hold up all others.
     fn find_due(
         &self,
         rows: &Keyspace,
         by_time: KeyRange,
         now_ms: u64,
         damaged: &Damaged,
-    ) -> Result<(Vec<Due>, u64)> {
+    ) -> Result<Found> {
         let snapshot = self.shard.snapshot();
-        let (mut due, mut next_ms) = (Vec::new(), u64::MAX);
+        let rest = rows.key(&parts::row_by_time(now_ms.saturating_add(1), &[]));
+        let mut found = Found { due: Vec::new(), next_ms: u64::MAX, locked: 0, rest };
         for row in snapshot.scan(by_time, Direction::Forward) {
-            let (until, key) = read_by_time(row?.key(), rows)?;
-            if until > now_ms || due.len() == KEYS_AT_ONCE {
-                return Ok((due, until.min(next_ms)));
+            let row = row?;
+            let (until_ms, key) = read_by_time(row.key(), rows)?;
+            if until_ms > now_ms || found.due.len() == KEYS_AT_ONCE {
+                found.next_ms = found.next_ms.min(until_ms);
+                found.rest = found.rest.min(Bytes::copy_from_slice(row.key()));
+                break;
             }
-            let unlocked_ms = self.shard.is_locked(&key).then(|| now_ms + AGAIN.as_millis() as u64);
-            match damaged.get(&(until, key.clone())).copied().or(unlocked_ms) {
-                Some(again_ms) => next_ms = next_ms.min(again_ms),
-                None => due.push(Due { until_ms: until, key }),
+            match damaged.get(&(until_ms, key.clone())) {
+                Some(again_ms) => found.next_ms = found.next_ms.min(*again_ms),
+                None if self.shard.is_locked(&key) => found.locked += 1,
+                None => found.due.push(Due { until_ms, key }),
             }
         }
-        Ok((due, next_ms))
+        Ok(found)
     }
 
     /// Deletes keys in one commit, or in several if that conflicts with a transaction or meets
@@ -384,8 +426,7 @@ impl Inner {
                 until_of(until) == *until_ms || offset.is_some_and(|(ts, _)| ts == *given_ts)
             };
             if let Some((given_ts, until)) = given.filter(is_over) {
-                let written = txn.get_versioned(key.clone())?;
-                if written.is_some_and(|(written_ts, _)| written_ts == given_ts) {
+                if txn.written_ts(key.clone())? == Some(given_ts) {
                     txn.delete(key.clone())?;
                 }
                 txn.delete(by_key)?;

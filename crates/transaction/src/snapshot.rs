@@ -42,6 +42,14 @@ impl ReadSnapshot {
         Ok(self.pin.get(key)?)
     }
 
+    /// Returns the commit timestamp of a key's value, without reading a large one.
+    ///
+    /// # Errors
+    /// As [`ReadSnapshot::get`].
+    pub fn written_ts(&self, key: &[u8]) -> Result<Option<Timestamp>> {
+        Ok(self.pin.written_ts(key)?)
+    }
+
     /// Visits what has changed in a range of engine keys since a timestamp that can still be read,
     /// in order: the key, the timestamp of the change, and the value if it was not deleted. Since
     /// zero, these are all rows. Looks at `left` keys at most, which it counts down, and returns

@@ -68,14 +68,13 @@ impl Db {
     }
 
     /// Returns keys whose time is over, a limited number, and when the key after them is due. Only
-    /// rows of this range of engine keys are looked at.
+    /// rows of this range of engine keys are looked at, and locked keys are left out.
     ///
     /// # Errors
     /// As [`Db::get`].
     pub fn find_due(&self, within: KeyRange, now_ms: u64) -> Result<(Vec<Due>, u64)> {
-        match self.inner().names().find(NAME) {
-            Some(rows) => self.inner().find_due(&rows, within, now_ms, &Default::default()),
-            None => Ok((Vec::new(), u64::MAX)),
-        }
+        let Some(rows) = self.lifetime_rows() else { return Ok((Vec::new(), u64::MAX)) };
+        let found = self.inner().find_due(&rows, within, now_ms, &Default::default())?;
+        Ok((found.due, found.next_ms))
     }
 }

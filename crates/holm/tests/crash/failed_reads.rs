@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use env::{ManualClock, SimDisk};
+use env::{ManualClock, SeededRandom, SimDisk};
 use holm::{Db, Keyspace, KeyspaceOptions};
 
 use crate::world::{open, tiny};
@@ -63,26 +63,62 @@ fn changes_that_go_on_after_an_error_lack_no_row() {
     assert!(reads > 2, "{reads}");
 }
 
-/// Keys that were due were deleted together or not at all, and the damaged ones stayed the first.
+fn give(db: &Db, key: &str, value: &[u8], seconds: u64) {
+    let (rows, mut txn) = (db.keyspace("rows").unwrap(), db.begin());
+    txn.put(&rows, key, value).unwrap();
+    txn.set_lifetime(&rows, key, Duration::from_secs(seconds)).unwrap();
+    txn.commit().unwrap();
+}
+
+/// Flips a bit of the first file that has a text.
+fn damage(disk: &SimDisk, extension: &str, text: &[u8]) {
+    let mut files = disk.files().into_iter().map(|(path, _)| path);
+    let found = files.find_map(|path| {
+        let bytes = disk.read_file(&path).unwrap();
+        let at = bytes.windows(text.len()).position(|window| window == text)?;
+        path.extension().is_some_and(|it| it == extension).then_some((path, at))
+    });
+    let (path, at) = found.unwrap();
+    disk.flip_bit(path, at as u64, 0).unwrap();
+}
+
+/// The value was read for its timestamp, while all readers waited. A damaged one stayed for good.
 #[test]
-fn damaged_values_do_not_keep_other_keys_alive() {
+fn the_end_of_a_lifetime_reads_no_large_value() {
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));
-    let give = |db: &Db, key: &str, value: &[u8], seconds| {
-        let (rows, mut txn) = (db.keyspace("rows").unwrap(), db.begin());
-        txn.put(&rows, key, value).unwrap();
-        txn.set_lifetime(&rows, key, Duration::from_secs(seconds)).unwrap();
-        txn.commit().unwrap();
-    };
     let db = open(&disk, &clock, &tiny()).unwrap();
-    give(&db, "damaged", &[7; 500], 1);
+    give(&db, "large", &b"a large value".repeat(40), 1);
     db.flush().unwrap();
     db.close().unwrap();
-    let is_values = |path: &std::path::Path| path.extension().is_some_and(|it| it == "values");
-    let (values, _) = disk.files().into_iter().find(|(path, _)| is_values(path)).unwrap();
-    disk.flip_bit(&values, 1, 0).unwrap();
+    damage(&disk, "values", b"a large value");
 
     let db = open(&disk, &clock, &tiny()).unwrap();
     let rows = db.keyspace("rows").unwrap();
+    db.get(&rows, "large").unwrap_err();
+    assert_eq!(db.lifetime(&rows, "large").unwrap(), Some(Duration::from_secs(1)));
+    clock.advance(1000);
+    assert_eq!(db.get(&rows, "large").unwrap(), None);
+}
+
+/// Keys that were due were deleted together or not at all, and the damaged ones stayed the first.
+#[test]
+fn damaged_rows_do_not_keep_other_keys_alive() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1000));
+    let db = open(&disk, &clock, &tiny()).unwrap();
+    let rows = db.keyspace("rows").unwrap();
+    // These keep the other rows out of the damaged block.
+    let (mut random, mut txn) = (SeededRandom::new(1), db.begin());
+    for key in (0..10).flat_map(|n| [format!("a{n}"), format!("e{n}")]) {
+        txn.put(&rows, key, [(); 100].map(|()| random.below(256) as u8)).unwrap();
+    }
+    txn.put(&rows, "damaged", "a short value").unwrap();
+    txn.set_lifetime(&rows, "damaged", Duration::from_secs(1)).unwrap();
+    txn.commit().unwrap();
+    db.flush().unwrap();
+    db.close().unwrap();
+    damage(&disk, "table", b"a short value");
+
+    let db = open(&disk, &clock, &tiny()).unwrap();
     give(&db, "sound", b"1", 2);
     clock.advance(3000);
     assert_eq!(db.get(&rows, "sound").unwrap(), None);

@@ -310,3 +310,32 @@ fn a_locked_range_delays_only_the_ends_of_its_own_keys() {
     world.clock.advance(1000);
     assert_eq!(db.get(&keys, "a0").unwrap(), None);
 }
+
+/// Each key that became due began a search through all locked ones, which reads waited for.
+#[test]
+fn many_locked_keys_are_not_searched_for_each_other_one() {
+    let world = World::new();
+    let (db, keys) = world.open();
+    let mut txn = db.begin();
+    for key in (0..5000).map(|n| format!("a{n}")) {
+        txn.put(&keys, &key, "1").unwrap();
+        txn.set_lifetime(&keys, &key, SECOND).unwrap();
+    }
+    txn.commit().unwrap();
+    (1..50).for_each(|n| put(&db, &keys, &format!("z{n}"), SECOND + Duration::from_millis(n)));
+    db.flush().unwrap();
+    let mut txn = db.begin();
+    txn.lock_range(&keys, "a".."b").unwrap();
+    let blocks_after = |ms, key: &str| {
+        let read = || db.stats().engine.block_cache.hits + db.stats().engine.block_cache.misses;
+        let before = read();
+        world.clock.advance(ms);
+        assert_eq!(db.get(&keys, key).unwrap(), None);
+        read() - before
+    };
+    let all = blocks_after(1000, "none");
+    let most = (1..50).map(|n| blocks_after(1, &format!("z{n}"))).max().unwrap();
+    assert!(2 * most < all, "{most} blocks for one key, {all} for all");
+    drop(txn);
+    blocks_after(100, "a0");
+}

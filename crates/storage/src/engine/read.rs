@@ -118,6 +118,21 @@ impl ReadPin {
         self.engine.get(key, self.ts)
     }
 
+    /// Returns the commit timestamp of a key's value, without reading a large one; `None` if it has
+    /// no value.
+    ///
+    /// # Errors
+    /// As [`ReadPin::get`].
+    pub fn written_ts(&self, key: &[u8]) -> Result<Option<Timestamp>> {
+        let view = self.engine.view.load();
+        for memtable in view.memtables().filter(|memtable| memtable.is_used()) {
+            if let memtable::Found::Version(version) = memtable.pin_reader(self.ts).find(key) {
+                return Ok(version.value.as_put().map(|_| version.ts));
+            }
+        }
+        view.version.written_ts(key, key_hash(key), self.ts)
+    }
+
     /// Returns the timestamp of a key's newest version, visible or not, if it is newer than
     /// `after`. Sees every commit that was applied before the call.
     ///

@@ -367,6 +367,22 @@ impl Version {
         Ok(None)
     }
 
+    /// As [`Version::get`], but returns only the timestamp, and none for a tombstone. Reads no
+    /// value file.
+    ///
+    /// # Errors
+    /// As [`Table::get`].
+    pub fn written_ts(&self, key: &[u8], hash: u64, ts: Timestamp) -> Result<Option<Timestamp>> {
+        for run in self.tree_of(key).runs() {
+            if let Some(table) = run.find(key).filter(|table| table.meta.ts_min() <= ts)
+                && let Some(found) = table.get(key, hash, ts)?
+            {
+                return Ok((!matches!(found.value, Place::Tombstone)).then_some(found.ts));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns roughly how many bytes the newest version of a key uses on disk, before compression;
     /// zero for a tombstone.
     ///

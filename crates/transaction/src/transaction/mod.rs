@@ -155,11 +155,26 @@ impl Transaction {
     #[inline]
     pub fn get_versioned(&self, key: Bytes) -> Result<Option<(Timestamp, Bytes)>> {
         let found = self.pin.get(&key)?;
+        self.has_read(key);
+        Ok(found)
+    }
+
+    /// As [`Transaction::get_versioned`], for the timestamp alone: a large value is not read.
+    ///
+    /// # Errors
+    /// As [`Transaction::get`].
+    pub fn written_ts(&self, key: Bytes) -> Result<Option<Timestamp>> {
+        let found = self.pin.written_ts(&key)?;
+        self.has_read(key);
+        Ok(found)
+    }
+
+    #[inline]
+    fn has_read(&self, key: Bytes) {
         match self.tracks_reads() {
             true => self.reads.borrow_mut().add_point(key),
             false => self.read_untracked.set(true),
         }
-        Ok(found)
     }
 
     /// Returns what this transaction has written to a key: a value, or `None` if it has deleted the
