@@ -429,12 +429,27 @@ impl Db {
     /// Makes all commits acknowledged so far durable, whatever their own durability.
     ///
     /// # Errors
-    /// `LogFailed`.
+    /// `LogFailed` if the log failed, now or before. On a full disk with copy-on-write, an error
+    /// that [says so](Error::is_disk_full) while the log waits for space.
     ///
     /// # Durability
     /// They all survive a loss of power once this returns.
     pub fn sync(&self) -> Result<()> {
-        self.inner.shard.sync()
+        self.sync_own()?;
+        if self.inner.owns_engine {
+            // On a full disk, the log that an earlier process has left may not be durable.
+            self.inner.shard.engine().sync_recovered()?;
+        }
+        Ok(())
+    }
+
+    /// Makes the commits since the opening durable.
+    fn sync_own(&self) -> Result<()> {
+        self.inner.shard.sync()?;
+        match self.inner.shard.log().failure().filter(|_| self.inner.owns_engine) {
+            Some(cause) => Err(storage::Error::LogFailed { cause }.into()),
+            None => Ok(()),
+        }
     }
 
     /// Writes everything committed to tables now, so that the log before it is no longer needed.
@@ -537,7 +552,7 @@ impl Db {
     /// # Errors
     /// `LogFailed` if the log failed, now or before: what was acknowledged as durable is safe.
     pub fn close(self) -> Result<()> {
-        self.sync()?;
+        self.sync_own()?;
         match Arc::try_unwrap(self.inner) {
             Ok(open) => open.end(),
             Err(_) => Ok(()),

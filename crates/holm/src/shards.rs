@@ -226,8 +226,6 @@ impl Db {
             if let Some(record) = self.outcome_beside(id, anchor)? {
                 // The transaction may have committed with a weaker durability.
                 self.sync()?;
-                // On a full disk, the log that an earlier process has left may not be durable.
-                inner.shard.log().check_progress()?;
                 return Ok(record);
             }
             inner.check_id(&id)?;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
-use holm::Db;
+use holm::{Db, Error, StorageError};
 use protocol::v1::StatusResponse;
 use tls::NodeCerts;
 use tokio::task::JoinHandle;
@@ -122,7 +122,10 @@ impl Telemetry {
     /// Checks the database.
     pub(crate) fn look(&self, db: &Db, problem: Option<String>) {
         // A sync without new commits costs nothing, and fails for ever once the log has failed.
-        let failure = db.sync().err().filter(|_| !db.has_moved());
+        // A restart would not help a log that has waited for space since the opening.
+        let is_full =
+            |error: &Error| matches!(error.as_storage(), Some(StorageError::DiskFull { .. }));
+        let failure = db.sync().err().filter(|error| !db.has_moved() && !is_full(error));
         let log = Finding::problem(failure.map(|error| error.to_string()));
         // Each backup moves a hold to its moment.
         let backups = db.holds().into_iter().filter(|hold| hold.name.starts_with("backup."));

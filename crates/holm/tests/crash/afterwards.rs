@@ -346,6 +346,16 @@ fn a_watch_ends_when_the_directory_is_removed() {
     watch.try_next().unwrap_err();
 }
 
+/// With nothing left to write, they succeeded.
+#[test]
+fn sync_and_close_tell_of_a_log_that_has_failed_before() {
+    let (disk, _, db) = new(&tiny());
+    disk.remove(Path::new("db/FORMAT")).unwrap();
+    db.maintain();
+    db.sync().unwrap_err();
+    db.clone().close().unwrap_err();
+}
+
 #[test]
 fn a_bulk_load_cannot_be_finished_after_its_first_flush_has_failed() {
     let mut refused = 0;

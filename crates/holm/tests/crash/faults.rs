@@ -463,6 +463,7 @@ fn no_outcome_is_settled_until_the_log_that_was_found_is_durable() {
     disk.set_capacity_bytes(0);
     let db = open(&disk, &clock, &tiny()).unwrap();
     assert!(db.settle(id).unwrap_err().is_disk_full());
+    assert!(db.sync().unwrap_err().is_disk_full());
     let mut again = db.transaction().id(id).begin();
     again.put(&db.keyspace("k").unwrap(), "a", "1").unwrap();
     assert!(again.commit().unwrap_err().is_disk_full(), "nor is a repetition acknowledged");

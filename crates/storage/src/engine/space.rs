@@ -203,6 +203,14 @@ impl Engine {
         }
     }
 
+    /// Makes the log that the opening found durable, if there was no space for that then.
+    ///
+    /// # Errors
+    /// `DiskFull`, `LogFailed`.
+    pub fn sync_recovered(&self) -> Result<()> {
+        self.wal.sync_recovered()
+    }
+
     /// Detects new space on the disk, and the removal of the directory. After a removal the log
     /// fails, because commits reported as durable would be lost with this process. `on_durable` is
     /// called after each write of records that waited for space.
