@@ -105,6 +105,11 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             let asked = v1::CommitRequest { id, read_ts: start, reads, ..Default::default() };
             let committed = patiently(async || client.commit(asked.clone()).await).await;
             assert_eq!(committed.unwrap().get_ref().commit_ts, start);
+            // Nor if it names the keyspace of lifetimes, and gives none.
+            let writes = vec![v1::WriteSet { keyspace: "/lifetimes".into(), writes: Vec::new() }];
+            let asked = v1::CommitRequest { writes, ..asked };
+            let committed = patiently(async || client.commit(asked.clone()).await).await;
+            assert_eq!(committed.unwrap().get_ref().commit_ts, start);
         }
 
         // It was stored with the outcome, however long it was.

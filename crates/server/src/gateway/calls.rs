@@ -259,10 +259,12 @@ impl Database for Gateway {
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitResponse>, Status> {
         let (head, mut asked) = self.enter(Operation::Commit, request)?;
-        let has_lifetimes = asked.writes.iter().any(|set| set.keyspace == LIFETIMES);
-        if has_lifetimes {
+        let is_lifetimes = |set: &WriteSet| set.keyspace == LIFETIMES;
+        if asked.writes.iter().any(is_lifetimes) {
             self.write_lifetimes(&head, &mut asked).await?;
         }
+        // Absent keys get none.
+        let has_lifetimes = asked.writes.iter().any(is_lifetimes);
         let written = asked.writes.iter().flat_map(|WriteSet { keyspace, writes }| {
             writes.iter().map(|write| (&**keyspace, &write.key[..]))
         });
