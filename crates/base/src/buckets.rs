@@ -122,25 +122,34 @@ impl KeyspaceId {
     /// Returns the engine's keys of a range of user keys: a range in each bucket, in order. An
     /// ordered keyspace has only one, and so has the range of a single key.
     pub fn ranges(self, user_keys: &KeyRange) -> impl ExactSizeIterator<Item = KeyRange> {
-        let buckets = match self.buckets() {
+        self.buckets_of(user_keys).map(move |bucket| self.range_in(bucket, user_keys))
+    }
+
+    /// Returns the engine's keys of a range of user keys in one bucket.
+    pub fn range_in(self, bucket: u32, user_keys: &KeyRange) -> KeyRange {
+        self.prefix_in(bucket).range(user_keys)
+    }
+
+    /// Returns the buckets that may have keys of a range.
+    fn buckets_of(self, user_keys: &KeyRange) -> std::ops::Range<u32> {
+        match self.buckets() {
             None => 0..1,
             Some(count) if is_point(user_keys) => {
                 let bucket = bucket_of(&user_keys.start, count);
                 bucket..bucket + 1
             }
             Some(count) => 0..count,
-        };
-        buckets.map(move |bucket| self.prefix_in(bucket).range(user_keys))
+        }
     }
 
     /// Returns the engine's keys from the first to the last bucket that may have some of a range.
     pub(crate) fn hull(self, user_keys: &KeyRange) -> KeyRange {
         let all = if is_point(user_keys) { user_keys } else { &KeyRange::all() };
-        let mut ranges = self.ranges(all);
-        let first = ranges.next().expect("there is a bucket");
-        match ranges.last() {
-            Some(last) => KeyRange { start: first.start, end: last.end },
-            None => first,
+        let buckets = self.buckets_of(all);
+        let first = self.range_in(buckets.start, all);
+        match buckets.len() {
+            1 => first,
+            _ => KeyRange { start: first.start, end: self.range_in(buckets.end - 1, all).end },
         }
     }
 

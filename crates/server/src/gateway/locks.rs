@@ -154,8 +154,9 @@ impl Gateway {
             label: asked.label.clone(),
             ..asked
         };
+        let mut reads = self.reads_by_shard(&asked.reads).await?;
         for (at, keys) in parts {
-            let reads = self.reads_in(at, &asked.reads).await?;
+            let reads = reads.remove(&at).unwrap_or_default();
             let key = |(_, keyspace, key): &Wanted<'_>| Keys {
                 keyspace: keyspace.to_string(),
                 keys: vec![Bytes::clone(key)],
@@ -269,20 +270,26 @@ impl Gateway {
         with_cycle(to_status(&Error::Deadlock { keyspace, key, parties }), || cycle)
     }
 
-    /// Returns the part of a read set that is in a shard.
-    async fn reads_in(&self, at: usize, reads: &[ReadSet]) -> Answered<Vec<ReadSet>> {
-        let mut parts = Vec::new();
+    /// Returns the parts of a read set by the positions of their shards. A range is in none, unless
+    /// one shard has all of it.
+    async fn reads_by_shard(&self, reads: &[ReadSet]) -> Answered<HashMap<usize, Vec<ReadSet>>> {
+        let mut parts = HashMap::<_, Vec<_>>::new();
         for ReadSet { keyspace, keys, ranges } in reads {
-            let id = self.keyspace(keyspace).await?;
-            let own = &self.shards()[at].keys;
-            let has = |key: &&Bytes| own.contains(&id.encode(key));
-            let here: Vec<_> = keys.iter().filter(has).cloned().collect();
-            // A range counts as elsewhere, unless all of it is here.
-            let covered = ranges.iter().filter(|range| {
-                range_of(Some(range)).is_ok_and(|range| own.covers(&id.range(&range)))
-            });
-            let covered: Vec<_> = covered.cloned().collect();
-            parts.push(ReadSet { keyspace: keyspace.clone(), keys: here, ranges: covered });
+            let (id, mut sets) = (self.keyspace(keyspace).await?, HashMap::<_, ReadSet>::new());
+            for key in keys {
+                if let Ok(at) = self.map.find(&id.encode(key)) {
+                    sets.entry(at).or_default().keys.push(key.clone());
+                }
+            }
+            for range in ranges {
+                let shards = range_of(Some(range)).and_then(|it| self.map.within(&id.range(&it)));
+                if let Some(shards) = shards.ok().filter(|shards| shards.len() == 1) {
+                    sets.entry(shards.start).or_default().ranges.push(range.clone());
+                }
+            }
+            for (at, set) in sets {
+                parts.entry(at).or_default().push(ReadSet { keyspace: keyspace.clone(), ..set });
+            }
         }
         Ok(parts)
     }

@@ -35,7 +35,9 @@ impl Transaction {
         }
         // The other buckets of a hashed keyspace are for other shards to check.
         let keys = self.shard.log().keys();
-        for range in reads.ranges().iter().filter(|it| keys.is_none_or(|keys| keys.overlaps(it))) {
+        let own = keys.and_then(|keys| reads.within(keys));
+        let ranges = own.as_ref().unwrap_or(&reads).ranges();
+        for range in ranges.iter().filter(|it| keys.is_none_or(|keys| keys.overlaps(it))) {
             if let Some((key, ts)) = self.pin.newest_in_range(range, read_ts)?
                 && ts <= visible
             {

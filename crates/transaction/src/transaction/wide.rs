@@ -44,7 +44,9 @@ impl Transaction {
     /// `Conflict`; disk errors.
     pub fn check_reads(&self) -> Result<()> {
         let (reads, none) = (self.reads.borrow(), crate::WriteSet::default());
-        let footprint = Footprint { reads: &reads, writes: &none, blind: false, record: None };
+        let own = self.shard.log().keys().and_then(|keys| reads.within(keys));
+        let reads = own.as_ref().unwrap_or(&reads);
+        let footprint = Footprint { reads, writes: &none, blind: false, record: None };
         self.look_at_reads(footprint)?.map_or(Ok(()), |newer| {
             let sequencer = self.shard.sequencer();
             Err(sequencer.conflict(self.read_ts(), &newer.key, newer.touched, newer.ts))

@@ -46,14 +46,21 @@ impl HashedScans {
         once + count.min(RANGES_MAX) * ENTRY_BYTES + bytes.min(RANGES_BYTES_MAX)
     }
 
-    /// Returns some ranges and the engine's keys of these scans, sorted and not overlapping.
-    pub(super) fn with(&self, mut all: Vec<KeyRange>) -> Vec<KeyRange> {
+    /// Returns some ranges and the engine's keys of these scans, sorted and not overlapping. Leaves
+    /// out the buckets that have none of `keys`.
+    pub(super) fn with(&self, mut all: Vec<KeyRange>, keys: &KeyRange) -> Vec<KeyRange> {
         let (count, bytes) = self.size_in_buckets();
         let fits = count <= RANGES_MAX && bytes <= RANGES_BYTES_MAX;
         for (keyspace, ranges) in &self.0 {
             let shares = if fits { 1 } else { self.0.len() * buckets(*keyspace) };
             match widened(&ranges.to_sorted(), RANGES_MAX / shares, RANGES_BYTES_MAX / shares) {
-                Some(ranges) => all.extend(ranges.iter().flat_map(|it| keyspace.ranges(it))),
+                Some(ranges) => {
+                    let whole = KeyRange::all();
+                    let buckets = (0..).zip(keyspace.ranges(&whole));
+                    for (bucket, _) in buckets.filter(|(_, bucket)| bucket.overlaps(keys)) {
+                        all.extend(ranges.iter().map(|it| keyspace.range_in(bucket, it)));
+                    }
+                }
                 None => all.push(keyspace.range(&KeyRange::all())),
             }
         }

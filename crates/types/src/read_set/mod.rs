@@ -120,8 +120,25 @@ impl ReadSet {
     pub fn ranges(&self) -> &[KeyRange] {
         match self.ranges.if_sorted() {
             Some(sorted) if self.hashed.is_empty() => sorted,
-            _ => self.all.get_or_init(|| self.hashed.with(self.ranges.to_sorted())),
+            _ => {
+                self.all.get_or_init(|| self.hashed.with(self.ranges.to_sorted(), &KeyRange::all()))
+            }
         }
+    }
+
+    /// Returns what a shard with these keys has to check; `None` if that costs as much as this set.
+    /// Each shard of a hashed keyspace gets all of its scans, but has only some of the buckets.
+    pub fn within(&self, keys: &KeyRange) -> Option<ReadSet> {
+        if self.hashed.is_empty() {
+            return None;
+        }
+        let mut part = ReadSet::default();
+        self.points.iter().for_each(|key| part.add_point(key.clone()));
+        self.hashed
+            .with(self.ranges.to_sorted(), keys)
+            .into_iter()
+            .for_each(|it| part.add_range(it));
+        Some(part)
     }
 
     /// Joins neighbouring ranges if their bounds would not fit into the message of a commit. This
@@ -252,6 +269,21 @@ mod tests {
                 assert_eq!(is_read(&key(3 * scans)), keyspaces > 64, "a row that is appended");
             }
         }
+    }
+
+    /// Each shard laid the scans over all buckets: a check of 250 took ten seconds in 64 shards.
+    #[test]
+    fn a_shard_gets_the_scans_in_its_own_buckets() {
+        let id = KeyspaceId::hashed(1, 256).unwrap();
+        let mut set = ReadSet::default();
+        set.add_point(KeyspaceId(2).encode(b"k").into());
+        (0..100u8).for_each(|n| set.add_scanned(id, &KeyRange::prefix(&[2 * n])));
+        // It begins in the middle of a bucket.
+        let keys = KeyRange::new(id.range_in(7, &(b"m"..).into()).start, id.start_of(10));
+        let part = set.within(&keys).unwrap();
+        let own = KeyRange::new(id.start_of(7), id.start_of(10));
+        assert!(part.ranges().iter().eq(set.ranges().iter().filter(|it| own.covers(it))));
+        assert_eq!((part.ranges().len(), part.points().len()), (300, 1));
     }
 
     #[test]
