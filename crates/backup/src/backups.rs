@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::description::{decode, encode};
 use crate::error::{Error, Result, invalid};
-use crate::hex::to_digits;
+use crate::hex::{from_digits, to_digits};
 use crate::key::Key;
 use crate::listing::Listings;
 use crate::part::{Record, Records, unpack};
@@ -38,12 +38,6 @@ pub(crate) const UNFINISHED: &str = "unfinished";
 /// Files that are read at once.
 const AT_ONCE: usize = 8;
 
-/// Descriptions on which a key is tried before it counts as wrong: more than damage usually hits.
-const KEY_TRIES: usize = 16;
-
-/// What to do about a damaged description.
-const MOVE_IT: &str = "to use the other backups, move it and its files in parts/ elsewhere";
-
 /// How often sets are listed again that change meanwhile.
 const ATTEMPTS: u32 = 100;
 
@@ -55,8 +49,20 @@ struct About {
     format: u32,
     /// Whether a key is needed.
     sealed: bool,
+    /// An empty text that the key has sealed, in hexadecimal digits: it tells a wrong key from
+    /// damage. Places of earlier programs have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_check: Option<String>,
     /// A random number, in the names of what databases keep for these backups.
     id: String,
+}
+
+impl About {
+    /// Returns true if the place is known to have another key.
+    fn refuses(&self, key: &Key) -> bool {
+        let check = self.key_check.as_deref().and_then(from_digits);
+        check.is_some_and(|check| key.open(ABOUT, &check).is_none())
+    }
 }
 
 /// A place with backups of one database.
@@ -96,7 +102,7 @@ impl Backups {
     /// `AZURE_STORAGE_ACCOUNT_KEY`.
     ///
     /// # Errors
-    /// `Invalid` if there are no backups, or the key is missing; errors of the place.
+    /// `Invalid` if there are no backups, or the key is missing or wrong; errors of the place.
     pub async fn open(target: &str, key: Option<Key>) -> Result<Backups> {
         let place = Place::open(target, false)?;
         match Backups::find(&place, key).await? {
@@ -130,7 +136,9 @@ impl Backups {
             ));
         }
         let id = new_id()?;
-        let about = About { format: FORMAT, sealed: key.is_some(), id };
+        let key_check = key.as_ref().map(|key| key.seal(ABOUT, Vec::new())).transpose()?;
+        let key_check = key_check.as_deref().map(to_digits);
+        let about = About { format: FORMAT, sealed: key.is_some(), key_check, id };
         match place.create(ABOUT, encode(&about)?).await? {
             true => Ok(Backups { place, key: key.map(Arc::new), id: about.id }),
             // Another program was faster.
@@ -160,6 +168,12 @@ impl Backups {
             (false, Some(_)) => {
                 return invalid(format!(
                     "{name}: these backups are not encrypted: leave the key out"
+                ));
+            }
+            (true, Some(key)) if about.refuses(key) => {
+                return invalid(format!(
+                    "{name}: this is the wrong key: name the file with the key that these backups \
+                     were made with"
                 ));
             }
             _ => {}
@@ -215,14 +229,8 @@ impl Backups {
         let contents = match &self.key {
             Some(key) => match key.open(name, &contents) {
                 Some(opened) => Bytes::from(opened),
-                None if self.opens_no_set(key).await? => {
-                    return invalid(format!(
-                        "{place}: its key is another one, unless all backups here are damaged: \
-                         name the file with the key that they were made with"
-                    ));
-                }
                 None => {
-                    let what = format!("it was changed, or has a key of its own: {MOVE_IT}");
+                    let what = "its key is another one, or it was changed".to_string();
                     return Err(Error::Damaged { place, what });
                 }
             },
@@ -230,23 +238,11 @@ impl Backups {
         };
         decode(&place, &contents).map(Some).map_err(|error| match error {
             Error::Damaged { place, what } => {
-                Error::Damaged { place, what: format!("{what}: {MOVE_IT}") }
+                let advice = "to use the other backups, move it and its files in parts/ elsewhere";
+                Error::Damaged { place, what: format!("{what}: {advice}") }
             }
             error => error,
         })
-    }
-
-    /// Returns true if there are sets, and a key opens none of the first ones. That tells a wrong
-    /// key from damage, which a single file cannot.
-    async fn opens_no_set(&self, key: &Key) -> Result<bool> {
-        let files = self.place.description_names(SETS).await?;
-        for file in files.iter().take(KEY_TRIES) {
-            let name = format!("{SETS}/{file}");
-            if self.place.get(&name).await?.is_some_and(|it| key.open(&name, &it).is_some()) {
-                return Ok(false);
-            }
-        }
-        Ok(!files.is_empty())
     }
 
     /// Returns all sets, the oldest first.

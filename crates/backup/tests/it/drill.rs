@@ -113,14 +113,15 @@ async fn each_backup_brings_back_what_was_there() {
     let refused = Backups::open(&world.target("backups"), None).await.err().unwrap();
     assert!(refused.to_string().contains("a key is needed"));
     let other = Key::parse(&"0b".repeat(32)).unwrap();
+    let refused = Backups::open(&world.target("backups"), Some(other.clone())).await.err().unwrap();
+    assert!(matches!(&refused, Error::Invalid(what) if what.contains("the wrong key")));
+
+    // A place of an earlier program opens with any key, which is found wrong at the first file.
+    let about = std::path::Path::new(&world.target("backups")).join("holm-backups.json");
+    std::fs::write(about, r#"{"format": 1, "sealed": true, "id": "00"}"#).unwrap();
+    Backups::open(&world.target("backups"), key()).await.unwrap().sets().await.unwrap();
     let other = Backups::open(&world.target("backups"), Some(other)).await.unwrap();
-    let refused = other.sets().await.unwrap_err();
-    assert!(matches!(&refused, Error::Invalid(what) if what.contains("its key is another one")));
-    // With the right key, the same failure is damage.
-    let sets = std::path::Path::new(&world.target("backups")).join("sets");
-    let file = std::fs::read_dir(sets).unwrap().next().unwrap().unwrap().path();
-    std::fs::write(file, [0; 100]).unwrap();
-    assert!(matches!(backups.sets().await, Err(Error::Damaged { .. })));
+    assert!(other.sets().await.unwrap_err().to_string().contains("its key is another one"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
