@@ -71,8 +71,8 @@ const AGAIN_AFTER_ERROR: Duration = Duration::from_secs(1);
 /// The same for a key that lies in a damaged place.
 const AGAIN_AFTER_DAMAGE: Duration = Duration::from_secs(600);
 
-/// Locked keys for which the next search through all of them is put off by a millisecond. One takes
-/// less than a microsecond, so reads wait for such searches a few percent of the time.
+/// The next search through all locked keys is delayed by a millisecond for this many. Each takes
+/// about a microsecond, so reads wait for such searches a few percent of the time.
 const LOCKED_PER_MS: u64 = 50;
 
 /// Due keys that could not be read, by their time and key, and when each is tried again, in
@@ -85,7 +85,7 @@ struct Left {
     damaged: Damaged,
     /// If many are locked: the row at which the next search begins, and when one begins with the
     /// first row again, in milliseconds.
-    passed: Option<(Bytes, u64)>,
+    passed: Option<(Due, u64)>,
 }
 
 /// The result of a search for keys whose time is over.
@@ -96,7 +96,7 @@ struct Found {
     /// Number of due keys that are locked.
     locked: u64,
     /// The row at which a search finds the keys that this one has not met.
-    rest: Bytes,
+    rest: Due,
 }
 
 /// When the next key is due.
@@ -321,7 +321,11 @@ impl Inner {
         self.lifetimes.ending_ms.store(self.lifetimes.due_ms(), Ordering::Release);
         // A lifetime that is noted from here on is not lost. An earlier one is visible below, or
         // its commit is in flight.
-        self.lifetimes.next_ms.store(u64::MAX, Ordering::Release);
+        let noted_ms = self.lifetimes.next_ms.swap(u64::MAX, Ordering::AcqRel);
+        if let Some((rest, _)) = left.passed.as_mut().filter(|(it, _)| noted_ms < it.until_ms) {
+            // A new lifetime is very short, or the clock was set back.
+            *rest = Due { until_ms: noted_ms, key: Bytes::new() };
+        }
         let is_settled = self.shard.is_settled();
         let now_ms = self.clock.hold_ms();
         let again = |pause: Duration| now_ms + pause.as_millis() as u64;
@@ -344,17 +348,20 @@ impl Inner {
         let mut by_time = rows.id.range(&KeyRange::prefix(&[BY_TIME]));
         let mut all_ms = None;
         if let Some((rest, again_ms)) = left.passed.take().filter(|(_, ms)| *ms > now_ms) {
-            (by_time.start, all_ms) = (rest, Some(again_ms));
+            by_time.start = rows.key(&parts::row_by_time(rest.until_ms, &rest.key));
+            all_ms = Some(again_ms);
         }
         let Found { due, mut next_ms, locked, rest } =
             self.find_due(rows, by_time, now_ms, &left.damaged)?;
+        let is_done = due.is_empty() || self.delete_due(rows, &due, &mut left.damaged)?;
+        let rest = due.into_iter().next().filter(|_| !is_done).unwrap_or(rest);
         let (pause_ms, usual_ms) = (locked / LOCKED_PER_MS, AGAIN.as_millis() as u64);
         if let Some(all_ms) = all_ms.or((pause_ms > usual_ms).then_some(now_ms + pause_ms)) {
             (left.passed, next_ms) = (Some((rest, all_ms)), next_ms.min(all_ms));
         } else if locked > 0 {
             next_ms = next_ms.min(now_ms + usual_ms);
         }
-        Ok((due.is_empty() || self.delete_due(rows, &due, &mut left.damaged)?, next_ms))
+        Ok((is_done, next_ms))
     }
 
     /// Looks for keys whose time is over, among rows in order of time. Locked and damaged keys are
@@ -367,14 +374,15 @@ impl Inner {
         damaged: &Damaged,
     ) -> Result<Found> {
         let snapshot = self.shard.snapshot();
-        let rest = rows.key(&parts::row_by_time(now_ms.saturating_add(1), &[]));
+        let rest = Due { until_ms: now_ms.saturating_add(1), key: Bytes::new() };
         let mut found = Found { due: Vec::new(), next_ms: u64::MAX, locked: 0, rest };
         for row in snapshot.scan(by_time, Direction::Forward) {
-            let row = row?;
-            let (until_ms, key) = read_by_time(row.key(), rows)?;
+            let (until_ms, key) = read_by_time(row?.key(), rows)?;
             if until_ms > now_ms || found.due.len() == KEYS_AT_ONCE {
                 found.next_ms = found.next_ms.min(until_ms);
-                found.rest = found.rest.min(Bytes::copy_from_slice(row.key()));
+                if until_ms <= now_ms {
+                    found.rest = Due { until_ms, key };
+                }
                 break;
             }
             match damaged.get(&(until_ms, key.clone())) {

@@ -561,6 +561,7 @@ impl Transaction {
     /// Commits without waiting for the disk: when this returns, the commit has its timestamp and
     /// its place in the log. The handle completes when [`Transaction::commit`] would have returned.
     /// Wait for it, or poll it as a future. A few threads can keep many commits in flight this way.
+    /// Only the repetition of a named commit that is not on the disk yet waits for it here.
     ///
     /// # Errors
     /// As [`Transaction::commit`], except for later failures of the log: the handle returns those.

@@ -336,6 +336,14 @@ fn many_locked_keys_are_not_searched_for_each_other_one() {
     let all = blocks_after(1000, "none");
     let most = (1..50).map(|n| blocks_after(1, &format!("z{n}"))).max().unwrap();
     assert!(2 * most < all, "{most} blocks for one key, {all} for all");
+    // These end before the row at which the last search has stopped.
+    put(&db, &keys, "short", Duration::ZERO);
+    blocks_after(0, "short");
+    let now_ms = world.clock.wall_ms();
+    world.clock.set(now_ms - HOUR_MS);
+    put(&db, &keys, "set back", SECOND);
+    blocks_after(1000, "set back");
+    world.clock.set(now_ms + 1000);
     drop(txn);
     blocks_after(100, "a0");
 }

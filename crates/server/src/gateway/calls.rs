@@ -263,7 +263,7 @@ impl Database for Gateway {
         if asked.writes.iter().any(is_lifetimes) {
             self.write_lifetimes(&head, &mut asked).await?;
         }
-        // Absent keys get none.
+        // An absent key gets no lifetime.
         let has_lifetimes = asked.writes.iter().any(is_lifetimes);
         let written = asked.writes.iter().flat_map(|WriteSet { keyspace, writes }| {
             writes.iter().map(|write| (&**keyspace, &write.key[..]))

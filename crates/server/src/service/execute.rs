@@ -37,6 +37,7 @@ use super::reading::{Answer, key_range};
 use super::writing::durability;
 use super::{Call, ITEMS_AT_ONCE, ITEMS_ON_THREAD, Service, anchor, find_keyspace, millis, txn_id};
 use crate::admission::Semaphore;
+use crate::disk_waits::in_place;
 use crate::observe::{Clock, Stage};
 use crate::precedence::{Precedence, may_precede};
 
@@ -150,7 +151,7 @@ impl Service {
             Attempt::Failed(outcome, read_ts) => (outcome, read_ts, Duration::ZERO),
             Attempt::Blocked(..) => unreachable!("its locks were waited for"),
             Attempt::Known(commit_ts) => {
-                self.db.secure_repeated(commit_ts, durability(request.durability))?;
+                in_place(|| self.db.secure_repeated(commit_ts, durability(request.durability)))?;
                 (self.answer_again(trial, items, commit_ts, call).await?, commit_ts, Duration::ZERO)
             }
         };

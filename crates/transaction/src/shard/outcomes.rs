@@ -37,7 +37,7 @@ impl Shard {
     }
 
     /// Makes a visible commit as durable as its repetition asks for. Writes to the disk only if the
-    /// first attempt asked for less, and may not be there yet.
+    /// first attempt did not ask for `Sync`, and may not be there yet.
     ///
     /// # Errors
     /// With `Sync`: `LogFailed`, and `Unconfirmed` if the log waits for space.
