@@ -276,8 +276,8 @@ impl DatabaseClock {
         timeline.last().stamp_ms(clock_ms)
     }
 
-    /// Returns the latest time that timestamps can have reached without the help of transaction
-    /// ids. [`DatabaseClock::stamp_ms`] follows those, as it follows a clock that was ahead.
+    /// Returns the time at the opening plus the elapsed time, or the system's if that is later.
+    /// Unlike [`DatabaseClock::stamp_ms`], a transaction id from the future cannot move it.
     pub(crate) fn unmoved_ms(&self) -> u64 {
         let offset_ms = self.first_stamp_offset_ms.load(Relaxed);
         self.system.passed_ms().saturating_add_signed(offset_ms).max(self.system.wall_ms())

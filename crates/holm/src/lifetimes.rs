@@ -83,9 +83,15 @@ type Damaged = HashMap<(u64, Bytes), u64>;
 #[derive(Default)]
 struct Left {
     damaged: Damaged,
-    /// If many are locked: the row at which the next search begins, and when one begins with the
-    /// first row again, in milliseconds.
-    passed: Option<(Due, u64)>,
+    skip: Option<Skip>,
+}
+
+/// Lets searches begin behind many locked keys for a while, because readers wait for each search.
+struct Skip {
+    /// The row at which the next search begins.
+    to: Due,
+    /// When searches begin with the first row again, in milliseconds.
+    ends_ms: u64,
 }
 
 /// The result of a search for keys whose time is over.
@@ -95,7 +101,7 @@ struct Found {
     next_ms: u64,
     /// Number of due keys that are locked.
     locked: u64,
-    /// The row at which a search finds the keys that this one has not met.
+    /// The row at which this search has stopped.
     rest: Due,
 }
 
@@ -322,9 +328,9 @@ impl Inner {
         // A lifetime that is noted from here on is not lost. An earlier one is visible below, or
         // its commit is in flight.
         let noted_ms = self.lifetimes.next_ms.swap(u64::MAX, Ordering::AcqRel);
-        if let Some((rest, _)) = left.passed.as_mut().filter(|(it, _)| noted_ms < it.until_ms) {
+        if let Some(skip) = left.skip.as_mut().filter(|skip| noted_ms < skip.to.until_ms) {
             // A new lifetime is very short, or the clock was set back.
-            *rest = Due { until_ms: noted_ms, key: Bytes::new() };
+            skip.to = Due { until_ms: noted_ms, key: Bytes::new() };
         }
         let is_settled = self.shard.is_settled();
         let now_ms = self.clock.hold_ms();
@@ -346,22 +352,24 @@ impl Inner {
     fn end_next(&self, rows: &Keyspace, now_ms: u64, left: &mut Left) -> Result<(bool, u64)> {
         left.damaged.retain(|_, again_ms| *again_ms > now_ms);
         let mut by_time = rows.id.range(&KeyRange::prefix(&[BY_TIME]));
-        let mut all_ms = None;
-        if let Some((rest, again_ms)) = left.passed.take().filter(|(_, ms)| *ms > now_ms) {
-            by_time.start = rows.key(&parts::row_by_time(rest.until_ms, &rest.key));
-            all_ms = Some(again_ms);
+        let skip = left.skip.take().filter(|skip| skip.ends_ms > now_ms);
+        if let Some(Skip { to, .. }) = &skip {
+            by_time.start = rows.key(&parts::row_by_time(to.until_ms, &to.key));
         }
-        let Found { due, mut next_ms, locked, rest } =
+        let Found { due, next_ms, locked, rest } =
             self.find_due(rows, by_time, now_ms, &left.damaged)?;
         let is_done = due.is_empty() || self.delete_due(rows, &due, &mut left.damaged)?;
-        let rest = due.into_iter().next().filter(|_| !is_done).unwrap_or(rest);
         let (pause_ms, usual_ms) = (locked / LOCKED_PER_MS, AGAIN.as_millis() as u64);
-        if let Some(all_ms) = all_ms.or((pause_ms > usual_ms).then_some(now_ms + pause_ms)) {
-            (left.passed, next_ms) = (Some((rest, all_ms)), next_ms.min(all_ms));
-        } else if locked > 0 {
-            next_ms = next_ms.min(now_ms + usual_ms);
-        }
-        Ok((is_done, next_ms))
+        let ends_ms = match skip {
+            Some(skip) => skip.ends_ms,
+            None if pause_ms > usual_ms => now_ms + pause_ms,
+            None if locked > 0 => return Ok((is_done, next_ms.min(now_ms + usual_ms))),
+            None => return Ok((is_done, next_ms)),
+        };
+        // Keys whose deletion has failed are not skipped.
+        let to = due.into_iter().next().filter(|_| !is_done).unwrap_or(rest);
+        left.skip = Some(Skip { to, ends_ms });
+        Ok((is_done, next_ms.min(ends_ms)))
     }
 
     /// Looks for keys whose time is over, among rows in order of time. Locked and damaged keys are

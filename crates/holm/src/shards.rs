@@ -196,9 +196,9 @@ impl Db {
     ///
     /// # Errors
     /// As [`Db::sync`].
-    pub fn secure_repeated(&self, ts: Timestamp, durability: Option<Durability>) -> Result<()> {
+    pub fn sync_repeated(&self, ts: Timestamp, durability: Option<Durability>) -> Result<()> {
         let inner = self.inner();
-        inner.shard.secure_repeated(ts, durability.unwrap_or(inner.options.durability))
+        inner.shard.sync_repeated(ts, durability.unwrap_or(inner.options.durability))
     }
 
     /// Waits until it is decided how a transaction ends that has promised its part here, together

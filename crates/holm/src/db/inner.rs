@@ -169,8 +169,8 @@ impl Inner {
         self.clock.stamp_ms(self.shard.visible())
     }
 
-    /// Refuses a transaction id that would move the time forward, if ids have moved it as far as
-    /// they may. Otherwise each could add a minute, and end the retention and lifetimes early.
+    /// Limits how far all transaction ids together move the time forward. The shard limits only
+    /// each one, so a series of them could end the retention and lifetimes early.
     pub(crate) fn check_id(&self, id: &TxnId) -> Result<()> {
         // The time of the other shards never runs ahead of the clock.
         let is_ahead = id.start > self.shard.visible()

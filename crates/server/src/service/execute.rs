@@ -151,7 +151,7 @@ impl Service {
             Attempt::Failed(outcome, read_ts) => (outcome, read_ts, Duration::ZERO),
             Attempt::Blocked(..) => unreachable!("its locks were waited for"),
             Attempt::Known(commit_ts) => {
-                in_place(|| self.db.secure_repeated(commit_ts, durability(request.durability)))?;
+                in_place(|| self.db.sync_repeated(commit_ts, durability(request.durability)))?;
                 (self.answer_again(trial, items, commit_ts, call).await?, commit_ts, Duration::ZERO)
             }
         };

@@ -41,15 +41,12 @@ impl Shard {
     ///
     /// # Errors
     /// With `Sync`: `LogFailed`, and `Unconfirmed` if the log waits for space.
-    pub fn secure_repeated(&self, ts: Timestamp, durability: Durability) -> Result<()> {
+    pub fn sync_repeated(&self, ts: Timestamp, durability: Durability) -> Result<()> {
         // A replicated log shows only confirmed commits, and opening syncs what it replays.
         if durability == Durability::None || self.log.is_replicated() || ts <= self.recovered {
             return Ok(());
         }
         let end = self.sequencer.end_of(ts).unwrap_or_else(|| self.log.end());
-        if end <= self.log.confirmed() {
-            return Ok(());
-        }
         match self.sync_up_to(end) {
             // A `Buffered` commit is acknowledged without the disk.
             Err(_) if durability == Durability::Buffered => Ok(()),

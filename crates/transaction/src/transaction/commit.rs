@@ -265,7 +265,7 @@ impl Transaction {
         self.finish();
         match ended {
             Outcome::Committed(ts) => {
-                self.shard.secure_repeated(ts, self.options.durability)?;
+                self.shard.sync_repeated(ts, self.options.durability)?;
                 let shard = self.shard.clone();
                 Ok(PendingCommit { shard, ts, commit: None, is_repetition: true })
             }

@@ -126,18 +126,17 @@ impl ReadSet {
         }
     }
 
-    /// Returns what a shard with these keys has to check; `None` if that costs as much as this set.
-    /// Each shard of a hashed keyspace gets all of its scans, but has only some of the buckets.
+    /// Returns a copy without the buckets that lie outside a shard's keys, which other shards
+    /// check. `None` if no hashed keyspace was scanned: use this set then.
     pub fn within(&self, keys: &KeyRange) -> Option<ReadSet> {
         if self.hashed.is_empty() {
             return None;
         }
         let mut part = ReadSet::default();
         self.points.iter().for_each(|key| part.add_point(key.clone()));
-        self.hashed
-            .with(self.ranges.to_sorted(), keys)
-            .into_iter()
-            .for_each(|it| part.add_range(it));
+        for range in self.hashed.with(self.ranges.to_sorted(), keys) {
+            part.add_range(range);
+        }
         Some(part)
     }
 
@@ -271,7 +270,7 @@ mod tests {
         }
     }
 
-    /// Each shard laid the scans over all buckets: a check of 250 took ten seconds in 64 shards.
+    /// Each shard laid the scans over all buckets: a check cost scans × buckets × shards.
     #[test]
     fn a_shard_gets_the_scans_in_its_own_buckets() {
         let id = KeyspaceId::hashed(1, 256).unwrap();
