@@ -7,8 +7,8 @@
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 
-/// Threads that wait for reads, a quarter of those that a runtime may start. Further reads keep
-/// their tasks waiting.
+/// Threads that wait for reads or work on a long request, a quarter of those that a runtime may
+/// start. Further ones keep their tasks waiting.
 static THREADS: Semaphore = Semaphore::const_new(128);
 
 /// Gets that wait for the disk at once, enough to keep one busy. Others wait without a thread.
@@ -16,10 +16,15 @@ pub(crate) static GETS: Semaphore = Semaphore::const_new(64);
 
 /// Prepares a new thread of the runtime.
 pub(crate) fn prepare_thread() {
-    env::waiting::wait_by(|read| match THREADS.try_acquire() {
-        Ok(_thread) => in_place(read),
-        Err(_) => read(),
-    });
+    env::waiting::wait_by(|read| in_place_if_room(read));
+}
+
+/// As [`in_place`], unless too many threads do that already.
+pub(crate) fn in_place_if_room<R>(work: impl FnOnce() -> R) -> R {
+    match THREADS.try_acquire() {
+        Ok(_thread) => in_place(work),
+        Err(_) => work(),
+    }
 }
 
 /// Runs work that waits for the disk, while other threads take over the tasks of this one.

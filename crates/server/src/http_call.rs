@@ -174,6 +174,7 @@ impl Dispatch {
     fn serve(&self, mut request: http::Request<RequestBody>, here: Option<&Here>) -> Answer {
         let operation = operation_of(request.uri().path());
         request.body_mut().operation = operation;
+        let watcher = request.body_mut().arrival.watched();
         let name = request.uri().path().split('/').nth(1);
         let own = self.others.iter().find(|(known, _)| Some(*known) == name);
         // The known leader may be the one that is lost.
@@ -203,7 +204,7 @@ impl Dispatch {
         };
         let host = self.host.clone();
         Box::pin(async move {
-            let Ok(answer) = answer.await;
+            let Ok(answer) = watcher.run(answer).await;
             let headers = answer.headers();
             if headers.get("grpc-status").is_some_and(|code| code == UNIMPLEMENTED)
                 && !headers.contains_key("grpc-message")

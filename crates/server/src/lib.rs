@@ -44,6 +44,7 @@ mod host;
 mod http_call;
 mod last_state;
 mod local;
+mod long_request;
 mod message;
 mod relay;
 mod route;

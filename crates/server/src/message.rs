@@ -29,6 +29,7 @@ use tonic::body::Body;
 
 use crate::admission::Permit;
 use crate::host::Host;
+use crate::long_request::Arrival;
 use crate::observe::Operation;
 
 /// Length of the prefix of each message: a compression flag, and the length.
@@ -55,6 +56,10 @@ pub(crate) struct RequestBody {
     prefix_len: usize,
     /// The reservation for a large message.
     room: Option<Permit>,
+    /// Notices the end of a long message.
+    pub(crate) arrival: Arrival,
+    /// The last part of a long message, while the call yields.
+    last: Option<Bytes>,
     /// Set while the rest of the message is missing.
     waiting: Option<Waiting>,
 }
@@ -74,6 +79,8 @@ impl RequestBody {
             prefix: [0; PREFIX_BYTES],
             prefix_len: 0,
             room: None,
+            arrival: Arrival::default(),
+            last: None,
             waiting: None,
         }
     }
@@ -128,6 +135,8 @@ impl RequestBody {
         if bytes > self.host.limits.small_message_bytes {
             self.room = Some(self.host.semaphores.request_bytes.enter(bytes)?);
         }
+        // The end of the prefix is counted with this data.
+        self.arrival.expect(new + bytes);
         Ok(())
     }
 
@@ -165,20 +174,26 @@ impl http_body::Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(last) = self.last.take() {
+            return Poll::Ready(Some(Ok(Frame::data(last))));
+        }
         let Poll::Ready(data) = self.poll_data(cx) else {
             return self.wait(cx).map(|status| Some(Err(self.refuse(status))));
         };
         self.waiting = None;
         let Some(data) = data else { return Poll::Ready(None) };
-        let data = data.map_err(|error| Status::from_error(Box::new(error)));
-        Poll::Ready(Some(data.and_then(|data| {
-            self.look_at(&data).map_err(|error| self.refuse(to_status(&error)))?;
-            Ok(Frame::data(data))
-        })))
+        let data = data.map_err(|error| Status::from_error(Box::new(error)))?;
+        self.look_at(&data).map_err(|error| self.refuse(to_status(&error)))?;
+        if self.arrival.add(data.len()) {
+            self.last = Some(data);
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.ahead.is_none() && self.stream.is_end_stream()
+        self.ahead.is_none() && self.last.is_none() && self.stream.is_end_stream()
     }
 }
 
