@@ -47,6 +47,12 @@ impl Snapshot {
         with_engine_key(keyspace, key.as_ref(), |key| self.core.get_versioned(key))
     }
 
+    /// Returns the commit timestamp of a key's value, without reading a large one.
+    #[doc(hidden)]
+    pub fn written_ts(&self, keyspace: &Keyspace, key: &[u8]) -> Result<Option<Timestamp>> {
+        with_engine_key(keyspace, key, |key| self.core.written_ts(key))
+    }
+
     /// Returns the rows of a range: `b"a"..b"b"`, `..`, or [`KeyRange::prefix`].
     pub fn scan(&self, keyspace: &Keyspace, range: impl Into<KeyRange>) -> Scan<'_> {
         Scan::new(ScanSource::Snapshot(self), keyspace.id, range.into())

@@ -6,7 +6,8 @@
 //!
 //! The nodes of a split database write and read the rows of the lifetimes themselves, in their form
 //! on disk. There the key of a request is that of a row; the empty key stands for the time by which
-//! lifetimes end, in milliseconds since 1970.
+//! lifetimes end, in milliseconds since 1970. A get in "/written/sessions" tells them when a key of
+//! "sessions" was written, without its value.
 //!
 //! A server without lifetimes refuses the whole transaction, because it has no such keyspace. If
 //! they were fields of their own, it would ignore them, and keep the keys for ever.
@@ -17,6 +18,22 @@ use types::{Error, Result};
 
 /// The name of the keyspace.
 pub const LIFETIMES: &str = base::key::LIFETIMES;
+
+/// Stands before the name of a keyspace in a get that needs no value.
+const WRITTEN: &str = "/written/";
+
+/// Returns the name under which gets in a keyspace return only `written_ts`.
+pub fn written_name(keyspace: &str) -> String {
+    [WRITTEN, keyspace].concat()
+}
+
+/// Returns the keyspace that a get reads, and whether it needs the value.
+pub fn read_keyspace(name: &str) -> (&str, bool) {
+    match name.strip_prefix(WRITTEN) {
+        Some(keyspace) if keyspace != LIFETIMES => (keyspace, false),
+        _ => (name, true),
+    }
+}
 
 /// Returns the row's key for a key of a keyspace.
 pub fn row_key(keyspace: &str, key: &[u8]) -> Vec<u8> {
@@ -75,6 +92,9 @@ mod tests {
         let longest = from_text(to_text(Duration::MAX).as_bytes()).unwrap();
         assert_eq!(longest, Duration::from_millis(u64::MAX));
         assert!(from_text(b"-1").is_err());
+        assert_eq!(read_keyspace(&written_name("a")), ("a", false));
+        assert_eq!(read_keyspace("a"), ("a", true));
+        assert_ne!(read_keyspace(&written_name(LIFETIMES)).0, LIFETIMES);
         let refused = explain(Error::NoSuchKeyspace { name: LIFETIMES.into() });
         assert!(refused.to_string().contains("upgrade it"));
     }

@@ -112,6 +112,30 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             assert_eq!(committed.unwrap().get_ref().commit_ts, start);
         }
 
+        // The nodes ask so whether a lifetime is still that of a value.
+        for key in ["a", "s", "missing"] {
+            let mut get = async |keyspace: &str| {
+                let (keyspace, key) = (keyspace.into(), key.into());
+                let asked = v1::GetRequest { keyspace, key, read_ts: start, route: None };
+                patiently(async || client.get(asked.clone()).await).await.unwrap().into_inner()
+            };
+            let whole = get("default").await;
+            assert_eq!(whole.written_ts == 0, key == "missing");
+            assert_eq!(get("/written/default").await, v1::GetResponse { value: None, ..whole });
+        }
+
+        // The part of each shard is within the limit.
+        let keys = (0..=protocol::ITEMS_MAX).map(|n| format!("{}{n}", ["a", "s"][n % 2]).into());
+        let keys = vec![v1::Keys { keyspace: "default".into(), keys: keys.collect() }];
+        let check =
+            v1::CheckRequest { read_ts: start, written: keys.clone(), ..Default::default() };
+        let checked = patiently(async || client.check(check.clone()).await).await.map(drop);
+        let lock = v1::LockKeysRequest { id, keys, ..Default::default() };
+        let locked = patiently(async || client.lock_keys(lock.clone()).await).await.map(drop);
+        for refused in [checked, locked] {
+            assert!(refused.unwrap_err().message().contains("65537 keys in one call"));
+        }
+
         // It was stored with the outcome, however long it was.
         let anchor = Some(v1::Anchor { keyspace: "default".into(), key: vec![7; 1 << 20].into() });
         let asked = v1::TransactionStatusRequest { id, settle: true, anchor, route: None };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::{KeyRange, KeyspaceId, Timestamp};
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, once};
-use protocol::lifetimes::LIFETIMES;
+use protocol::lifetimes::{LIFETIMES, read_keyspace};
 use protocol::local::until_deposed;
 use protocol::v1::database_server::Database;
 use protocol::v1::*;
@@ -261,9 +261,9 @@ impl Asked for GetRequest {
     // The empty key there is the clock of lifetimes, and needs no keyspace.
     reads!(asked, id_of => match asked.keyspace == LIFETIMES && asked.key.is_empty() {
         true => Vec::new(),
-        false => vec![&*asked.keyspace],
+        false => vec![read_keyspace(&asked.keyspace).0],
     }, {
-        let id = id_of(&asked.keyspace);
+        let id = id_of(read_keyspace(&asked.keyspace).0);
         id.map(|id| KeyRange::point(&id.encode(&asked.key))).into_iter().collect()
     });
 }

@@ -10,7 +10,7 @@ use holm::Error;
 use protocol::anchor::of_writes;
 use protocol::error::to_status;
 use protocol::ids;
-use protocol::lifetimes::LIFETIMES;
+use protocol::lifetimes::{LIFETIMES, read_keyspace};
 use protocol::v1::database_server::Database;
 use protocol::v1::*;
 use tokio_stream::Empty;
@@ -190,7 +190,7 @@ impl Database for Gateway {
         if asked.keyspace == LIFETIMES {
             return self.read_lifetime(&head, asked).await;
         }
-        let id = self.keyspace(&asked.keyspace).await?;
+        let id = self.keyspace(read_keyspace(&asked.keyspace).0).await?;
         let shard = &self.shards()[self.map.find(&id.encode(&asked.key))?];
         self.ask(shard, &head, asked).await
     }
@@ -200,6 +200,7 @@ impl Database for Gateway {
         request: Request<BatchGetRequest>,
     ) -> Result<Response<BatchGetResponse>, Status> {
         let (head, mut asked) = self.enter(Operation::BatchGet, request)?;
+        check_keys(&asked.keys)?;
         // For each shard its part of the keys, and their positions among all.
         let mut parts: BTreeMap<usize, (Vec<Keys>, Vec<usize>)> = BTreeMap::new();
         let mut count = 0;
@@ -215,7 +216,6 @@ impl Database for Gateway {
                 count += 1;
             }
         }
-        protocol::check_items("keys", count).map_err(|error| to_status(&error))?;
         if parts.len() <= 1 {
             let shard = parts.keys().next().map_or(self.map.first(), |at| Ok(&self.shards()[*at]));
             return self.ask(shard?, &head, asked).await;
@@ -312,6 +312,7 @@ impl Database for Gateway {
         request: Request<CheckRequest>,
     ) -> Result<Response<CheckResponse>, Status> {
         let (head, asked) = self.enter(Operation::Check, request)?;
+        check_keys(&asked.written)?;
         let answers = self.check_in_shards(&head, &asked).await?;
         let answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         let through_ts = answers.iter().map(|answer| answer.get_ref().through_ts).min();
@@ -327,6 +328,10 @@ impl Database for Gateway {
         if asked.is_precedence {
             let heard = self.host.precedences.hear(&asked);
             return heard.map(Response::new).map_err(|error| to_status(&error));
+        }
+        // Before a commit, nodes ask about all its keys.
+        if !asked.only_held {
+            check_keys(&asked.keys)?;
         }
         if !asked.ranges.is_empty() {
             asked.ranges.iter().try_for_each(|it| not_reserved(&it.keyspace))?;
@@ -460,6 +465,12 @@ impl Database for Gateway {
 /// Parses a range, where `None` is all keys.
 pub(super) fn range_of(range: Option<&protocol::v1::KeyRange>) -> Answered<KeyRange> {
     key_range(range).map_err(|error| to_status(&error))
+}
+
+/// Refuses a call with too many keys, although the part of each shard may be allowed.
+fn check_keys(sets: &[Keys]) -> Answered<()> {
+    let count = sets.iter().map(|set| set.keys.len()).sum();
+    protocol::check_items("keys", count).map_err(|error| to_status(&error))
 }
 
 /// Refuses the keyspace with lifetimes, whose rows clients only name in commits.

@@ -32,7 +32,7 @@ use node::WideCommit;
 use protocol::anchor::of_writes;
 use protocol::error::{kind_of, to_status};
 use protocol::ids::home_of_client;
-use protocol::lifetimes::{self, LIFETIMES};
+use protocol::lifetimes::{self, LIFETIMES, read_keyspace, written_name};
 use protocol::v1::error::Kind;
 use protocol::v1::{
     CommitRequest, GetRequest, GetResponse, OpenKeyspaceRequest, ReadSet, Write, WriteSet,
@@ -51,7 +51,7 @@ const KEYS_AT_ONCE: usize = 500;
 // Each key, and its row by key, may lie in another shard.
 const _: () = assert!(2 * KEYS_AT_ONCE < base::limits::TRANSACTION_SHARDS_MAX);
 
-/// Number of lifetimes that are looked up at once, each with its value.
+/// Number of lifetimes that are looked up at once. An older node sends each with its value.
 const READS_AT_ONCE: usize = 64;
 
 /// Time to read a key that is due. A transaction that has written it may wait for a stopped shard.
@@ -289,9 +289,29 @@ impl Gateway {
         let until_ms = (&until[..]).try_into().map_or(0, u64::from_be_bytes);
         let Some((id, key)) = base::key::decode(key) else { return Ok(Given::default()) };
         let Some(keyspace) = self.name_of(id).await? else { return Ok(Given::default()) };
-        let written = self.read(head, &keyspace, key.to_vec(), read_ts).await?;
-        let is_current = written.value.is_some() && written.written_ts == row.written_ts;
+        let is_current = self.written_ts(head, &keyspace, key, read_ts).await? == row.written_ts;
         Ok(Given { until_ms: Some(until_ms), is_current })
+    }
+
+    /// Returns when the value of a key was written; 0 if it has none.
+    async fn written_ts(
+        &self,
+        head: &Head,
+        keyspace: &str,
+        key: &[u8],
+        read_ts: Timestamp,
+    ) -> Answered<u64> {
+        let is_unknown = |status: &Status| {
+            matches!(kind_of(status), Some(Kind::NoSuchKeyspace(_) | Kind::BadKeyspaceName(_)))
+        };
+        let found = match self.read(head, &written_name(keyspace), key.to_vec(), read_ts).await {
+            // An older program tells it only with the value.
+            Err(status) if is_unknown(&status) => {
+                self.read(head, keyspace, key.to_vec(), read_ts).await
+            }
+            found => found,
+        };
+        Ok(found?.written_ts)
     }
 
     async fn read(
@@ -301,7 +321,7 @@ impl Gateway {
         key: Vec<u8>,
         read_ts: Timestamp,
     ) -> Answered<GetResponse> {
-        let shard = self.find(&self.keyspace(keyspace).await?.encode(&key))?;
+        let shard = self.find(&self.keyspace(read_keyspace(keyspace).0).await?.encode(&key))?;
         let (keyspace, read_ts) = (keyspace.to_string(), read_ts.raw());
         let asked = GetRequest { route: None, keyspace, key: key.into(), read_ts };
         Ok(self.ask(shard, head, asked).await?.into_inner())

@@ -4,7 +4,7 @@
 
 use base::KeyRange;
 use bytes::Bytes;
-use protocol::lifetimes::{LIFETIMES, named_key};
+use protocol::lifetimes::{LIFETIMES, named_key, read_keyspace};
 use protocol::v1::grant::Right;
 use protocol::v1::operation::Action;
 use protocol::v1::*;
@@ -102,7 +102,7 @@ fn read_set(sets: &[ReadSet], touch: Each<'_>) {
 
 impl Asks for GetRequest {
     fn touches(&self, touch: Each<'_>) {
-        key(Right::Read, &self.keyspace, &self.key, touch);
+        key(Right::Read, read_keyspace(&self.keyspace).0, &self.key, touch);
     }
 }
 

@@ -4,7 +4,7 @@ use std::slice::from_ref;
 
 use bytes::Bytes;
 use holm::Accounts;
-use protocol::lifetimes::LIFETIMES;
+use protocol::lifetimes::{LIFETIMES, written_name};
 use protocol::v1::change_user_request::Change;
 use protocol::v1::operation::Action;
 use protocol::v1::*;
@@ -150,6 +150,12 @@ fn each_request_needs_the_right_for_each_key_that_it_touches() {
         ..Default::default()
     };
     check(of!(it => lifetime(it)), reads);
+    let written = |key: &str| GetRequest {
+        keyspace: written_name("k"),
+        key: bytes(key),
+        ..Default::default()
+    };
+    check(of!(it => written(it)), reads);
 }
 
 #[test]

@@ -41,11 +41,15 @@ impl Service {
             return self.read_lifetime(&request.key);
         }
         check_key(&request.key)?;
-        let keyspace = self.keyspace(&request.keyspace)?;
+        let (keyspace, needs_value) = lifetimes::read_keyspace(&request.keyspace);
+        let keyspace = self.keyspace(keyspace)?;
         self.load.note(|| Some(engine_key(&keyspace, &request.key)));
         let snapshot = self.snapshot(request.read_ts)?;
-        let found = call.read(|| snapshot.get_versioned(&keyspace, &request.key)).await?;
-        let (written, value) = found.unzip();
+        let read = || match needs_value {
+            true => Ok(snapshot.get_versioned(&keyspace, &request.key)?.unzip()),
+            false => Ok((snapshot.written_ts(&keyspace, &request.key)?, None)),
+        };
+        let (written, value) = call.read(read).await?;
         call.items = 1;
         call.bytes_in = request.key.len() as u64;
         call.bytes_out = value.as_ref().map_or(0, Bytes::len) as u64;
