@@ -20,7 +20,6 @@ use tonic::codegen::Service;
 use tracing::warn;
 
 use crate::http2::{self, REQUEST_BYTES_MAX};
-use crate::json;
 use crate::proto::etcdserverpb::auth_server::AuthServer;
 use crate::proto::etcdserverpb::cluster_server::ClusterServer;
 use crate::proto::etcdserverpb::kv_server::KvServer;
@@ -30,6 +29,7 @@ use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::services::Api;
 use crate::watch::body;
+use crate::{health, json};
 
 /// How long a client may take to say who it is.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
@@ -177,6 +177,10 @@ pub(crate) async fn call(api: &Api, request: Request<Body>) -> Response<Body> {
         "etcdserverpb.Auth" => serve!(AuthServer),
         "v3lockpb.Lock" => serve!(LockServer),
         "v3electionpb.Election" => serve!(ElectionServer),
+        "grpc.health.v1.Health" => {
+            let Ok(response) = health::GRPC.clone().call(request).await;
+            response
+        }
         _ => tonic::Status::unimplemented(format!("unknown service {service}")).into_http(),
     }
 }

@@ -3,11 +3,14 @@
 //! A request is translated to a gRPC call, and the answer back. So each call has both forms, and
 //! they cannot differ.
 
+use std::convert::Infallible;
 use std::sync::LazyLock;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited, StreamBody};
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor,
@@ -17,11 +20,11 @@ use serde_json::{Value, json};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::VERSION;
 use crate::connection::call;
+use crate::health::Probe;
 use crate::http2::FRAME_BYTES;
 use crate::services::Api;
-use crate::{metrics, refusal};
+use crate::{VERSION, metrics};
 
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
@@ -100,25 +103,11 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
             return text(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" }));
         }
         (true, "/metrics") => return plain(StatusCode::OK, metrics::page(api).await),
-        (true, "/livez" | "/readyz") => {
-            return match check_health(api, path == "/readyz").await {
-                Ok(()) => plain(StatusCode::OK, "ok\n".into()),
-                Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", why.message())),
-            };
-        }
-        (true, "/health") => {
-            let query = request.uri().query().unwrap_or_default();
-            let needs_leader = !query.split('&').any(|it| it == "serializable=true");
-            let (status, health) = match check_health(api, needs_leader).await {
-                Ok(()) => (StatusCode::OK, json!({ "health": "true", "reason": "" })),
-                Err(status) => (
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    json!({ "health": "false", "reason": status.message() }),
-                ),
-            };
-            return text(status, &health);
-        }
         _ => {}
+    }
+    let query = request.uri().query().unwrap_or_default();
+    if is_read && let Some(probe) = Probe::at(&path, query) {
+        return probed(&path, probe.check(api).await);
     }
     let known = ["/v3/", "/v3beta/"].iter().find_map(|api| path.strip_prefix(api));
     let known = known.and_then(|rest| {
@@ -132,7 +121,10 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
         return refuse(&Status::not_found("Not Found"));
     };
     if request.method() != Method::POST {
-        return refuse(&Status::unimplemented("Method Not Allowed"));
+        let mut refusal = refuse(&Status::unimplemented("Method Not Allowed"));
+        *refusal.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+        refusal.headers_mut().insert(header::ALLOW, http::HeaderValue::from_static("POST"));
+        return refusal;
     }
     match translate(api, path, &method, request).await {
         Ok(response) => response,
@@ -140,15 +132,16 @@ pub(crate) async fn answer(api: &Api, request: Request<Body>) -> Response<Body> 
     }
 }
 
-/// Answers a probe. One that restarts the process needs no leader, since a restart brings none.
-async fn check_health(api: &Api, needs_leader: bool) -> Result<(), Status> {
-    if !needs_leader {
-        return Ok(());
-    }
-    tokio::select! {
-        biased;
-        head = api.head() => head.map(drop),
-        () = api.contact.lost() => Err(refusal::NO_LEADER.into()),
+/// Returns the answer to a probe.
+fn probed(path: &str, health: Result<(), Status>) -> Response<Body> {
+    let status = if health.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let reason = health.as_ref().err().map(Status::message);
+    match path {
+        "/health" => {
+            let health = health.is_ok().to_string();
+            text(status, &json!({ "health": health, "reason": reason.unwrap_or_default() }))
+        }
+        _ => plain(status, format!("{}\n", reason.unwrap_or("ok"))),
     }
 }
 
@@ -203,19 +196,39 @@ async fn translate(
         answers.next().await?;
         return Ok(text(StatusCode::OK, &to_json(&output, &message)?));
     }
+    // An election may have no leader for long, and its observer is to know that it is heard.
+    let waits_for_first = method.name() != "Observe";
+    Ok(lines(answers, output, waits_for_first).await)
+}
+
+/// Returns the answers of a stream, a line for each. If it waits for the first, an error there is
+/// the status of HTTP, too: Patroni would take a renewal that has failed for a lease that is gone.
+async fn lines(
+    answers: Answers,
+    output: MessageDescriptor,
+    waits_for_first: bool,
+) -> Response<Body> {
     // A line is made only when the client has taken the last one.
-    let lines = futures_util::stream::unfold(Some((answers, output)), async |open| {
+    let results = stream::unfold(Some((answers, output)), async |open| {
         let (mut answers, output) = open?;
-        let next = answers.next().await.transpose()?;
-        let (line, open) = match next.and_then(|message| to_json(&output, &message)) {
-            Ok(result) => (json!({ "result": result }), Some((answers, output))),
-            Err(status) => (json!({ "error": error_of(&status) }), None),
-        };
-        let frame = http_body::Frame::data(Bytes::from(format!("{line}\n")));
-        Some((Ok::<_, std::convert::Infallible>(frame), open))
+        let result = answers.next().await.transpose()?.and_then(|it| to_json(&output, &it));
+        let open = result.is_ok().then_some((answers, output));
+        Some((result, open))
     });
-    let body = http_body_util::StreamBody::new(futures_util::StreamExt::fuse(lines));
-    Ok(with_type(Response::new(Body::new(body))))
+    let mut results = Box::pin(results.fuse());
+    let first = if waits_for_first { results.next().await } else { None };
+    let refusal = first.as_ref().and_then(|first| first.as_ref().err());
+    let status = refusal.map_or(StatusCode::OK, |refusal| http_status(refusal.code()));
+    let frames = stream::iter(first).chain(results).map(|result| {
+        let line = match result {
+            Ok(result) => json!({ "result": result }),
+            Err(status) => json!({ "error": error_of(&status) }),
+        };
+        Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{line}\n"))))
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    *response.status_mut() = status;
+    with_type(response)
 }
 
 /// Reads the messages of a request: one, or several of a stream; an empty body is an empty one.

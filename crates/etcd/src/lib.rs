@@ -49,6 +49,7 @@ mod compaction;
 mod connection;
 mod contact;
 mod feed;
+mod health;
 mod http2;
 pub mod import;
 mod interests;

@@ -28,8 +28,8 @@ use crate::refusal::{self, failed};
 use crate::relay;
 use crate::row::Head;
 use crate::span::Span;
+use crate::stale::{Read, is_serializable};
 use crate::store::Store;
-use crate::turn::admission::each_need_of_txn;
 use crate::turn::{Ask, Reply};
 use crate::validate;
 use crate::view::only_reads;
@@ -212,11 +212,13 @@ impl Api {
         caller: &Caller,
         request: &pb::TxnRequest,
     ) -> std::result::Result<pb::TxnResponse, Status> {
-        let mut keys = Vec::new();
-        each_need_of_txn(request, &mut |right, span| keys.push((right, span)));
-        let (now, head) = self.now(caller, &keys).await?;
-        let response = self.store.view(&now, head, request).await?;
-        Ok(pb::TxnResponse { header: Some(self.header(head.revision)), ..response })
+        let response = if is_serializable(request) {
+            self.read_any(caller, request).await?
+        } else {
+            let now = self.store.db.snapshot().await.map_err(|error| failed(&error))?;
+            request.read_in(&self.store, &now, caller).await?
+        };
+        Ok(pb::TxnResponse { header: self.full(response.header), ..response })
     }
 
     /// Returns the newest state, if a caller may read these keys in it.

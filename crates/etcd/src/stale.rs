@@ -1,4 +1,4 @@
-//! Reads that need no quorum: ranges with `serializable`.
+//! Reads that need no quorum: ranges with `serializable`, and transactions of such ranges.
 //!
 //! ```text
 //!   the newest state ── not within a second, or no leader for long ──► this node's own copy
@@ -17,26 +17,73 @@ use tonic::Status;
 
 use crate::accounts::Right;
 use crate::login::Caller;
-use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::proto::etcdserverpb::request_op::Request::RequestRange;
+use crate::proto::etcdserverpb::{
+    RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
 use crate::refusal::failed;
 use crate::services::Api;
 use crate::span::Span;
 use crate::store::Store;
+use crate::turn::admission::each_need_of_txn;
 
 /// Time limit for finding the newest state, and the age of the one that another node may give.
 const STALE: Duration = Duration::from_secs(1);
 
-type Answer = std::result::Result<RangeResponse, Status>;
+type Answer<R> = std::result::Result<<R as Read>::Response, Status>;
+
+/// A request that only reads.
+pub(crate) trait Read: Sync {
+    type Response;
+
+    /// Answers it from a state, if the accounts of that state let the caller.
+    fn read_in(
+        &self,
+        store: &Store,
+        state: &Snapshot,
+        caller: &Caller,
+    ) -> impl Future<Output = Answer<Self>> + Send;
+}
+
+impl Read for RangeRequest {
+    type Response = RangeResponse;
+
+    async fn read_in(&self, store: &Store, state: &Snapshot, caller: &Caller) -> Answer<Self> {
+        let keys = [(Right::Read, Span::new(&self.key, &self.range_end))];
+        let head = store.admit_in(state, caller, &keys).await?;
+        store.range(state, head, self).await
+    }
+}
+
+impl Read for TxnRequest {
+    type Response = TxnResponse;
+
+    async fn read_in(&self, store: &Store, state: &Snapshot, caller: &Caller) -> Answer<Self> {
+        let mut keys = Vec::new();
+        each_need_of_txn(self, &mut |right, span| keys.push((right, span)));
+        let head = store.admit_in(state, caller, &keys).await?;
+        let header = Some(ResponseHeader { revision: head.revision, ..Default::default() });
+        Ok(TxnResponse { header, ..store.view(state, head, self).await? })
+    }
+}
+
+/// Returns true if all operations of a transaction are serializable ranges. Unlike etcd, not if it
+/// only compares: its client has not asked for an old state.
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure).peekable();
+    operations.peek().is_some()
+        && operations.all(|it| matches!(&it.request, Some(RequestRange(it)) if it.serializable))
+}
 
 impl Api {
-    /// Answers a range from the newest state, or without a quorum from an older one.
-    pub(crate) async fn read_any(&self, caller: &Caller, request: &RangeRequest) -> Answer {
+    /// Answers from the newest state, or without a quorum from an older one.
+    pub(crate) async fn read_any<R: Read>(&self, caller: &Caller, request: &R) -> Answer<R> {
         let db = &self.store.db;
         if !self.contact.is_lost()
             && let Ok(Ok(now)) = timeout(STALE, db.snapshot()).await
         {
             tokio::select! {
-                answer = self.read_in(&self.store, &now, caller, request) => return answer,
+                answer = request.read_in(&self.store, &now, caller) => return answer,
                 () = self.contact.lost() => {}
             }
         }
@@ -44,28 +91,38 @@ impl Api {
             return answer;
         }
         let recent = db.recent(STALE).await.map_err(|error| failed(&error))?;
-        self.read_in(&self.store, &recent, caller, request).await
+        request.read_in(&self.store, &recent, caller).await
     }
 
     /// Answers from this node's copy; `None` if it has none.
-    async fn read_own(&self, caller: &Caller, request: &RangeRequest) -> Result<Option<Answer>> {
+    async fn read_own<R: Read>(&self, caller: &Caller, request: &R) -> Result<Option<Answer<R>>> {
         let Some(server) = &self.server else { return Ok(None) };
         let Some(copy) = (server.last_state)(self.store.keyspaces()).await else { return Ok(None) };
         // With accounts of its own, because they may be old, or torn.
         let store = Store::of(copy.db).await?;
-        let answer = self.read_in(&store, &store.db.at(copy.ts).await?, caller, request).await;
+        let answer = request.read_in(&store, &store.db.at(copy.ts).await?, caller).await;
         Ok((copy.is_whole)().then_some(answer))
     }
+}
 
-    async fn read_in(
-        &self,
-        store: &Store,
-        state: &Snapshot,
-        caller: &Caller,
-        request: &RangeRequest,
-    ) -> Answer {
-        let keys = [(Right::Read, Span::new(&request.key, &request.range_end))];
-        let head = store.admit_in(state, caller, &keys).await?;
-        store.range(state, head, request).await
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::etcdserverpb::RequestOp;
+
+    #[test]
+    fn a_transaction_may_be_stale_only_if_each_of_its_ranges_asks_for_that() {
+        let ranges = |flags: &[bool]| {
+            let range = |it: &bool| RangeRequest { serializable: *it, ..Default::default() };
+            Vec::from_iter(
+                flags.iter().map(|it| RequestOp { request: Some(RequestRange(range(it))) }),
+            )
+        };
+        let may = |success, failure| {
+            let (success, failure) = (ranges(success), ranges(failure));
+            is_serializable(&TxnRequest { compare: Vec::new(), success, failure })
+        };
+        assert!(may(&[true, true], &[]) && may(&[], &[true]));
+        assert!(!may(&[true, false], &[]) && !may(&[true], &[false]) && !may(&[], &[]));
     }
 }

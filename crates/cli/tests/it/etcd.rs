@@ -49,6 +49,8 @@ fn a_node_without_a_quorum_answers_serializable_reads_under_its_own_id() {
         let found = post(address, "kv/range", &range);
         assert_eq!(found["kvs"][0]["value"], "MQ==", "{found}");
         assert_eq!(found["header"]["member_id"], listed["members"][0]["ID"]);
+        let viewed = post(address, "kv/txn", &json!({"success": [{"request_range": range}]}));
+        assert_eq!(viewed["responses"][0]["response_range"]["kvs"], found["kvs"], "{viewed}");
     }
 }
 

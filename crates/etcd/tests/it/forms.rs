@@ -82,6 +82,8 @@ async fn versions_and_statuses_of_http_are_those_of_etcd() {
     for method in ["HEAD", "OPTIONS"] {
         assert_eq!(server.status(Request::builder().method(method).uri("/health"), "").await, 200);
     }
+    assert_eq!(server.get("/readyz/linearizable_read").await, "ok\n");
+    assert_eq!(server.status(Request::get("/v3/kv/range"), "").await, 405);
     // Its code was that of a compacted revision.
     let long = format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "AAAA".repeat(700_000));
     assert_eq!(server.status(Request::post("/v3/kv/put"), &long).await, 429);
@@ -112,4 +114,21 @@ async fn a_token_may_come_as_metadata_of_the_gateway() {
         let asked = Request::post("/v3/kv/range").header(header, login["token"].as_str().unwrap());
         assert_eq!(server.status(asked, r#"{"key": "YQ=="}"#).await, status);
     }
+}
+
+/// With the status 200, Patroni gave its lease up instead of logging in again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_fails_at_once_has_the_status_of_its_error() {
+    let (server, root) = (Server::start().await, json!({ "name": "root", "password": "secret" }));
+    let renew = async || {
+        let asked = Request::post("/v3/lease/keepalive").header("authorization", "ended");
+        server.status(asked, r#"{"ID": 7}"#).await
+    };
+    assert_eq!(renew().await, 200);
+    server.call("auth/user/add", None, root).await;
+    server.call("auth/user/grant", None, json!({ "user": "root", "role": "root" })).await;
+    server.call("auth/enable", None, json!({})).await;
+    assert_eq!(renew().await, 401);
+    let refused = server.call("lease/keepalive", Some("ended"), json!({ "ID": 7 })).await;
+    assert_eq!(refused["message"], "etcdserver: invalid auth token");
 }

@@ -2,6 +2,10 @@
 
 use etcd::client::{Client, Failed, Row};
 use serde_json::json;
+use tonic::transport::Endpoint;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 
 use crate::server::Server;
 
@@ -82,4 +86,13 @@ async fn a_burst_of_short_messages_waits_in_its_stream() {
     }
     let (answer, _) = client.ready().await.unwrap().send_request(request(), true).unwrap();
     assert_eq!(answer.await.unwrap().status(), 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_of_grpc_find_the_server_serving() {
+    let server = Server::start().await;
+    let address = Endpoint::from_shared(format!("http://{}", server.address)).unwrap();
+    let mut health = HealthClient::new(address.connect().await.unwrap());
+    let checked = health.check(HealthCheckRequest::default()).await.unwrap();
+    assert_eq!(checked.get_ref().status(), ServingStatus::Serving);
 }
