@@ -69,13 +69,22 @@ const COPY_ATTEMPTS: u32 = 60;
 /// minute.
 const WATCHED_MAX: usize = 500;
 
+/// How often a quiet watch is told its position, up to so many watches. Each position is a round
+/// between the nodes of a cluster, so with more watches they come more seldom.
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_WATCHES: usize = 16;
+
+/// The longest such time. A change reaches the backup that much later.
+const PROGRESS_EVERY_MAX: Duration = Duration::from_secs(3);
+
 /// A full backup that is made beside the log.
 type Full<'f> = Option<BoxFuture<'f, Result<Set>>>;
 
 impl Backups {
     /// Makes a backup as [`Backups::save`] does, and then keeps every change until `stop` is ready:
-    /// what was committed is in the place after `every` at the latest. `told` gets each set that
-    /// was written, and errors after which it goes on, such as a server that is away.
+    /// what was committed is in the place after `every`, or with many keyspaces up to three seconds
+    /// later. `told` gets each set that was written, and errors after which it goes on, such as a
+    /// server that is away.
     ///
     /// # Errors
     /// As [`Backups::save`], if it makes no sense to go on. After `stop`, any that keeps the
@@ -382,7 +391,9 @@ impl Follower<'_> {
                 self.feeds.insert(space.name().to_string(), feed);
             }
         }
+        let every = progress_every(self.feeds.len());
         for (name, feed) in &mut self.feeds {
+            feed.set_progress_every(every);
             while let Some(set) = feed.next_change_until(until).await? {
                 for change in &set.changes {
                     let value = change.value.as_deref();
@@ -439,6 +450,13 @@ impl Follower<'_> {
         told(Ok(&set));
         Ok(())
     }
+}
+
+/// Returns how often each of so many watches is told its position. It grows in few steps, because a
+/// watch begins anew at each.
+fn progress_every(watches: usize) -> Duration {
+    let factor = watches.div_ceil(PROGRESS_WATCHES).next_power_of_two();
+    (PROGRESS_EVERY * factor as u32).min(PROGRESS_EVERY_MAX)
 }
 
 /// Returns true if two steps in a row that took so long show that the log does not catch up.
@@ -535,6 +553,16 @@ mod tests {
         let (other, own) = (next_log(first.through).await, next_log(first.through).await);
         backups.write(&format!("{SETS}/{}.json", other.id), &other).await.unwrap();
         assert_eq!(ends_after(&own).await, [other.through, first.through]);
+    }
+
+    /// With 400 keyspaces, their 2,000 positions a second kept an idle cluster busy.
+    #[test]
+    fn many_watches_ask_for_few_positions() {
+        for watches in 1..=WATCHED_MAX + 1 {
+            let every = progress_every(watches);
+            assert!(every.as_millis() >= 5 * watches as u128 && every <= PROGRESS_EVERY_MAX);
+        }
+        assert_eq!(progress_every(3), PROGRESS_EVERY);
     }
 
     /// It lagged more and more without a word, and the database kept all versions for it.

@@ -13,8 +13,7 @@ use types::{ChangeSet, Error, Result};
 #[cfg(feature = "remote")]
 use crate::remote;
 
-/// How often a server tells the position of a watch that is read up to a timestamp.
-#[cfg(feature = "remote")]
+/// How often a server tells the position of a watch that is read up to a timestamp, by default.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// Pause before a watch in this process is asked again, if a commit is still on its way.
@@ -32,6 +31,8 @@ pub struct Watch {
     stopped: Receiver<bool>,
     /// A change that arrived before it was asked for.
     ahead: Option<ChangeSet>,
+    #[cfg_attr(not(feature = "remote"), expect(dead_code, reason = "only servers are asked"))]
+    progress_every: Duration,
 }
 
 /// Stops a watch from another task; see [`Watch::stopper`].
@@ -57,7 +58,8 @@ pub(crate) enum Core {
 impl Watch {
     pub(crate) fn new(core: Core) -> Watch {
         let (sender, stopped) = channel(false);
-        Watch { core, stopper: WatchStopper { stopped: sender }, stopped, ahead: None }
+        let stopper = WatchStopper { stopped: sender };
+        Watch { core, stopper, stopped, ahead: None, progress_every: PROGRESS_EVERY }
     }
 
     /// Waits for the next transaction that changed the range. Dropping the future loses no change.
@@ -119,7 +121,7 @@ impl Watch {
                 },
                 #[cfg(feature = "remote")]
                 Core::Remote(watch) => {
-                    watch.set_progress(PROGRESS_EVERY);
+                    watch.set_progress(self.progress_every);
                     tokio::select! {
                         biased;
                         _ = self.stopped.wait_for(|is_stopped| *is_stopped) => None,
@@ -130,6 +132,13 @@ impl Watch {
             self.check_running()?;
         }
         Ok(self.ahead.take_if(|ahead| ahead.ts <= until))
+    }
+
+    /// Sets how often a server tells how far a quiet watch is, once it is read with
+    /// [`Watch::next_change_until`]; 200 ms by default. That call waits up to this long. Each time
+    /// is work for the server, so choose more for hundreds of watches.
+    pub fn set_progress_every(&mut self, every: Duration) {
+        self.progress_every = every;
     }
 
     fn check_running(&self) -> Result<()> {
