@@ -39,6 +39,9 @@ pub(crate) struct Merged<'t> {
     is_exhausted: bool,
     has_failed: bool,
     last: Option<Row>,
+    /// Longer values that were left out are not read, and whether that of `last` is one.
+    pub(crate) value_bytes_max: Option<usize>,
+    pub(crate) lacks_value: bool,
     /// The transaction whose reads these are, if they are tracked.
     reader: Option<&'t transaction::Transaction>,
 }
@@ -92,6 +95,8 @@ impl<'t> Merged<'t> {
             is_exhausted: false,
             has_failed: false,
             last: None,
+            value_bytes_max: None,
+            lacks_value: false,
             reader,
         }
     }
@@ -118,7 +123,10 @@ impl<'t> Merged<'t> {
             self.is_exhausted = true;
             return Ok(None);
         };
-        let row = self.parts[part].with_value(row)?;
+        let scan = &self.parts[part];
+        let lacks_more = |bytes| scan.lacks_more_than(&row, bytes);
+        self.lacks_value = self.value_bytes_max.map_or(Ok(false), lacks_more)?;
+        let row = if self.lacks_value { row } else { scan.with_value(row)? };
         self.taken_from = Some(part);
         self.last = Some(row.clone());
         Ok(Some(row))

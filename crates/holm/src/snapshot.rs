@@ -173,6 +173,7 @@ pub struct Scan<'t> {
     left: usize,
     is_noted: bool,
     needs_values: bool,
+    value_bytes_max: Option<usize>,
     /// About how many rows are taken, if that is below the limit.
     expected: usize,
     rows: Option<Rows<'t>>,
@@ -192,6 +193,7 @@ impl<'t> Scan<'t> {
             left: usize::MAX,
             is_noted: true,
             needs_values: true,
+            value_bytes_max: None,
             expected: usize::MAX,
             rows: None,
             back: None,
@@ -232,6 +234,20 @@ impl<'t> Scan<'t> {
     pub fn keys_only(mut self) -> Scan<'t> {
         self.needs_values = false;
         self
+    }
+
+    /// In a hashed keyspace, lets values of more than so many bytes be left out, for a caller that
+    /// merges the rows with others. [`Scan::lacks_value`] says which are.
+    #[doc(hidden)]
+    pub fn leaving_out_above(mut self, bytes: Option<usize>) -> Scan<'t> {
+        self.value_bytes_max = bytes;
+        self
+    }
+
+    /// Returns true if the last row from `next` has an empty value in place of a longer one.
+    #[doc(hidden)]
+    pub fn lacks_value(&self) -> bool {
+        matches!(&self.rows, Some(Rows::Hashed(rows)) if rows.lacks_value)
     }
 
     /// Passes each row by reference to a closure until it returns `Break`; returns the number of
@@ -315,7 +331,8 @@ impl<'t> Scan<'t> {
             ScanSource::Transaction(txn) if self.is_noted => Some(txn),
             _ => None,
         };
-        let rows = Merged::new(self.keyspace, range, direction, parts, reader);
+        let mut rows = Merged::new(self.keyspace, range, direction, parts, reader);
+        rows.value_bytes_max = self.value_bytes_max;
         Ok(Rows::Hashed(rows))
     }
 

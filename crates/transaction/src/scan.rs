@@ -269,7 +269,7 @@ impl<'t> Scan<'t> {
     /// Disk errors.
     #[doc(hidden)]
     pub fn with_value(&self, row: Row) -> Result<Row> {
-        if !self.lacks_value || !self.limits.needs_values || self.taken < self.ends.len() {
+        if !self.is_incomplete() {
             return Ok(row);
         }
         let key = self.with_prefix(row.key());
@@ -280,6 +280,24 @@ impl<'t> Scan<'t> {
         // Only the rows of a shard that has left this node can be gone.
         let value = value.ok_or(crate::Error::Finished)?;
         Ok(Row { bytes: [row.key(), &value].concat().into(), key_len: row.key_len })
+    }
+
+    /// Returns true if the last row returned lacks a stored value of more than so many bytes.
+    ///
+    /// # Errors
+    /// Disk errors.
+    #[doc(hidden)]
+    pub fn lacks_more_than(&self, row: &Row, bytes: usize) -> Result<bool> {
+        if !self.is_incomplete() || self.source.writes.is_some() {
+            return Ok(false);
+        }
+        let found = self.source.pin.measure(&self.with_prefix(row.key()))?;
+        Ok(found.is_some_and(|(_, len)| len > bytes))
+    }
+
+    /// Returns true if the last row returned lacks a value that is needed.
+    fn is_incomplete(&self) -> bool {
+        self.lacks_value && self.limits.needs_values && self.taken == self.ends.len()
     }
 
     /// Copies the next rows into one buffer.

@@ -92,6 +92,22 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
             calls(&db, &events).await;
         });
     }
+    runtime.block_on(large_values_arrive_whole(&urls[1]));
+}
+
+/// The shards leave them out of their rows, and the node that merges those reads them.
+async fn large_values_arrive_whole(url: &str) {
+    let db = Database::open(url).await.unwrap();
+    let events = db.keyspace("events").await.unwrap();
+    let lengths = [3 << 20, 0, 3 << 20, 7];
+    let rows = Vec::from_iter((0..).zip(lengths).map(|(n, len)| (vec![b'y', n], vec![n; len])));
+    for (key, value) in &rows {
+        db.put(&events, key, value).await.unwrap();
+    }
+    let then = db.snapshot().await.unwrap();
+    db.put(&events, &rows[0].0, "later").await.unwrap();
+    let found = then.scan(&events, "y"..).collect().await.unwrap();
+    assert!(found.iter().map(|row| (row.key().to_vec(), row.value().to_vec())).eq(rows));
 }
 
 /// Makes each kind of call, in a part of the keyspace that is empty before and after.

@@ -6,7 +6,8 @@
 //!   shard 5   (over)
 //! ```
 //!
-//! All shards are read at one timestamp, and each merges its own buckets.
+//! All shards are read at one timestamp, and each merges its own buckets. They leave large values
+//! out, or one from each would wait here. Those are read when it is their turn.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -22,7 +23,7 @@ use tonic::metadata::MetadataValue;
 use super::asked::Messages;
 use super::{Gateway, Head, in_turns};
 use crate::admission::Permit;
-use crate::service::{Answered, EAGER, moved};
+use crate::service::{Answered, EAGER, IS_LEFT_OUT, LEAVE_OUT, moved};
 
 /// Rows in an answer, at most: as many as a shard sends at once.
 const ROWS_MAX: usize = 512;
@@ -30,8 +31,15 @@ const ROWS_MAX: usize = 512;
 /// Size of keys and values after which an answer is sent, in bytes.
 const ANSWER_BYTES: usize = 32 << 10;
 
+/// Bytes for the next values of all shards together, and the least share of one: a shorter value is
+/// not worth a call of its own.
+const VALUES_BYTES: usize = 8 << 20;
+const VALUE_BYTES_MIN: usize = 64 << 10;
+
 /// The rows of one shard.
 struct Part {
+    /// The position of the shard.
+    at: usize,
     answers: Messages<v1::ScanResponse>,
     /// Rows that have arrived.
     rows: VecDeque<v1::Row>,
@@ -49,6 +57,9 @@ impl Part {
 }
 
 struct Merged {
+    gateway: Gateway,
+    head: Head,
+    keyspace: String,
     parts: Vec<Part>,
     /// The next row of each shard that has one, and the position of that shard. No key is in two.
     heads: BTreeMap<Bytes, (usize, v1::Row)>,
@@ -73,14 +84,19 @@ impl Gateway {
     ) -> Answered<Messages<v1::ScanResponse>> {
         // One place for all parts, or a few scans of many shards would leave none.
         let place = self.host.semaphores.requests.enter(1).map_err(|error| to_status(&error))?;
-        let mut head = head.clone();
-        head.metadata.insert(EAGER, MetadataValue::from(shards.len()));
-        let open = self.shards()[shards].iter().map(|shard| self.ask(shard, &head, asked.clone()));
+        let mut of_parts = head.clone();
+        let value_bytes_max = (VALUES_BYTES / shards.len().max(1)).max(VALUE_BYTES_MIN);
+        of_parts.metadata.insert(EAGER, MetadataValue::from(shards.len()));
+        of_parts.metadata.insert(LEAVE_OUT, MetadataValue::from(value_bytes_max));
+        let open = shards.clone().map(|at| self.ask(&self.shards()[at], &of_parts, asked.clone()));
         let opened: Vec<_> = in_turns(open).try_collect().await?;
-        let answers = opened.into_iter().map(Response::into_inner);
+        let answers = shards.zip(opened.into_iter().map(Response::into_inner));
         let parts: Vec<_> =
-            answers.map(|answers| Part { answers, rows: VecDeque::new() }).collect();
+            answers.map(|(at, answers)| Part { at, answers, rows: VecDeque::new() }).collect();
         let merged = Merged {
+            gateway: self.clone(),
+            head: head.clone(),
+            keyspace: asked.keyspace,
             wanted: (0..parts.len()).collect(),
             parts,
             heads: BTreeMap::new(),
@@ -110,6 +126,7 @@ impl Merged {
                 self.left = 0;
                 break;
             };
+            let row = self.with_value(part, row).await?;
             bytes += row.key.len() + row.value.len();
             rows.push(row);
             self.wanted.push(part);
@@ -123,6 +140,19 @@ impl Merged {
             read_ts: self.read_ts,
             reached: None,
         }))
+    }
+
+    /// Completes a row, if its shard has left the value out.
+    async fn with_value(&mut self, part: usize, row: v1::Row) -> Answered<v1::Row> {
+        if row.written_ts != IS_LEFT_OUT {
+            return Ok(row);
+        }
+        let (keyspace, key) = (self.keyspace.clone(), row.key.clone());
+        let asked = v1::GetRequest { route: None, keyspace, key, read_ts: self.read_ts };
+        let shard = &self.gateway.shards()[self.parts[part].at];
+        // Boxed, because the future is large and seldom needed.
+        let found = Box::pin(self.gateway.ask(shard, &self.head, asked)).await?.into_inner();
+        Ok(v1::Row { value: found.value.ok_or_else(moved)?, written_ts: 0, ..row })
     }
 
     /// Waits for the next row of each shard.

@@ -8,7 +8,7 @@ use protocol::v1::*;
 use tokio_stream::Empty;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::scanning::Rows;
+use super::scanning::{LEAVE_OUT, Rows};
 use super::watching::{Changes, EAGER};
 use super::{Needs, Service};
 use crate::observe::Operation;
@@ -85,13 +85,15 @@ impl Database for Service {
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Rows>, Status> {
         let needs = beginning(request.get_ref().read_ts);
         let is_merged = request.metadata().contains_key(EAGER);
+        let leave_out = request.metadata().get(LEAVE_OUT);
+        let value_bytes_max = leave_out.and_then(|bytes| bytes.to_str().ok()?.parse().ok());
         let (request, mut call) = self.enter(Operation::Scan, needs, request)?;
         if is_merged {
             // The node that merges the rows counts the call.
             call.is_counted_elsewhere();
         }
         call.check_route(request.route.as_ref())?;
-        match self.read_rows(&request) {
+        match self.read_rows(&request, value_bytes_max) {
             Ok(_) if call.needs == Needs::New && self.db.confirm_newest().await.is_err() => {
                 call.end_unknown()
             }

@@ -54,11 +54,22 @@ const ROW_BYTES: usize = 8;
 /// Buckets for each batch that is read at once: a seek costs about as much as 4 KiB of rows.
 const BUCKETS_PER_BATCH: usize = 8;
 
+/// The header of a scan that a node merges with those of other shards: the length in bytes above
+/// which values may be left out. Earlier programs ignore it.
+pub(crate) const LEAVE_OUT: &str = "holm-leave-out";
+
+/// The `written_ts` of a row whose value is left out for that.
+pub(crate) const IS_LEFT_OUT: u64 = u64::MAX;
+
 /// Rows for one message, and their size in bytes.
 type Batch = (Vec<v1::Row>, usize);
 
 impl Service {
-    pub(super) fn read_rows(&self, request: &v1::ScanRequest) -> Result<Rows> {
+    pub(super) fn read_rows(
+        &self,
+        request: &v1::ScanRequest,
+        value_bytes_max: Option<usize>,
+    ) -> Result<Rows> {
         self.host.counts.reads.fetch_add(1, Ordering::Relaxed);
         let range = key_range(request.range.as_ref())?;
         let keyspace = self.followed(&request.keyspace)?;
@@ -84,6 +95,7 @@ impl Service {
                 range,
                 is_reverse,
                 keys_only,
+                value_bytes_max,
                 left,
                 batch_rows: BATCH_ROWS,
                 since,
@@ -132,6 +144,8 @@ struct Plan {
     range: KeyRange,
     is_reverse: bool,
     keys_only: bool,
+    /// See [`LEAVE_OUT`].
+    value_bytes_max: Option<usize>,
     left: usize,
     /// The rows that a batch had lately.
     batch_rows: usize,
@@ -175,9 +189,11 @@ impl Plan {
         let rows = if self.keys_only { rows.keys_only() } else { rows };
         // What is read beyond the last batch is dropped.
         let rows = rows.expecting(count * self.batch_rows * 9 / 8);
+        let rows = rows.leaving_out_above(self.value_bytes_max);
+        let mut rows = rows.limit(self.left.min(count * BATCH_ROWS));
         let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (mut room, mut left_out) = (count * BATCH_BYTES, 0);
-        for row in rows.limit(self.left.min(count * BATCH_ROWS)) {
+        while let Some(row) = rows.next() {
             let (mut key, mut value) = row?.into_parts();
             if self.keys_only {
                 left_out += value.len();
@@ -185,7 +201,8 @@ impl Plan {
                 (key, value) = (Bytes::copy_from_slice(&key), Bytes::new());
             }
             bytes += key.len() + value.len() + ROW_BYTES;
-            batch.push(v1::Row { key, value, ..Default::default() });
+            let written_ts = if rows.lacks_value() { IS_LEFT_OUT } else { 0 };
+            batch.push(v1::Row { key, value, written_ts, deleted: false });
             self.left -= 1;
             if bytes >= BATCH_BYTES || batch.len() == BATCH_ROWS || left_out >= LEFT_OUT_BYTES {
                 (left_out, self.batch_rows) = (0, batch.len());

@@ -5,7 +5,7 @@ use protocol::v1::error::Kind;
 use protocol::v1::*;
 use tonic::transport::Endpoint;
 
-use crate::world::{World, bytes, kind};
+use crate::world::{Directory, World, bytes, kind};
 
 /// Enough for several batches.
 const ROWS: usize = 3000;
@@ -183,4 +183,29 @@ async fn a_batch_of_keys_passes_over_few_large_values() {
         let rows = batches.message().await.unwrap().unwrap().rows;
         assert_eq!(Vec::from_iter(rows.iter().map(|row| row.key[0])), keys);
     }
+}
+
+/// A node that merged 64 shards held a value of each, to return one row.
+#[tokio::test]
+async fn a_scan_for_a_node_that_merges_leaves_large_values_out() {
+    let directory = Directory::new();
+    let db = holm::Db::open(&directory.0).unwrap();
+    let keys = db.keyspace_with("h", holm::KeyspaceOptions::new().hashed(4)).unwrap();
+    let lengths = [0, 10, 100_000, 100_001, 0, 300_000];
+    for (key, len) in (0..).zip(lengths) {
+        db.put(&keys, [key], vec![key; len]).unwrap();
+    }
+    // Then the values are only in a value file.
+    db.flush().unwrap();
+    drop(db);
+    let mut world = World::of(holm::Db::open(&directory.0).unwrap(), directory, |_| {}).await;
+    let mut request =
+        tonic::Request::new(ScanRequest { keyspace: "h".into(), ..Default::default() });
+    request.metadata_mut().insert("holm-leave-out", 100_000.into());
+    let mut batches = world.client.scan(request).await.unwrap().into_inner();
+    let mut seen = Vec::new();
+    while let Some(batch) = batches.message().await.unwrap() {
+        seen.extend(batch.rows.iter().map(|row| (row.value.len(), row.written_ts == u64::MAX)));
+    }
+    assert_eq!(seen, lengths.map(|len| if len > 100_000 { (0, true) } else { (len, false) }));
 }

@@ -124,13 +124,21 @@ impl ReadPin {
     /// # Errors
     /// As [`ReadPin::get`].
     pub fn written_ts(&self, key: &[u8]) -> Result<Option<Timestamp>> {
+        Ok(self.measure(key)?.map(|(ts, _)| ts))
+    }
+
+    /// As [`ReadPin::written_ts`], with the length of the value in bytes.
+    ///
+    /// # Errors
+    /// As [`ReadPin::get`].
+    pub fn measure(&self, key: &[u8]) -> Result<Option<(Timestamp, usize)>> {
         let view = self.engine.view.load();
         for memtable in view.memtables().filter(|memtable| memtable.is_used()) {
             if let memtable::Found::Version(version) = memtable.pin_reader(self.ts).find(key) {
-                return Ok(version.value.as_put().map(|_| version.ts));
+                return Ok(version.value.as_put().map(|value| (version.ts, value.len())));
             }
         }
-        view.version.written_ts(key, key_hash(key), self.ts)
+        view.version.measure(key, key_hash(key), self.ts)
     }
 
     /// Returns the timestamp of a key's newest version, visible or not, if it is newer than

@@ -367,17 +367,26 @@ impl Version {
         Ok(None)
     }
 
-    /// As [`Version::get`], but returns only the timestamp, and none for a tombstone. Reads no
-    /// value file.
+    /// As [`Version::get`], but returns the length in place of the value, and nothing for a
+    /// tombstone. Reads no value file.
     ///
     /// # Errors
     /// As [`Table::get`].
-    pub fn written_ts(&self, key: &[u8], hash: u64, ts: Timestamp) -> Result<Option<Timestamp>> {
+    pub fn measure(
+        &self,
+        key: &[u8],
+        hash: u64,
+        ts: Timestamp,
+    ) -> Result<Option<(Timestamp, usize)>> {
         for run in self.tree_of(key).runs() {
             if let Some(table) = run.find(key).filter(|table| table.meta.ts_min() <= ts)
                 && let Some(found) = table.get(key, hash, ts)?
             {
-                return Ok((!matches!(found.value, Place::Tombstone)).then_some(found.ts));
+                return Ok(match found.value {
+                    Place::Inline(value) => Some((found.ts, value.len())),
+                    Place::Apart(handle) => Some((found.ts, handle.value_bytes as usize)),
+                    Place::Tombstone => None,
+                });
             }
         }
         Ok(None)
