@@ -17,6 +17,7 @@ mod target;
 
 use std::collections::HashMap;
 use std::ffi::OsString;
+use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -91,7 +92,8 @@ pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Che
     let unfinished = unfinished(&directory).map_err(|error| to_status(&error))?;
     let mut source = Source { host, head: Head::default(), failing_since: None };
     let ts = ask!(source, gateway => gateway.now(&source.head));
-    let name = format!("copy-{}", ts.raw());
+    // Copies that begin together may get the same timestamp.
+    let name = format!("copy-{}-{:08x}", ts.raw(), RandomState::new().hash_one(ts.raw()) as u32);
     let mut hold = Hold { name, ts, count: 0, set: Instant::now() };
     source.hold(&mut hold).await?;
     let (parts, receiver) = mpsc::channel(AHEAD);
