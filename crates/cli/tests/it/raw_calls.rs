@@ -98,6 +98,32 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
         };
         patiently(async || client.commit(asked.clone()).await).await.unwrap();
 
+        // A commit that has not read renews what is there now, whatever its `read_ts` is.
+        let keys = Vec::from_iter((0..40).map(|n| n.to_string()));
+        bed.ok(&["--db", &url, "keyspaces", "create", "more"]);
+        let mut commit = async |nonce, keyspace: &str, prefix, keys: &[String]| {
+            let write = |key| v1::Write {
+                key: format!("{prefix}{key}").into(),
+                value: Some("3600000".into()),
+            };
+            let writes = keys.iter().map(write).collect();
+            let asked = v1::CommitRequest {
+                id: Some(v1::TxnId { start: now(&mut client).await, home: 7, nonce }),
+                read_ts: start,
+                writes: vec![v1::WriteSet { keyspace: keyspace.into(), writes }],
+                ..Default::default()
+            };
+            patiently(async || client.commit(asked.clone()).await).await.unwrap();
+        };
+        commit(1, "more", "", &keys[1..]).await;
+        commit(2, "/lifetimes", "more/", &keys).await;
+        for key in &keys {
+            let (keyspace, row) = ("/lifetimes".into(), format!("more/{key}").into());
+            let asked = v1::GetRequest { keyspace, key: row, ..Default::default() };
+            let left = patiently(async || client.get(asked.clone()).await).await.unwrap();
+            assert_eq!(left.get_ref().value.is_some(), *key != keys[0], "{key}");
+        }
+
         // Without writes a commit cannot conflict, although these keys have just been written.
         let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 3 });
         for keys in [vec!["b".into(), "r".into()], vec!["r".into()]] {

@@ -18,10 +18,12 @@
 //!   transaction that deletes it has read both, so a later value is a conflict.
 //! * A row by key has a row by time with the same time.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use base::key::user_key;
 use base::range::successor;
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
@@ -43,7 +45,8 @@ use tonic::{Code, Response, Status};
 use super::asked::Later;
 use super::map::Touched;
 use super::{At, Gateway, Head};
-use crate::service::Answered;
+use crate::admission::Permit;
+use crate::service::{Answered, has_read};
 
 /// Number of keys that are deleted in one transaction. One node does that for the whole cluster.
 const KEYS_AT_ONCE: usize = 500;
@@ -53,6 +56,11 @@ const _: () = assert!(2 * KEYS_AT_ONCE < base::limits::TRANSACTION_SHARDS_MAX);
 
 /// Number of lifetimes that are looked up at once. An older node sends each with its value.
 const READS_AT_ONCE: usize = 64;
+
+/// Most values that are read at once, and their bytes above which the next one is read alone: their
+/// memory is only counted when they have arrived.
+const VALUES_AT_ONCE: usize = 16;
+const VALUES_BYTES: usize = 1 << 20;
 
 /// Time to read a key that is due. A transaction that has written it may wait for a stopped shard.
 const READ_TIME: Duration = Duration::from_secs(2);
@@ -132,26 +140,22 @@ impl Gateway {
             let id = self.keyspace(keyspace).await?;
             is_put.extend(writes.iter().map(|it| (id.encode(&it.key), it.value.is_some())));
         }
-        // A short request can name many large values.
-        let mut again = transaction::WriteSet::default();
-        let mut room = self.host.semaphores.request_bytes.enter(0).map_err(|it| failed(&it))?;
-        let mut rows = Vec::new();
+        let (mut rows, mut renewed) = (Vec::new(), Vec::new());
         for Write { key, value } in given.iter().flat_map(|set| &set.writes) {
             let Some(value) = value else { continue };
             let (keyspace, key) = lifetimes::named_key(key).map_err(|error| failed(&error))?;
             let lifetime = lifetimes::from_text(value).map_err(|error| failed(&error))?;
             check_key(key).map_err(|error| failed(&error))?;
             let engine_key = self.keyspace(keyspace).await?.encode(key);
-            if !is_put.contains_key(&engine_key) {
-                let value = self.write_again(head, asked, keyspace, key).await?;
-                is_put.insert(engine_key.clone(), value.is_some());
-                let counted = room.grow(value.as_ref().map_or(0, Bytes::len));
-                let counted = counted.and_then(|()| again.write(engine_key.clone().into(), value));
-                counted.map_err(|error| failed(&error))?;
+            if let Entry::Vacant(unwritten) = is_put.entry(engine_key.clone()) {
+                unwritten.insert(false);
+                renewed.push((keyspace, engine_key.clone().into()));
             }
-            let is_there = is_put[&engine_key];
-            rows.extend(is_there.then_some((engine_key, lifetime.as_millis())));
+            rows.push((engine_key, lifetime.as_millis()));
         }
+        let (present, _room) = self.write_again(head, asked, &renewed).await?;
+        is_put.extend(present.entries().map(|(key, _)| (key.to_vec(), true)));
+        rows.retain(|(key, _)| is_put[key]);
         if rows.is_empty() {
             return Ok(());
         }
@@ -182,26 +186,42 @@ impl Gateway {
         Ok(())
     }
 
-    /// Has a commit read a key and write its value again, since a lifetime is for the value with
-    /// the same timestamp. Returns the value.
+    /// Has a commit read engine keys and write their values again, since a lifetime is for the
+    /// value with its timestamp. Returns those writes, and their memory.
     async fn write_again(
         &self,
         head: &Head,
         asked: &mut CommitRequest,
-        keyspace: &str,
-        key: &[u8],
-    ) -> Answered<Option<Bytes>> {
-        if asked.read_ts == 0 {
+        keys: &[(&str, Bytes)],
+    ) -> Answered<(transaction::WriteSet, Permit)> {
+        // A short request can name many large values.
+        let mut again = transaction::WriteSet::default();
+        let mut room = self.host.semaphores.request_bytes.empty();
+        if !has_read(asked).map_err(|error| failed(&error))? && !keys.is_empty() {
             asked.read_ts = self.now(head).await?.raw();
         }
         let read_ts = Timestamp::from_raw(asked.read_ts);
-        let value = self.read(head, keyspace, key.to_vec(), read_ts).await?.value;
-        let (keyspace, key) = (keyspace.to_string(), Bytes::copy_from_slice(key));
-        let keys = vec![key.clone()];
-        asked.reads.push(ReadSet { keyspace: keyspace.clone(), keys, ranges: Vec::new() });
-        let written = WriteSet { keyspace, writes: vec![Write { key, value: value.clone() }] };
-        asked.writes.extend(value.is_some().then_some(written));
-        Ok(value)
+        let (mut left, mut at_once) = (keys, 1);
+        while !left.is_empty() {
+            let some;
+            (some, left) = left.split_at(at_once.min(left.len()));
+            let reads =
+                some.iter().map(|(name, it)| self.read(head, name, user_key(it).into(), read_ts));
+            let mut bytes = 0;
+            for ((keyspace, engine_key), found) in some.iter().zip(try_join_all(reads).await?) {
+                let (keyspace, key) = (keyspace.to_string(), user_key(engine_key));
+                let keys = vec![key.clone()];
+                asked.reads.push(ReadSet { keyspace: keyspace.clone(), keys, ranges: Vec::new() });
+                let Some(value) = found.value else { continue };
+                bytes += value.len();
+                room.grow(value.len()).map_err(|error| failed(&error))?;
+                again.write(engine_key.clone(), Some(value.clone())).map_err(|it| failed(&it))?;
+                let writes = vec![Write { key, value: Some(value) }];
+                asked.writes.push(WriteSet { keyspace, writes });
+            }
+            at_once = if bytes > VALUES_BYTES { 1 } else { (2 * at_once).min(VALUES_AT_ONCE) };
+        }
+        Ok((again, room))
     }
 
     /// Answers a read of a lifetime: that of a key, or a row for another node.
