@@ -57,6 +57,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use env::{Disk, File, LockGuard, OpenMode};
 use types::storage::THIS_PROCESS;
 
+use self::files::sync_way_to;
 pub(crate) use self::files::{Replacement, copy_file, link_or_copy};
 pub use self::format::FORMAT_VERSION;
 #[cfg(any(test, fuzzing))]
@@ -399,6 +400,10 @@ impl Directory {
 
 /// Creates the directory of a database, unless it exists.
 fn create_folder(disk: &dyn Disk, path: &Path) -> Result<()> {
+    if disk.list(path).is_ok_and(|names| !names.iter().any(|name| name == FORMAT_NAME)) {
+        // Another program has made it, perhaps a moment ago.
+        return sync_way_to(disk, path);
+    }
     disk.create_dir_all(path).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             let what = "there is a file of this name: name a directory";

@@ -1,12 +1,29 @@
-//! Copies, links and replacements of whole files.
+//! Copies, links and replacements of whole files, and names that last.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use env::{Disk, File, OpenMode};
 
 use super::names::TEMPORARY_SUFFIX;
 use crate::{Error, Result};
+
+/// Makes the name of a folder durable, and those of the others in its path. Leaves out what lies
+/// above a folder that this process may not read, or whose file system has nothing to sync.
+pub(super) fn sync_way_to(disk: &dyn Disk, path: &Path) -> Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    let mut above = path.to_path_buf();
+    for _ in path.components().filter(|part| *part != Component::RootDir) {
+        // Not `parent`, because the path may be a link.
+        above.push("..");
+        match disk.sync_dir(&above).map_err(|error| (error.kind(), error)) {
+            Ok(()) => {}
+            Err((PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported, _)) => break,
+            Err((_, error)) => return Err(Error::io(&above, "sync")(error)),
+        }
+    }
+    Ok(())
+}
 
 /// Copies a file to a new one. The content is durable, the name is not.
 pub(crate) fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> Result<()> {

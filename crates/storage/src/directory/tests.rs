@@ -55,6 +55,31 @@ fn a_database_is_created_once_and_found_again() {
 }
 
 #[test]
+fn the_name_of_a_folder_that_another_program_has_made_is_synced() {
+    let synced_above = |disk: &SimDisk| {
+        disk.record_trace(true);
+        open_or_create(disk, CreateMode::IfMissing, NEW_ID).unwrap();
+        let is_above = |line: &&String| line.contains("sync_dir") && !line.contains(ROOT);
+        disk.trace().iter().filter(is_above).count()
+    };
+    let made = || {
+        let disk = SimDisk::new();
+        disk.create_dir_all(root()).unwrap();
+        disk
+    };
+    assert_eq!(synced_above(&made()), 2);
+    assert_eq!(synced_above(&created()), 0, "only for a new database");
+
+    let opens_after = |kind| {
+        let disk = made();
+        disk.fail_at(disk.operations(), kind);
+        open_or_create(&disk, CreateMode::IfMissing, NEW_ID).is_ok()
+    };
+    assert!(opens_after(io::ErrorKind::PermissionDenied));
+    assert!(!opens_after(io::ErrorKind::Other));
+}
+
+#[test]
 fn the_format_file_is_text() {
     let text = created().read_file(root().join(FORMAT_NAME)).unwrap();
     let text = String::from_utf8(text).unwrap();
