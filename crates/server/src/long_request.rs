@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::disk_waits::in_place_if_room;
 
-/// Size in bytes from which a request is long. Receiving it costs far more than a change of threads.
+/// Size in bytes from which a request is long. Receiving it costs more than a change of threads.
 const LONG_BYTES: usize = 1 << 20;
 
 /// Counts the bytes of a request as they arrive.

@@ -158,7 +158,9 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
         let checked = patiently(async || client.check(check.clone()).await).await.map(drop);
         let lock = v1::LockKeysRequest { id, keys, ..Default::default() };
         let locked = patiently(async || client.lock_keys(lock.clone()).await).await.map(drop);
-        for refused in [checked, locked] {
+        let lock = v1::LockKeysRequest { only_held: true, ..lock };
+        let held = patiently(async || client.lock_keys(lock.clone()).await).await.map(drop);
+        for refused in [checked, locked, held] {
             assert!(refused.unwrap_err().message().contains("65537 keys in one call"));
         }
 

@@ -329,11 +329,8 @@ impl Database for Gateway {
             let heard = self.host.precedences.hear(&asked);
             return heard.map(Response::new).map_err(|error| to_status(&error));
         }
-        // Before a commit, nodes ask about all its keys.
-        if !asked.only_held {
-            check_keys(&asked.keys)?;
-        }
         if !asked.ranges.is_empty() {
+            check_keys(&asked.keys)?;
             asked.ranges.iter().try_for_each(|it| not_reserved(&it.keyspace))?;
             return self.lock_ranges(&head, asked).await;
         }
@@ -342,9 +339,11 @@ impl Database for Gateway {
             .iter()
             .flat_map(|Keys { keyspace, keys }| keys.iter().map(|key| (&**keyspace, &key[..])));
         let shards = self.touched(&asked.reads, locked.collect()).await?.all()?;
+        // Before a commit, a node asks so about all its keys in a shard, however many.
         if let ([shard], true) = (&shards[..], asked.only_held) {
             return self.lock_held(shard, &head, asked).await;
         }
+        check_keys(&asked.keys)?;
         self.note_locks(asked.id);
         match shards[..] {
             [shard] => self.lock_in(shard, &head, asked).await,

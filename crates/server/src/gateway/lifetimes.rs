@@ -24,6 +24,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use base::key::user_key;
+use base::limits::VALUE_BYTES_MAX;
 use base::range::successor;
 use base::{KeyspaceId, Timestamp};
 use bytes::Bytes;
@@ -57,10 +58,8 @@ const _: () = assert!(2 * KEYS_AT_ONCE < base::limits::TRANSACTION_SHARDS_MAX);
 /// Number of lifetimes that are looked up at once. An older node sends each with its value.
 const READS_AT_ONCE: usize = 64;
 
-/// Most values that are read at once, and their bytes above which the next one is read alone: their
-/// memory is only counted when they have arrived.
-const VALUES_AT_ONCE: usize = 16;
-const VALUES_BYTES: usize = 1 << 20;
+/// Most values that are read at once, if memory is spare for as many of the largest size.
+const VALUES_AT_ONCE: usize = 8;
 
 /// Time to read a key that is due. A transaction that has written it may wait for a stopped shard.
 const READ_TIME: Duration = Duration::from_secs(2);
@@ -196,30 +195,32 @@ impl Gateway {
     ) -> Answered<(transaction::WriteSet, Permit)> {
         // A short request can name many large values.
         let mut again = transaction::WriteSet::default();
-        let mut room = self.host.semaphores.request_bytes.empty();
+        let request_bytes = &self.host.semaphores.request_bytes;
+        let mut room = request_bytes.empty();
         if !has_read(asked).map_err(|error| failed(&error))? && !keys.is_empty() {
             asked.read_ts = self.now(head).await?.raw();
         }
         let read_ts = Timestamp::from_raw(asked.read_ts);
-        let (mut left, mut at_once) = (keys, 1);
+        let mut left = keys;
         while !left.is_empty() {
+            let wanted = left.len().min(VALUES_AT_ONCE);
+            let spare = request_bytes.enter_if_spare((wanted - 1) * VALUE_BYTES_MAX);
             let some;
-            (some, left) = left.split_at(at_once.min(left.len()));
+            (some, left) = left.split_at(if spare.is_some() { wanted } else { 1 });
             let reads =
                 some.iter().map(|(name, it)| self.read(head, name, user_key(it).into(), read_ts));
-            let mut bytes = 0;
-            for ((keyspace, engine_key), found) in some.iter().zip(try_join_all(reads).await?) {
+            let found = try_join_all(reads).await?;
+            drop(spare);
+            for ((keyspace, engine_key), found) in some.iter().zip(found) {
                 let (keyspace, key) = (keyspace.to_string(), user_key(engine_key));
                 let keys = vec![key.clone()];
                 asked.reads.push(ReadSet { keyspace: keyspace.clone(), keys, ranges: Vec::new() });
                 let Some(value) = found.value else { continue };
-                bytes += value.len();
                 room.grow(value.len()).map_err(|error| failed(&error))?;
                 again.write(engine_key.clone(), Some(value.clone())).map_err(|it| failed(&it))?;
                 let writes = vec![Write { key, value: Some(value) }];
                 asked.writes.push(WriteSet { keyspace, writes });
             }
-            at_once = if bytes > VALUES_BYTES { 1 } else { (2 * at_once).min(VALUES_AT_ONCE) };
         }
         Ok((again, room))
     }
