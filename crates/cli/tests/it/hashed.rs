@@ -99,15 +99,20 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
 async fn large_values_arrive_whole(url: &str) {
     let db = Database::open(url).await.unwrap();
     let events = db.keyspace("events").await.unwrap();
-    let lengths = [3 << 20, 0, 3 << 20, 7];
+    let lengths = [3 << 20, 0, 3 << 20, 3 << 20, 7, 3 << 20, 3 << 20];
     let rows = Vec::from_iter((0..).zip(lengths).map(|(n, len)| (vec![b'y', n], vec![n; len])));
     for (key, value) in &rows {
         db.put(&events, key, value).await.unwrap();
     }
     let then = db.snapshot().await.unwrap();
     db.put(&events, &rows[0].0, "later").await.unwrap();
-    let found = then.scan(&events, "y"..).collect().await.unwrap();
-    assert!(found.iter().map(|row| (row.key().to_vec(), row.value().to_vec())).eq(rows));
+    let scan = || then.scan(&events, "y"..);
+    let mut backwards = scan().reverse().collect().await.unwrap();
+    backwards.reverse();
+    for found in [scan().collect().await.unwrap(), backwards] {
+        let found = found.iter().map(|row| (row.key(), row.value()));
+        assert!(found.eq(rows.iter().map(|(key, value)| (&key[..], &value[..]))));
+    }
 }
 
 /// Makes each kind of call, in a part of the keyspace that is empty before and after.

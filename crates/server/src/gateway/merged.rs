@@ -7,14 +7,15 @@
 //! ```
 //!
 //! All shards are read at one timestamp, and each merges its own buckets. They leave large values
-//! out, or one from each would wait here. Those are read when it is their turn.
+//! out, or one from each would wait here. Those are read when it is their turn; a long scan reads
+//! a few ahead.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use protocol::error::to_status;
 use protocol::v1;
 use tonic::Response;
@@ -35,6 +36,9 @@ const ANSWER_BYTES: usize = 32 << 10;
 /// not worth a call of its own.
 const VALUES_BYTES: usize = 8 << 20;
 const VALUE_BYTES_MIN: usize = 64 << 10;
+
+/// Values that are read at once, at most.
+const VALUES_AT_ONCE: usize = 16;
 
 /// The rows of one shard.
 struct Part {
@@ -69,6 +73,8 @@ struct Merged {
     is_reverse: bool,
     /// Number of rows that are still to be sent.
     left: u64,
+    /// Number of next rows whose values are read together, once one of them is needed.
+    at_once: usize,
     /// True once the client knows the read timestamp.
     has_begun: bool,
     _place: Permit,
@@ -103,6 +109,7 @@ impl Gateway {
             read_ts: asked.read_ts,
             is_reverse: asked.reverse,
             left: if asked.limit == 0 { u64::MAX } else { asked.limit },
+            at_once: 1,
             has_begun: false,
             _place: place,
         };
@@ -118,6 +125,10 @@ impl Merged {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while self.left > 0 && rows.len() < ROWS_MAX && bytes < ANSWER_BYTES {
             self.fetch().await?;
+            if self.in_order().next().is_some_and(|(_, row)| row.written_ts == IS_LEFT_OUT) {
+                // Boxed, because the future is large and seldom needed.
+                Box::pin(self.read_values()).await?;
+            }
             let next = match self.is_reverse {
                 true => self.heads.pop_last(),
                 false => self.heads.pop_first(),
@@ -126,7 +137,6 @@ impl Merged {
                 self.left = 0;
                 break;
             };
-            let row = self.with_value(part, row).await?;
             bytes += row.key.len() + row.value.len();
             rows.push(row);
             self.wanted.push(part);
@@ -142,17 +152,29 @@ impl Merged {
         }))
     }
 
-    /// Completes a row, if its shard has left the value out.
-    async fn with_value(&mut self, part: usize, row: v1::Row) -> Answered<v1::Row> {
-        if row.written_ts != IS_LEFT_OUT {
-            return Ok(row);
+    /// Returns the next row of each shard, and its part, in the order of the scan.
+    fn in_order(&self) -> impl Iterator<Item = &(usize, v1::Row)> {
+        let (mut heads, is_reverse) = (self.heads.values(), self.is_reverse);
+        std::iter::from_fn(move || if is_reverse { heads.next_back() } else { heads.next() })
+    }
+
+    /// Completes the next rows whose shards have left the value out.
+    async fn read_values(&mut self) -> Answered<()> {
+        let next = self.in_order().take(self.left.min(self.at_once as u64) as usize);
+        let reads = next.filter(|(_, row)| row.written_ts == IS_LEFT_OUT).map(|(part, row)| {
+            let (keyspace, key) = (self.keyspace.clone(), row.key.clone());
+            let asked = v1::GetRequest { route: None, keyspace, key, read_ts: self.read_ts };
+            let shard = &self.gateway.shards()[self.parts[*part].at];
+            self.gateway.ask(shard, &self.head, asked).map_ok(|found| (row.key.clone(), found))
+        });
+        let mut longest = 0;
+        for (key, found) in try_join_all(Vec::from_iter(reads)).await? {
+            let (_, row) = self.heads.get_mut(&key).expect("it was just taken from there");
+            (row.value, row.written_ts) = (found.into_inner().value.ok_or_else(moved)?, 0);
+            longest = longest.max(row.value.len());
         }
-        let (keyspace, key) = (self.keyspace.clone(), row.key.clone());
-        let asked = v1::GetRequest { route: None, keyspace, key, read_ts: self.read_ts };
-        let shard = &self.gateway.shards()[self.parts[part].at];
-        // Boxed, because the future is large and seldom needed.
-        let found = Box::pin(self.gateway.ask(shard, &self.head, asked)).await?.into_inner();
-        Ok(v1::Row { value: found.value.ok_or_else(moved)?, written_ts: 0, ..row })
+        self.at_once = next_at_once(self.at_once, longest);
+        Ok(())
     }
 
     /// Waits for the next row of each shard.
@@ -178,5 +200,26 @@ impl Merged {
     /// Takes the next row of a shard. If two have the same key, one of them has been split.
     fn add_head(&mut self, part: usize, row: v1::Row) -> Answered<()> {
         self.heads.insert(row.key.clone(), (part, row)).map_or(Ok(()), |_| Err(moved()))
+    }
+}
+
+/// Returns how many values to read at once, after so many of up to this length in bytes.
+fn next_at_once(last: usize, longest: usize) -> usize {
+    (2 * last).min(VALUES_BYTES / longest.max(1)).clamp(1, VALUES_AT_ONCE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_reads_more_values_at_once_as_it_goes_on_unless_they_are_huge() {
+        let rounds = |bytes| {
+            let counts = std::iter::successors(Some(1), |last| Some(next_at_once(*last, bytes)));
+            Vec::from_iter(counts.take(6))
+        };
+        assert_eq!(rounds(100 << 10), [1, 2, 4, 8, 16, 16]);
+        assert_eq!(rounds(2 << 20), [1, 2, 4, 4, 4, 4]);
+        assert_eq!(rounds(base::limits::VALUE_BYTES_MAX), [1; 6]);
     }
 }
