@@ -74,7 +74,7 @@ const WATCHED_MAX: usize = 500;
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 const PROGRESS_WATCHES: usize = 16;
 
-/// The longest such time. A change reaches the backup that much later.
+/// The longest such time. A change can wait for two steps of the log, and each that much longer.
 const PROGRESS_EVERY_MAX: Duration = Duration::from_secs(3);
 
 /// A full backup that is made beside the log.
@@ -82,7 +82,7 @@ type Full<'f> = Option<BoxFuture<'f, Result<Set>>>;
 
 impl Backups {
     /// Makes a backup as [`Backups::save`] does, and then keeps every change until `stop` is ready:
-    /// what was committed is in the place after `every`, or with many keyspaces up to three seconds
+    /// what was committed is in the place after `every`, or with many keyspaces up to six seconds
     /// later. `told` gets each set that was written, and errors after which it goes on, such as a
     /// server that is away.
     ///
