@@ -44,8 +44,7 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     ok(&["keyspaces", "create", "events", "--hash", "4"]);
     ok(&["--keyspace", "events", "put", "e", "1"]);
     ok(&["put", "z", "1", "--lifetime", "1h"]);
-    // This ends the commit's promise. An end after the read of the transaction below would show
-    // that the shard has lost nothing before that read, and the transaction could commit.
+    // This ends the commit's promise.
     ok(&["get", "z"]);
     assert!(ok(&["cluster", "recover", "plan"]).contains("Nothing is to be recovered"));
     assert!(!bed.path.join("recovery.plan").exists());
@@ -74,10 +73,15 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     // One of them is not lost after all.
     let address = nodes[2].address.clone();
     nodes[2] = node(&bed, "n3", &["--listen", &address]);
-    wait_for(|| match ask(&["put", "b", "1"]) {
-        said if said.code == 0 => Ok(()),
-        said => Err(said.err.into()),
-    });
+    // An entry after the read of the transaction below would show that a shard has lost nothing
+    // before that read, and the transaction could commit. So the shard of z has its leader, and the
+    // end of that promise, before the last commit.
+    for arguments in [&["get", "z"][..], &["put", "b", "1"]] {
+        wait_for(|| match ask(arguments) {
+            said if said.code == 0 => Ok(()),
+            said => Err(said.err.into()),
+        });
+    }
     let refused = ask(&["cluster", "recover", "apply", "early"]);
     assert!(refused.code == 1 && refused.err.contains("make a new plan"), "{refused:?}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -86,6 +90,7 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
         let rows = db.keyspace("default").await.unwrap();
         let mut txn = db.begin();
         txn.get(&rows, "z").await.unwrap();
+        txn.get(&db.keyspace("events").await.unwrap(), "e").await.unwrap();
         txn.put(&rows, "a", "read z").unwrap();
         (db.watch(&rows, .., WatchFrom::Now).await.unwrap(), txn)
     });
