@@ -199,7 +199,6 @@ impl Wal {
         };
         let older: VecDeque<_> = recovered.segments[..older_len].iter().cloned().collect();
         let stats = WalStats { segments: older.len() as u64 + 1, ..WalStats::default() };
-        let prepare_at = AtomicU64::new(active_base.0 + active.capacity() / 2);
         let queue = Queue {
             next,
             last_index,
@@ -220,6 +219,7 @@ impl Wal {
             unwritten,
             active,
             active_base,
+            opened_at: next,
             prepared: None,
             preparing: false,
             awaits_segment: false,
@@ -228,6 +228,7 @@ impl Wal {
             spare_buffers: Vec::new(),
             stats,
         };
+        let prepare_at = AtomicU64::new(queue.prepare_at());
         let wal = Wal {
             disk,
             folder,

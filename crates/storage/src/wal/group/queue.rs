@@ -68,6 +68,8 @@ pub(super) struct Queue {
     pub(super) active: Arc<Segment>,
     /// The position in the stream where the active segment's records begin.
     pub(super) active_base: Lsn,
+    /// The position at which the log was opened.
+    pub(super) opened_at: Lsn,
     /// The next segment, prepared ahead.
     pub(super) prepared: Option<Segment>,
     /// True while the background prepares the next segment.

@@ -227,7 +227,15 @@ impl Queue {
 
     /// Returns the position from which the next segment is wanted. A new one takes space, so it
     /// waits until the active one is half full. A spare does not, and a fast writer needs it soon.
-    fn prepare_at(&self) -> u64 {
-        self.active_base.0 + if self.spares.is_empty() { self.active.capacity() / 2 } else { 0 }
+    ///
+    /// An opening removes a prepared segment. So one that begins past the middle fills a quarter of
+    /// the rest first, or each single command would write a whole segment.
+    pub(super) fn prepare_at(&self) -> u64 {
+        let (base, capacity) = (self.active_base.0, self.active.capacity());
+        if !self.spares.is_empty() {
+            return base;
+        }
+        let from = self.opened_at.0.max(base);
+        (base + capacity / 2).max(from + (base + capacity).saturating_sub(from) / 4)
     }
 }

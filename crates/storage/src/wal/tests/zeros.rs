@@ -26,6 +26,24 @@ fn is_sync(operation: &str) -> bool {
     operation.contains("sync") && operation.contains(&segment_name(2))
 }
 
+/// Each single command wrote megabytes of zeros, which the next one removed.
+#[test]
+fn a_short_opening_prepares_no_segment() {
+    let disk = new_disk();
+    drop(filled(&disk, 60));
+    let (wal, _) = open(&disk, Lsn(0)).unwrap();
+    let is_prepared_after = |ts, bytes| {
+        let payload = vec![1; bytes];
+        let end = wal.append(Timestamp::from_raw(ts), &payload, checksum::of(&[&payload])).unwrap();
+        wal.prepare_segment().unwrap();
+        let is_there = disk.exists(&folder().join(segment_name(2))).unwrap();
+        assert!(is_there || !wal.wants_segment(end));
+        is_there
+    };
+    assert!(!is_prepared_after(2, 50));
+    assert!(is_prepared_after(3, 1 << 20));
+}
+
 #[test]
 fn zeros_are_synced_in_steps_unless_the_segment_is_needed_soon() {
     let syncs = |percent| preparation(percent).iter().filter(|it| is_sync(it)).count();
