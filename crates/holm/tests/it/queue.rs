@@ -1,5 +1,6 @@
 //! A queue whose past is kept: rows taken from its head do not slow down finding the next one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holm::{Db, Durability, Environment, Keyspace, KeyspaceOptions, Options, TableOptions};
@@ -123,6 +124,53 @@ fn deleted_rows_between_others_are_skipped() {
         // Without debug assertions, a scan takes 512 steps into each gap of 10,000 rows.
         let most = if cfg!(debug_assertions) { 250 } else { 400 };
         assert!((1..most).contains(&blocks), "{blocks} blocks");
+    }
+}
+
+/// The load made the database forget where deleted rows are.
+#[test]
+fn deleted_rows_are_still_skipped_after_a_load() {
+    let (db, queue) = worked_off(KeyspaceOptions::new(), &[LOOKS - 1]);
+    let load = |keyspace: &Keyspace, n| {
+        let mut load = db.bulk_load(keyspace);
+        load.add(place(n), "loaded").and_then(|()| load.finish()).unwrap();
+    };
+    let loads = std::cell::Cell::new(0);
+    let blocks = blocks_of_second(&db, || {
+        load(&db.keyspace("other").unwrap(), loads.replace(1));
+        assert_eq!(head(&db, &queue), Some(LOOKS - 1));
+    });
+    assert!((1..250).contains(&blocks), "{blocks} blocks");
+    load(&queue, 77);
+    assert_eq!(head(&db, &queue), Some(77));
+}
+
+/// An outbox with random keys: its rows come and go between those that are long deleted.
+#[test]
+fn rows_between_deleted_ones_are_found_round_after_round() {
+    let (db, queue) = worked_off(KeyspaceOptions::new(), &[]);
+    let mut random = env::SeededRandom::new(1);
+    let mut earlier = (db.snapshot(), Vec::new());
+    for round in 0..200 {
+        let keys = BTreeSet::from_iter((0..1 + random.below(12)).map(|_| random.below(LOOKS)));
+        let keys = Vec::from_iter(keys.into_iter().map(place));
+        db.transact(|txn| keys.iter().try_for_each(|key| txn.put(&queue, key, "work"))).unwrap();
+        let now = (db.snapshot(), keys);
+        for (moment, keys) in [&now, &earlier] {
+            let is_reverse = random.chance(500);
+            let rows = moment.scan(&queue, ..);
+            let rows = if is_reverse { rows.reverse() } else { rows };
+            let mut found = Vec::from_iter(rows.map(|row| row.unwrap().key().to_vec()));
+            if is_reverse {
+                found.reverse();
+            }
+            assert_eq!(found, *keys, "round {round}");
+        }
+        db.transact(|txn| txn.delete_range(&queue, ..)).unwrap();
+        if round % 50 == 49 {
+            db.flush().unwrap();
+        }
+        earlier = now;
     }
 }
 

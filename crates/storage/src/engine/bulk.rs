@@ -129,7 +129,7 @@ impl Engine {
         let _install = lock(&self.install);
         let view = self.view.load_full();
         self.view.store(Arc::new(view.with_version(version)));
-        self.gaps.clear();
+        self.gaps.forget(&bulk.range());
         self.counters.bulk_rows.fetch_add(bulk.rows, Ordering::Relaxed);
         Ok(())
     }

@@ -9,7 +9,8 @@
 //! Without gaps, taking the first row of a queue again and again would step over all rows taken
 //! before: a million of them within the retention. So a scan that had to step over many records the
 //! gap here, and the next scan that begins there starts behind it. A scan that meets many deleted
-//! keys later on begins anew there, so a row that stays at the head does not hide the gap.
+//! keys later on begins anew there, so a row that stays at the head does not hide the gap. From
+//! then on it reads only up to the next gap, as between the rows of an outbox with random keys.
 //!
 //! # Why no row is overlooked
 //! A range without rows at `ts` has none later either, until a commit puts a row there. Such a
@@ -53,14 +54,12 @@ pub(super) const STEPS_MIN: usize = if cfg!(debug_assertions) { 4 } else { 128 }
 pub(super) const STEPS_MAX: usize = if cfg!(debug_assertions) { 6 } else { 512 };
 
 /// The known gaps.
-#[derive(Default)]
 pub(super) struct Gaps {
     known: Mutex<Known>,
     /// Number of gaps. It is usually 0, and then the lock is not taken.
     count: AtomicUsize,
 }
 
-#[derive(Default)]
 struct Known {
     certain: Certain,
     /// Those that scans are checking, each with a number.
@@ -75,6 +74,12 @@ impl Known {
 }
 
 impl Gaps {
+    /// Begins without gaps. They will take at most so many bytes.
+    pub(super) fn new(bytes_max: usize) -> Gaps {
+        let known = Known { certain: Certain::new(bytes_max), uncertain: Vec::new(), next: 0 };
+        Gaps { known: Mutex::new(known), count: AtomicUsize::new(0) }
+    }
+
     /// Shortens the range of a scan at `ts` by a known gap at the end where the scan begins.
     /// Returns true if there was one.
     pub(super) fn shorten(
@@ -92,6 +97,20 @@ impl Gaps {
             *end = end.clone().max(range.start.clone());
         }
         has_moved
+    }
+
+    /// Returns the first part of the range of a scan at `ts`, if a gap follows it.
+    pub(super) fn before_next(
+        &self,
+        range: &KeyRange,
+        ts: Timestamp,
+        direction: Direction,
+    ) -> Option<KeyRange> {
+        let edge = lock(&self.known).certain.next(range, ts, direction)?;
+        Some(match direction {
+            Direction::Forward => KeyRange { start: range.start.clone(), end: Some(edge) },
+            Direction::Reverse => KeyRange { start: edge, end: range.end.clone() },
+        })
     }
 
     /// Records that a reader at `ts` found no row from `start` to `end`, but `steps` deleted keys.
@@ -143,12 +162,13 @@ impl Gaps {
         self.count.store(known.len(), Ordering::Relaxed);
     }
 
-    /// Removes all gaps.
-    pub(super) fn clear(&self) {
+    /// As [`Gaps::cut`], for a range that may have got any rows.
+    pub(super) fn forget(&self, range: &KeyRange) {
         fence(Ordering::SeqCst);
         let mut known = lock(&self.known);
-        *known = Known { next: known.next, ..Known::default() };
-        self.count.store(0, Ordering::Relaxed);
+        known.uncertain.retain(|(_, other)| !other.overlaps(range));
+        known.certain.forget(range);
+        self.count.store(known.len(), Ordering::Relaxed);
     }
 }
 

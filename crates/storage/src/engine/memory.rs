@@ -36,6 +36,13 @@ const MERGE_SHARE: usize = 64;
 const MERGE_BYTES_MIN: usize = 256 << 10;
 const MERGE_BYTES_MAX: usize = 4 << 20;
 
+/// Share of the budget for the gaps that scans remember, as a divisor, and its bounds in bytes. A
+/// MiB has some 5,000 with short keys: each queue needs one, and in a hashed keyspace one for each
+/// bucket. Commits wait while they are thinned out, so their number is bounded.
+const GAP_SHARE: usize = 64;
+const GAP_BYTES_MIN: usize = 1 << 20;
+const GAP_BYTES_MAX: usize = 8 << 20;
+
 /// Maximum number of memtables: one active, one waiting, one being flushed.
 pub(super) const MEMTABLES: usize = 3;
 
@@ -64,6 +71,11 @@ impl MemoryOptions {
             cache_bytes: budget_bytes.saturating_sub(MEMTABLES * memtable_bytes + rest),
             has_row_cache: true,
         }
+    }
+
+    /// Returns the memory for gaps, a part of the rest.
+    pub(super) fn gap_bytes(&self) -> usize {
+        (self.budget_bytes / GAP_SHARE).clamp(GAP_BYTES_MIN, GAP_BYTES_MAX)
     }
 
     /// Returns the size of a compaction's read buffers.

@@ -192,7 +192,7 @@ impl ReadPin {
     pub fn rows(&self, range: KeyRange, direction: Direction) -> Rows<'_> {
         let is_done = range.is_empty();
         let wanted = Wanted { rows: usize::MAX, apart_bytes_max: usize::MAX };
-        Rows { pin: self, range, direction, is_done, wanted }
+        Rows { pin: self, range, direction, is_done, has_paused: false, wanted }
     }
 }
 
@@ -244,6 +244,8 @@ pub struct Rows<'p> {
     range: KeyRange,
     direction: Direction,
     is_done: bool,
+    /// True once it has met many deleted keys. Other scans do not look for the next gap.
+    has_paused: bool,
     wanted: Wanted,
 }
 
@@ -286,7 +288,8 @@ impl Rows<'_> {
         let engine = &self.pin.engine;
         let mut steps_max = STEPS_MAX;
         while !self.is_done {
-            if engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction) {
+            let is_behind_gap = engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction);
+            if is_behind_gap {
                 steps_max = STEPS_MAX;
             }
             if self.range.is_empty() {
@@ -294,8 +297,17 @@ impl Rows<'_> {
                 break;
             }
             engine.counters.scans.fetch_add(1, Ordering::Relaxed);
-            let mut stop = Stop::new(&self.range, self.direction, steps_max);
+            let part = match self.has_paused {
+                true => engine.gaps.before_next(&self.range, self.pin.ts, self.direction),
+                false => None,
+            };
+            let range = part.as_ref().unwrap_or(&self.range);
+            let mut stop = Stop::new(range, self.direction, steps_max);
+            stop.is_between_gaps = is_behind_gap && part.is_some();
             self.pin.visit_until(&mut stop, self.wanted, &mut take)?;
+            if part.is_some() && stop.bound.is_none() {
+                stop.pause_at_end();
+            }
             let Stop { bound, gap, gap_steps, pause, .. } = stop;
             match (bound, self.direction) {
                 (None, _) => self.is_done = true,
@@ -308,10 +320,11 @@ impl Rows<'_> {
             }
             steps_max = match pause {
                 None => break,
-                Some(Pause::BehindRows) => STEPS_MAX,
+                Some(Pause::BehindRows | Pause::BeforeGap) => STEPS_MAX,
                 // So a long range of deleted keys takes few seeks.
                 Some(Pause::WithoutRows) => steps_max.saturating_mul(2),
             };
+            self.has_paused = true;
         }
         Ok(self.is_done)
     }
@@ -368,6 +381,8 @@ struct Stop<'r> {
     /// A gap found at the beginning of the batch, and the number of its deleted keys.
     gap: Option<(Bytes, Bytes)>,
     gap_steps: usize,
+    /// True if gaps touch both ends of the range. Without rows it joins them, however short it is.
+    is_between_gaps: bool,
     has_begun: bool,
     /// Number of deleted keys in a row at which the batch pauses, to look for a gap. Behind a row
     /// it is [`STEPS_MAX`].
@@ -379,6 +394,7 @@ struct Stop<'r> {
 enum Pause {
     BehindRows,
     WithoutRows,
+    BeforeGap,
 }
 
 impl Stop<'_> {
@@ -389,6 +405,7 @@ impl Stop<'_> {
             bound: None,
             gap: None,
             gap_steps: 0,
+            is_between_gaps: false,
             has_begun: false,
             steps_max,
             pause: None,
@@ -403,13 +420,22 @@ impl Stop<'_> {
         self.is_after(key, Visit::StopBefore);
     }
 
+    /// Has the batch go on later beyond its range.
+    fn pause_at_end(&mut self) {
+        self.pause = Some(Pause::BeforeGap);
+        self.bound = match self.direction {
+            Direction::Forward => self.range.end.clone(),
+            Direction::Reverse => Some(self.range.start.clone()),
+        };
+    }
+
     /// Records a gap if many keys were stepped over before the first row, if there is one. Only the
     /// first call counts.
     #[inline]
     fn begin(&mut self, steps: usize, first: Option<&[u8]>) {
         if !self.has_begun {
             (self.has_begun, self.steps_max) = (true, STEPS_MAX);
-            if steps >= STEPS_MIN {
+            if steps >= STEPS_MIN || (self.is_between_gaps && first.is_none()) {
                 self.gap_steps = steps;
                 self.note_gap(first);
             }

@@ -308,7 +308,7 @@ pub(super) fn open(
         manifest: Mutex::new(manifest),
         rows: RowCache::new(0),
         balance: Mutex::default(),
-        gaps: Gaps::default(),
+        gaps: Gaps::new(memory.gap_bytes()),
         tables,
         memory,
         compaction,

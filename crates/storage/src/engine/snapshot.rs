@@ -130,7 +130,7 @@ impl Engine {
             };
             self.view.store(Arc::new(view));
         }
-        self.gaps.clear();
+        ranges.iter().for_each(|range| self.gaps.forget(range));
         old.mark_obsolete(&edit, &after);
         drop(old);
         self.tables.remove_obsolete();

@@ -22,10 +22,6 @@ use bytes::Bytes;
 use super::{STEPS_MAX, STEPS_MIN};
 use crate::memtable::Direction;
 
-/// Memory for all gaps, in bytes. With short keys that is some 5,000: each queue needs one, and in
-/// a hashed keyspace one for each bucket.
-const BYTES_MAX: usize = 1 << 20;
-
 /// Memory of a gap beside its keys, in bytes.
 const GAP_BYTES: usize = 160;
 
@@ -37,10 +33,10 @@ const CUTS_MAX: u8 = 4;
 const CHAIN_MAX: usize = 8;
 
 /// A set of gaps.
-#[derive(Default)]
 pub(super) struct Certain {
     by_start: BTreeMap<Bytes, Gap>,
     bytes: usize,
+    bytes_max: usize,
     /// Counts how often a gap was found or used.
     uses: u64,
 }
@@ -71,6 +67,10 @@ impl Gap {
 }
 
 impl Certain {
+    pub(super) fn new(bytes_max: usize) -> Certain {
+        Certain { by_start: BTreeMap::new(), bytes: 0, bytes_max, uses: 0 }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.by_start.len()
     }
@@ -102,6 +102,29 @@ impl Certain {
                 Direction::Reverse => range.end = Some(start.clone()),
             }
         }
+    }
+
+    /// Returns where a scan at `ts` reaches the next gap that it may use, if that is among the next
+    /// few. However short it seems: it may be the first of a chain, and its steps are a guess.
+    pub(super) fn next(
+        &self,
+        range: &KeyRange,
+        ts: Timestamp,
+        direction: Direction,
+    ) -> Option<Bytes> {
+        let until = range.end.as_ref().map_or(Unbounded, Excluded);
+        let is_usable = |(_, gap): &(&Bytes, &Gap)| gap.ts <= ts;
+        let edge = match direction {
+            Direction::Forward => {
+                let later = self.by_start.range::<Bytes, _>((Excluded(&range.start), Unbounded));
+                later.take(CHAIN_MAX).find(is_usable)?.0
+            }
+            Direction::Reverse => {
+                let earlier = self.by_start.range::<Bytes, _>((Unbounded, until));
+                &earlier.rev().take(CHAIN_MAX).find(is_usable)?.1.end
+            }
+        };
+        (range.start < *edge && range.contains(edge)).then(|| edge.clone())
     }
 
     /// Returns the parts of a range that lie in no gap, at whatever timestamp.
@@ -171,6 +194,25 @@ impl Certain {
         }
     }
 
+    /// Takes a range out of the gaps.
+    pub(super) fn forget(&mut self, range: &KeyRange) {
+        if range.is_empty() {
+            return;
+        }
+        let until = range.end.as_deref().map_or(Unbounded, Excluded);
+        // From the last one down. What is left of them lies outside, and is put back afterwards.
+        let mut left = Vec::new();
+        while let Some((start, _)) = self.last(until).filter(|(_, gap)| range.start < gap.end) {
+            let start = start.clone();
+            let Some(gap) = self.remove(&start) else { break };
+            left.push((start, Gap { end: range.start.clone(), ..gap }));
+            left.extend(range.end.clone().map(|end| (end, gap)));
+        }
+        left.retain(|(start, gap)| *start < gap.end);
+        left.into_iter().for_each(|(start, gap)| self.insert(start, gap));
+        self.keep_to_memory();
+    }
+
     fn keep_piece(&mut self, start: Bytes, gap: Gap) {
         let (front, back) = gap.cuts;
         let is_crumb = front > 0 && back > 0 && front.saturating_add(back) > CUTS_MAX;
@@ -199,7 +241,7 @@ impl Certain {
 
     /// Makes one gap of each chain if memory is short, and then drops those not used for longest.
     fn keep_to_memory(&mut self) {
-        if self.bytes <= BYTES_MAX {
+        if self.bytes <= self.bytes_max {
             return;
         }
         let mut all: Vec<(Bytes, Gap)> = Vec::new();
@@ -212,7 +254,7 @@ impl Certain {
         all.sort_by_key(|(_, gap)| std::cmp::Reverse((gap.used, gap.steps)));
         self.bytes = 0;
         for (start, gap) in all {
-            if self.bytes + bytes_of((&start, &gap)) > BYTES_MAX / 4 * 3 {
+            if self.bytes + bytes_of((&start, &gap)) > self.bytes_max / 4 * 3 {
                 break;
             }
             self.insert(start, gap);

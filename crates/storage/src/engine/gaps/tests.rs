@@ -24,7 +24,7 @@ fn check(gaps: &Gaps, range: [&str; 2], ts: u64, direction: Direction, left: [&s
 
 #[test]
 fn a_gap_is_passed_over_by_who_reads_later_and_ends_where_a_row_is_put() {
-    let gaps = Gaps::default();
+    let gaps = Gaps::new(1 << 20);
     found(&gaps, "b", "f", 5);
     check(&gaps, ["b", "z"], 5, Direction::Forward, ["f", "z"]);
     check(&gaps, ["c", "d"], 9, Direction::Forward, ["f", "f"]);
@@ -41,13 +41,13 @@ fn a_gap_is_passed_over_by_who_reads_later_and_ends_where_a_row_is_put() {
     check(&gaps, ["b", "z"], 9, Direction::Forward, ["d", "z"]);
     check(&gaps, ["da", "z"], 9, Direction::Forward, ["h", "z"]);
     check(&gaps, ["d", "z"], 9, Direction::Forward, ["d", "z"]);
-    gaps.clear();
+    gaps.forget(&KeyRange::all());
     check(&gaps, ["b", "z"], 9, Direction::Forward, ["b", "z"]);
 }
 
 #[test]
 fn what_is_written_while_a_gap_is_looked_at_is_not_lost() {
-    let gaps = Gaps::default();
+    let gaps = Gaps::new(1 << 20);
     let (range, ts) = ((bytes("b"), bytes("f")), (Timestamp::from_raw(5), STEPS_MIN));
     // The row is put before the gap is recorded: `has_newer` finds it.
     gaps.found(range.clone(), ts, |_| Ok::<_, ()>(true)).unwrap();
@@ -62,10 +62,50 @@ fn what_is_written_while_a_gap_is_looked_at_is_not_lost() {
     check(&gaps, ["b", "z"], 9, Direction::Forward, ["b", "z"]);
 }
 
+/// All were forgotten, so a load into any keyspace had each queue step over its deleted rows again.
+#[test]
+fn a_range_that_is_loaded_leaves_the_gaps_around_it() {
+    let gaps = Gaps::new(1 << 20);
+    for [start, end] in [["a", "b"], ["c", "f"], ["g", "h"], ["i", "p"], ["q", "y"]] {
+        found(&gaps, start, end, 1);
+    }
+    gaps.forget(&KeyRange::new("d", "k"));
+    gaps.forget(&KeyRange::new("r", "s"));
+    let moves = ["ab", "cd", "dd", "ee", "gg", "jj", "kp", "qr", "rr", "sy"];
+    for (from, to) in moves.map(|it| it.split_at(1)) {
+        check(&gaps, [from, "z"], 1, Direction::Forward, [to, "z"]);
+    }
+    // A scan has looked before the rows came.
+    let look = |_: &KeyRange| {
+        gaps.forget(&KeyRange::new("e", "f"));
+        Ok::<_, ()>(false)
+    };
+    gaps.found((bytes("d"), bytes("h")), (Timestamp::from_raw(2), STEPS_MIN), look).unwrap();
+    check(&gaps, ["d", "z"], 2, Direction::Forward, ["d", "z"]);
+}
+
+#[test]
+fn a_scan_is_told_of_the_next_gap_that_it_may_use() {
+    let gaps = Gaps::new(1 << 20);
+    found(&gaps, "e", "f", 5);
+    found(&gaps, "h", "i", 1);
+    let part = |start: &str, end: &str, ts, direction| {
+        let range = KeyRange::new(bytes(start), bytes(end));
+        gaps.before_next(&range, Timestamp::from_raw(ts), direction)
+    };
+    assert_eq!(part("a", "z", 5, Direction::Forward), Some(KeyRange::new("a", "e")));
+    assert_eq!(part("a", "z", 4, Direction::Forward), Some(KeyRange::new("a", "h")));
+    assert_eq!(part("a", "e", 5, Direction::Forward), None);
+    assert_eq!(part("a", "z", 5, Direction::Reverse), Some(KeyRange::new("i", "z")));
+    assert_eq!(part("a", "h", 5, Direction::Reverse), Some(KeyRange::new("f", "h")));
+    assert_eq!(part("a", "h", 4, Direction::Reverse), None);
+    assert_eq!(part("i", "z", 5, Direction::Reverse), None);
+}
+
 #[test]
 fn many_rows_leave_few_pieces_and_both_ends() {
     for step in [1, 777, 1999] {
-        let gaps = Gaps::default();
+        let gaps = Gaps::new(1 << 20);
         found(&gaps, "a", "z", 1);
         let keys: Vec<String> = (0..2000).map(|n| format!("k{:04}", n * step % 2000)).collect();
         gaps.cut(keys.iter().map(|key| key.as_bytes()));
@@ -78,7 +118,7 @@ fn many_rows_leave_few_pieces_and_both_ends() {
 /// Only the last sixteen were kept, so with more queues each scan missed its own.
 #[test]
 fn thousands_are_kept_and_those_in_use_outlast_the_others() {
-    let gaps = Gaps::default();
+    let gaps = Gaps::new(1 << 20);
     let check_kept = |n: usize| {
         let [start, end] = ["a", "b"].map(|side| format!("{n:05}{side}"));
         check(&gaps, [&start, "z"], 1, Direction::Forward, [&end, "z"]);
@@ -98,7 +138,7 @@ fn an_older_reader_steps_over_a_small_multiple_of_what_was_deleted_since() {
     let key = |n: u64| format!("{n:05}");
     for (direction, sign) in [(Direction::Forward, 1), (Direction::Reverse, -1)] {
         let (gaps, place) =
-            (Gaps::default(), |n: u64| key(10_000_u64.wrapping_add_signed(sign * n as i64)));
+            (Gaps::new(1 << 20), |n: u64| key(10_000_u64.wrapping_add_signed(sign * n as i64)));
         for now in 1..8000 {
             let mut ends = [place(now - 1), place(now)];
             ends.sort();
@@ -121,7 +161,7 @@ fn an_older_reader_steps_over_a_small_multiple_of_what_was_deleted_since() {
 /// They were dropped, so an outbox with random keys stepped over all earlier rows in each round.
 #[test]
 fn long_pieces_between_the_rows_of_a_commit_stay_and_are_joined_again() {
-    let gaps = Gaps::default();
+    let gaps = Gaps::new(1 << 20);
     found_with(&gaps, ["a", "z"], 1, 1_000_000);
     let keys = Vec::from_iter((0..100).map(|n| format!("k{n:02}")));
     gaps.cut(keys.iter().map(|key| key.as_bytes()));
@@ -135,7 +175,7 @@ fn long_pieces_between_the_rows_of_a_commit_stay_and_are_joined_again() {
 fn no_reader_skips_a_key_that_it_can_see() {
     let key = |n: u64| bytes(&format!("{n:02}"));
     for seed in 0..100 {
-        let (random, gaps) = (&mut env::random::SeededRandom::new(seed), Gaps::default());
+        let (random, gaps) = (&mut env::random::SeededRandom::new(seed), Gaps::new(1 << 20));
         // From which timestamp on each key is known to have no row.
         let mut empty_from = [u64::MAX; 60];
         for _ in 0..300 {
@@ -145,6 +185,9 @@ fn no_reader_skips_a_key_that_it_can_see() {
                 let keys = Vec::from_iter((0..3).map(|_| start + random.below(9)));
                 keys.iter().for_each(|n| empty_from[*n as usize] = u64::MAX);
                 gaps.cut(Vec::from_iter(keys.into_iter().map(key)).iter().map(|key| &key[..]));
+            } else if random.chance(50) {
+                (start..end).for_each(|n| empty_from[n as usize] = u64::MAX);
+                gaps.forget(&KeyRange::new(key(start), key(end)));
             } else {
                 (start..end).for_each(|n| empty_from[n as usize] = empty_from[n as usize].min(ts));
                 let found = (Timestamp::from_raw(ts), 1 << random.below(12));
