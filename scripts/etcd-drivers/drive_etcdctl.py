@@ -101,7 +101,7 @@ ok("elections")
 
 members = ask("member", "list")["members"]
 equal(sorted(it["clientURLs"] for it in members), sorted([f"http://{it}"] for it in endpoints))
-states = [it["Status"] for it in ask("endpoint", "status")]
+states = [it["Status"] for it in ask("endpoint", "status", "--cluster")]
 equal({it["header"]["member_id"] for it in states}, {it["ID"] for it in members})
 equal(len({it["header"]["cluster_id"] for it in states}), 1)
 equal([it["leader"] == it["header"]["member_id"] for it in states].count(True), 1)

@@ -16,6 +16,7 @@ mod portion;
 mod range_index;
 mod timestamp;
 
+pub mod authority;
 pub mod buckets;
 pub mod checksum;
 pub mod codec;

@@ -30,6 +30,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
+use crate::blanked::Blanked;
 use crate::connection::{PATIENCE, Peer, answer, is_grpc};
 use crate::proto::etcdserverpb::kv_server::Kv;
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -87,9 +88,8 @@ pub(crate) async fn serve(
         // A client may give up many calls at once, which must not end the others.
         .max_pending_accept_reset_streams(RESETS_MAX)
         .data_frame_budget(SHORT_FRAMES_BYTES);
-    let Ok(Ok(mut http)) = timeout(PATIENCE, http.handshake::<_, Bytes>(stream)).await else {
-        return;
-    };
+    let handshake = http.handshake::<_, Bytes>(Blanked::new(stream));
+    let Ok(Ok(mut http)) = timeout(PATIENCE, handshake).await else { return };
     let mut pings = http.ping_pong().map(Pings::new);
     let mut calls: FuturesUnordered<Call> = FuturesUnordered::new();
     let mut arrived = Vec::new();

@@ -43,6 +43,7 @@ mod accounts;
 mod ahead;
 mod attached;
 mod auth;
+mod blanked;
 mod bolt;
 pub mod client;
 mod compaction;

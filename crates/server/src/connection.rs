@@ -27,9 +27,10 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use base::authority::Blanker;
 use bytes::Bytes;
 use node::Link;
 use tls::NodeCerts;
@@ -363,7 +364,7 @@ async fn greet(
             return Err(io::ErrorKind::InvalidData.into());
         }
     }
-    Ok(Greeted { stream, told: 0, received })
+    Ok(Greeted { stream, told: 0, received, blanker: Blanker::default() })
 }
 
 /// A connection whose preface was read, and which returns it to the reader again.
@@ -373,6 +374,7 @@ struct Greeted {
     told: usize,
     /// Bytes received after the preface.
     received: Arc<AtomicU64>,
+    blanker: Blanker,
 }
 
 impl AsyncRead for Greeted {
@@ -381,17 +383,18 @@ impl AsyncRead for Greeted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
         if self.told < PREFACE.len() {
             let rest = &PREFACE[self.told..];
             let rest = &rest[..rest.len().min(buf.remaining())];
             buf.put_slice(rest);
             self.told += rest.len();
-            return Poll::Ready(Ok(()));
+        } else {
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            self.received.fetch_add((buf.filled().len() - before) as u64, Ordering::Relaxed);
         }
-        let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        self.received.fetch_add((buf.filled().len() - before) as u64, Ordering::Relaxed);
-        read
+        self.blanker.pass(&mut buf.filled_mut()[before..]);
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use etcd::client::{Client, Failed, Row};
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -59,6 +60,42 @@ async fn a_transaction_inside_another_needs_the_same_rights() {
         let inner = json!({ "request_txn": { "success": [put] } });
         let done = call("kv/txn", token, json!({ "success": [inner] })).await;
         assert_eq!(done["succeeded"] == true, is_permitted, "{key}: {done}");
+    }
+}
+
+/// Each call of CoreDNS 1.8 and Kubernetes 1.23 was reset, and of Python with several addresses.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_may_name_the_server_in_any_way() {
+    const DATA: u8 = 0;
+    const RST_STREAM: u8 = 3;
+    let server = Server::start().await;
+    let field = |name: u8, value: &str| [&[name, value.len() as u8], value.as_bytes()].concat();
+    // By their numbers in the fixed table: POST, http, and then authority, path and type.
+    let fields = [
+        vec![0x83, 0x86],
+        field(0x41, "#initially=[http://10.0.0.1:2379]"),
+        field(0x44, "/etcdserverpb.KV/Range"),
+        field(0x5f, "application/grpc"),
+    ];
+    let frame = |kind, flags, stream, payload: &[u8]| {
+        [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+    };
+    let sent = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        frame(4, 0, 0, &[]),
+        frame(1, 4, 1, &fields.concat()),
+        frame(DATA, 1, 1, b"\0\0\0\0\x03\x0a\x01a"),
+    ];
+    let mut socket = tokio::net::TcpStream::connect(server.address).await.unwrap();
+    socket.write_all(&sent.concat()).await.unwrap();
+    let mut head = [u8::MAX; 9];
+    while head[3] != DATA {
+        socket.read_exact(&mut head).await.unwrap();
+        assert_ne!(head[3], RST_STREAM);
+        socket
+            .read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()])
+            .await
+            .unwrap();
     }
 }
 

@@ -198,6 +198,34 @@ async fn a_call_ends_with_the_time_it_was_given() {
     }
 }
 
+/// The HTTP/2 library reset each call of a client that was given several addresses.
+#[tokio::test]
+async fn a_client_may_name_the_server_in_any_way() {
+    let world = World::new().await;
+    let headers = [
+        header(":authority", "10.0.0.1:4656,10.0.0.2:4656"),
+        header(":method", "POST"),
+        header(":scheme", "http"),
+        header(":path", "/holm.v1.Database/Begin"),
+        header("content-type", "application/grpc"),
+    ];
+    let sent = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        frame(SETTINGS, 0, &[]),
+        frame(HEADERS, 4, &headers.concat()),
+        frame(DATA, 1, &[0; 5]),
+    ];
+    let mut stream = TcpStream::connect(world.server.address()).await.unwrap();
+    stream.write_all(&sent.concat()).await.unwrap();
+    let mut head = [u8::MAX; 9];
+    while head[3] != DATA {
+        stream.read_exact(&mut head).await.unwrap();
+        assert_ne!(head[3], RST_STREAM);
+        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+        stream.read_exact(&mut vec![0; length]).await.unwrap();
+    }
+}
+
 /// By default, the HTTP/2 library ends a connection after twenty cancelled calls.
 #[tokio::test]
 async fn calls_that_are_given_up_do_not_end_those_beside_them() {
