@@ -174,6 +174,32 @@ fn rows_between_deleted_ones_are_found_round_after_round() {
     }
 }
 
+/// Each row leaves a tiny gap behind it, which is not worth a seek.
+#[test]
+fn a_range_that_is_filled_again_is_read_with_few_seeks() {
+    const ROWS: u64 = 1 << 13;
+    let db = Place::simulated().open(Options::new());
+    let rows = db.keyspace("rows").unwrap();
+    let deleted = || (1..2000).map(|n| place(n * 8));
+    db.transact(|txn| deleted().try_for_each(|key| txn.put(&rows, key, "work"))).unwrap();
+    db.transact(|txn| deleted().try_for_each(|key| txn.delete(&rows, key))).unwrap();
+    let scan = || _ = db.snapshot().scan(&rows, ..).count();
+    // Both ends stay, and many deleted keys lie before the range that is filled.
+    let [start, end] = [ROWS, 3 * ROWS];
+    db.transact(|txn| [0, start, end].iter().try_for_each(|n| txn.put(&rows, place(*n), "")))
+        .unwrap();
+    for step in (1..=13).rev().map(|bit| 1 << bit) {
+        let mut keys = (start + step / 2..end).step_by(step as usize).map(place);
+        let mut txn = db.begin();
+        keys.try_for_each(|key| txn.put(&rows, key, "again")).unwrap();
+        txn.commit().unwrap();
+        scan();
+    }
+    db.flush().unwrap();
+    let blocks = blocks_of_second(&db, scan);
+    assert!((1..ROWS / 4).contains(&blocks), "{blocks} blocks");
+}
+
 /// Gaps were kept for sixteen buckets at most.
 #[test]
 fn deleted_rows_are_skipped_in_each_of_many_buckets() {

@@ -10,7 +10,8 @@
 //! before: a million of them within the retention. So a scan that had to step over many records the
 //! gap here, and the next scan that begins there starts behind it. A scan that meets many deleted
 //! keys later on begins anew there, so a row that stays at the head does not hide the gap. From
-//! then on it reads only up to the next gap, as between the rows of an outbox with random keys.
+//! then on it reads only up to the next gap, as between the rows of an outbox with random keys, as
+//! long as the gaps are worth those seeks.
 //!
 //! # Why no row is overlooked
 //! A range without rows at `ts` has none later either, until a commit puts a row there. Such a
@@ -53,6 +54,9 @@ pub(super) const STEPS_MIN: usize = if cfg!(debug_assertions) { 4 } else { 128 }
 /// many steps its seeks cost little.
 pub(super) const STEPS_MAX: usize = if cfg!(debug_assertions) { 6 } else { 512 };
 
+/// Number of steps that cost about as much as a seek.
+pub(super) const SEEK_STEPS: usize = if cfg!(debug_assertions) { 2 } else { 32 };
+
 /// The known gaps.
 pub(super) struct Gaps {
     known: Mutex<Known>,
@@ -81,22 +85,22 @@ impl Gaps {
     }
 
     /// Shortens the range of a scan at `ts` by a known gap at the end where the scan begins.
-    /// Returns true if there was one.
+    /// Returns about how many deleted keys it has; `None` if there was none.
     pub(super) fn shorten(
         &self,
         range: &mut KeyRange,
         ts: Timestamp,
         direction: Direction,
-    ) -> bool {
+    ) -> Option<usize> {
         if self.count.load(Ordering::Relaxed) == 0 {
-            return false;
+            return None;
         }
-        let has_moved = lock(&self.known).certain.shorten(range, ts, direction);
+        let skipped = lock(&self.known).certain.shorten(range, ts, direction);
         // The range may be empty now.
         if let Some(end) = &mut range.end {
             *end = end.clone().max(range.start.clone());
         }
-        has_moved
+        skipped
     }
 
     /// Returns the first part of the range of a scan at `ts`, if a gap follows it.

@@ -24,7 +24,7 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 
 use super::Engine;
-use super::gaps::{STEPS_MAX, STEPS_MIN};
+use super::gaps::{SEEK_STEPS, STEPS_MAX, STEPS_MIN};
 use super::past::each_after;
 use super::view::View;
 use crate::Result;
@@ -192,7 +192,7 @@ impl ReadPin {
     pub fn rows(&self, range: KeyRange, direction: Direction) -> Rows<'_> {
         let is_done = range.is_empty();
         let wanted = Wanted { rows: usize::MAX, apart_bytes_max: usize::MAX };
-        Rows { pin: self, range, direction, is_done, has_paused: false, wanted }
+        Rows { pin: self, range, direction, is_done, credit: None, wanted }
     }
 }
 
@@ -244,8 +244,9 @@ pub struct Rows<'p> {
     range: KeyRange,
     direction: Direction,
     is_done: bool,
-    /// True once it has met many deleted keys. Other scans do not look for the next gap.
-    has_paused: bool,
+    /// Steps that gaps have saved, less the seeks that it took to stop at them. `None` until the
+    /// scan has met many deleted keys: other scans do not look for the next gap.
+    credit: Option<usize>,
     wanted: Wanted,
 }
 
@@ -288,22 +289,25 @@ impl Rows<'_> {
         let engine = &self.pin.engine;
         let mut steps_max = STEPS_MAX;
         while !self.is_done {
-            let is_behind_gap = engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction);
-            if is_behind_gap {
+            let skipped = engine.gaps.shorten(&mut self.range, self.pin.ts, self.direction);
+            if let Some(steps) = skipped {
                 steps_max = STEPS_MAX;
+                self.credit = self.credit.map(|credit| credit.saturating_add(steps));
             }
             if self.range.is_empty() {
                 self.is_done = true;
                 break;
             }
             engine.counters.scans.fetch_add(1, Ordering::Relaxed);
-            let part = match self.has_paused {
-                true => engine.gaps.before_next(&self.range, self.pin.ts, self.direction),
-                false => None,
+            let part = match self.credit {
+                Some(SEEK_STEPS..) => {
+                    engine.gaps.before_next(&self.range, self.pin.ts, self.direction)
+                }
+                _ => None,
             };
             let range = part.as_ref().unwrap_or(&self.range);
             let mut stop = Stop::new(range, self.direction, steps_max);
-            stop.is_between_gaps = is_behind_gap && part.is_some();
+            stop.is_between_gaps = skipped.is_some() && part.is_some();
             self.pin.visit_until(&mut stop, self.wanted, &mut take)?;
             if part.is_some() && stop.bound.is_none() {
                 stop.pause_at_end();
@@ -324,7 +328,11 @@ impl Rows<'_> {
                 // So a long range of deleted keys takes few seeks.
                 Some(Pause::WithoutRows) => steps_max.saturating_mul(2),
             };
-            self.has_paused = true;
+            let credit = self.credit.unwrap_or(0);
+            self.credit = Some(match pause {
+                Some(Pause::BeforeGap) => credit - SEEK_STEPS,
+                _ => credit.saturating_add(STEPS_MAX),
+            });
         }
         Ok(self.is_done)
     }

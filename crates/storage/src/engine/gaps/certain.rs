@@ -76,15 +76,15 @@ impl Certain {
     }
 
     /// Moves the beginning of a scan at `ts` to the other side of the gaps that are there. Returns
-    /// true if there were any.
+    /// about how many deleted keys they have; `None` if there were none.
     pub(super) fn shorten(
         &mut self,
         range: &mut KeyRange,
         ts: Timestamp,
         direction: Direction,
-    ) -> bool {
+    ) -> Option<usize> {
         self.uses += 1;
-        let (used, mut has_moved) = (self.uses, false);
+        let (used, mut skipped) = (self.uses, None);
         loop {
             let found = match (direction, &range.end) {
                 (Direction::Forward, _) => self.containing(&range.start),
@@ -94,9 +94,10 @@ impl Certain {
                 (Direction::Reverse, None) => None,
             };
             let Some((start, gap)) = found.filter(|(_, gap)| gap.ts <= ts) else {
-                return has_moved;
+                return skipped;
             };
-            (gap.used, gap.cuts, has_moved) = (used, (0, 0), true);
+            (gap.used, gap.cuts) = (used, (0, 0));
+            skipped = Some(gap.steps.saturating_add(skipped.unwrap_or(0)));
             match direction {
                 Direction::Forward => range.start = gap.end.clone(),
                 Direction::Reverse => range.end = Some(start.clone()),
