@@ -400,17 +400,15 @@ impl Directory {
 
 /// Creates the directory of a database, unless it exists.
 fn create_folder(disk: &dyn Disk, path: &Path) -> Result<()> {
-    if disk.list(path).is_ok_and(|names| !names.iter().any(|name| name == FORMAT_NAME)) {
-        // Another program has made it, perhaps a moment ago.
-        return sync_way_to(disk, path);
-    }
     disk.create_dir_all(path).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             let what = "there is a file of this name: name a directory";
             Error::io(path, "create")(io::Error::new(io::ErrorKind::AlreadyExists, what))
         }
         _ => Error::io(path, "create")(error),
-    })
+    })?;
+    // Another program may have made some of the folders a moment ago.
+    if has_format(disk, path)? { Ok(()) } else { sync_way_to(disk, path) }
 }
 
 /// Locks a directory without a database, and creates the folders of one in it. Returns the disk

@@ -67,12 +67,13 @@ fn the_name_of_a_folder_that_another_program_has_made_is_synced() {
         disk.create_dir_all(root()).unwrap();
         disk
     };
-    assert_eq!(synced_above(&made()), 2);
+    assert_eq!([made(), SimDisk::new()].each_ref().map(synced_above), [2, 2]);
     assert_eq!(synced_above(&created()), 0, "only for a new database");
 
     let opens_after = |kind| {
         let disk = made();
-        disk.fail_at(disk.operations(), kind);
+        // The first operation finds that the folder is there.
+        disk.fail_at(disk.operations() + 1, kind);
         open_or_create(&disk, CreateMode::IfMissing, NEW_ID).is_ok()
     };
     assert!(opens_after(io::ErrorKind::PermissionDenied));

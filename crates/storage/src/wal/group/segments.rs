@@ -219,7 +219,7 @@ impl Queue {
     }
 
     /// Returns true if a new segment of some bytes, of which so many are `done`, is ahead of the
-    /// writers. It is begun when the active one is half full, and due at three quarters.
+    /// writers. It is begun once the active one is half full, and due at three quarters.
     fn has_time(&self, done: u64, bytes: u64) -> bool {
         let filled = (self.next.0 - self.active_base.0) as f64 / self.active.capacity() as f64;
         !self.awaits_segment && filled < 0.5 + 0.25 * done as f64 / bytes as f64
@@ -228,8 +228,8 @@ impl Queue {
     /// Returns the position from which the next segment is wanted. A new one takes space, so it
     /// waits until the active one is half full. A spare does not, and a fast writer needs it soon.
     ///
-    /// An opening removes a prepared segment. So one that begins past the middle fills a quarter of
-    /// the rest first, or each single command would write a whole segment.
+    /// An opening removes a prepared segment. So it also fills a quarter of the room that it has
+    /// found first, or each single command could write a whole segment.
     pub(super) fn prepare_at(&self) -> u64 {
         let (base, capacity) = (self.active_base.0, self.active.capacity());
         if !self.spares.is_empty() {
