@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use base::limits::VALUE_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
@@ -37,8 +38,8 @@ const ANSWER_BYTES: usize = 32 << 10;
 const VALUES_BYTES: usize = 8 << 20;
 const VALUE_BYTES_MIN: usize = 64 << 10;
 
-/// Values that are read at once, at most.
-const VALUES_AT_ONCE: usize = 16;
+/// Most values that are read at once, if memory is spare for as many of the largest size.
+const VALUES_AT_ONCE: usize = 8;
 
 /// The rows of one shard.
 struct Part {
@@ -75,6 +76,8 @@ struct Merged {
     left: u64,
     /// Number of next rows whose values are read together, once one of them is needed.
     at_once: usize,
+    /// The memory of those that were read ahead.
+    ahead: Option<Permit>,
     /// True once the client knows the read timestamp.
     has_begun: bool,
     _place: Permit,
@@ -110,6 +113,7 @@ impl Gateway {
             is_reverse: asked.reverse,
             left: if asked.limit == 0 { u64::MAX } else { asked.limit },
             at_once: 1,
+            ahead: None,
             has_begun: false,
             _place: place,
         };
@@ -160,7 +164,10 @@ impl Merged {
 
     /// Completes the next rows whose shards have left the value out.
     async fn read_values(&mut self) -> Answered<()> {
-        let next = self.in_order().take(self.left.min(self.at_once as u64) as usize);
+        let request_bytes = &self.gateway.host.semaphores.request_bytes;
+        let wanted = self.left.min(self.at_once as u64) as usize;
+        self.ahead = request_bytes.enter_if_spare((wanted - 1) * VALUE_BYTES_MAX);
+        let next = self.in_order().take(if self.ahead.is_some() { wanted } else { 1 });
         let reads = next.filter(|(_, row)| row.written_ts == IS_LEFT_OUT).map(|(part, row)| {
             let (keyspace, key) = (self.keyspace.clone(), row.key.clone());
             let asked = v1::GetRequest { route: None, keyspace, key, read_ts: self.read_ts };
@@ -172,6 +179,9 @@ impl Merged {
             let (_, row) = self.heads.get_mut(&key).expect("it was just taken from there");
             (row.value, row.written_ts) = (found.into_inner().value.ok_or_else(moved)?, 0);
             longest = longest.max(row.value.len());
+        }
+        if self.ahead.take().is_some() {
+            self.ahead = request_bytes.enter((wanted - 1) * longest).ok();
         }
         self.at_once = next_at_once(self.at_once, longest);
         Ok(())
@@ -218,8 +228,8 @@ mod tests {
             let counts = std::iter::successors(Some(1), |last| Some(next_at_once(*last, bytes)));
             Vec::from_iter(counts.take(6))
         };
-        assert_eq!(rounds(100 << 10), [1, 2, 4, 8, 16, 16]);
+        assert_eq!(rounds(100 << 10), [1, 2, 4, 8, 8, 8]);
         assert_eq!(rounds(2 << 20), [1, 2, 4, 4, 4, 4]);
-        assert_eq!(rounds(base::limits::VALUE_BYTES_MAX), [1; 6]);
+        assert_eq!(rounds(VALUE_BYTES_MAX), [1; 6]);
     }
 }
