@@ -36,8 +36,8 @@ const NAME_CODED: &[u8] = &[0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
 /// The bit before the length of a string that says that it is in Huffman's code.
 const IS_CODED: u8 = 0x80;
 
-/// A coded value that is shorter stays, because `[::1]` is longer in that code than without.
-const CODED_BYTES_MIN: usize = 8;
+/// A coded value that is shorter stays, because `[::1]` and `[::]:443` grow in that code.
+const CODED_BYTES_MIN: usize = 10;
 
 /// Follows what a client sends on one connection, from its first byte. Malformed frames are left to
 /// the library.
@@ -260,7 +260,7 @@ mod tests {
             &[&[0x0f, 0x01, 5][..], look_alike, &[0x7f, 0x01, 0, 0x44, 0x85], look_alike].concat(),
             &[&[0x00, 9], &NAME[..9], &[1, 7, 0x00, 11], NAME, b"s\x01\x07\x00\x00\x01\x07"]
                 .concat(),
-            &[&[0x00, 8], NAME_CODED, &[1, 7, 0x41, 0x86, 1, 2, 3, 4, 5, 6, 0x41], value].concat(),
+            &[&[0x00, 8], NAME_CODED, &[1, 7, 0x41, 0x89], &[0xfa; 9], &[0x41], value].concat(),
         ];
         let fields = fields.concat();
         let (first, rest) = fields.split_at(split_at.min(fields.len()));
@@ -286,7 +286,7 @@ mod tests {
         let string = |length: &[u8], byte, len| [length, &vec![byte; len]].concat();
         let cases = [
             (string(&[3], b',', 3), string(&[3], b'a', 3)),
-            (string(&[0x88], 0xfa, 8), string(&[8], b'a', 8)),
+            (string(&[0x8a], 0xfa, 10), string(&[10], b'a', 10)),
             (string(&[0xff, 0x81, 0x01], 0xfa, 256), string(&[0x7f, 0x81, 0x01], b'a', 256)),
             (vec![0], vec![0]),
         ];
