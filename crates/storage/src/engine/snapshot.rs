@@ -207,10 +207,14 @@ impl std::fmt::Debug for IncomingSnapshot {
 
 #[cfg(test)]
 mod tests {
+    use std::slice::from_ref;
+
     use env::{CrashMode, SimDisk};
 
     use super::*;
+    use crate::Visit;
     use crate::engine::replicated::tests::{get, open, put};
+    use crate::memtable::Direction;
     use crate::wal::RecordKind;
 
     /// Fills the engine with flushed tables, and one key in memory.
@@ -318,6 +322,25 @@ mod tests {
             let is_whole = found == after || found == before && installed.is_err();
             assert!(is_whole, "a crash at operation {operation}: {found:?}");
         }
+    }
+
+    #[test]
+    fn scans_find_its_rows_where_they_have_seen_a_gap() {
+        let (engine, _) = open(&SimDisk::new());
+        let (range, last) = (KeyRange::new("a", "z"), Timestamp::from_raw(9));
+        let install = |rows: &[(&str, u64, Value<'_>)]| {
+            snapshot(&engine, rows).install(from_ref(&range), last, Timestamp::ZERO).unwrap();
+            let (pin, mut count) = (engine.pin_at(last).unwrap(), 0);
+            let visited = pin.rows(range.clone(), Direction::Forward).visit(|_, _, _| {
+                count += 1;
+                Visit::Next
+            });
+            visited.map(|_| count).unwrap()
+        };
+        let keys = Vec::from_iter((0..200).map(|n| format!("k{n:03}")));
+        let deleted = Vec::from_iter(keys.iter().map(|key| (&key[..], 5, Value::Tombstone)));
+        assert_eq!(install(&deleted), 0);
+        assert_eq!(install(&[("k100", 7, Value::Put(b"1"))]), 1);
     }
 
     /// Tables of one run may not overlap.
