@@ -93,6 +93,32 @@ fn rising_keys_are_written_on_all_nodes_and_read_in_order() {
         });
     }
     runtime.block_on(large_values_arrive_whole(&urls[1]));
+    runtime.block_on(one_shard_may_have_most_of_a_page(&urls[2]));
+}
+
+/// Each is first asked for about its share.
+async fn one_shard_may_have_most_of_a_page(url: &str) {
+    let db = Database::open(url).await.unwrap();
+    let events = db.keyspace("events").await.unwrap();
+    let id = base::KeyspaceId::hashed(1, 64).unwrap();
+    let is_kept = |(n, key): &(u32, String)| {
+        n % 300 == 0 || base::buckets::bucket_in(&id.encode(key.as_bytes())) == Some(0)
+    };
+    let keys = (0..6000).map(|n| (n, format!("w/{n:04}"))).filter(is_kept);
+    let mut keys = Vec::from_iter(keys.map(|(_, key)| key.into_bytes()));
+    let written = db.transact(async |txn| keys.iter().try_for_each(|it| txn.put(&events, it, "")));
+    written.await.unwrap();
+    let now = db.snapshot().await.unwrap();
+    for is_reverse in [false, true] {
+        for limit in [9, 10, 11, 12, 13, 60, 200] {
+            let scan = now.scan(&events, KeyRange::prefix(b"w/"));
+            let scan = if is_reverse { scan.reverse() } else { scan };
+            let found = scan.limit(limit).collect().await.unwrap();
+            let expected = keys.iter().take(limit).map(|key| &key[..]);
+            assert!(found.iter().map(|row| row.key()).eq(expected), "{limit} {is_reverse}");
+        }
+        keys.reverse();
+    }
 }
 
 /// The shards leave them out of their rows, and the node that merges those reads them.

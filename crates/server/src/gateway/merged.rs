@@ -8,12 +8,13 @@
 //!
 //! All shards are read at one timestamp, and each merges its own buckets. They leave large values
 //! out, or one from each would wait here. Those are read when it is their turn; a long scan reads
-//! a few ahead.
+//! a few ahead. Of a limit, each shard is first asked for about twice its share.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use base::limits::VALUE_BYTES_MAX;
+use base::range::successor;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
@@ -41,6 +42,9 @@ const VALUE_BYTES_MIN: usize = 64 << 10;
 /// Most values that are read at once, if memory is spare for as many of the largest size.
 const VALUES_AT_ONCE: usize = 8;
 
+/// Rows that a shard is asked for beyond twice its share of a limit.
+const SHARE_ROWS_MIN: u64 = 8;
+
 /// The rows of one shard.
 struct Part {
     /// The position of the shard.
@@ -48,30 +52,69 @@ struct Part {
     answers: Messages<v1::ScanResponse>,
     /// Rows that have arrived.
     rows: VecDeque<v1::Row>,
+    /// If it was asked for its share only, the number of those that are still to come.
+    share: Option<u64>,
+    /// The key of the last row, once the whole share has come: the shard may have more.
+    goes_on_behind: Option<Bytes>,
+}
+
+/// What asks the shards.
+struct Asker {
+    gateway: Gateway,
+    /// For gets, and for scans.
+    head: Head,
+    of_parts: Head,
+    asked: v1::ScanRequest,
+}
+
+impl Asker {
+    async fn open(
+        &self,
+        at: usize,
+        asked: v1::ScanRequest,
+    ) -> Answered<Messages<v1::ScanResponse>> {
+        let opened = self.gateway.ask(&self.gateway.shards()[at], &self.of_parts, asked).await;
+        opened.map(Response::into_inner)
+    }
+
+    /// Returns the request for so many rows that follow a key.
+    fn behind(&self, key: Bytes, limit: u64) -> v1::ScanRequest {
+        let mut range = self.asked.range.clone().unwrap_or_default();
+        match self.asked.reverse {
+            true => range.end = Some(key),
+            false => range.start = successor(&key),
+        }
+        v1::ScanRequest { range: Some(range), limit, ..self.asked.clone() }
+    }
 }
 
 impl Part {
-    /// Returns the next row; `None` after the last.
-    async fn next(&mut self) -> Answered<Option<v1::Row>> {
+    /// Returns the next row; `None` after the last. At most `left` more are needed.
+    async fn next(&mut self, asker: &Asker, left: u64) -> Answered<Option<v1::Row>> {
         while self.rows.is_empty() {
-            let Some(answer) = self.answers.next().await.transpose()? else { return Ok(None) };
+            let Some(answer) = self.answers.next().await.transpose()? else {
+                let Some(key) = self.goes_on_behind.take() else { return Ok(None) };
+                // Boxed, because the future is large and seldom needed.
+                self.answers = Box::pin(asker.open(self.at, asker.behind(key, left))).await?;
+                continue;
+            };
             self.rows = answer.rows.into();
+            self.share = self.share.map(|share| share.saturating_sub(self.rows.len() as u64));
+            if self.share.take_if(|share| *share == 0).is_some() {
+                self.goes_on_behind = self.rows.back().map(|row| row.key.clone());
+            }
         }
         Ok(self.rows.pop_front())
     }
 }
 
 struct Merged {
-    gateway: Gateway,
-    head: Head,
-    keyspace: String,
+    asker: Asker,
     parts: Vec<Part>,
     /// The next row of each shard that has one, and the position of that shard. No key is in two.
     heads: BTreeMap<Bytes, (usize, v1::Row)>,
     /// The shards whose next row is not there yet.
     wanted: Vec<usize>,
-    read_ts: u64,
-    is_reverse: bool,
     /// Number of rows that are still to be sent.
     left: u64,
     /// Number of next rows whose values are read together, once one of them is needed.
@@ -97,21 +140,26 @@ impl Gateway {
         let value_bytes_max = (VALUES_BYTES / shards.len().max(1)).max(VALUE_BYTES_MIN);
         of_parts.metadata.insert(EAGER, MetadataValue::from(shards.len()));
         of_parts.metadata.insert(LEAVE_OUT, MetadataValue::from(value_bytes_max));
-        let open = shards.clone().map(|at| self.ask(&self.shards()[at], &of_parts, asked.clone()));
+        let share = share_of(asked.limit, shards.len());
+        let first = v1::ScanRequest { limit: share.unwrap_or(asked.limit), ..asked.clone() };
+        let left = if asked.limit == 0 { u64::MAX } else { asked.limit };
+        let asker = Asker { gateway: self.clone(), head: head.clone(), of_parts, asked };
+        let open = shards.clone().map(|at| asker.open(at, first.clone()));
         let opened: Vec<_> = in_turns(open).try_collect().await?;
-        let answers = shards.zip(opened.into_iter().map(Response::into_inner));
-        let parts: Vec<_> =
-            answers.map(|(at, answers)| Part { at, answers, rows: VecDeque::new() }).collect();
+        let part = |(at, answers)| Part {
+            at,
+            answers,
+            rows: VecDeque::new(),
+            share,
+            goes_on_behind: None,
+        };
+        let parts = Vec::from_iter(shards.zip(opened).map(part));
         let merged = Merged {
-            gateway: self.clone(),
-            head: head.clone(),
-            keyspace: asked.keyspace,
+            asker,
             wanted: (0..parts.len()).collect(),
             parts,
             heads: BTreeMap::new(),
-            read_ts: asked.read_ts,
-            is_reverse: asked.reverse,
-            left: if asked.limit == 0 { u64::MAX } else { asked.limit },
+            left,
             at_once: 1,
             ahead: None,
             has_begun: false,
@@ -133,7 +181,7 @@ impl Merged {
                 // Boxed, because the future is large and seldom needed.
                 Box::pin(self.read_values()).await?;
             }
-            let next = match self.is_reverse {
+            let next = match self.asker.asked.reverse {
                 true => self.heads.pop_last(),
                 false => self.heads.pop_first(),
             };
@@ -151,28 +199,29 @@ impl Merged {
         self.has_begun = true;
         Ok(is_worth_telling.then_some(v1::ScanResponse {
             rows,
-            read_ts: self.read_ts,
+            read_ts: self.asker.asked.read_ts,
             reached: None,
         }))
     }
 
     /// Returns the next row of each shard, and its part, in the order of the scan.
     fn in_order(&self) -> impl Iterator<Item = &(usize, v1::Row)> {
-        let (mut heads, is_reverse) = (self.heads.values(), self.is_reverse);
+        let (mut heads, is_reverse) = (self.heads.values(), self.asker.asked.reverse);
         std::iter::from_fn(move || if is_reverse { heads.next_back() } else { heads.next() })
     }
 
     /// Completes the next rows whose shards have left the value out.
     async fn read_values(&mut self) -> Answered<()> {
-        let request_bytes = &self.gateway.host.semaphores.request_bytes;
+        let Asker { gateway, head, asked: scan, .. } = &self.asker;
+        let request_bytes = &gateway.host.semaphores.request_bytes;
         let wanted = self.left.min(self.at_once as u64) as usize;
         self.ahead = request_bytes.enter_if_spare((wanted - 1) * VALUE_BYTES_MAX);
         let next = self.in_order().take(if self.ahead.is_some() { wanted } else { 1 });
         let reads = next.filter(|(_, row)| row.written_ts == IS_LEFT_OUT).map(|(part, row)| {
-            let (keyspace, key) = (self.keyspace.clone(), row.key.clone());
-            let asked = v1::GetRequest { route: None, keyspace, key, read_ts: self.read_ts };
-            let shard = &self.gateway.shards()[self.parts[*part].at];
-            self.gateway.ask(shard, &self.head, asked).map_ok(|found| (row.key.clone(), found))
+            let (keyspace, key) = (scan.keyspace.clone(), row.key.clone());
+            let asked = v1::GetRequest { route: None, keyspace, key, read_ts: scan.read_ts };
+            let shard = &gateway.shards()[self.parts[*part].at];
+            gateway.ask(shard, head, asked).map_ok(|found| (row.key.clone(), found))
         });
         let mut longest = 0;
         for (key, found) in try_join_all(Vec::from_iter(reads)).await? {
@@ -200,7 +249,9 @@ impl Merged {
             return Ok(());
         }
         let parts = self.parts.iter_mut().enumerate().filter(|(at, _)| missing.contains(at));
-        let fetched = parts.map(|(at, part)| async move { part.next().await.map(|row| (at, row)) });
+        let (asker, left) = (&self.asker, self.left);
+        let fetched = parts
+            .map(|(at, part)| async move { part.next(asker, left).await.map(|row| (at, row)) });
         for (at, row) in try_join_all(fetched).await? {
             row.into_iter().try_for_each(|row| self.add_head(at, row))?;
         }
@@ -213,6 +264,13 @@ impl Merged {
     }
 }
 
+/// Returns how many rows each of so many shards is first asked for; `None` for the whole limit.
+/// With keys that are spread evenly, hardly any has more of them.
+fn share_of(limit: u64, shards: usize) -> Option<u64> {
+    let share = (limit / shards.max(1) as u64).saturating_mul(2).saturating_add(SHARE_ROWS_MIN);
+    (share < limit).then_some(share)
+}
+
 /// Returns how many values to read at once, after so many of up to this length in bytes.
 fn next_at_once(last: usize, longest: usize) -> usize {
     (2 * last).min(VALUES_BYTES / longest.max(1)).clamp(1, VALUES_AT_ONCE)
@@ -221,6 +279,15 @@ fn next_at_once(last: usize, longest: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each was asked for all, so a page cost as much as one from each shard.
+    #[test]
+    fn shards_share_a_limit() {
+        let shares = [0, 1, 8, 9, 400, u64::MAX].map(|limit| share_of(limit, 64));
+        assert_eq!(shares[..5], [None, None, None, Some(8), Some(20)]);
+        assert!(shares[5].is_some());
+        assert_eq!([0, 1, 2].map(|shards| share_of(u64::MAX - 1, shards)), [None; 3]);
+    }
 
     #[test]
     fn a_scan_reads_more_values_at_once_as_it_goes_on_unless_they_are_huge() {
