@@ -164,6 +164,24 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             assert!(refused.unwrap_err().message().contains("65537 keys in one call"));
         }
 
+        // So is its answer.
+        let large = ["a-large", "s-large"];
+        for key in large {
+            bed.ok(&["--db", &url, "put", key, &"x".repeat(100_000)]);
+        }
+        let keys = large.repeat(400).into_iter().map(Into::into).collect();
+        let lock = v1::LockKeysRequest {
+            id: Some(v1::TxnId { start: now(&mut client).await, home: 7, nonce: 9 }),
+            keys: vec![v1::Keys { keyspace: "default".into(), keys }],
+            lease_ms: 100,
+            ..Default::default()
+        };
+        let refused = patiently(async || client.lock_keys(lock.clone()).await).await.map(drop);
+        assert!(refused.unwrap_err().message().contains("ask for fewer keys at once"));
+        for key in large {
+            bed.ok(&["--db", &url, "delete", key]);
+        }
+
         // It was stored with the outcome, however long it was.
         let anchor = Some(v1::Anchor { keyspace: "default".into(), key: vec![7; 1 << 20].into() });
         let asked = v1::TransactionStatusRequest { id, settle: true, anchor, route: None };

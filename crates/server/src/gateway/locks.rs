@@ -31,7 +31,7 @@ use super::calls::range_of;
 use super::several::txn_id;
 use super::waits::Circle;
 use super::{At, Gateway, Head, Shard, unless_silent, waits};
-use crate::service::{Answered, moved};
+use crate::service::{Answer, Answered, moved};
 use crate::sessions::Ended;
 
 /// The transactions that have taken locks, and when they took the last one: if they commit in
@@ -155,6 +155,7 @@ impl Gateway {
             ..asked
         };
         let mut reads = self.reads_by_shard(&asked.reads).await?;
+        let mut whole = Answer::new(&self.host.semaphores.response_bytes);
         for (at, keys) in parts {
             let reads = reads.remove(&at).unwrap_or_default();
             let key = |(_, keyspace, key): &Wanted<'_>| Keys {
@@ -182,6 +183,12 @@ impl Gateway {
             has_locked = true;
             answer.read_ts = read_ts;
             for ((position, ..), value) in keys.into_iter().zip(values) {
+                whole.add(value.value.as_ref().map_or(0, Bytes::len)).map_err(
+                    |error| match error {
+                        Error::Busy { .. } => moved(),
+                        error => to_status(&error),
+                    },
+                )?;
                 answer.values[position] = value;
             }
         }
