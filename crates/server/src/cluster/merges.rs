@@ -111,7 +111,19 @@ pub(super) async fn merge(
                     Err(node::Error::Unsettled(_)) => return Ok(false),
                     // The shards may be changing their nodes by themselves.
                     Err(_) if needs.is_some() && begin.elapsed() < KNOWN_TIME => {}
-                    Err(error) => return Err(to_status(&Error::Invalid(error.to_string()))),
+                    Err(error) => {
+                        let needed = |it: NodeId| needs.is_some_and(|(_, to)| to == it);
+                        let what = match members.iter().find(|it| it.is_drained && needed(it.node))
+                        {
+                            Some(drained) => format!(
+                                "shard {next} cannot be merged now: shard {shard} is leaving node \
+                                 {}; ask again after the drain",
+                                drained.node
+                            ),
+                            None => error.to_string(),
+                        };
+                        return Err(to_status(&Error::Invalid(what)));
+                    }
                 }
             }
         }
