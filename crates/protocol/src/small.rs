@@ -206,7 +206,10 @@ impl<W: Way> SmallCalls<W> {
             }
         }
         *state = State::Opening;
-        tokio::spawn(run(self.client(), self.stream.clone()));
+        // A runtime that has ended drops the task at once.
+        drop(state);
+        let running = Running { calls: Calls::default(), state: self.stream.clone() };
+        tokio::spawn(run(self.client(), running));
         None
     }
 }
@@ -285,18 +288,32 @@ fn not_taken(leader: String) -> Status {
     status(Code::Unavailable, "the server takes no calls on a stream now", Kind::NotLeader(here))
 }
 
+/// A stream that has a task. That runs on the runtime of whichever caller came first, and so may be
+/// dropped while callers on other runtimes go on.
+struct Running {
+    calls: Calls,
+    state: Arc<Mutex<State>>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        lock(&self.state).leave(&self.calls, State::Closed { calls: 0 });
+        self.calls.end();
+    }
+}
+
 /// Opens a stream and passes its answers to the waiting calls, until it ends.
-async fn run<W: Way>(mut client: DatabaseClient<W>, state: Arc<Mutex<State>>) {
-    let calls = Calls::default();
+async fn run<W: Way>(mut client: DatabaseClient<W>, running: Running) {
+    let Running { calls, state } = &running;
     let mut answers = match client.calls(Requests(calls.clone())).await {
         Ok(answers) => answers.into_inner(),
         Err(refused) => {
             let is_older = refused.code() == Code::Unimplemented;
-            *lock(&state) = if is_older { State::Refused(None) } else { State::refused() };
+            *lock(state) = if is_older { State::Refused(None) } else { State::refused() };
             return;
         }
     };
-    *lock(&state) = State::Open(calls.clone());
+    *lock(state) = State::Open(calls.clone());
     let next = loop {
         match timeout(IDLE_TIME, answers.message()).await {
             Ok(Ok(Some(message))) => calls.answered(message),
@@ -305,8 +322,7 @@ async fn run<W: Way>(mut client: DatabaseClient<W>, state: Arc<Mutex<State>>) {
             Err(_) => {}
         }
     };
-    lock(&state).leave(&calls, next);
-    calls.end();
+    lock(state).leave(calls, next);
 }
 
 /// The stream of requests: the calls in batches.
@@ -323,6 +339,24 @@ impl Stream for Requests {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The API of etcd had opened it, and ended first: other calls then waited until the node ended.
+    #[test]
+    fn a_stream_ends_with_the_runtime_of_its_task() {
+        let calls = Calls::default();
+        let state = Arc::new(Mutex::new(State::Open(calls.clone())));
+        let mut asked = calls.ask(v1::GetRequest::default().into_call()).unwrap();
+        let running = Running { calls, state: state.clone() };
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.spawn(async move {
+            std::future::pending::<()>().await;
+            drop(running)
+        });
+        drop(runtime);
+        let answer = Pin::new(&mut asked).poll(&mut Context::from_waker(std::task::Waker::noop()));
+        assert!(matches!(answer, Poll::Ready(None)));
+        assert!(matches!(&*lock(&state), State::Closed { .. }));
+    }
 
     #[test]
     fn a_stream_is_left_by_who_waits_long_in_vain() {

@@ -167,7 +167,8 @@ impl Ports {
 struct Process<'c, A> {
     config: &'c Config,
     environment: Environment,
-    listener: TcpListener,
+    /// `None` once the server stops.
+    listener: Option<TcpListener>,
     addresses: Addresses,
     options: ServerOptions,
     health: Arc<Health>,
@@ -232,7 +233,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     let mut process = Process {
         config,
         environment,
-        listener: ports.listen,
+        listener: Some(ports.listen),
         addresses,
         options,
         local: LocalCalls::new(health.clone()),
@@ -289,7 +290,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     }
 
     fn tokio_listener(&self) -> io::Result<tokio::net::TcpListener> {
-        tokio::net::TcpListener::from_std(self.listener.try_clone()?)
+        let listener = self.listener.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        tokio::net::TcpListener::from_std(listener.try_clone()?)
     }
 
     /// Announces that clients can connect.
@@ -318,6 +320,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
 
     /// Shuts the server down in order, or at once on a second signal.
     async fn drain(&mut self, running: Running) -> Result<(), ProcessError> {
+        // Once the server takes no connections, they must be refused: clients then go elsewhere.
+        self.listener = None;
         tokio::select! {
             drained = running.drain(self.config.drain) => Ok(drained?),
             name = self.signals.next() => {

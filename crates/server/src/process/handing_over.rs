@@ -39,7 +39,10 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             // A few that stay do not hold up the next ones.
             let (is_last, some) = (next.len() < at_once, HashSet::<u64>::from_iter(next.clone()));
             let is_done = |views: &Arc<[ShardView]>| match is_last {
-                true => !led(views).any(|group| asked.contains(&group)),
+                // Views are not followed afterwards, so each has to name its new leader.
+                true => views.iter().filter(|view| asked.contains(&view.group)).all(|view| {
+                    view.shard.is_none() && view.leader.is_some_and(|it| it != node.id())
+                }),
                 false => led(views).filter(|group| some.contains(group)).count() < AT_ONCE / 2,
             };
             node.hand_over_shards(next);
