@@ -169,7 +169,10 @@ async fn answer<B>(
     request: Request<B>,
     origin: Origin,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+    // HAProxy checks health with OPTIONS, unless it is told otherwise.
+    let is_probe =
+        request.method() == Method::OPTIONS && matches!(request.uri().path(), "/readyz" | "/livez");
+    if !is_probe && !matches!(*request.method(), Method::GET | Method::HEAD) {
         let page = Page::text(StatusCode::METHOD_NOT_ALLOWED, "these pages are read with GET\n");
         let mut response = response(page);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));

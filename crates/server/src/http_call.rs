@@ -56,9 +56,9 @@ const SLICE_BYTES: usize = 1 << 20;
 /// The gRPC status of an unknown method; generated services give no details.
 const UNIMPLEMENTED: &str = "12";
 
-/// Longest hint at a shard, in bytes. Libraries of gRPC fail a call whose answer has more than
-/// 8 KiB of headers, even if it has committed.
-const SHARD_HEADER_BYTES_MAX: usize = 4 << 10;
+/// Longest hint at a shard, in bytes before base64. Even a call that has committed fails if its
+/// answer has more than 4 KiB of headers behind nginx, or 8 KiB in libraries of gRPC.
+const SHARD_HEADER_BYTES_MAX: usize = 2 << 10;
 
 /// The service for cluster administration. The leader answers its calls if there is one, because it
 /// knows most.
@@ -501,14 +501,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_of_a_shard_leaves_room_in_the_limit_of_other_libraries() {
+    fn the_header_of_a_shard_leaves_room_in_the_limits_of_proxies() {
         let lengths = (0..=16).map(|steps| {
             let (start, leader) = (Bytes::from(vec![3; 500 * steps]), "10.0.0.1:4656".into());
             let header = shard_header(LedShard { end: Some(start.clone()), start, leader });
             header.map(|header| header.as_encoded_bytes().len())
         });
         let sent: Vec<usize> = lengths.flatten().collect();
-        assert!(sent.len() == 5 && sent.iter().all(|bytes| *bytes < 6 << 10), "{sent:?}");
+        assert!(sent.len() == 3 && sent.iter().all(|bytes| *bytes < 3 << 10), "{sent:?}");
     }
 
     #[test]

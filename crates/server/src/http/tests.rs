@@ -46,6 +46,9 @@ async fn pages_are_read_with_get_alone() {
     for (request, status) in [
         (&b"GET /other HTTP/1.0\r\n\r\n"[..], "404"),
         (b"POST /hello HTTP/1.1\r\nconnection: close\r\ncontent-length: 3\r\n\r\nabc", "405"),
+        (b"OPTIONS /hello HTTP/1.0\r\n\r\n", "405"),
+        // A probe gets to the pages, and these have none of that name.
+        (b"OPTIONS /readyz HTTP/1.0\r\n\r\n", "404"),
         (b"nonsense\r\n\r\n", "400"),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", "400"),
     ] {
