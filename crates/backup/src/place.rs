@@ -124,6 +124,10 @@ impl Place {
                  AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             );
         }
+        if url.fragment().is_some() {
+            // Two folders that differ only behind it would be one.
+            return invalid(format!("{target:?}: an address ends at `#`: write %23 for that sign"));
+        }
         let stores = ["s3", "s3a", "gs", "az", "azure", "abfs", "abfss", "adl", "https"];
         if !stores.contains(&url.scheme()) {
             return invalid(format!(
@@ -424,6 +428,7 @@ mod tests {
             ("ftp://host/folder", "s3://BUCKET/FOLDER"),
             ("s3://key:secret@bucket/folder", "AWS_ACCESS_KEY_ID"),
             ("https://a.blob.core.windows.net/c?sig=secret", "in the environment"),
+            ("s3://bucket/set#1", "write %23"),
             ("/there/is/no/such", "no such directory"),
         ] {
             let error = Place::open(target, false).err().unwrap().to_string();
