@@ -180,6 +180,10 @@ fn hint(what: &str) -> &'static str {
         () if has("certificate expired") || has("not valid yet") => {
             "renew the server's certificate (`holm cert node`), or set the clock"
         }
+        () if has("UnsupportedSignatureAlgorithm") => {
+            "sign certificates with RSA (PKCS #1), Ed25519, or P-256 or P-384 and SHA-256 or SHA-384"
+        }
+        () if has("HTTP/2 was not negotiated") => "a proxy that ends TLS has to offer `h2` by ALPN",
         () if has("invalid peer certificate") => {
             "`ca.crt` here is not that of the server's authority"
         }

@@ -140,7 +140,16 @@ pub(crate) fn channel(
             .identity(Identity::from_pem(certificate, key))
             .timeout(connector.timeout);
         let tls = endpoint.tls_config(tls);
-        endpoint = tls.map_err(|error| Error::Invalid(format!("the certificates: {error}")))?;
+        endpoint = tls.map_err(|error| {
+            // The error itself says "transport error".
+            let cause = std::error::Error::source(&error).unwrap_or(&error).to_string();
+            Error::Invalid(match cause.contains("UnsupportedCertVersion") {
+                true => "the client's certificate is of X.509 version 1: make it with extensions \
+                         (`openssl x509 -extfile`), or with `holm cert client`"
+                    .into(),
+                false => format!("the certificates: {cause}"),
+            })
+        })?;
     }
     let endpoint = set(endpoint)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
