@@ -3,9 +3,10 @@
 use holm_client::{Admin, Database, Error, WatchFrom};
 use serde_json::Value;
 use server::RecoveryPlan;
+use tokio::time::timeout;
 
 use crate::bed::Bed;
-use crate::cluster::{can_lose, five, node, three, until, wait_for};
+use crate::cluster::{PATIENCE, can_lose, five, node, three, until, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 
@@ -44,8 +45,6 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     ok(&["keyspaces", "create", "events", "--hash", "4"]);
     ok(&["--keyspace", "events", "put", "e", "1"]);
     ok(&["put", "z", "1", "--lifetime", "1h"]);
-    // This ends the commit's promise.
-    ok(&["get", "z"]);
     assert!(ok(&["cluster", "recover", "plan"]).contains("Nothing is to be recovered"));
     assert!(!bed.path.join("recovery.plan").exists());
 
@@ -73,26 +72,23 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     // One of them is not lost after all.
     let address = nodes[2].address.clone();
     nodes[2] = node(&bed, "n3", &["--listen", &address]);
-    // An entry after the read of the transaction below would show that a shard has lost nothing
-    // before that read, and the transaction could commit. So the shard of z has its leader, and the
-    // end of that promise, before the last commit.
-    for arguments in [&["get", "z"][..], &["put", "b", "1"]] {
-        wait_for(|| match ask(arguments) {
-            said if said.code == 0 => Ok(()),
-            said => Err(said.err.into()),
-        });
-    }
+    wait_for(|| match ask(&["put", "b", "1"]) {
+        said if said.code == 0 => Ok(()),
+        said => Err(said.err.into()),
+    });
     let refused = ask(&["cluster", "recover", "apply", "early"]);
     assert!(refused.code == 1 && refused.err.contains("make a new plan"), "{refused:?}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (mut watch, txn) = runtime.block_on(async {
         let db = Database::open(&url).await.unwrap();
         let rows = db.keyspace("default").await.unwrap();
+        // Not the shard of z: a new leader repeats the end of a promise there, at some time. An
+        // entry after a read shows that nothing before it is lost, and then the reader may go on.
+        let events = db.keyspace("events").await.unwrap();
         let mut txn = db.begin();
-        txn.get(&rows, "z").await.unwrap();
-        txn.get(&db.keyspace("events").await.unwrap(), "e").await.unwrap();
-        txn.put(&rows, "a", "read z").unwrap();
-        (db.watch(&rows, .., WatchFrom::Now).await.unwrap(), txn)
+        txn.scan(&events, ..).collect().await.unwrap();
+        txn.put(&rows, "a", "has read").unwrap();
+        (db.watch(&events, .., WatchFrom::Now).await.unwrap(), txn)
     });
     let idle = runtime.block_on(Database::open(&url)).unwrap();
     ok(&["holds", "set", "early"]);
@@ -117,8 +113,8 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
             String::from_utf8_lossy(&bed.read("recovery.plan"))
         ),
     }
-    let changed = runtime.block_on(watch.next_change());
-    assert!(matches!(changed, Err(Error::TooOld { .. })), "{changed:?}");
+    let changed = runtime.block_on(async { timeout(PATIENCE, watch.next_change()).await });
+    assert!(matches!(changed, Ok(Err(Error::TooOld { .. }))), "{changed:?}\n{planned}");
     ok(&["backup", "saved"]);
     assert_eq!(bed.ok(&["backup", "list", "saved", "-o", "json"]).matches("\"full\"").count(), 2);
     assert_eq!(ok(&["scan"]), "a\t1\nb\t1\nz\t1\n");
