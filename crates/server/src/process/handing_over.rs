@@ -21,6 +21,9 @@ const AT_ONCE: usize = 250;
 /// Time for other nodes to take so many over.
 const TAKEN_WITHIN: Duration = Duration::from_secs(2);
 
+/// Time to hear who they are. It is short, because the last node of a cluster waits in vain.
+const NAMED_WITHIN: Duration = Duration::from_millis(300);
+
 impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     /// Transfers the shards that this node leads to others, except for the first.
     pub(super) async fn hand_over_shards(
@@ -39,14 +42,20 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             // A few that stay do not hold up the next ones.
             let (is_last, some) = (next.len() < at_once, HashSet::<u64>::from_iter(next.clone()));
             let is_done = |views: &Arc<[ShardView]>| match is_last {
-                // Views are not followed afterwards, so each has to name its new leader.
-                true => views.iter().filter(|view| asked.contains(&view.group)).all(|view| {
-                    view.shard.is_none() && view.leader.is_some_and(|it| it != node.id())
-                }),
+                true => !led(views).any(|group| asked.contains(&group)),
                 false => led(views).filter(|group| some.contains(group)).count() < AT_ONCE / 2,
             };
             node.hand_over_shards(next);
             let is_late = timeout(TAKEN_WITHIN, views.wait_for(is_done)).await.is_err();
+            if is_last {
+                // Views are not followed afterwards, so these have to name the new leaders.
+                let is_named = |view: &ShardView| {
+                    view.shard.is_some()
+                        || view.leader.is_some_and(|it| it != node.id())
+                        || view.group != FIRST_SHARD && !asked.contains(&view.group)
+                };
+                _ = timeout(NAMED_WITHIN, views.wait_for(|it| it.iter().all(is_named))).await;
+            }
             let shards = views.borrow_and_update().clone();
             self.follow_shards(running, &shards, known).await?;
             if is_last {
