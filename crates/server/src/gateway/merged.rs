@@ -8,7 +8,7 @@
 //!
 //! All shards are read at one timestamp, and each merges its own buckets. They leave large values
 //! out, or one from each would wait here. Those are read when it is their turn; a long scan reads
-//! a few ahead. Of a limit, each shard is first asked for about twice its share.
+//! a few ahead. Of a page, each shard is first asked for about twice its share.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -44,6 +44,10 @@ const VALUES_AT_ONCE: usize = 8;
 
 /// Rows that a shard is asked for beyond twice its share of a limit.
 const SHARE_ROWS_MIN: u64 = 8;
+
+/// The highest limit that is shared. A shard keeps its past only while it is asked, and longer
+/// scans may outlast the retention.
+const SHARED_ROWS_MAX: u64 = 1024;
 
 /// The rows of one shard.
 struct Part {
@@ -223,15 +227,15 @@ impl Merged {
             let shard = &gateway.shards()[self.parts[*part].at];
             gateway.ask(shard, head, asked).map_ok(|found| (row.key.clone(), found))
         });
-        let mut longest = 0;
+        let (mut longest, mut bytes) = (0, 0);
         for (key, found) in try_join_all(Vec::from_iter(reads)).await? {
             let (_, row) = self.heads.get_mut(&key).expect("it was just taken from there");
             (row.value, row.written_ts) = (found.into_inner().value.ok_or_else(moved)?, 0);
-            longest = longest.max(row.value.len());
+            (longest, bytes) = (longest.max(row.value.len()), bytes + row.value.len());
         }
-        if self.ahead.take().is_some() {
-            self.ahead = request_bytes.enter((wanted - 1) * longest).ok();
-        }
+        // One of them is sent now.
+        self.ahead = None;
+        self.ahead = request_bytes.enter(bytes - longest).ok();
         self.at_once = next_at_once(self.at_once, longest);
         Ok(())
     }
@@ -268,7 +272,7 @@ impl Merged {
 /// With keys that are spread evenly, hardly any has more of them.
 fn share_of(limit: u64, shards: usize) -> Option<u64> {
     let share = (limit / shards.max(1) as u64).saturating_mul(2).saturating_add(SHARE_ROWS_MIN);
-    (share < limit).then_some(share)
+    (share < limit && limit <= SHARED_ROWS_MAX).then_some(share)
 }
 
 /// Returns how many values to read at once, after so many of up to this length in bytes.
@@ -283,10 +287,9 @@ mod tests {
     /// Each was asked for all, so a page cost as much as one from each shard.
     #[test]
     fn shards_share_a_limit() {
-        let shares = [0, 1, 8, 9, 400, u64::MAX].map(|limit| share_of(limit, 64));
-        assert_eq!(shares[..5], [None, None, None, Some(8), Some(20)]);
-        assert!(shares[5].is_some());
-        assert_eq!([0, 1, 2].map(|shards| share_of(u64::MAX - 1, shards)), [None; 3]);
+        let shares = [0, 1, 8, 9, 400, 1025, u64::MAX].map(|limit| share_of(limit, 64));
+        assert_eq!(shares, [None, None, None, Some(8), Some(20), None, None]);
+        assert_eq!([0, 1, 2].map(|shards| share_of(400, shards)), [None; 3]);
     }
 
     #[test]
