@@ -31,7 +31,6 @@ pub struct Watch {
     stopped: Receiver<bool>,
     /// A change that arrived before it was asked for.
     ahead: Option<ChangeSet>,
-    #[cfg_attr(not(feature = "remote"), expect(dead_code, reason = "only servers are asked"))]
     progress_every: Duration,
 }
 

@@ -340,7 +340,7 @@ impl Stream for Requests {
 mod tests {
     use super::*;
 
-    /// The API of etcd had opened it, and ended first: other calls then waited until the node ended.
+    /// The API of etcd had opened it, and ended first: other calls waited until the node ended.
     #[test]
     fn a_stream_ends_with_the_runtime_of_its_task() {
         let calls = Calls::default();

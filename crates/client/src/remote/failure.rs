@@ -181,7 +181,7 @@ fn hint(what: &str) -> &'static str {
             "renew the server's certificate (`holm cert node`), or set the clock"
         }
         () if has("UnsupportedSignatureAlgorithm") => {
-            "sign certificates with RSA (PKCS #1), Ed25519, or P-256 or P-384 and SHA-256 or SHA-384"
+            "sign certificates with RSA (PKCS #1), Ed25519, or P-256 or P-384 without SHA-512"
         }
         () if has("HTTP/2 was not negotiated") => "a proxy that ends TLS has to offer `h2` by ALPN",
         () if has("invalid peer certificate") => {

@@ -92,7 +92,8 @@ impl fmt::Display for Spoken {
             Spoken::Tls => write!(
                 f,
                 "it speaks TLS: name the folder of your certificates, with --certs or \
-                 `Options::certs`; if you have, they have ended, are not for clients, or are of another authority"
+                 `Options::certs`; if you have, they have ended, are not for clients, or are of \
+                 another authority"
             ),
             Spoken::Other(line) => write!(f, "it speaks another protocol ({line}): {PORT}"),
             Spoken::Nothing => write!(
