@@ -85,7 +85,8 @@ pub fn read_identity(chain_path: &Path, key_path: &Path) -> Result<(Vec<u8>, Vec
                 false => Error::new(key_path, format!("it has no key in PEM ({error})")),
             }
         })?;
-    let kinds = "it is no key of RSA (2,048 bits or more, not PSS), P-256, P-384 or Ed25519";
+    let kinds = "this kind of key cannot be used: make one of RSA (2,048 bits or more, not PSS), \
+                 P-256, P-384 or Ed25519, and a certificate for it";
     let signing = any_supported_type(&parsed).map_err(|_| Error::new(key_path, kinds))?;
     let matches = |block: &str| {
         let certificate = CertificateDer::from_pem_slice(block.as_bytes()).ok()?;
