@@ -43,7 +43,10 @@ impl Semaphore {
 
     /// Reserves an amount for work that can do without it, if half of the limit is left then.
     pub(crate) fn enter_if_spare(self: &Arc<Semaphore>, amount: usize) -> Option<Permit> {
-        self.enter(amount).ok().filter(|_| self.has_spare())
+        // Not by `enter`: a large amount in vain would have others refused meanwhile.
+        let add = |inside: usize| inside.checked_add(amount).filter(|sum| *sum <= self.limit / 2);
+        self.inside.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Permit { semaphore: self.clone(), amount })
     }
 
     /// Returns true if half of the limit is left.
@@ -80,6 +83,19 @@ impl Permit {
         Ok(())
     }
 
+    /// Reserves another amount instead.
+    ///
+    /// # Errors
+    /// As [`Permit::grow`], if it is more.
+    pub(crate) fn resize(&mut self, amount: usize) -> Result<(), Error> {
+        if amount > self.amount {
+            return self.grow(amount - self.amount);
+        }
+        self.semaphore.inside.fetch_sub(self.amount - amount, Ordering::Relaxed);
+        self.amount = amount;
+        Ok(())
+    }
+
     /// Releases the amount before the pass is dropped.
     pub(crate) fn release(&mut self) {
         self.semaphore.inside.fetch_sub(std::mem::take(&mut self.amount), Ordering::Relaxed);
@@ -113,6 +129,9 @@ mod tests {
         all.grow(2).unwrap();
         assert!(matches!(all.grow(1), Err(Error::Busy { .. })));
         assert_eq!((semaphore.inside(), all.amount()), (3, 3));
+        all.resize(1).unwrap();
+        assert!(all.resize(4).is_err() && semaphore.enter_if_spare(1).is_none());
+        assert_eq!((semaphore.inside(), all.amount()), (1, 1));
         drop(all);
         assert_eq!(semaphore.inside(), 0);
     }

@@ -29,7 +29,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::Service as _;
 
-pub(crate) use self::leader::{Leader, connect_error};
+pub(crate) use self::leader::{Leader, STREAM_AHEAD_BYTES, connect_error};
 use crate::gateway::Gateway;
 use crate::service::Service;
 

@@ -10,23 +10,23 @@
 //! out, or one from each would wait here. Those are read when it is their turn; a long scan reads
 //! a few ahead. Of a page, each shard is first asked for about twice its share.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod part;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use base::limits::VALUE_BYTES_MAX;
-use base::range::successor;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use protocol::error::to_status;
 use protocol::v1;
-use tonic::Response;
-use tonic::metadata::MetadataValue;
 
+use self::part::{Asker, Part};
 use super::asked::Messages;
 use super::{Gateway, Head, in_turns};
 use crate::admission::Permit;
-use crate::service::{Answered, EAGER, IS_LEFT_OUT, LEAVE_OUT, moved};
+use crate::service::{Answered, IS_LEFT_OUT, moved};
 
 /// Rows in an answer, at most: as many as a shard sends at once.
 const ROWS_MAX: usize = 512;
@@ -34,10 +34,8 @@ const ROWS_MAX: usize = 512;
 /// Size of keys and values after which an answer is sent, in bytes.
 const ANSWER_BYTES: usize = 32 << 10;
 
-/// Bytes for the next values of all shards together, and the least share of one: a shorter value is
-/// not worth a call of its own.
+/// Bytes for the next values of all shards together.
 const VALUES_BYTES: usize = 8 << 20;
-const VALUE_BYTES_MIN: usize = 64 << 10;
 
 /// Most values that are read at once, if memory is spare for as many of the largest size.
 const VALUES_AT_ONCE: usize = 8;
@@ -49,72 +47,16 @@ const SHARE_ROWS_MIN: u64 = 8;
 /// scans may outlast the retention.
 const SHARED_ROWS_MAX: u64 = 1024;
 
-/// The rows of one shard.
-struct Part {
-    /// The position of the shard.
-    at: usize,
-    answers: Messages<v1::ScanResponse>,
-    /// Rows that have arrived.
-    rows: VecDeque<v1::Row>,
-    /// If it was asked for its share only, the number of those that are still to come.
-    share: Option<u64>,
-    /// The key of the last row, once the whole share has come: the shard may have more.
-    goes_on_behind: Option<Bytes>,
-}
-
-/// What asks the shards.
-struct Asker {
-    gateway: Gateway,
-    /// For gets, and for scans.
-    head: Head,
-    of_parts: Head,
-    asked: v1::ScanRequest,
-}
-
-impl Asker {
-    async fn open(
-        &self,
-        at: usize,
-        asked: v1::ScanRequest,
-    ) -> Answered<Messages<v1::ScanResponse>> {
-        let opened = self.gateway.ask(&self.gateway.shards()[at], &self.of_parts, asked).await;
-        opened.map(Response::into_inner)
-    }
-
-    /// Returns the request for so many rows that follow a key.
-    fn behind(&self, key: Bytes, limit: u64) -> v1::ScanRequest {
-        let mut range = self.asked.range.clone().unwrap_or_default();
-        match self.asked.reverse {
-            true => range.end = Some(key),
-            false => range.start = successor(&key),
-        }
-        v1::ScanRequest { range: Some(range), limit, ..self.asked.clone() }
-    }
-}
-
-impl Part {
-    /// Returns the next row; `None` after the last. At most `left` more are needed.
-    async fn next(&mut self, asker: &Asker, left: u64) -> Answered<Option<v1::Row>> {
-        while self.rows.is_empty() {
-            let Some(answer) = self.answers.next().await.transpose()? else {
-                let Some(key) = self.goes_on_behind.take() else { return Ok(None) };
-                // Boxed, because the future is large and seldom needed.
-                self.answers = Box::pin(asker.open(self.at, asker.behind(key, left))).await?;
-                continue;
-            };
-            self.rows = answer.rows.into();
-            self.share = self.share.map(|share| share.saturating_sub(self.rows.len() as u64));
-            if self.share.take_if(|share| *share == 0).is_some() {
-                self.goes_on_behind = self.rows.back().map(|row| row.key.clone());
-            }
-        }
-        Ok(self.rows.pop_front())
-    }
-}
+/// The share of the memory for answers that one scan is counted with at most, so that a scan of
+/// thousands of shards is not refused for ever.
+const COUNTED_SHARE: usize = 8;
 
 struct Merged {
     asker: Asker,
     parts: Vec<Part>,
+    /// Size in bytes of the rows that they hold, and the memory for those.
+    held_bytes: usize,
+    held: Permit,
     /// The next row of each shard that has one, and the position of that shard. No key is in two.
     heads: BTreeMap<Bytes, (usize, v1::Row)>,
     /// The shards whose next row is not there yet.
@@ -140,27 +82,16 @@ impl Gateway {
     ) -> Answered<Messages<v1::ScanResponse>> {
         // One place for all parts, or a few scans of many shards would leave none.
         let place = self.host.semaphores.requests.enter(1).map_err(|error| to_status(&error))?;
-        let mut of_parts = head.clone();
-        let value_bytes_max = (VALUES_BYTES / shards.len().max(1)).max(VALUE_BYTES_MIN);
-        of_parts.metadata.insert(EAGER, MetadataValue::from(shards.len()));
-        of_parts.metadata.insert(LEAVE_OUT, MetadataValue::from(value_bytes_max));
-        let share = share_of(asked.limit, shards.len());
-        let first = v1::ScanRequest { limit: share.unwrap_or(asked.limit), ..asked.clone() };
         let left = if asked.limit == 0 { u64::MAX } else { asked.limit };
-        let asker = Asker { gateway: self.clone(), head: head.clone(), of_parts, asked };
-        let open = shards.clone().map(|at| asker.open(at, first.clone()));
-        let opened: Vec<_> = in_turns(open).try_collect().await?;
-        let part = |(at, answers)| Part {
-            at,
-            answers,
-            rows: VecDeque::new(),
-            share,
-            goes_on_behind: None,
-        };
-        let parts = Vec::from_iter(shards.zip(opened).map(part));
+        let first = share_of(asked.limit, shards.len()).unwrap_or(left);
+        let asker = Asker { gateway: self.clone(), head: head.clone(), asked, parts: shards.len() };
+        let parts = shards.map(|at| Part::new(&asker, at, first));
+        let parts: Vec<_> = in_turns(parts).try_collect().await?;
         let merged = Merged {
             asker,
             wanted: (0..parts.len()).collect(),
+            held_bytes: parts.iter().map(|part| part.bytes).sum(),
+            held: self.host.semaphores.response_bytes.empty(),
             parts,
             heads: BTreeMap::new(),
             left,
@@ -198,6 +129,7 @@ impl Merged {
             self.wanted.push(part);
             self.left -= 1;
         }
+        self.count_held()?;
         // An empty range gets an answer as well, with the read timestamp.
         let is_worth_telling = !rows.is_empty() || !std::mem::replace(&mut self.has_begun, true);
         self.has_begun = true;
@@ -206,6 +138,19 @@ impl Merged {
             read_ts: self.asker.asked.read_ts,
             reached: None,
         }))
+    }
+
+    /// Counts the rows that wait for the client to read on. After the last answer there are none.
+    fn count_held(&mut self) -> Answered<()> {
+        if self.left == 0 {
+            (self.parts, self.heads, self.held_bytes) = Default::default();
+        }
+        let limits = &self.asker.gateway.host.limits;
+        let counted = match self.held_bytes > limits.small_message_bytes {
+            true => self.held_bytes.min(limits.response_bytes / COUNTED_SHARE),
+            false => 0,
+        };
+        self.held.resize(counted).map_err(|busy| to_status(&busy))
     }
 
     /// Returns the next row of each shard, and its part, in the order of the scan.
@@ -252,11 +197,15 @@ impl Merged {
         if missing.is_empty() {
             return Ok(());
         }
+        let bytes = |parts: &[Part]| missing.iter().map(|at| parts[*at].bytes).sum::<usize>();
+        self.held_bytes -= bytes(&self.parts);
         let parts = self.parts.iter_mut().enumerate().filter(|(at, _)| missing.contains(at));
         let (asker, left) = (&self.asker, self.left);
         let fetched = parts
             .map(|(at, part)| async move { part.next(asker, left).await.map(|row| (at, row)) });
-        for (at, row) in try_join_all(fetched).await? {
+        let fetched = try_join_all(fetched).await?;
+        self.held_bytes += bytes(&self.parts);
+        for (at, row) in fetched {
             row.into_iter().try_for_each(|row| self.add_head(at, row))?;
         }
         Ok(())

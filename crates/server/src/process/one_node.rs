@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use protocol::error::kind_of;
+use protocol::local::LocalServer;
 use protocol::v1::cluster_client::ClusterClient;
 use protocol::v1::database_client::DatabaseClient;
 use protocol::v1::error::Kind;
@@ -30,6 +32,8 @@ impl Drop for Directory {
 struct World {
     database: DatabaseClient<Channel>,
     cluster: ClusterClient<Channel>,
+    /// The way without a connection, and so without its buffers.
+    local: LocalCalls,
 }
 
 /// Runs a test on a new database.
@@ -48,11 +52,11 @@ async fn in_two_shards(name: &str, limits: Limits, test: impl AsyncFnOnce(World)
     let (disk, clock) = (&environment.disk, &*environment.clock);
     node::found(disk, clock, &directory.0, address.clone(), config.memory_bytes).unwrap();
     let (tell, told) = oneshot::channel();
-    let serving = serve(&config, environment, ports, limits, |_, _| _ = tell.send(()));
+    let serving = serve(&config, environment, ports, limits, |_, local| _ = tell.send(local));
     let testing = async {
-        told.await.unwrap();
+        let local = told.await.unwrap();
         let endpoint = Endpoint::new(format!("http://{address}")).unwrap();
-        test(World::new(endpoint.connect().await.unwrap()).await).await;
+        test(World::new(endpoint.connect().await.unwrap(), local).await).await;
     };
     tokio::select! {
         ended = serving => panic!("the server has ended: {ended:?}"),
@@ -88,9 +92,9 @@ fn put(key: &str, value: &str) -> Operation {
 }
 
 impl World {
-    async fn new(channel: Channel) -> World {
+    async fn new(channel: Channel, local: LocalCalls) -> World {
         let database = DatabaseClient::new(channel.clone());
-        let world = World { database, cluster: ClusterClient::new(channel) };
+        let world = World { database, cluster: ClusterClient::new(channel), local };
         let create = OpenKeyspaceRequest { name: "k".into(), create: true, ..Default::default() };
         led(async || world.database.clone().open_keyspace(create.clone()).await).await;
         world.split("m").await;
@@ -270,6 +274,45 @@ async fn a_scan_of_many_buckets_has_each_row_once_however_far_it_reads_ahead() {
         }
         let keys = keys.into_iter().map(Bytes::from).collect();
         world.check_scans("hashed", keys, &[1, 512, 1024, 1025, 2048, 3999, 4000]).await;
+    })
+    .await;
+}
+
+/// Each held a window for each shard, and no limit counted that.
+#[tokio::test(flavor = "multi_thread")]
+async fn hashed_scans_go_on_in_pieces_without_spare_memory_and_are_refused_at_the_limit() {
+    let limits = Limits { response_bytes: 4 << 20, small_message_bytes: 0, ..Limits::default() };
+    in_two_shards("pieces", limits, async |world| {
+        let (name, buckets) = ("hashed".into(), 4);
+        let create = OpenKeyspaceRequest { name, create: true, buckets, ..Default::default() };
+        led(async || world.database.clone().open_keyspace(create.clone()).await).await;
+        let keys: Vec<_> = (0..3000).map(|row| format!("{row:04}")).collect();
+        for key in &keys[1000..1002] {
+            let split =
+                SplitRequest { keyspace: "hashed".into(), key: bytes(key), ..Default::default() };
+            led(async || world.cluster.clone().split(split.clone()).await).await;
+        }
+        // Rows become much larger than a piece expects, and too large for one.
+        for (at, some) in keys.chunks(100).enumerate() {
+            let value = "v".repeat([0, 3000, 10, 20_000][at / 8]);
+            let put = |key: &String| Operation { keyspace: "hashed".into(), ..put(key, &value) };
+            world.commit(some.iter().map(put).collect()).await;
+        }
+        let keys: Vec<_> = keys.into_iter().map(Bytes::from).collect();
+        let asked = ScanRequest { keyspace: "hashed".into(), ..Default::default() };
+        let mut unread = Vec::new();
+        let refused = loop {
+            assert!(unread.len() < 1000, "scans that are not read count for nothing");
+            let mut answers = led(async || world.local.scan(asked.clone()).await).await;
+            match answers.next().await.unwrap() {
+                Ok(_) => unread.push(answers),
+                Err(status) => break status,
+            }
+        };
+        assert!(matches!(kind_of(&refused), Some(Kind::Busy(_))), "{refused:?}");
+        // More than half of the memory stays taken.
+        unread.truncate(unread.len() / 2);
+        world.check_scans("hashed", keys, &[1, 64, 65, 300, 1025, 2999]).await;
     })
     .await;
 }

@@ -51,7 +51,7 @@ const ANSWER_AHEAD_BYTES: u32 = 4 << 20;
 /// The same for rows and changes, which clients may leave unread for long. They have a connection
 /// of their own, with room for thousands of them, so that they never hold up other answers.
 const STREAMS_AHEAD_BYTES: u32 = (1 << 31) - 1;
-const STREAM_AHEAD_BYTES: u32 = 256 << 10;
+pub(crate) const STREAM_AHEAD_BYTES: u32 = 256 << 10;
 
 /// The methods that are answered by rows or changes.
 const STREAMS: [&str; 3] = ["/Scan", "/Watch", "/Feed"];
