@@ -16,6 +16,7 @@
 
 mod alone;
 mod clustered;
+mod following;
 mod handing_over;
 #[cfg(test)]
 mod one_node;
@@ -39,6 +40,7 @@ use crate::config::{self, Config};
 use crate::console::Console;
 use crate::health::Health;
 use crate::local::LocalCalls;
+use crate::options::FOR_EVER;
 use crate::pages::{AdminPages, Figures};
 use crate::server::{Running, StartError};
 use crate::telemetry::Telemetry;
@@ -309,24 +311,25 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         notify::tell(notify::State::Ready);
     }
 
-    /// Announces that the server is stopping.
-    fn tell_stopping(&self, running: &Running, signal: &str) {
+    /// Announces that the server is stopping. Returns the deadline for running transactions.
+    fn begin_to_stop(&mut self, running: &Running, signal: &str) -> tokio::time::Instant {
         // Begins first, so that a program that reacts to the announcement finds the server
         // draining.
         running.begin_draining();
         notify::tell(notify::State::Stopping);
         tracing::info!(event = "stopping", signal, "running transactions are waited for");
-    }
-
-    /// Shuts the server down in order, or at once on a second signal.
-    async fn drain(&mut self, running: Running) -> Result<(), ProcessError> {
         // Once the server takes no connections, they must be refused: clients then go elsewhere.
         self.listener = None;
+        tokio::time::Instant::now() + self.config.drain.min(FOR_EVER)
+    }
+
+    /// Waits for a step of the shutdown, or ends the process on a second signal.
+    async fn unless_told_twice<T>(&mut self, step: impl Future<Output = T>) -> T {
         tokio::select! {
-            drained = running.drain(self.config.drain) => Ok(drained?),
-            name = self.signals.next() => {
+            done = step => done,
+            signal = self.signals.next() => {
                 // Everything acknowledged as durable is on disk.
-                tracing::warn!(event = "stopped_at_once", signal = name, "told twice: ending now");
+                tracing::warn!(event = "stopped_at_once", signal, "told twice: ending now");
                 logging::flush();
                 std::process::exit(EXIT_AT_ONCE);
             }

@@ -240,6 +240,12 @@ impl Running {
     pub async fn drain(self, limit: Duration) -> holm::Result<()> {
         let deadline = Instant::now() + limit.min(crate::options::FOR_EVER);
         self.begin_draining();
+        self.until_idle(deadline).await;
+        self.close(deadline).await
+    }
+
+    /// Waits until no transaction is running, or until a deadline.
+    pub(crate) async fn until_idle(&self, deadline: Instant) {
         let is_busy = || match self.route.service() {
             Some(service) => service.has_transactions(),
             None => self.host.is_answering(),
@@ -247,6 +253,10 @@ impl Running {
         while Instant::now() < deadline && is_busy() {
             tokio::time::sleep(LOOK_EVERY).await;
         }
+    }
+
+    /// Closes the connections, by force at a deadline, and then the database.
+    pub(crate) async fn close(self, deadline: Instant) -> holm::Result<()> {
         self.phase.send_replace(Phase::Leaving);
         let db = self.route.service().map(|service| {
             service.sessions.close();

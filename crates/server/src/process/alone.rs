@@ -72,8 +72,9 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let address = tokio::select! {
             signal = self.signals.next() => {
                 self.local.do_last_work().await;
-                self.tell_stopping(&running, signal);
-                self.drain(running).await?;
+                let deadline = self.begin_to_stop(&running, signal);
+                self.unless_told_twice(running.until_idle(deadline)).await;
+                self.unless_told_twice(running.close(deadline)).await?;
                 return Ok(Ended::Stopped);
             }
             // `wants` is a sender in this scope, so the channel stays open.

@@ -1,24 +1,18 @@
-//! A server that is a node of a cluster.
+//! A server that is a node of a cluster: it joins, serves, and starts the node again if that fails.
 //!
-//! ```text
-//!   node leads      its shard is opened as a database, and served
-//!   another leads   calls are forwarded to that node
-//!   none leads      calls wait, for a while
-//!   several shards  each node leads some, and forwards the calls to others (`super::shards`)
-//!   shutdown        the leadership is transferred first, then the server drains
-//! ```
+//! In a shutdown the leadership is transferred first, then the server drains.
 
 use std::iter;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use holm::{Db, account_keys, accounts_in};
+use holm::{account_keys, accounts_in};
 use node::{Cause, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::alone::{ATTEMPTS, PAUSE};
-use super::opening::Opening;
+use super::following::Following;
 use super::shards::Known;
 use super::{Addresses, CanFound, Process, ProcessError, run_blocking};
 use crate::cluster::{
@@ -30,7 +24,6 @@ use crate::follower;
 use crate::identity::LOOK_EVERY;
 use crate::last_state::Copies;
 use crate::local::LocalCalls;
-use crate::route::{Leader, Served};
 use crate::server::{Running, Server};
 use crate::system::{DiskSpace, disk_space};
 use crate::telemetry::Watched;
@@ -202,8 +195,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
 
     /// Serves as a node until the process gets a signal to stop, or the node fails.
     async fn serve_node(&mut self) -> Result<Option<Failure>, ProcessError> {
-        let (leaderships, mut leadership) = watch::channel(Leadership::Unknown);
-        let (shards, mut views) = watch::channel(Arc::<[ShardView]>::default());
+        let (leaderships, leadership) = watch::channel(Leadership::Unknown);
+        let (shards, views) = watch::channel(Arc::<[ShardView]>::default());
         let options = node::Options {
             disk: self.environment.disk.clone(),
             clock: self.environment.clock.clone(),
@@ -248,59 +241,26 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         self.tell_started();
         let with = (self.options.certs.clone(), self.options.users.clone());
         let environment = self.environment.clone();
-        let mut known = Known::new(node.clone(), self.shard_options(), environment, with);
-        // The whole database, and its first shard once it is split.
-        let (mut opening, mut before) = (Opening::default(), None);
-        // After a signal. Its calls need the leaders, which may change meanwhile.
-        let local = self.local.clone();
-        let (mut signal, mut last_work) = (None, std::pin::pin!(local.do_last_work()));
-        let failure = loop {
-            let now = leadership.borrow_and_update().clone();
-            if before.replace(now.clone()).is_none_or(|before| before != now) {
-                (opening, known.opening) = Default::default();
-            }
-            if signal.is_none()
-                && let Leadership::Failed { what, cause } = now
-            {
-                break Some(Failure { what, cause });
-            }
-            // The node tells of shards before it tells of their leaders.
-            let shards = views.borrow_and_update().clone();
-            match shards.is_empty() {
-                true => self.follow(&running, &node, now, &mut opening).await?,
-                false => {
-                    // Not by the shards: they name the last leader that has announced itself.
-                    known.is_led = now != Leadership::Unknown;
-                    self.health.set_leader(Some(known.is_led));
-                    self.follow_shards(&running, &shards, &mut known).await?;
-                }
-            }
-            // There may be thousands.
-            drop(shards);
+        let known = Known::new(node.clone(), self.shard_options(), environment, with);
+        let mut failed = leadership.clone();
+        let mut following = Following::new(known, self.health.clone(), leadership, views);
+        let end = async {
             tokio::select! {
-                // The node holds the senders, so the channels stay open.
-                _ = leadership.changed() => {}
-                _ = views.changed() => {}
-                () = opening.wait() => {}
-                () = known.opening.wait() => {}
-                name = self.signals.next(), if signal.is_none() => signal = Some(name),
-                () = &mut last_work, if signal.is_some() => {
-                    self.hand_over(&running, &node, &mut leadership, &mut opening).await?;
-                    if running.is_split() {
-                        self.hand_over_shards(&running, &node, &mut views, &mut known).await?;
-                    }
-                    self.tell_stopping(&running, signal.unwrap_or_default());
-                    break None;
-                }
+                signal = self.signals.next() => Ok(signal),
+                failure = failure_in(&mut failed) => Err(failure),
             }
         };
-        // It keeps the node, which ends with the last handle.
-        drop(known);
-        match &failure {
-            None => self.drain(running).await?,
-            // After a failure the database cannot be closed in order.
-            Some(_) => drop(running.shutdown().await),
-        }
+        let failure = match following.until(&running, end).await? {
+            Ok(signal) => self.stop_node(running, following, signal).await.map(|()| None)?,
+            Err(failure) => {
+                // It keeps the node, which ends with the last handle.
+                drop(following);
+                // After a failure the database cannot be closed in order.
+                drop(running.shutdown().await);
+                Some(failure)
+            }
+        };
+        drop(failed);
         // A split or a merge keeps the node, and so its directory, until it gives up.
         let until = tokio::time::Instant::now() + RELEASE_TIME;
         while failure.is_some()
@@ -315,6 +275,23 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             self.health.resume();
         }
         Ok(failure)
+    }
+
+    /// Ends the server of a node in order. Its calls need the leaders, which may change meanwhile.
+    async fn stop_node(
+        &mut self,
+        running: Running,
+        mut following: Following,
+        signal: &str,
+    ) -> Result<(), ProcessError> {
+        let local = self.local.clone();
+        following.until(&running, local.do_last_work()).await?;
+        following.hand_over(&running).await?;
+        let deadline = self.begin_to_stop(&running, signal);
+        self.unless_told_twice(following.until(&running, running.until_idle(deadline))).await?;
+        // Its services count as calls in progress.
+        drop(following);
+        Ok(self.unless_told_twice(running.close(deadline)).await?)
     }
 
     /// Reads the accounts of users now, and from now on when they change.
@@ -344,75 +321,6 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     fn shard_options(&self) -> holm::Options {
         let options = holm::Options::new().retention(self.config.retention);
         options.durability(self.config.durability)
-    }
-
-    /// Routes calls to the current leader.
-    async fn follow(
-        &self,
-        running: &Running,
-        node: &Arc<Node>,
-        leadership: Leadership,
-        opening: &mut Opening,
-    ) -> Result<(), ProcessError> {
-        self.health.set_leader(Some(leadership != Leadership::Unknown));
-        let shard = match leadership {
-            Leadership::Here(shard) => shard,
-            Leadership::At(leader) => {
-                tracing::info!(event = "follows", leader = leader.0, "another node leads");
-                let (certs, users) = (self.options.certs.as_ref(), &self.options.users);
-                let address = node.address_of(leader);
-                let leader = address.and_then(|it| Leader::new(&it, node.database(), certs, users));
-                running.turn_to(Served::Away(leader.map(Arc::new)));
-                return Ok(());
-            }
-            _ => {
-                running.turn_to(Served::Away(None));
-                return Ok(());
-            }
-        };
-        let (options, environment) = (self.shard_options(), self.environment.clone());
-        let open = move |shard| Db::of_leader(shard, options, environment);
-        match opening.open(node, &shard, open).await? {
-            Some(db) => {
-                tracing::info!(event = "leads", node = node.id().0, "this node leads");
-                running.serve(db);
-            }
-            None => running.turn_to(Served::Away(None)),
-        }
-        Ok(())
-    }
-
-    /// Routes calls to the current leaders of several shards.
-    pub(super) async fn follow_shards(
-        &self,
-        running: &Running,
-        views: &[ShardView],
-        known: &mut Known,
-    ) -> Result<(), ProcessError> {
-        let Some(host) = running.host().upgrade() else { return Ok(()) };
-        let split = known.split(&host, views).await?;
-        running.turn_to(Served::Split(Box::new(split)));
-        Ok(())
-    }
-
-    /// Transfers the leadership to another node and forwards calls to it, before this one stops.
-    async fn hand_over(
-        &self,
-        running: &Running,
-        node: &Arc<Node>,
-        leadership: &mut watch::Receiver<Leadership>,
-        opening: &mut Opening,
-    ) -> Result<(), ProcessError> {
-        let leading = node.clone();
-        // If no node is ready to lead, the others elect one after this node has stopped.
-        let _ = run_blocking(move || leading.hand_over_to(None)).await?;
-        let now = leadership.borrow_and_update().clone();
-        match now {
-            Leadership::Here(_) | Leadership::Failed { .. } => Ok(()),
-            // The next view of the shards says where their leaders are.
-            _ if running.is_split() => Ok(()),
-            elsewhere => self.follow(running, node, elsewhere, opening).await,
-        }
     }
 
     /// Shows the node's metrics on the admin pages.
@@ -475,6 +383,17 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 None => Watched::Directory(directory.clone(), problem),
             }
         }));
+    }
+}
+
+/// Waits until the node stops by itself.
+async fn failure_in(leadership: &mut watch::Receiver<Leadership>) -> Failure {
+    loop {
+        if let Leadership::Failed { what, cause } = leadership.borrow_and_update().clone() {
+            return Failure { what, cause };
+        }
+        // The node holds the sender, so the channel stays open.
+        _ = leadership.changed().await;
     }
 }
 

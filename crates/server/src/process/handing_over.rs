@@ -6,13 +6,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use node::{FIRST_SHARD, Node, ShardView};
-use tokio::sync::watch;
+use node::{FIRST_SHARD, ShardView};
 use tokio::time::timeout;
 
-use super::shards::Known;
-use super::{Addresses, Process, ProcessError};
-use crate::local::LocalCalls;
+use super::following::Following;
+use super::{ProcessError, run_blocking};
 use crate::server::Running;
 
 /// Number of shards that are handed over at once. Each needs an election, in a limited time.
@@ -21,18 +19,18 @@ const AT_ONCE: usize = 250;
 /// Time for other nodes to take so many over.
 const TAKEN_WITHIN: Duration = Duration::from_secs(2);
 
-/// Time to hear who they are. It is short, because the last node of a cluster waits in vain.
-const NAMED_WITHIN: Duration = Duration::from_millis(300);
+impl Following {
+    /// Transfers all that this node leads to others.
+    pub(super) async fn hand_over(&mut self, running: &Running) -> Result<(), ProcessError> {
+        let node = self.known.node.clone();
+        // If no node is ready to lead, the others elect one after this node has stopped.
+        let _ = self.until(running, run_blocking(move || node.hand_over_to(None))).await??;
+        if running.is_split() { self.hand_over_shards(running).await } else { Ok(()) }
+    }
 
-impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
-    /// Transfers the shards that this node leads to others, except for the first.
-    pub(super) async fn hand_over_shards(
-        &self,
-        running: &Running,
-        node: &Node,
-        views: &mut watch::Receiver<Arc<[ShardView]>>,
-        known: &mut Known,
-    ) -> Result<(), ProcessError> {
+    /// Transfers the shards, except for the first.
+    async fn hand_over_shards(&mut self, running: &Running) -> Result<(), ProcessError> {
+        let (node, mut views) = (self.known.node.clone(), self.views.clone());
         node.begin_to_stop();
         let (mut asked, mut at_once) = (HashSet::new(), AT_ONCE);
         loop {
@@ -46,18 +44,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 false => led(views).filter(|group| some.contains(group)).count() < AT_ONCE / 2,
             };
             node.hand_over_shards(next);
-            let is_late = timeout(TAKEN_WITHIN, views.wait_for(is_done)).await.is_err();
-            if is_last {
-                // Views are not followed afterwards, so these have to name the new leaders.
-                let is_named = |view: &ShardView| {
-                    view.shard.is_some()
-                        || view.leader.is_some_and(|it| it != node.id())
-                        || view.group != FIRST_SHARD && !asked.contains(&view.group)
-                };
-                _ = timeout(NAMED_WITHIN, views.wait_for(|it| it.iter().all(is_named))).await;
-            }
-            let shards = views.borrow_and_update().clone();
-            self.follow_shards(running, &shards, known).await?;
+            let taken = async { timeout(TAKEN_WITHIN, views.wait_for(is_done)).await.is_ok() };
+            let is_late = !self.until(running, taken).await?;
             if is_last {
                 return Ok(());
             }

@@ -19,9 +19,9 @@ use crate::service::{Place, Service};
 
 /// What is kept while shards change: services with their sessions, connections and names.
 pub(super) struct Known {
-    node: Arc<Node>,
+    pub(super) node: Arc<Node>,
     /// Those of each shard. Each unopened copy has a handle.
-    options: Arc<(Arc<Options>, Environment)>,
+    pub(super) options: Arc<(Arc<Options>, Environment)>,
     certs: Option<Arc<NodeCerts>>,
     users: Arc<Users>,
     led: HashMap<u64, (Arc<Led>, Arc<gateway::Led>)>,
@@ -170,9 +170,13 @@ impl Known {
         if let Some(known) = self.leaders.get(&address) {
             return Some(known.clone());
         }
-        let new = Leader::new(&address, self.node.database(), self.certs.as_ref(), &self.users)?;
-        let new = Arc::new(new);
+        let new = self.new_leader(&address)?;
         self.leaders.insert(address, new.clone());
         Some(new)
+    }
+
+    /// Returns the way to the node at an address, with connections of its own.
+    pub(super) fn new_leader(&self, address: &str) -> Option<Arc<Leader>> {
+        Leader::new(address, self.node.database(), self.certs.as_ref(), &self.users).map(Arc::new)
     }
 }
