@@ -110,9 +110,13 @@ impl<'g> Held<'g> {
             }
             let (id, label) = (self.id, self.label.clone());
             let may_reuse_id = !ids::is_of_client(txn_id(id).home);
-            // Its call has given way already, or has precedence.
-            let short =
-                LockKeysRequest { lease_ms: NODE_LEASE_MS, has_locks: true, ..Default::default() };
+            let short = LockKeysRequest {
+                lease_ms: NODE_LEASE_MS,
+                // Its call has given way already, or has precedence.
+                has_locks: true,
+                without_values: true,
+                ..Default::default()
+            };
             let asked = LockKeysRequest { id, label, keys, only_held, may_reuse_id, ..short };
             self.shards.push(shard.place.shard);
             match gateway.lock_held(shard, head, asked).await {

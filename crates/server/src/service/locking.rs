@@ -27,6 +27,8 @@ const READ_BYTES: usize = 72;
 struct Wanted {
     ranges: Vec<(Keyspace, KeyRange)>,
     keys: Vec<(Keyspace, Bytes)>,
+    /// False if the answer leaves the values out.
+    has_values: bool,
 }
 
 impl Service {
@@ -61,7 +63,8 @@ impl Service {
         let ranges = request.ranges.iter().map(|v1::LockedRange { keyspace, range }| {
             Ok((self.keyspace(keyspace)?, key_range(range.as_ref())?))
         });
-        let wanted = Wanted { ranges: ranges.collect::<Result<_>>()?, keys };
+        let ranges = ranges.collect::<Result<_>>()?;
+        let wanted = Wanted { ranges, keys, has_values: !request.without_values };
         call.bytes_in += request.ranges.iter().map(Message::encoded_len).sum::<usize>() as u64;
         // Reserved first, so that a transaction keeps its locks if there is no memory.
         let room = self.hold(call.bytes_in as usize)?;
@@ -211,7 +214,7 @@ fn lock_all(
     // Read after all are locked, since each lock may have moved the read timestamp.
     let mut values = Vec::with_capacity(wanted.keys.len());
     for (keyspace, key) in &wanted.keys {
-        let value = txn.get(keyspace, key)?;
+        let value = if wanted.has_values { txn.get(keyspace, key)? } else { None };
         answer.add(value.as_ref().map_or(0, Bytes::len))?;
         values.push(v1::MaybeValue { value });
     }

@@ -45,6 +45,24 @@ async fn a_lock_is_held_until_its_transaction_commits() {
     assert_eq!(world.server.holding().sessions, 0);
 }
 
+/// A commit in several shards fetched the old values of the keys that it only locked.
+#[tokio::test(start_paused = true)]
+async fn keys_can_be_locked_without_their_values() {
+    let _still = stand_still();
+    let world = World::new().await;
+    let mut client = world.client.clone();
+    client.commit(world.put("a", "1")).await.unwrap();
+    let (one, two) = (world.id(), world.id());
+    let asked = LockKeysRequest { without_values: true, ..lock(one, &["a", "b"]) };
+    let locked = client.lock_keys(asked).await.unwrap().into_inner();
+    assert_eq!(locked.values, [MaybeValue::default(), MaybeValue::default()]);
+    let mut other = world.client.clone();
+    let waiting = tokio::spawn(async move { other.lock_keys(lock(two, &["a"])).await });
+    until(|| world.server.holding().lock_waits == 1).await;
+    client.rollback(RollbackRequest { id: one, route: None }).await.unwrap();
+    assert_eq!(waiting.await.unwrap().unwrap().into_inner().values[0].value, Some(bytes("1")));
+}
+
 #[tokio::test(start_paused = true)]
 async fn locks_of_who_is_not_heard_of_are_given_up() {
     let _still = stand_still();

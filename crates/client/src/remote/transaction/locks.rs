@@ -274,6 +274,7 @@ impl Transaction {
             // The rollback of an earlier attempt may not have arrived.
             anew: may_reuse_id && self.lock_calls == 0,
             only_held: false,
+            without_values: false,
             is_precedence: false,
             has_locks: self.lock_calls > 0,
             lease_ms: if self.moment.remote().options.local.is_some() { NODE_LEASE_MS } else { 0 },
