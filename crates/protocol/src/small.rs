@@ -132,7 +132,7 @@ enum State {
     Closed {
         calls: u32,
     },
-    Opening,
+    Opening(Calls),
     Open(Calls),
     /// No stream is opened until this time; `None` is never.
     Refused(Option<Instant>),
@@ -195,7 +195,7 @@ impl<W: Way> SmallCalls<W> {
         let mut state = lock(&self.stream);
         match &mut *state {
             State::Open(calls) => return Some(calls.clone()),
-            State::Opening | State::Refused(None) => return None,
+            State::Opening(_) | State::Refused(None) => return None,
             State::Refused(Some(until)) if *until > Instant::now() => return None,
             State::Refused(Some(_)) => {}
             State::Closed { calls } => {
@@ -205,10 +205,11 @@ impl<W: Way> SmallCalls<W> {
                 }
             }
         }
-        *state = State::Opening;
+        let calls = Calls::default();
+        *state = State::Opening(calls.clone());
         // A runtime that has ended drops the task at once.
         drop(state);
-        let running = Running { calls: Calls::default(), state: self.stream.clone() };
+        let running = Running { calls, state: self.stream.clone() };
         tokio::spawn(run(self.client(), running));
         None
     }
@@ -221,7 +222,7 @@ impl State {
 
     /// Changes the state, unless a newer stream has replaced `calls`.
     fn leave(&mut self, calls: &Calls, next: State) {
-        if let State::Open(open) = self
+        if let State::Opening(open) | State::Open(open) = self
             && open.is_same(calls)
         {
             *self = next;
@@ -355,6 +356,16 @@ mod tests {
         drop(runtime);
         let answer = Pin::new(&mut asked).poll(&mut Context::from_waker(std::task::Waker::noop()));
         assert!(matches!(answer, Poll::Ready(None)));
+        assert!(matches!(&*lock(&state), State::Closed { .. }));
+    }
+
+    #[test]
+    fn a_stream_that_is_dropped_while_it_opens_can_be_opened_again() {
+        let (calls, older) = (Calls::default(), Calls::default());
+        let state = Arc::new(Mutex::new(State::Opening(calls.clone())));
+        drop(Running { calls: older, state: state.clone() });
+        assert!(matches!(&*lock(&state), State::Opening(_)));
+        drop(Running { calls, state: state.clone() });
         assert!(matches!(&*lock(&state), State::Closed { .. }));
     }
 
