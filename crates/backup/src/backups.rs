@@ -105,10 +105,12 @@ impl Backups {
     /// `Invalid` if there are no backups, or the key is missing or wrong; errors of the place.
     pub async fn open(target: &str, key: Option<Key>) -> Result<Backups> {
         let place = Place::open(target, false)?;
-        match Backups::find(&place, key).await? {
-            Ok(found) => Ok(found),
-            Err(_) => invalid(format!("{}: there are no backups here", place.name())),
+        if let Ok(found) = Backups::find(&place, key).await? {
+            return Ok(found);
         }
+        // A missing bucket looks like a missing file, until it is listed.
+        place.is_empty().await?;
+        invalid(format!("{}: there are no backups here", place.name()))
     }
 
     /// Checks the name of a place, without looking at the place.

@@ -252,6 +252,8 @@ fn an_object_store_may_be_slow_and_fail() {
     assert!(code == 0 && said.contains("7 backups deleted"), "{said}");
     let (code, said) = holm("backup list s3://bucket/other");
     assert!(code == 1 && said.contains("there are no backups here"), "{said}");
+    let (code, said) = holm("backup list s3://basket/folder");
+    assert!(code != 0 && said.contains("NoSuchBucket"), "{said}");
     let files = store.files.lock().unwrap();
     assert_eq!(files.keys().filter(|name| name.starts_with("folder/sets/")).count(), 1);
     assert!(!said.contains("secret"));
@@ -381,6 +383,9 @@ fn answer(
     let name = path.trim_start_matches("/bucket").trim_start_matches('/').to_string();
     let mut files = files.lock().unwrap();
     let (status, found) = match method {
+        _ if !path.starts_with("/bucket") => {
+            ("404 Not Found", b"<Error><Code>NoSuchBucket</Code></Error>".to_vec())
+        }
         "PUT" => {
             let fails = name.contains("sets/log") && files.contains_key(FAILS_LOGS);
             files.insert(name, body);
