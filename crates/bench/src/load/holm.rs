@@ -33,6 +33,9 @@ macro_rules! path {
 const ATTEMPTS_MAX: u32 = 1000;
 const AGAIN: Duration = Duration::from_millis(5);
 
+/// Time limit for opening a stream to the leader of a shard.
+const CONNECT_TIME: Duration = Duration::from_secs(3);
+
 /// One HTTP/2 connection. Small calls share a stream on it, as in the client library.
 #[derive(Clone)]
 pub(crate) struct Connection {
@@ -154,8 +157,12 @@ impl Connection {
         if let Some(known) = streams.get(&host) {
             return Ok(known.clone());
         }
-        let http = Http::open(&host, self.certs.as_deref()).await;
-        let calls = http?.open_calls(path!("Calls")).await?;
+        let open = async {
+            Http::open(&host, self.certs.as_deref()).await?.open_calls(path!("Calls")).await
+        };
+        // Behind a balancer it may be out of reach. Its calls are then forwarded, as for a client.
+        let opened = tokio::time::timeout(CONNECT_TIME, open).await.ok().and_then(Result::ok);
+        let calls = opened.unwrap_or_else(|| self.calls.clone());
         streams.insert(host, calls.clone());
         Ok(calls)
     }
