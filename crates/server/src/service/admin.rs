@@ -217,7 +217,13 @@ impl Service {
             let ahead = quantity::show(ahead);
             let behind = format!("timestamps are {ahead} ahead of the system's clock");
             // After the observer, which sets the other problems.
-            status.problems.push(format!("{behind}, which was set back"));
+            status.problems.push(match self.host.node.get() {
+                None => format!("{behind}, which was set back"),
+                Some(_) => format!(
+                    "{behind}: each new leader begins up to 3s ahead, which passes by itself; if \
+                     leaders have not changed lately, compare the clocks of the nodes"
+                ),
+            });
         }
         status
     }
