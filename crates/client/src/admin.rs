@@ -89,13 +89,13 @@ impl Admin {
                 )));
             }
         };
-        let certs = options.certs.as_deref();
         let servers = addresses.into_iter().map(|address| {
-            let (timeout, is_known) = (CONNECT_TIMEOUT, Arc::default());
-            let connector = Connector { address: address.clone(), timeout, is_known };
-            let channel = channel(connector, certs, |endpoint| endpoint)?;
+            let (timeout, certs, is_known) =
+                (CONNECT_TIMEOUT, options.certs.clone(), Arc::default());
+            let connector = Connector { address: address.clone(), timeout, certs, is_known };
+            let channel = channel(connector, |endpoint| endpoint)?;
             let connection = Checked::new(channel, options);
-            Ok(Server { address, connection, is_encrypted: certs.is_some() })
+            Ok(Server { address, connection, is_encrypted: options.certs.is_some() })
         });
         Ok(Admin { servers: servers.collect::<Result<_>>()?, in_use: Arc::default() })
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 #[cfg(feature = "remote")]
 use protocol::local::LocalServer;
 #[cfg(feature = "remote")]
-use tls::{Pem, Role};
+use tls::ClientCerts;
 use types::Result;
 
 use crate::Database;
@@ -61,7 +61,7 @@ pub struct Options {
     pub(crate) connections: usize,
     pub(crate) observer: Option<Arc<dyn Observe>>,
     #[cfg(feature = "remote")]
-    pub(crate) certs: Option<Arc<Pem>>,
+    pub(crate) certs: Option<Arc<ClientCerts>>,
     #[cfg(feature = "remote")]
     pub(crate) session: Option<Arc<Session>>,
     /// The way to the first server, if it is in this process.
@@ -141,14 +141,15 @@ impl Options {
     }
 
     /// Encrypts connections to servers with the certificate in a folder: the files `ca.crt`,
-    /// `client.crt` and `client.key`, as `holm cert` creates them.
+    /// `client.crt` and `client.key`, as `holm cert` creates them. If they are replaced, new
+    /// connections use the new ones, unless the certificate has another name.
     ///
     /// # Errors
-    /// `Invalid` if a file cannot be read.
+    /// `Invalid` if a file cannot be used.
     #[cfg(feature = "remote")]
     pub fn certs(mut self, folder: impl AsRef<Path>) -> Result<Options> {
-        let pem = Pem::read(folder.as_ref(), Role::Client);
-        self.certs = Some(Arc::new(pem.map_err(|error| types::Error::Invalid(error.to_string()))?));
+        let certs = ClientCerts::open(folder.as_ref()).map(Arc::new);
+        self.certs = Some(certs.map_err(|error| types::Error::Invalid(error.to_string()))?);
         Ok(self)
     }
 

@@ -32,7 +32,7 @@ use ::env::Disk;
 use holm::Environment;
 use node::{Identity, Listening};
 use thiserror::Error;
-use tls::NodeCerts;
+use tls::{ClientCerts, NodeCerts};
 use tokio::sync::oneshot;
 
 use crate::Signals;
@@ -212,7 +212,12 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     let health = Arc::new(Health::new());
     health.set_starting(true);
     let certs = config.certs.as_deref().map(NodeCerts::open).transpose()?.map(Arc::new);
-    let telemetry = Arc::new(Telemetry::new(config.slow, health.clone(), certs.clone()));
+    let mut telemetry = Telemetry::new(config.slow, health.clone(), certs.clone());
+    // The work that needs them says so if they cannot be read.
+    let own_client =
+        config.certs.as_deref().filter(|_| config.etcd.is_some() || !config.backup.is_empty());
+    telemetry.own_client = own_client.and_then(|folder| ClientCerts::open(folder).ok());
+    let telemetry = Arc::new(telemetry);
     let mut options = ServerOptions::new().address(config.listen).observer(telemetry.clone());
     options.advertised = config.advertise.clone();
     options.certs = certs.clone();

@@ -1,6 +1,7 @@
 //! The socket of a connection, with TLS or without.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -27,7 +28,9 @@ impl Socket {
         match certs {
             None => Ok(Socket::Plain(stream)),
             Some(certs) => {
-                let accepted = TlsAcceptor::from(certs.server()).accept(stream).await?;
+                let from = stream.peer_addr()?;
+                let accepted = TlsAcceptor::from(certs.server()).accept(stream).await;
+                let accepted = accepted.inspect_err(|error| log_refusal(from, error))?;
                 Ok(Socket::Tls(Box::new(accepted)))
             }
         }
@@ -65,6 +68,15 @@ impl Socket {
                 Ok(Link::tls(to_std(stream)?, connection))
             }
         }
+    }
+}
+
+fn log_refusal(from: SocketAddr, error: &io::Error) {
+    static REFUSALS: tls::Refusals = tls::Refusals::new();
+    if let Some(error) = tls::refusal_of_client(error)
+        && let Some(left_out) = REFUSALS.count(std::time::Instant::now())
+    {
+        tracing::warn!(event = "handshake_failed", %from, error, left_out, "no connection by TLS");
     }
 }
 

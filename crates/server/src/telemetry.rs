@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use holm::{Db, Error, StorageError};
 use protocol::v1::StatusResponse;
-use tls::NodeCerts;
+use tls::{ClientCerts, NodeCerts};
 use tokio::task::JoinHandle;
 use tonic::Code;
 
@@ -42,6 +42,8 @@ pub(crate) struct Telemetry {
     pub(crate) slow: SlowLog,
     health: Arc<Health>,
     certs: Option<Arc<NodeCerts>>,
+    /// Those with which the server is a client of itself.
+    pub(crate) own_client: Option<ClientCerts>,
 }
 
 /// The data to check.
@@ -61,20 +63,31 @@ impl Telemetry {
         health: Arc<Health>,
         certs: Option<Arc<NodeCerts>>,
     ) -> Telemetry {
-        Telemetry { metrics: Metrics::new(), slow: SlowLog::new(slow_from), health, certs }
+        let (metrics, slow) = (Metrics::new(), SlowLog::new(slow_from));
+        Telemetry { metrics, slow, health, certs, own_client: None }
     }
 
     /// Returns how long the certificates can still be used; none without any.
     pub(crate) fn certificates_left(&self) -> Option<Duration> {
-        let ends = self.certs.as_ref()?.ends();
-        Some(ends.duration_since(SystemTime::now()).unwrap_or_default())
+        self.first_to_end().map(|(left, _)| left)
+    }
+
+    /// Returns the same, and a name for the certificate.
+    fn first_to_end(&self) -> Option<(Duration, &'static str)> {
+        let of_node = (self.certs.as_ref()?.ends(), "a certificate");
+        let of_client = self.own_client.as_ref().and_then(ClientCerts::ends);
+        let (ends, name) = match of_client.filter(|ends| *ends < of_node.0) {
+            Some(ends) => (ends, "client.crt, which the server needs for itself,"),
+            None => of_node,
+        };
+        Some((ends.duration_since(SystemTime::now()).unwrap_or_default(), name))
     }
 
     fn certificates(&self) -> Finding {
         if self.certs.as_ref().is_some_and(|certs| certs.has_ended()) {
             return Finding::Problem(format!("the certificate of this server has ended: {RENEW}"));
         }
-        self.certificates_left().map_or(Finding::Well, certificates)
+        self.first_to_end().map_or(Finding::Well, |(left, name)| certificates(left, name))
     }
 
     /// Checks the served data regularly, until there is none.
@@ -179,13 +192,13 @@ fn place(db: &Db) -> Finding {
     ))
 }
 
-fn certificates(left: Duration) -> Finding {
+fn certificates(left: Duration, name: &str) -> Finding {
     let days = left.as_secs() / 86_400;
     if days >= CERTIFICATE_DAYS_MIN {
         return Finding::Well;
     }
     let when = if left.is_zero() { "has ended".into() } else { format!("ends in {days} days") };
-    Finding::Warning(format!("a certificate {when}: {RENEW}"))
+    Finding::Warning(format!("{name} {when}: {RENEW}"))
 }
 
 fn space(disk: DiskSpace) -> Finding {
@@ -229,10 +242,10 @@ mod tests {
 
     #[test]
     fn a_certificate_is_renewed_in_time() {
-        let days = |days: u64| certificates(Duration::from_secs(days * 86_400 + 60));
+        let days = |days: u64| certificates(Duration::from_secs(days * 86_400 + 60), "one");
         assert_eq!(days(30), Finding::Well);
         assert!(days(29).text().unwrap().contains("ends in 29 days"));
-        assert!(certificates(Duration::ZERO).text().unwrap().contains("has ended"));
+        assert!(certificates(Duration::ZERO, "one").text().unwrap().contains("has ended"));
     }
 
     #[test]

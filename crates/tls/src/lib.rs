@@ -18,10 +18,12 @@
 
 #![forbid(unsafe_code)]
 
+mod client;
 mod create;
 #[cfg(feature = "password")]
 pub mod password;
 mod pem;
+mod refusals;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,8 +42,10 @@ use x509_parser::parse_x509_certificate;
 
 use crate::pem::{certificates, files};
 
+pub use client::ClientCerts;
 pub use create::{create_authority, create_client, create_client_in, create_node, create_node_in};
 pub use pem::{Pem, Role, read_certificates, read_identity};
+pub use refusals::{Refusals, refusal_of_client};
 pub use rustls;
 
 /// A name in the certificate of each node, and in no other.
@@ -122,7 +126,7 @@ impl NodeCerts {
     /// As [`NodeCerts::open`], and if other nodes with these authorities would refuse the
     /// certificate. The previous ones stay in use.
     pub fn refresh(&self) -> Result<bool, Error> {
-        if self.current.load().changed == changed(&self.folder) {
+        if self.current.load().changed == changed(&self.folder, Role::Node) {
             return Ok(false);
         }
         let mut new = Current::read(&self.folder)?;
@@ -170,7 +174,7 @@ impl NodeCerts {
 
 impl Current {
     fn read(folder: &Path) -> Result<Current, Error> {
-        let changed = changed(folder);
+        let changed = changed(folder, Role::Node);
         let pem = Pem::read(folder, Role::Node)?;
         let [authority_path, certificate_path, key_path] = files(folder, Role::Node);
         let key = || {
@@ -247,8 +251,8 @@ impl Current {
     }
 }
 
-fn changed(folder: &Path) -> Option<[SystemTime; 3]> {
-    let [a, b, c] = files(folder, Role::Node);
+fn changed(folder: &Path, role: Role) -> Option<[SystemTime; 3]> {
+    let [a, b, c] = files(folder, role);
     let changed = |path: PathBuf| path.metadata().and_then(|file| file.modified()).ok();
     Some([changed(a)?, changed(b)?, changed(c)?])
 }
@@ -268,14 +272,24 @@ pub fn is_node(chain: Option<&[CertificateDer<'_>]>) -> bool {
     verify_server_name(&certificate, &node_name()).is_ok()
 }
 
-/// Returns the name in the certificate of a client; none for a node.
+/// Returns the name in the certificate of a client, the first of several; none for a node.
 pub fn client_name(chain: Option<&[CertificateDer<'_>]>) -> Option<String> {
+    client_names(chain)?.into_iter().next()?
+}
+
+/// The same with the last of several names, which is the one that etcd takes.
+pub fn last_client_name(chain: Option<&[CertificateDer<'_>]>) -> Option<String> {
+    client_names(chain)?.pop()?
+}
+
+/// Returns the common names; `None` for each that is no text.
+fn client_names(chain: Option<&[CertificateDer<'_>]>) -> Option<Vec<Option<String>>> {
     if is_node(chain) {
         return None;
     }
     let (_, certificate) = parse_x509_certificate(chain?.first()?).ok()?;
-    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
-    Some(name.to_string())
+    let names = certificate.subject().iter_common_name();
+    Some(names.map(|name| name.as_str().ok().map(String::from)).collect())
 }
 
 /// Returns [`NODE_NAME`] in the type that TLS needs.
@@ -329,6 +343,18 @@ mod tests {
         assert!(certs.refresh().unwrap_err().to_string().contains("no certificate of a node"));
         assert!(!certs.pem().certificate.is_empty());
         std::fs::remove_dir_all(&folder).unwrap();
+    }
+
+    /// The API of etcd took `/CN=root/CN=app` for root, and etcd takes it for app.
+    #[test]
+    fn a_certificate_may_have_several_names() {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "root");
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "app");
+        let made = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let chain = [made.der().clone()];
+        let names = [client_name, last_client_name].map(|name| name(Some(&chain)).unwrap());
+        assert_eq!(names, ["root", "app"]);
     }
 
     #[test]

@@ -125,3 +125,25 @@ fn a_node_whose_certificate_has_ended_lets_others_lead() {
         assert_eq!(ask(&["put", key, "1"]).code, 0, "{key}");
     }
 }
+
+/// The API of etcd went on with the first ones, and its watches fell silent when those had ended.
+#[test]
+fn a_running_client_takes_renewed_certificates_and_a_refused_one_is_logged() {
+    let bed = Bed::new();
+    for folder in ["old", "new"] {
+        for arguments in [&["ca"][..], &["node", "127.0.0.1"], &["client"]] {
+            bed.ok(&[&["cert", "--certs", folder], arguments].concat());
+        }
+    }
+    assert!(bed.sh("cp new/ca.crt old/").status.success());
+    let mut served = node(&bed, "db", &["--certs", "new"]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let options = holm_client::Options::new().certs(bed.path.join("old")).unwrap();
+    let admin = holm_client::Admin::with(&served.url(), &options).unwrap();
+    assert!(runtime.block_on(admin.status()).is_err());
+    let logged = served.log_to("handshake_failed");
+    assert!(logged["error"].as_str().unwrap().contains("authority is not in ca.crt"), "{logged}");
+    assert!(bed.sh("mv old older; cp -r new old").status.success());
+    until_true("an answer", || runtime.block_on(admin.status()).is_ok());
+}

@@ -1,4 +1,5 @@
-//! Opens the sockets of a gRPC channel, and notes when one of them ends.
+//! Opens the sockets of a gRPC channel, with TLS if there are certificates, and notes when one of
+//! them ends.
 //!
 //! A channel connects again without a word. By then the address may belong to the server of another
 //! database, so the end of a socket has to be followed by a new greeting.
@@ -12,25 +13,36 @@ use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use tls::ClientCerts;
+use tls::rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 use tonic::codegen::http::Uri;
 use tonic::codegen::{Service, StdError};
 
 use super::socket::connect;
+
+/// A socket, with or without TLS.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+type Connection = TokioIo<Box<dyn Stream>>;
 
 /// Connects to one server.
 #[derive(Clone)]
 pub(crate) struct Connector {
     pub(crate) address: String,
     pub(crate) timeout: Duration,
+    pub(crate) certs: Option<Arc<ClientCerts>>,
     /// Cleared when a socket ends.
     pub(crate) is_known: Arc<AtomicBool>,
 }
 
 impl Connector {
-    async fn connect(self, uri: Uri) -> Result<TokioIo<Socket>, StdError> {
+    async fn connect(self, uri: Uri) -> Result<Connection, StdError> {
         // A URL of HTTP cannot express the interface of a link-local address.
         let stream = if self.address.contains('%') {
             timeout(self.timeout, connect(&self.address)).await.map_err(io::Error::from)??
@@ -38,17 +50,27 @@ impl Connector {
             let mut connector = HttpConnector::new();
             connector.enforce_http(false);
             connector.set_connect_timeout(Some(self.timeout));
-            connector.call(uri).await?.into_inner()
+            connector.call(uri.clone()).await?.into_inner()
         };
         stream.set_nodelay(true)?;
-        Ok(TokioIo::new(Socket { stream, is_known: self.is_known }))
+        let socket = Socket { stream, is_known: self.is_known };
+        let Some(certs) = self.certs else { return Ok(TokioIo::new(Box::new(socket))) };
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_string())?;
+        let handshake = TlsConnector::from(certs.config()).connect(name, socket);
+        let stream =
+            timeout(self.timeout, handshake).await.map_err(|_| "TLS handshake timeout")??;
+        if stream.get_ref().1.alpn_protocol().is_none() {
+            return Err("HTTP/2 was not negotiated".into());
+        }
+        Ok(TokioIo::new(Box::new(stream)))
     }
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Socket>;
+    type Response = Connection;
     type Error = StdError;
-    type Future = Pin<Box<dyn Future<Output = Result<TokioIo<Socket>, StdError>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Connection, StdError>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), StdError>> {
         Poll::Ready(Ok(()))
@@ -60,7 +82,7 @@ impl Service<Uri> for Connector {
 }
 
 /// An open connection.
-pub(crate) struct Socket {
+struct Socket {
     stream: TcpStream,
     is_known: Arc<AtomicBool>,
 }

@@ -19,9 +19,8 @@ use protocol::connect::FailTogether;
 use protocol::local::LocalServer;
 use protocol::small::{Alone, Answered, SmallCalls, read_answer};
 use protocol::v1::database_client::DatabaseClient;
-use tls::Pem;
 use tokio::time::Instant;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, Endpoint};
 use types::{Error, Result};
 
 use super::connector::Connector;
@@ -103,9 +102,9 @@ fn connection(
     options: &Options,
     ahead: u32,
 ) -> Result<Client> {
-    let (address, is_known) = (address.to_string(), is_known.clone());
-    let connector = Connector { address, timeout: options.connect_timeout, is_known };
-    let channel = channel(connector, options.certs.as_deref(), |endpoint| {
+    let (address, is_known, certs) = (address.to_string(), is_known.clone(), options.certs.clone());
+    let connector = Connector { address, timeout: options.connect_timeout, certs, is_known };
+    let channel = channel(connector, |endpoint| {
         endpoint
             .initial_stream_window_size(ahead)
             .initial_connection_window_size(CONNECTION_AHEAD_BYTES)
@@ -118,39 +117,18 @@ fn connection(
 ///
 /// # Errors
 /// `Invalid` for an invalid address.
-pub(crate) fn channel(
-    connector: Connector,
-    certs: Option<&Pem>,
-    set: impl Fn(Endpoint) -> Endpoint,
-) -> Result<Channel> {
+pub(crate) fn channel(connector: Connector, set: impl Fn(Endpoint) -> Endpoint) -> Result<Channel> {
     let address = connector.address.as_str();
     // The interface of a link-local address is only meaningful on this machine.
     let (host, zone) = address
         .split_once('%')
         .map_or((address, None), |(host, rest)| (host, rest.split_once(']').map(|(_, port)| port)));
     let authority = zone.map_or(host.to_string(), |port| format!("{host}]{port}"));
-    let scheme = if certs.is_some() { "https" } else { "http" };
-    let mut endpoint =
-        Endpoint::from_shared(format!("{scheme}://{authority}")).map_err(|error| {
-            Error::Invalid(format!("{address:?} is no address of a server: {error}"))
-        })?;
-    if let Some(Pem { authority, certificate, key }) = certs {
-        let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(authority))
-            .identity(Identity::from_pem(certificate, key))
-            .timeout(connector.timeout);
-        let tls = endpoint.tls_config(tls);
-        endpoint = tls.map_err(|error| {
-            // The error itself says "transport error".
-            let cause = std::error::Error::source(&error).unwrap_or(&error).to_string();
-            Error::Invalid(match cause.contains("UnsupportedCertVersion") {
-                true => "the client's certificate is of X.509 version 1: make it with extensions \
-                         (`openssl x509 -extfile`), or with `holm cert client`"
-                    .into(),
-                false => format!("the certificates: {cause}"),
-            })
-        })?;
-    }
+    let wrong = |error| Error::Invalid(format!("{address:?} is no address of a server: {error}"));
+    let endpoint = |scheme| Endpoint::from_shared(format!("{scheme}://{authority}")).map_err(wrong);
+    // The connector does the handshake, because the library would keep the first certificates.
+    let origin = endpoint(if connector.certs.is_some() { "https" } else { "http" })?.uri().clone();
+    let endpoint = endpoint("http")?.origin(origin);
     let endpoint = set(endpoint)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keep_alive_interval(PING_EVERY)
