@@ -1,8 +1,9 @@
 //! Connections: gRPC and JSON on one port, as clients of etcd expect.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Request, Response, header};
 use hyper::body::Incoming;
@@ -102,13 +103,27 @@ async fn welcome(stream: TcpStream, api: Api, certs: Option<Arc<NodeCerts>>) {
     };
     let mut config = (*certs.server()).clone();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let Ok(from) = stream.peer_addr() else { return };
     let accepting = TlsAcceptor::from(Arc::new(config)).accept(stream);
-    let Ok(Ok(stream)) = timeout(PATIENCE, accepting).await else { return };
+    let stream = match timeout(PATIENCE, accepting).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return log_refusal(from, &error),
+        Err(_) => return,
+    };
     let (_, connection) = stream.get_ref();
-    let name = tls::client_name(connection.peer_certificates()).map(Arc::from);
+    let name = tls::last_client_name(connection.peer_certificates()).map(Arc::from);
     match connection.alpn_protocol() {
         Some(b"h2") => http2::serve(stream, api, Peer { name }).await,
         _ => serve_http1(stream, api, Peer { name }).await,
+    }
+}
+
+fn log_refusal(from: SocketAddr, error: &std::io::Error) {
+    static REFUSALS: tls::Refusals = tls::Refusals::new();
+    if let Some(error) = tls::refusal_of_client(error)
+        && let Some(left_out) = REFUSALS.count(Instant::now())
+    {
+        warn!(event = "etcd_handshake_failed", %from, error, left_out, "no connection by TLS");
     }
 }
 

@@ -55,6 +55,7 @@ pub(crate) async fn probe(store: Store, feed: Feed) -> Option<Renewals> {
     let head = store.head(&now).await.ok()?;
     feed.notice(head);
     store.doubt_recovery(head);
+    (store.tell_guarded)(head.guarded);
     let has_leases = matches!(timeout(LOST_AFTER / 2, store.lease(&now, 0)).await, Ok(Ok(_)));
     let can_renew = has_leases && !store.was_full.swap(false, Ordering::Relaxed);
     Some(if can_renew && !head.is_as_imported() { Renewals::Here } else { Renewals::NotHere })

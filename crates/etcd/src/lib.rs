@@ -151,6 +151,8 @@ pub struct Server {
     pub recovery: LastRecovery,
     /// Opens its own copy of some keyspaces, given by name and number.
     pub last_state: Arc<OpenLastState>,
+    /// Is told twice a second whether clients of this API have to log in.
+    pub tell_guarded: Arc<dyn Fn(bool) + Send + Sync>,
     /// The calls that it ends before it stops.
     pub waiters: Waiters,
 }

@@ -8,7 +8,7 @@
 //! tokens of a user.
 
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -20,7 +20,7 @@ use crate::accounts::Accounts;
 use crate::connection::Peer;
 use crate::refusal::{self, Refusal};
 
-/// How long a token holds.
+/// How long a token holds for new calls.
 const TOKEN_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Passwords that are checked at once.
@@ -51,6 +51,9 @@ pub(crate) struct Client {
     pub(crate) token: Option<Arc<str>>,
     /// The name in its certificate.
     pub(crate) name: Option<Arc<str>>,
+    /// When the call with the token began, in seconds since 1970; `None` for now. Clients keep a
+    /// stream of renewals open for months, and cannot give it a new token.
+    pub(crate) shown_s: Option<u64>,
 }
 
 impl Caller {
@@ -58,7 +61,8 @@ impl Caller {
         let text = |name| request.metadata().get(name)?.to_str().ok();
         let token = text("token").or_else(|| text("authorization")).map(Arc::from);
         let name = request.extensions().get::<Peer>().and_then(|peer| peer.name.clone());
-        Caller::Client(Client { token, name })
+        let shown_s = token.is_some().then(now_s);
+        Caller::Client(Client { token, name, shown_s })
     }
 }
 
@@ -69,7 +73,8 @@ impl Client {
     /// If the client shows nothing, or a token that does not hold.
     pub(crate) fn user<'a>(&'a self, accounts: &'a Accounts) -> Result<&'a str, Refusal> {
         if let Some(token) = &self.token {
-            return read_token(accounts, token).ok_or(refusal::BAD_TOKEN);
+            let shown_s = self.shown_s.unwrap_or_else(now_s);
+            return read_token(accounts, token, shown_s).ok_or(refusal::BAD_TOKEN);
         }
         let name = self.name.as_deref().ok_or(refusal::USER_EMPTY)?;
         if accounts.users.contains_key(name) { Ok(name) } else { Err(refusal::DENIED) }
@@ -88,15 +93,15 @@ fn new_token(user: &str, hash: &str, time_s: u64) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(token)
 }
 
-/// Returns the user of a token, if it holds.
-fn read_token<'a>(accounts: &'a Accounts, token: &str) -> Option<&'a str> {
+/// Returns the user of a token, if it holds for a call that began at a time.
+fn read_token<'a>(accounts: &'a Accounts, token: &str, shown_s: u64) -> Option<&'a str> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
     let (time, rest) = bytes.split_first_chunk::<TIME_BYTES>()?;
     let (tag, name) = rest.split_first_chunk::<TAG_BYTES>()?;
     let (name, user) = accounts.users.get_key_value(std::str::from_utf8(name).ok()?)?;
     let key = Key::new(HMAC_SHA256, user.password.as_ref()?.as_bytes());
     verify(&key, &[&time[..], name.as_bytes()].concat(), tag).ok()?;
-    let age = now_s().saturating_sub(u64::from_be_bytes(*time));
+    let age = shown_s.saturating_sub(u64::from_be_bytes(*time));
     (age < TOKEN_TIME.as_secs()).then_some(name)
 }
 
@@ -112,6 +117,12 @@ pub(crate) async fn log_in(
     let check = move || {
         let known = accounts.users.get(&user).and_then(|user| user.password.as_deref());
         let is_right = tls::password::is_right(&password, known);
+        static REFUSALS: tls::Refusals = tls::Refusals::new();
+        if !is_right && let Some(left_out) = REFUSALS.count(Instant::now()) {
+            // An unknown name may be a password in the wrong place.
+            let user = if accounts.users.contains_key(&user) { &user } else { "" };
+            tracing::warn!(event = "etcd_login_refused", user, left_out, "wrong user or password");
+        }
         known.filter(|_| is_right).map(|hash| new_token(&user, hash, now_s()))
     };
     in_turn(check).await?.ok_or_else(|| refusal::WRONG_PASSWORD.into())
@@ -153,6 +164,9 @@ mod tests {
             Accounts { users: users.into(), ..Accounts::default() }
         };
         let accounts = with("hash");
+        fn read_token<'a>(accounts: &'a Accounts, token: &str) -> Option<&'a str> {
+            super::read_token(accounts, token, now_s())
+        }
         let token = new_token("ada", "hash", now_s());
         assert_eq!(read_token(&accounts, &token), Some("ada"));
         assert_eq!(read_token(&with("another"), &token), None);
@@ -160,6 +174,9 @@ mod tests {
         assert_eq!(read_token(&accounts, &new_token("eve", "hash", now_s())), None);
         let old = now_s() - TOKEN_TIME.as_secs();
         assert_eq!(read_token(&accounts, &new_token("ada", "hash", old)), None);
+        let token_then = Some(new_token("ada", "hash", old).into());
+        let stream = Client { token: token_then, name: None, shown_s: Some(old + 1) };
+        assert!(stream.user(&accounts).is_ok() && stream.user(&with("another")).is_err());
         let mut bytes = BASE64_URL_SAFE_NO_PAD.decode(&token).unwrap();
         bytes.truncate(TIME_BYTES + TAG_BYTES);
         bytes.extend_from_slice(b"bob");

@@ -91,6 +91,7 @@ impl Api {
         if let Some(server) = &server {
             store.recoveries = Some(Recoveries::new(server.recovery.clone()));
             store.allows_overwrites = server.allows_overwrites.clone();
+            store.tell_guarded = server.tell_guarded.clone();
         }
         store.note_recovery(is_older && store.was_served().await?).await?;
         store.join(&member).await?;

@@ -60,6 +60,8 @@ pub(crate) struct Store {
     pub(crate) recoveries: Option<Arc<Recoveries>>,
     /// As in [`crate::Server`].
     pub(crate) allows_overwrites: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// See [`crate::Server::tell_guarded`].
+    pub(crate) tell_guarded: Arc<dyn Fn(bool) + Send + Sync>,
 }
 
 impl Store {
@@ -93,6 +95,7 @@ impl Store {
             was_full: Arc::default(),
             recoveries: None,
             allows_overwrites: Arc::new(|| true),
+            tell_guarded: Arc::new(|_| ()),
             db,
         })
     }

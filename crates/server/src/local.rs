@@ -97,6 +97,11 @@ impl LocalCalls {
         self.health.set_failure(work, why);
     }
 
+    /// Returns true if the server is known to have no users.
+    pub fn lacks_users(&self) -> bool {
+        self.enter().is_some_and(|it| it.host.users.check_are_known().is_ok())
+    }
+
     /// Returns the number of this node in its cluster; 0 while it is in none.
     pub fn node(&self) -> u64 {
         self.target.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)

@@ -138,8 +138,12 @@ impl Etcd<'_> {
             let why = explain(cause, advice);
             return ImportError::Source(format!("etcd at {address}: the connection failed: {why}"));
         }
-        let lacks_user = what == Status::from(refusal::USER_EMPTY).message();
-        let advice = if lacks_user { ": set ETCDCTL_USER and ETCDCTL_PASSWORD" } else { "" };
+        let is = |refusal: refusal::Refusal| what == Status::from(refusal).message();
+        let advice = match () {
+            () if is(refusal::USER_EMPTY) => ": set ETCDCTL_USER and ETCDCTL_PASSWORD",
+            () if is(refusal::DENIED) => ": ETCDCTL_USER has to name a user who may read all keys",
+            () => "",
+        };
         ImportError::Source(format!("etcd at {address}: {what}{advice}"))
     }
 

@@ -193,7 +193,8 @@ async fn the_leader_checks_what_the_client_has_shown() {
         (Some("AAAA"), Some("root"), Err(Code::Unauthenticated)),
         (None, Some("root"), Ok(())),
     ] {
-        let client = Client { token: token.map(Arc::from), name: name.map(Arc::from) };
+        let client =
+            Client { token: token.map(Arc::from), name: name.map(Arc::from), shown_s: None };
         let outcome = pair.follower.ask(Caller::Client(client), Ask::Put(put("a", 0))).await;
         assert_eq!(outcome.map(drop).map_err(|status| status.code()), expected);
     }

@@ -23,6 +23,8 @@ struct Request {
     token: Option<String>,
     #[prost(string, optional, tag = "2")]
     name: Option<String>,
+    #[prost(uint64, optional, tag = "9")]
+    shown_s: Option<u64>,
     #[prost(oneof = "Wanted", tags = "3, 4, 5, 6, 7, 8")]
     wanted: Option<Wanted>,
 }
@@ -102,7 +104,7 @@ pub(super) fn has_form_for(Asked { caller, ask }: &Asked) -> bool {
 
 /// Returns `None` unless there is a [form](has_form_for) for it.
 pub(super) fn encode_request(Asked { caller, ask }: &Asked) -> Option<Bytes> {
-    let Caller::Client(Client { token, name }) = caller else { return None };
+    let Caller::Client(Client { token, name, shown_s }) = caller else { return None };
     let wanted = Some(match ask {
         Ask::Put(request) => Wanted::Put(request.clone()),
         Ask::Delete(request) => Wanted::Delete(request.clone()),
@@ -117,11 +119,11 @@ pub(super) fn encode_request(Asked { caller, ask }: &Asked) -> Option<Bytes> {
         | Ask::Reattached(_) => return None,
     });
     let [token, name] = [token, name].map(|text| text.as_deref().map(String::from));
-    Some(Request { token, name, wanted }.encode_to_vec().into())
+    Some(Request { token, name, shown_s: *shown_s, wanted }.encode_to_vec().into())
 }
 
 pub(super) fn decode_request(bytes: Bytes) -> Option<Asked> {
-    let Request { token, name, wanted } = Request::decode(bytes).ok()?;
+    let Request { token, name, shown_s, wanted } = Request::decode(bytes).ok()?;
     let ask = match wanted? {
         Wanted::Put(request) => checked(request, validate::put).map(Ask::Put)?,
         Wanted::Delete(request) => checked(request, validate::delete).map(Ask::Delete)?,
@@ -130,7 +132,7 @@ pub(super) fn decode_request(bytes: Bytes) -> Option<Asked> {
         Wanted::Revoke(id) => Ask::Revoke(id),
         Wanted::Renew(id) => Ask::Renew(id),
     };
-    let client = Client { token: token.map(Into::into), name: name.map(Into::into) };
+    let client = Client { token: token.map(Into::into), name: name.map(Into::into), shown_s };
     Some(Asked { caller: Caller::Client(client), ask })
 }
 

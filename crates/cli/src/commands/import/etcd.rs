@@ -110,6 +110,11 @@ fn tell(context: &mut Context, imported: Imported, is_running: bool) -> Result {
         line.push_str(&format!(", and deleted {} that etcd does not have", count(deleted, "key")));
     }
     context.output.line(&line)?;
+    if !is_continued {
+        context
+            .output
+            .line("users are not imported: if etcd has any, add them and `etcdctl auth enable`")?;
+    }
     if is_running {
         let more = "run this again for what changes meanwhile; the last time while nothing writes \
                     to etcd, then point its clients at `holm start --etcd`";

@@ -6,6 +6,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -163,6 +164,7 @@ async fn attempt(
         term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
         allows_overwrites: Arc::new(move || upgraded.allows_etcd_overwrites()),
+        tell_guarded: Arc::new(warn_of_open_port(listen, calls.clone())),
         peers: Arc::new(Nodes(calls.clone())),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
@@ -173,6 +175,27 @@ async fn attempt(
     };
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
+}
+
+/// Returns what has the status warn while the server's own port leads past the users of this API.
+fn warn_of_open_port(listen: SocketAddr, calls: LocalCalls) -> impl Fn(bool) {
+    let was_open = AtomicBool::new(false);
+    move |is_guarded| {
+        let is_open = is_guarded && !listen.ip().is_loopback() && calls.lacks_users();
+        if was_open.swap(is_open, Ordering::Relaxed) == is_open {
+            return;
+        }
+        let what = format!(
+            "the API of etcd has users and Holm has none, so each client can read and write all \
+             its rows at port {}: `holm user add`, then restart with HOLM_USER and \
+             HOLM_PASSWORD_FILE",
+            listen.port()
+        );
+        if is_open {
+            warn!(event = "etcd_rows_open", "{what}");
+        }
+        calls.set_failure("etcd_users", is_open.then_some(what));
+    }
 }
 
 /// The way between the nodes, for their servers of this API.
