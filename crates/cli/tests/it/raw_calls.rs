@@ -385,3 +385,64 @@ fn a_watch_can_be_resumed_if_another_node_dies() {
         }
     });
 }
+
+/// They stayed for their lease, although the transaction had ended.
+#[test]
+fn locks_end_with_a_commit_whose_call_was_given_up_and_with_a_settled_transaction() {
+    let bed = Bed::new();
+    let nodes = three_with_shards(&bed, &["h", "q"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let address = Endpoint::from_shared(format!("http://{}", nodes[0].address)).unwrap();
+        let channel = address.connect().await.unwrap();
+        let mut client = DatabaseClient::new(channel.clone());
+        let mut cut = 0;
+        for nonce in 0..1000 {
+            let id = Some(v1::TxnId { start: now(&mut client).await, home: 7, nonce });
+            let keys = ["i", "r"].map(|key| format!("{key}{nonce}").into()).to_vec();
+            let locked = vec![v1::Keys { keyspace: "default".into(), keys: keys.clone() }];
+            let lock = v1::LockKeysRequest { id, keys: locked, ..Default::default() };
+            let Ok(_) = client.lock_keys(lock).await else { continue };
+            if cut == 3 {
+                let settle =
+                    v1::TransactionStatusRequest { id, settle: true, ..Default::default() };
+                patiently(async || client.transaction_status(settle.clone()).await).await.unwrap();
+                return until_unlocked(&channel, id).await;
+            }
+            let writes =
+                keys.iter().map(|key| v1::Write { key: key.clone(), value: Some("1".into()) });
+            let writes =
+                vec![v1::WriteSet { keyspace: "default".into(), writes: writes.collect() }];
+            let commit = v1::CommitRequest { id, writes, has_locks: true, ..Default::default() };
+            if timeout(Duration::from_millis(nonce % 8), client.commit(commit)).await.is_ok() {
+                continue;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let (keyspace, key) = ("default".into(), keys[0].clone());
+            let get = v1::GetRequest { keyspace, key, ..Default::default() };
+            let found = patiently(async || client.get(get.clone()).await).await.unwrap();
+            if found.get_ref().value.is_some() {
+                until_unlocked(&channel, id).await;
+                cut += 1;
+            }
+        }
+        panic!("only {cut} calls were given up in time");
+    });
+}
+
+/// Waits until a transaction has no locks, and keeps its lease from ending meanwhile.
+async fn until_unlocked(channel: &Channel, id: Option<v1::TxnId>) {
+    let transactions = vec![v1::LiveTransaction { id, read_ts: id.unwrap().start }];
+    let alive = v1::KeepAliveRequest { transactions, ..Default::default() };
+    let has_locks = async || {
+        DatabaseClient::new(channel.clone()).keep_alive(alive.clone()).await?;
+        let mut cluster = ClusterClient::new(channel.clone());
+        let listed = cluster.transactions(v1::TransactionsRequest::default()).await?.into_inner();
+        Ok(listed.transactions.iter().any(|it| it.id == id && it.locks > 0))
+    };
+    let ended = async {
+        while patiently(has_locks).await.unwrap() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, ended).await.expect("it has its locks");
+}

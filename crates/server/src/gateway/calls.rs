@@ -399,7 +399,12 @@ impl Database for Gateway {
         }
         let anchor = anchor.map(|anchor| (&*anchor.keyspace, &anchor.key[..]));
         let shard = self.touched(&[], anchor.into_iter().collect()).await?.only()?;
-        self.ask(shard, &head, asked).await
+        let answer = self.ask(shard, &head, asked).await?;
+        if answer.get_ref().state() != transaction_status_response::State::Open {
+            // Other transactions may wait for the locks of a finished one, in any shard.
+            self.release(txn_id(Some(id)));
+        }
+        Ok(answer)
     }
 
     type WatchStream = Messages<WatchResponse>;

@@ -59,7 +59,7 @@ impl Lockers {
         self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn remove(&self, id: &TxnId) -> bool {
+    pub(super) fn remove(&self, id: &TxnId) -> bool {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(id).is_some()
     }
 }

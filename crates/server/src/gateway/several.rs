@@ -1,5 +1,6 @@
 //! Commits in several shards. The nodes drive them among themselves ([`node::WideCommit`]).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use node::{Awaited, WideCommit, WideOutcome};
 use protocol::anchor::of_writes;
 use protocol::error::{in_shard, to_status};
 use protocol::v1;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Response, Status};
@@ -227,14 +229,15 @@ impl Gateway {
             Box::pin(self.check_all_answer(&commit)).await?;
         }
         let keys: Vec<KeyRange> = shards.iter().map(|shard| shard.keys.clone()).collect();
-        let (tell, mut told) = oneshot::channel();
-        // The caller may have stopped waiting.
+        let (tell, told) = oneshot::channel();
         let id = commit.id;
+        let mut driven = Driven { gateway: self, shards, id, told: Some(told) };
+        // The process may be ending.
         self.node.commit_widely(commit, &keys, move |outcome| _ = tell.send(outcome));
         let mut awaited = None;
         let outcome = loop {
-            match timeout(SLOW, &mut told).await {
-                Ok(outcome) => break outcome.unwrap_or(WideOutcome::Unknown),
+            match timeout(SLOW, driven.outcome()).await {
+                Ok(outcome) => break outcome,
                 Err(_) => {
                     self.map.doubt_ways(shards);
                     awaited = self.awaited_by(id).await.or(awaited);
@@ -353,6 +356,41 @@ impl Gateway {
     }
 }
 
+/// A commit that the nodes drive. It goes on if its call is dropped, and ends its locks then, too.
+struct Driven<'g> {
+    gateway: &'g Gateway,
+    shards: &'g [&'g Shard],
+    id: TxnId,
+    /// `None` once the call has the outcome.
+    told: Option<oneshot::Receiver<WideOutcome>>,
+}
+
+impl Driven<'_> {
+    async fn outcome(&mut self) -> WideOutcome {
+        let Some(told) = &mut self.told else { return WideOutcome::Unknown };
+        let outcome = told.await.unwrap_or(WideOutcome::Unknown);
+        self.told = None;
+        outcome
+    }
+}
+
+impl Drop for Driven<'_> {
+    fn drop(&mut self) {
+        let (Some(told), Ok(runtime)) = (self.told.take(), Handle::try_current()) else { return };
+        let numbers = self.shards.iter().map(|shard| shard.place.shard).collect();
+        // Not the gateway, which would keep a node from stopping while the commit waits.
+        let (host, id) = (Arc::downgrade(&self.gateway.host), self.id);
+        runtime.spawn(async move {
+            if matches!(told.await, Ok(WideOutcome::Committed(_) | WideOutcome::Failed(_)))
+                && let Some(gateway) = host.upgrade().and_then(|host| host.gateway())
+                && gateway.lockers.remove(&id)
+            {
+                gateway.roll_back_in(numbers, id);
+            }
+        });
+    }
+}
+
 /// Returns the engine's key, if it and the value have allowed sizes.
 pub(super) fn engine_key(id: KeyspaceId, key: &[u8], value: Option<&Bytes>) -> Answered<Bytes> {
     let key = Bytes::from(id.encode(key));
@@ -365,6 +403,6 @@ pub(super) fn txn_id(id: Option<v1::TxnId>) -> TxnId {
     TxnId { start: Timestamp::from_raw(start), home, nonce }
 }
 
-pub(super) fn label(label: String) -> Option<std::sync::Arc<str>> {
+pub(super) fn label(label: String) -> Option<Arc<str>> {
     Some(label).filter(|label| !label.is_empty()).map(Into::into)
 }

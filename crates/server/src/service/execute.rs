@@ -106,6 +106,8 @@ impl Service {
         let is_named = request.id.is_some() || request.operations.iter().any(writes);
         let id = is_named.then(|| txn_id(request.id)).transpose()?;
         let anchor = anchor(&self.db, request.anchored, of_operations(&request.operations))?;
+        // It would wait for the locks that were taken under its id.
+        drop(id.and_then(|id| self.sessions.end(&id)));
         let mut builder = self.transaction(id, &request.label).anchor(anchor.as_ref());
         if let Some(durability) = durability(request.durability) {
             builder = builder.durability(durability);

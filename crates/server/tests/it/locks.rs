@@ -45,6 +45,22 @@ async fn a_lock_is_held_until_its_transaction_commits() {
     assert_eq!(world.server.holding().sessions, 0);
 }
 
+/// It waited for them until their lease had ended.
+#[tokio::test(start_paused = true)]
+async fn operations_end_the_locks_that_were_taken_under_their_id() {
+    let _still = stand_still();
+    let world = World::new().await;
+    let (mut client, id) = (world.client.clone(), world.id());
+    client.lock_keys(lock(id, &["a"])).await.unwrap();
+    let put = operation::Action::Put(Write { key: bytes("a"), value: Some(bytes("1")) });
+    let operations = vec![Operation { keyspace: "k".into(), action: Some(put) }];
+    let asked = ExecuteRequest { id, operations, ..Default::default() };
+    let executed = tokio::spawn(async move { client.execute(asked).await });
+    until(|| executed.is_finished() || world.server.holding().lock_waits > 0).await;
+    assert_eq!(world.server.holding().sessions, 0);
+    executed.await.unwrap().unwrap();
+}
+
 /// A commit in several shards fetched the old values of the keys that it only locked.
 #[tokio::test(start_paused = true)]
 async fn keys_can_be_locked_without_their_values() {
