@@ -55,7 +55,7 @@ const TURN_ITEMS: u64 = 256;
 /// As how many of those a scan counts by itself, since it may look into many shards and buckets.
 const SCAN_ITEMS: u64 = 32;
 
-/// Larger values are not kept: they would take the memory that the answer needs for them.
+/// Larger values are kept only while memory is spare, because the answer needs some for them, too.
 const BYTES_AHEAD_MAX: usize = 1 << 20;
 
 /// Fewer keys are read one by one: single reads share a stream between the nodes, which is cheaper.
@@ -369,6 +369,7 @@ fn has_committed(status: &Status, ts: Timestamp) -> Status {
     match cause {
         // The client asks again, as after a lost answer.
         Error::Busy { .. } | Error::Unreachable { .. } => {
+            let cause = status.message();
             Status::unavailable(format!("committed at {ts}, ask again for the answer: {cause}"))
         }
         cause => to_status(&answer_lost(ts, &cause)),
@@ -408,8 +409,11 @@ impl Steps<'_> {
         let asked = v1::BatchGetRequest { route: None, keys: sets, read_ts: self.read_ts.raw() };
         let values = self.gateway.batch_get(self.head.with(asked)).await.ok()?.into_inner().values;
         let bytes = values.iter().filter_map(|it| it.value.as_ref()).map(Bytes::len).sum();
-        let bytes = Some(bytes).filter(|bytes| *bytes <= BYTES_AHEAD_MAX)?;
-        let room = self.gateway.host.semaphores.response_bytes.enter(bytes).ok()?;
+        let memory = &self.gateway.host.semaphores.response_bytes;
+        let room = match bytes {
+            ..=BYTES_AHEAD_MAX => memory.enter(bytes).ok()?,
+            _ => memory.enter_if_spare(bytes)?,
+        };
         Some((engine_keys.into_iter().zip(values.into_iter().map(|it| it.value)).collect(), room))
     }
 
