@@ -109,7 +109,7 @@ impl Backups {
             return Ok(found);
         }
         // A missing bucket looks like a missing file, until it is listed.
-        place.is_empty().await?;
+        place.any_name().await?;
         invalid(format!("{}: there are no backups here", place.name()))
     }
 
@@ -131,9 +131,10 @@ impl Backups {
             Ok(found) => return Ok(found),
             Err(key) => key,
         };
-        if !place.is_empty().await? {
+        if let Some(other) = place.any_name().await? {
             return invalid(format!(
-                "{}: there is something else here: name a place that is empty or not there",
+                "{}: there is something else here, {other:?}: name a place that is empty or not \
+                 there",
                 place.name()
             ));
         }

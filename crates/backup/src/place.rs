@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;
+use std::future::ready;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Once};
@@ -317,12 +318,22 @@ impl Place {
         }
     }
 
-    /// Returns true if there are no files, except for what a new file system has.
-    pub(crate) async fn is_empty(&self) -> Result<bool> {
-        let found = self.ask(|| self.store.list_with_delimiter(Some(&self.within))).await;
-        let found = found.map_err(|error| told(&self.name, &error))?;
-        let is_usual = |path: &Path| path.filename() == Some("lost+found");
-        Ok(found.objects.is_empty() && found.common_prefixes.iter().all(is_usual))
+    /// Returns the name of something that is here, except for what a new file system has.
+    pub(crate) async fn any_name(&self) -> Result<Option<String>> {
+        let found = match self.directory {
+            Some(_) => self.store.list_with_delimiter(Some(&self.within)).await.map(|found| {
+                let files = found.objects.into_iter().map(|file| file.location);
+                files.chain(found.common_prefixes).find(|it| it.filename() != Some("lost+found"))
+            }),
+            // A folder of a store is an empty object, or a name that may outlast its objects.
+            None => {
+                let files =
+                    || self.store.list(Some(&self.within)).try_filter(|it| ready(it.size > 0));
+                let first = self.ask(|| async { files().try_next().await }).await;
+                first.map(|file| file.map(|file| file.location))
+            }
+        };
+        Ok(found.map_err(|error| told(&self.name, &error))?.map(|path| path.to_string()))
     }
 
     /// Deletes what is left of files in a directory that were never whole. They have a number sign

@@ -252,6 +252,12 @@ fn an_object_store_may_be_slow_and_fail() {
     assert!(code == 0 && said.contains("7 backups deleted"), "{said}");
     let (code, said) = holm("backup list s3://bucket/other");
     assert!(code == 1 && said.contains("there are no backups here"), "{said}");
+    // As "Create folder" in the console of a store leaves it.
+    store.files.lock().unwrap().insert("made/".into(), Vec::new());
+    let (code, said) = holm("backup s3://bucket/made");
+    assert!(code == 0, "{said}");
+    let (code, said) = holm("backup s3://bucket");
+    assert!(code == 1 && said.contains("something else here, \"folder/"), "{said}");
     let (code, said) = holm("backup list s3://basket/folder");
     assert!(code != 0 && said.contains("NoSuchBucket"), "{said}");
     let files = store.files.lock().unwrap();
