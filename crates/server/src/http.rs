@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -29,7 +29,7 @@ use tls::NodeCerts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::socket::is_local;
@@ -45,6 +45,10 @@ const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum life of a connection. A client that needs more time reconnects.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Age of a connection from which on its next answer is the last, and says so. Otherwise the limit
+/// would cut a request of a client that keeps its connection.
+const KEPT_ALIVE_TIME: Duration = Duration::from_secs(30);
 
 /// Pause after the system refused to accept a connection, usually because of too many open files.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
@@ -146,7 +150,14 @@ pub(crate) async fn serve(
         open.push_back(tokio::spawn(async move {
             let greeted = timeout(HEAD_TIME_MAX, greet(stream, certs.as_deref())).await;
             let Ok(Ok((stream, origin))) = greeted else { return };
-            let answer = service_fn(|request| answer(&*pages, request, origin));
+            let (pages, last_from) = (&*pages, Instant::now() + KEPT_ALIVE_TIME);
+            let answer = service_fn(|request| async move {
+                let Ok(mut response) = answer(pages, request, origin).await;
+                if Instant::now() >= last_from {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
+            });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_TIME_MAX)

@@ -492,6 +492,8 @@ function phases(slow) {
 
 const ending = (seconds) => (seconds === null ? "never" : `in ${span(seconds)}`);
 
+const figure = (text) => (node) => (node.has_figures ? text(node) : "?");
+
 const nodes = new Table("nodes", "Nodes", [
   { name: "Node", text: nameOfNode, width: "22%", narrow: "42%" },
   {
@@ -502,7 +504,7 @@ const nodes = new Table("nodes", "Nodes", [
   { name: "Role", text: roleOfNode, isWide: true },
   {
     name: "Shards",
-    text: (node) => (node.node ? `${node.shards}, leads ${node.shards_led}` : "–"),
+    text: figure((node) => (node.node ? `${node.shards}, leads ${node.shards_led}` : "–")),
     by: (node) => node.shards,
     isNumber: true,
     isWide: true,
@@ -510,7 +512,7 @@ const nodes = new Table("nodes", "Nodes", [
   },
   {
     name: "Size",
-    text: (node) => bytes(node.bytes),
+    text: figure((node) => bytes(node.bytes)),
     by: (node) => node.bytes,
     isNumber: true,
     isWide: true,
@@ -518,7 +520,7 @@ const nodes = new Table("nodes", "Nodes", [
   },
   {
     name: "Calls/s",
-    text: (node) => grouped.format(node.calls_per_s),
+    text: figure((node) => grouped.format(node.calls_per_s)),
     by: (node) => node.calls_per_s,
     isNumber: true,
     width: "6.5rem",
@@ -615,7 +617,7 @@ const keyspaces = new Table(
 );
 
 const backups = new Table("past", "Backups", [
-  { name: "Place of backups", text: (it) => it.place },
+  { name: "Id of the place", text: (it) => it.place },
   { name: "Last backup", text: (it) => ago(it.age_s), width: "9.5rem", narrow: "6.5rem" },
   {
     name: "Changes kept",
@@ -756,7 +758,9 @@ function showFailure(what) {
 }
 
 async function ask() {
-  const answer = await fetch("console.json", { signal: AbortSignal.timeout(PATIENCE_MS) });
+  // Browsers refuse a relative address if that of the page has a password.
+  const address = new URL("console.json", location.origin + location.pathname);
+  const answer = await fetch(address, { signal: AbortSignal.timeout(PATIENCE_MS) });
   if (answer.ok) return answer.json();
   const refusal = new Error((await answer.text()).trim());
   refusal.isFinal = [401, 403].includes(answer.status);

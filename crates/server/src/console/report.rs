@@ -152,6 +152,8 @@ struct Node<'k> {
     is_there: bool,
     /// False if `is_there` is a guess: only a leader hears from all nodes.
     is_known: bool,
+    /// False without a leader: the figures below then lack shards.
+    has_figures: bool,
     silent_s: u64,
     behind: u64,
     gets_data: bool,
@@ -420,6 +422,7 @@ fn nodes<'k>(known: &Known, members: &'k v1::MembersResponse) -> Vec<Node<'k>> {
             votes: member.votes,
             is_there: member.is_there,
             is_known: members.leader != 0 || member.node == own || !member.is_there,
+            has_figures: known.node.is_none() || members.leader != 0,
             silent_s: member.silent_ms / 1000,
             behind: member.behind,
             gets_data: member.gets_data,

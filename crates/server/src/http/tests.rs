@@ -75,6 +75,26 @@ async fn whoever_says_nothing_has_to_go() {
     assert!(begun.elapsed() <= CONNECTION_TIME_MAX + Duration::from_secs(1));
 }
 
+/// A collector that asked each second lost a sample each minute.
+#[tokio::test]
+async fn a_connection_that_is_kept_is_told_of_its_end() {
+    let mut stream = TcpStream::connect(start().await).await.unwrap();
+    for _ in 0..CONNECTION_TIME_MAX.as_secs() {
+        stream.write_all(b"GET /hello?x HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+        let mut answer = Vec::new();
+        while !answer.ends_with(b"hello x") {
+            answer.push(stream.read_u8().await.unwrap());
+        }
+        if String::from_utf8(answer).unwrap().contains("connection: close") {
+            return;
+        }
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        tokio::time::resume();
+    }
+    panic!("no answer was the last");
+}
+
 #[tokio::test]
 async fn idle_connections_keep_no_probe_out() {
     let address = start().await;

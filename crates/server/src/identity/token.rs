@@ -33,7 +33,10 @@ pub(super) fn sign(table: &Table, user: &str, until_ms: u64) -> Option<String> {
 /// `Unauthenticated`.
 pub(super) fn read(table: &Table, header: &HeaderValue, now_ms: u64) -> Result<Caller, Status> {
     let wrong = || ended("the token is wrong, or was ended by a new password: log in again");
-    let text = header.to_str().ok().and_then(|text| text.strip_prefix(BEARER)).ok_or_else(wrong)?;
+    let parts = header.to_str().ok().and_then(|text| text.split_at_checked(BEARER.len()));
+    // RFC 9110 §11.1.
+    let (_, text) =
+        parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER)).ok_or_else(wrong)?;
     let (signed, tag) = text.rsplit_once(':').ok_or_else(wrong)?;
     let (name, until_ms) = signed.rsplit_once(':').ok_or_else(wrong)?;
     let until_ms = until_ms.parse().map_err(|_| wrong())?;
