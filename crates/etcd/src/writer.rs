@@ -92,11 +92,20 @@ impl Request {
     }
 
     /// Returns false for a write whose client has given up. After an outage it would come minutes
-    /// late, and undo what was written at other servers. A lease may have ended in part.
+    /// late, and undo what was written at other servers.
     fn is_wanted(&self) -> bool {
-        let is_write =
-            matches!(self.asked.ask, Ask::Put(_) | Ask::Delete(_) | Ask::Txn(_) | Ask::Renew(_));
-        !is_write || self.client.strong_count() > 0
+        match self.asked.ask {
+            // A lease may have ended in part.
+            Ask::Revoke(_) | Ask::Expire { .. } => true,
+            // These undo nothing.
+            Ask::Compact(_) | Ask::Reattach { .. } | Ask::Reattached(_) => true,
+            Ask::Put(_)
+            | Ask::Delete(_)
+            | Ask::Txn(_)
+            | Ask::Renew(_)
+            | Ask::Grant { .. }
+            | Ask::Change(_) => self.client.strong_count() > 0,
+        }
     }
 }
 

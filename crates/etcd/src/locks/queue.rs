@@ -37,6 +37,9 @@ pub(super) struct Queue {
     reads: AtomicU64,
     /// The number and the result of the last one. Locked during a read.
     last: tokio::sync::Mutex<(u64, Result<Arc<Order>, Status>)>,
+    /// Keys that only calls without an answer have put, all at this server, and the revision of the
+    /// last of those puts.
+    unanswered: Mutex<HashMap<Vec<u8>, i64>>,
 }
 
 /// The keys of a queue at a revision.
@@ -58,6 +61,7 @@ impl Queues {
                 since: Instant::now(),
                 reads: AtomicU64::new(0),
                 last: (0, Ok(Arc::default())).into(),
+                unanswered: Mutex::default(),
             });
             all.insert(name.to_vec(), Arc::downgrade(&queue));
             queue
@@ -84,9 +88,27 @@ impl Queue {
                 places: found.kvs.iter().map(|row| row.key.clone()).zip(0..).collect(),
                 rows: found.kvs,
             });
+            if let Ok(Order { revision, places, .. }) = &order {
+                self.unanswered().retain(|key, put| *put > *revision || places.contains_key(key));
+            }
             *last = (number, order.map(Arc::new));
         }
         last.1.clone()
+    }
+
+    /// Records that a call has ended without an answer, with the revision of its put and of the one
+    /// before. Returns true if the same holds for all calls that have put this key.
+    pub(super) fn give_up(&self, key: &[u8], put: i64, before: Option<i64>) -> bool {
+        let mut unanswered = self.unanswered();
+        let are_all = before.is_none_or(|before| unanswered.get(key) == Some(&before));
+        if are_all {
+            unanswered.insert(key.to_vec(), put);
+        }
+        are_all
+    }
+
+    fn unanswered(&self) -> MutexGuard<'_, HashMap<Vec<u8>, i64>> {
+        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn reads(&self) -> u64 {

@@ -38,3 +38,22 @@ async fn waiters_share_their_reads_and_leave_no_keys_when_the_server_stops() {
     drop(queue);
     assert!(api.queues.lock().is_empty());
 }
+
+/// The second call took the first one for the holder, and the lock was held without a client.
+#[tokio::test]
+async fn the_key_of_several_calls_stays_only_if_one_has_had_an_answer() {
+    for is_answered in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let api = open(Database::open(directory.path().to_str().unwrap()).await.unwrap(), 1).await;
+        api.writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+        let mut first = api.take_part(Caller::Server, b"l", 7, b"").await.unwrap();
+        let second = api.take_part(Caller::Server, b"l", 7, b"").await.unwrap();
+        if is_answered {
+            first.wait_for_turn().await.unwrap();
+        }
+        drop((first, second));
+        api.waiters.end().await;
+        let left = api.read(&Caller::Server, &oldest_of(b"l")).await.unwrap();
+        assert_eq!(left.count, i64::from(is_answered));
+    }
+}

@@ -46,6 +46,8 @@ pub(super) struct Part {
     pub(super) lease: i64,
     /// The revision of the caller's put. Another call with the same lease has the same key.
     claim: i64,
+    /// That of the put before, if the key was there.
+    claim_before: Option<i64>,
     /// [`Waiters::end`] waits until this is dropped.
     is_stopping: watch::Receiver<bool>,
 }
@@ -88,8 +90,9 @@ impl Api {
                 return Err(refusal::STOPPED.into());
             };
             let claim = done.header.map_or(0, |header| header.revision);
+            let claim_before = done.prev_kv.map(|row| row.mod_revision);
             Ok(Queued {
-                part: Part { api, queue, key, lease, claim, is_stopping },
+                part: Part { api, queue, key, lease, claim, claim_before, is_stopping },
                 has_turn: false,
             })
         });
@@ -156,13 +159,14 @@ impl Part {
     }
 
     /// Deletes a key whose caller does not wait any more, unless another call with the same lease
-    /// may have got the turn with it. Returns false if the holder has changed meanwhile.
-    async fn leave(&self) -> Result<bool, Status> {
+    /// may have got the turn with it. `is_unclaimed` says that none has. Returns false if the holder
+    /// has changed meanwhile.
+    async fn leave(&self, is_unclaimed: bool) -> Result<bool, Status> {
         let (key, claim) = (self.key.clone(), self.claim);
         let order = self.queue.read(&self.api).await?;
-        // A key that an earlier call has put is deleted only while another one has the turn.
+        // Otherwise it is deleted only while another one has the turn.
         let stays = match order.up_to(&key) {
-            [.., own] if own.create_revision == claim => own,
+            [.., own] if is_unclaimed => own,
             [] | [_] => return Ok(true),
             [holder, ..] => holder,
         };
@@ -190,10 +194,11 @@ impl Drop for Queued {
     fn drop(&mut self) {
         let (Ok(runtime), false) = (Handle::try_current(), self.has_turn) else { return };
         let mut part = self.part.clone();
+        let is_unclaimed = part.queue.give_up(&part.key, part.claim, part.claim_before);
         runtime.spawn(async move {
             // The caller may have given up for an outage that is not over.
             for _ in 0..LEAVING_ATTEMPTS {
-                match part.leave().await {
+                match part.leave(is_unclaimed).await {
                     Ok(false) => {}
                     Err(status) if status.code() == Code::Unavailable => {
                         sleep(AGAIN_AFTER).await;

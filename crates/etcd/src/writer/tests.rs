@@ -214,9 +214,15 @@ async fn the_line_leaves_the_row_of_an_import() {
 #[tokio::test]
 async fn a_write_whose_client_has_given_up_is_left_out() {
     let (_directory, store, writer) = start().await;
-    assert!(writer.ask(Caller::Server, put("a", 0)).now_or_never().is_none());
+    // A late change of rights undid a later one.
+    let change = Ask::Change(crate::accounts::Change::AddRole("admin".into()));
+    for ask in [put("a", 0), Ask::Grant { id: 7, ttl: 60 }, change] {
+        assert!(writer.ask(Caller::Server, ask).now_or_never().is_none());
+    }
     writer.ask(Caller::Server, put("b", 0)).await.unwrap();
     let now = store.db.snapshot().await.unwrap();
+    assert!(store.lease(&now, 7).await.unwrap().is_none());
+    assert!(store.accounts(&now).await.unwrap().roles.is_empty());
     assert!(store.record(&now, b"a").await.unwrap().is_none());
 }
 
