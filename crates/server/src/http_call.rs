@@ -414,8 +414,13 @@ fn answered(
     let Some(deadline) = deadline else { return Poll::Pending };
     ready!(deadline.as_mut().poll(cx));
     give_up(answer);
+    Poll::Ready(refuse(&too_late(), host))
+}
+
+/// Returns the status of a call whose deadline has passed.
+pub(crate) fn too_late() -> Status {
     let what = "the call took longer than its client would wait: a commit may take place yet";
-    Poll::Ready(refuse(&Status::deadline_exceeded(what), host))
+    Status::deadline_exceeded(what)
 }
 
 /// Drops a call whose deadline has passed, so that the metrics count it as such.

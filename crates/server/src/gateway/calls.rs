@@ -17,6 +17,7 @@ use tokio_stream::Empty;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::asked::Messages;
+use super::locks::Unanswered;
 use super::map::Touched;
 use super::rows::{Parts, part};
 use super::several::txn_id;
@@ -303,7 +304,12 @@ impl Database for Gateway {
             [shard] if self.records_in(shard, asked.id.as_ref(), asked.anchored)? => {
                 self.execute_in_one(shard, &head, asked).await
             }
-            _ => self.execute_in(&shards, &head, asked).await,
+            _ => {
+                let unanswered = Unanswered::new(self, asked.id);
+                let answer = self.execute_in(&shards, &head, asked).await;
+                unanswered.end();
+                answer
+            }
         }
     }
 
@@ -399,6 +405,10 @@ impl Database for Gateway {
         }
         let anchor = anchor.map(|anchor| (&*anchor.keyspace, &anchor.key[..]));
         let shard = self.touched(&[], anchor.into_iter().collect()).await?.only()?;
+        if asked.settle {
+            // First, because the call may be dropped.
+            self.release(txn_id(Some(id)));
+        }
         let answer = self.ask(shard, &head, asked).await?;
         if answer.get_ref().state() != transaction_status_response::State::Open {
             // Other transactions may wait for the locks of a finished one, in any shard.

@@ -89,6 +89,8 @@ macro_rules! ask {
 /// not exist.
 pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Checkpoint> {
     let _running = host.copies.begin(&directory).map_err(|error| to_status(&error))?;
+    // A shutdown waits for calls that have this, also if their client has left.
+    let _place = host.semaphores.requests.enter(1).map_err(|error| to_status(&error))?;
     let unfinished = unfinished(&directory).map_err(|error| to_status(&error))?;
     let mut source = Source { host, head: Head::default(), failing_since: None };
     let ts = ask!(source, gateway => gateway.now(&source.head));

@@ -59,7 +59,7 @@ impl Lockers {
         self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn remove(&self, id: &TxnId) -> bool {
+    fn remove(&self, id: &TxnId) -> bool {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(id).is_some()
     }
 }
@@ -78,6 +78,30 @@ const LEASES: u32 = 3;
 /// Pauses before a shard is told again to release locks. After that, they end with their lease.
 const ROLLBACK_PAUSES: [Duration; 3] =
     [Duration::from_millis(20), Duration::from_millis(200), Duration::from_secs(1)];
+
+/// A commit whose call has no answer yet. If the call is dropped, the locks of its transaction end,
+/// as at a single server: its client may never send a rollback.
+pub(super) struct Unanswered<'g> {
+    gateway: &'g Gateway,
+    id: TxnId,
+}
+
+impl<'g> Unanswered<'g> {
+    pub(super) fn new(gateway: &'g Gateway, id: Option<protocol::v1::TxnId>) -> Unanswered<'g> {
+        Unanswered { gateway, id: txn_id(id) }
+    }
+
+    /// Leaves the locks to the answer.
+    pub(super) fn end(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.gateway.release(self.id);
+    }
+}
 
 impl Gateway {
     /// Remembers that a transaction takes locks.

@@ -13,7 +13,6 @@ use node::{Awaited, WideCommit, WideOutcome};
 use protocol::anchor::of_writes;
 use protocol::error::{in_shard, to_status};
 use protocol::v1;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Response, Status};
@@ -22,6 +21,7 @@ use transaction::{ReadSet, WriteSet};
 
 use super::calls::range_of;
 use super::held::{Held, Which};
+use super::locks::Unanswered;
 use super::map::{Touched, several_shards};
 use super::one::anchor_of;
 use super::{Gateway, Head, Shard};
@@ -119,7 +119,9 @@ impl Gateway {
     ) -> Answered<Response<v1::CommitResponse>> {
         let (asked, mut call) = self.admit(head, Operation::Commit, Needs::Old, asked)?;
         call.label.clone_from(&asked.label);
+        let unanswered = Unanswered::new(self, asked.id);
         let answer = self.commit_admitted(shards, head, asked, &mut call).await;
+        unanswered.end();
         call.end_with(answer)
     }
 
@@ -224,20 +226,21 @@ impl Gateway {
         }
         let bytes = commit.reads.memory_bytes() + commit.writes.memory_bytes();
         let room = self.host.semaphores.enter_transaction(bytes);
-        let _room = room.map_err(|error| to_status(&error))?;
+        let room = room.map_err(|error| to_status(&error))?;
         if self.node.misses_a_shard() {
             Box::pin(self.check_all_answer(&commit)).await?;
         }
         let keys: Vec<KeyRange> = shards.iter().map(|shard| shard.keys.clone()).collect();
-        let (tell, told) = oneshot::channel();
-        let id = commit.id;
-        let mut driven = Driven { gateway: self, shards, id, told: Some(told) };
-        // The process may be ending.
-        self.node.commit_widely(commit, &keys, move |outcome| _ = tell.send(outcome));
+        let ((tell, mut told), id) = (oneshot::channel(), commit.id);
+        self.node.commit_widely(commit, &keys, move |outcome| {
+            // The caller may have stopped waiting, while the commit kept its memory.
+            drop(room);
+            _ = tell.send(outcome);
+        });
         let mut awaited = None;
         let outcome = loop {
-            match timeout(SLOW, driven.outcome()).await {
-                Ok(outcome) => break outcome,
+            match timeout(SLOW, &mut told).await {
+                Ok(outcome) => break outcome.unwrap_or(WideOutcome::Unknown),
                 Err(_) => {
                     self.map.doubt_ways(shards);
                     awaited = self.awaited_by(id).await.or(awaited);
@@ -353,41 +356,6 @@ impl Gateway {
             }
         }
         Ok(commit)
-    }
-}
-
-/// A commit that the nodes drive. It goes on if its call is dropped, and ends its locks then, too.
-struct Driven<'g> {
-    gateway: &'g Gateway,
-    shards: &'g [&'g Shard],
-    id: TxnId,
-    /// `None` once the call has the outcome.
-    told: Option<oneshot::Receiver<WideOutcome>>,
-}
-
-impl Driven<'_> {
-    async fn outcome(&mut self) -> WideOutcome {
-        let Some(told) = &mut self.told else { return WideOutcome::Unknown };
-        let outcome = told.await.unwrap_or(WideOutcome::Unknown);
-        self.told = None;
-        outcome
-    }
-}
-
-impl Drop for Driven<'_> {
-    fn drop(&mut self) {
-        let (Some(told), Ok(runtime)) = (self.told.take(), Handle::try_current()) else { return };
-        let numbers = self.shards.iter().map(|shard| shard.place.shard).collect();
-        // Not the gateway, which would keep a node from stopping while the commit waits.
-        let (host, id) = (Arc::downgrade(&self.gateway.host), self.id);
-        runtime.spawn(async move {
-            if matches!(told.await, Ok(WideOutcome::Committed(_) | WideOutcome::Failed(_)))
-                && let Some(gateway) = host.upgrade().and_then(|host| host.gateway())
-                && gateway.lockers.remove(&id)
-            {
-                gateway.roll_back_in(numbers, id);
-            }
-        });
     }
 }
 

@@ -29,6 +29,7 @@ use tower::Service as _;
 
 use super::reach::Reach;
 use super::{HANDED_ON, LEADER_TIME, UNREAD, no_leader};
+use crate::http_call::too_late;
 use crate::identity::{NODE, Peer, Users, not_local, unknown};
 use crate::service::Place;
 
@@ -416,6 +417,12 @@ impl Leader {
         let address = &self.address;
         if let Some(error) = connect_error(error) {
             return no_leader(format!("the leader at {address} cannot be reached: {error}"));
+        }
+        // The channel keeps to the deadline of a forwarded call, too.
+        if std::iter::successors(Some(error), |it| (*it).source())
+            .any(|it| it.is::<tonic::TimeoutExpired>())
+        {
+            return too_late();
         }
         Status::unavailable(format!("the connection to the leader at {address} broke: {error}"))
     }

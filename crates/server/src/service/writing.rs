@@ -333,6 +333,8 @@ impl Service {
         let mut record = self.db.outcome_beside(id, anchor.as_ref())?;
         // An abort is on disk already, but a commit may not be.
         if request.settle && record != Some(Outcome::Aborted) {
+            // First, because the call may be dropped.
+            drop(self.sessions.end(&id));
             let db = self.db.clone();
             let settling = move || db.settle_beside(id, anchor.as_ref());
             record = Some(self.run_blocking(call, settling).await?);
