@@ -58,11 +58,16 @@ pub(crate) const STEP_MS_MIN: u64 = 100;
 /// Without a bound, correcting a clock that was far behind would move them far ahead.
 const CLOSED_MS_MAX: u64 = 60_000;
 
-/// How far ahead of the clock a new leader of a cluster may begin though no clock was set, in
-/// milliseconds: behind everything that the leader before it may have issued.
+/// How far a new leader of a cluster may begin ahead of the one before it though no clock was set,
+/// in milliseconds: behind everything that that one may have issued.
 const LEADER_AHEAD_MS_MAX: u64 = 4000;
 
-/// Maximum number of steps that are remembered. Ages before the oldest one are unknown.
+/// How far ahead of the clock the step of a new leader may be that is left out for a newer one, in
+/// milliseconds. An age that ends within as long after it then finds a state as much too early.
+const LEFT_OUT_MS_MAX: u64 = 4 * LEADER_AHEAD_MS_MAX;
+
+/// Maximum number of steps that are remembered. Those of new leaders make room first. Ages before
+/// the oldest one are unknown once another kind was dropped.
 const STEPS_MAX: usize = 64;
 
 /// Largest accepted uncertainty of an age, in milliseconds, and as a share of the age (a divisor).
@@ -98,6 +103,13 @@ impl Step {
     fn clock_ms(self, stamp_ms: u64) -> u64 {
         let since = stamp_ms.saturating_sub(self.from_ms).saturating_mul(SLOWER);
         stamp_ms.min(self.after_ms.saturating_add(since))
+    }
+
+    /// Returns true if the clock was not set, and timestamps were only a little ahead of it.
+    fn can_be_left_out(self, before: Step) -> bool {
+        let stamp_ms = self.from_ms.max(before.stamp_ms(self.after_ms));
+        self.before_ms == Some(self.after_ms)
+            && stamp_ms <= self.after_ms.saturating_add(LEFT_OUT_MS_MAX)
     }
 
     /// Returns the end of the step's key, and its value.
@@ -136,6 +148,9 @@ struct Timeline {
     steps: Vec<Step>,
     /// Number of older steps that were dropped.
     forgotten: u64,
+    /// Number of steps of new leaders that were left out since the opening. Later steps take their
+    /// numbers.
+    left_out: u64,
 }
 
 impl Timeline {
@@ -145,8 +160,17 @@ impl Timeline {
 
     fn push(&mut self, step: Step) {
         if self.steps.len() == STEPS_MAX {
-            self.steps.remove(0);
-            self.forgotten += 1;
+            // Never the oldest: it marks where ages become unknown, if steps were forgotten.
+            match self.steps.array_windows().position(|[before, it]| it.can_be_left_out(*before)) {
+                Some(before) => {
+                    self.steps.remove(before + 1);
+                    self.left_out += 1;
+                }
+                None => {
+                    self.steps.remove(0);
+                    self.forgotten += 1;
+                }
+            }
         }
         self.steps.push(step);
     }
@@ -196,7 +220,9 @@ impl Timeline {
     /// their timestamps say.
     fn take_over(&mut self, clock_ms: u64, newest_ms: u64) {
         let is_ahead = self.last().clock_ms(newest_ms) > clock_ms.saturating_add(STEP_MS_MIN);
-        if is_ahead && newest_ms <= clock_ms.saturating_add(LEADER_AHEAD_MS_MAX) {
+        // The leader before may have been new, too.
+        let most_ms = self.last().stamp_ms(clock_ms).saturating_add(LEADER_AHEAD_MS_MAX);
+        if is_ahead && newest_ms <= most_ms {
             let before_ms = Some(clock_ms);
             self.push(Step { from_ms: newest_ms + 1, after_ms: clock_ms, before_ms });
         }
@@ -225,8 +251,9 @@ pub(crate) struct DatabaseClock {
     /// True if timestamps are the clock's time, and will be until it is set.
     is_plain: AtomicBool,
     timeline: Mutex<Timeline>,
-    /// Number of steps in the catalogue, dropped ones included.
+    /// Number of steps in the catalogue, dropped ones included, and of those left out by then.
     saved: AtomicU64,
+    saved_left_out: AtomicU64,
 }
 
 impl DatabaseClock {
@@ -239,6 +266,7 @@ impl DatabaseClock {
             is_plain: AtomicBool::new(false),
             timeline: Mutex::default(),
             saved: AtomicU64::new(0),
+            saved_left_out: AtomicU64::new(0),
         };
         let (clock_ms, passed_ms) = clock.read();
         clock.first_offset_ms = offset(clock_ms, passed_ms);
@@ -357,9 +385,11 @@ impl DatabaseClock {
 
     /// Writes new steps to the catalogue. They reach the disk with later commits.
     pub(crate) fn save(&self, shard: &Arc<Shard>) -> Result<()> {
-        let saved = self.saved.load(Relaxed);
         let timeline = self.timeline();
-        let count = timeline.forgotten + timeline.steps.len() as u64;
+        let (count, left_out) =
+            (timeline.forgotten + timeline.steps.len() as u64, timeline.left_out);
+        let has_new_numbers = left_out != self.saved_left_out.load(Relaxed);
+        let saved = if has_new_numbers { 0 } else { self.saved.load(Relaxed) };
         if count == saved {
             return Ok(());
         }
@@ -371,7 +401,9 @@ impl DatabaseClock {
         let durability = Durability::None;
         let mut txn = shard.begin(TransactionOptions { durability, ..Default::default() });
         let key = |name: &[u8]| catalogue().key(&[HOLD_PREFIX, STEP_PREFIX, name].concat());
-        if first > 0 {
+        if has_new_numbers {
+            txn.delete_range(KeyRange::prefix(&key(b"")))?;
+        } else if first > 0 {
             let end = Some(key(format!("{first:016x}").as_bytes()));
             txn.delete_range(KeyRange { start: key(b""), end })?;
         }
@@ -380,6 +412,7 @@ impl DatabaseClock {
         }
         txn.commit(stamp_ms)?;
         self.saved.store(count, Relaxed);
+        self.saved_left_out.store(left_out, Relaxed);
         Ok(())
     }
 }
@@ -457,6 +490,36 @@ mod tests {
         timeline.take_over(now_ms, now_ms + HOUR_MS);
         timeline.compare(now_ms, now_ms + HOUR_MS);
         assert!(timeline.find(now_ms + 1000, 11_000).known(seconds(11)).is_err());
+    }
+
+    /// After two elections within seconds, or 65 in all, each earlier age was refused.
+    #[test]
+    fn elections_leave_ages_known_however_many_and_quick_they_are() {
+        let system = Arc::new(env::ManualClock::new(10 * HOUR_MS));
+        let environment = crate::Environment {
+            disk: Arc::new(env::SimDisk::new()),
+            clock: system.clone(),
+            ..crate::Environment::system()
+        };
+        let db = crate::Options::new().open_in(environment, "db").unwrap();
+        let (shard, start_ms) = (&db.inner().shard, system.wall_ms());
+        let mut clock = DatabaseClock::new(system.clone());
+        for election in 0..3 * STEPS_MAX as u64 {
+            system.advance(if election % 3 == 0 { 60_000 } else { 500 });
+            let mut txn = shard.begin(TransactionOptions::default());
+            txn.put(catalogue().key(b"/test"), Bytes::new()).unwrap();
+            txn.commit(clock.stamp_ms(shard.visible()) + 3000).unwrap();
+            clock = DatabaseClock::new(system.clone());
+            clock.load(shard, true).unwrap();
+            clock.save(shard).unwrap();
+            assert_eq!(clock.timeline().steps.len(), STEPS_MAX.min(election as usize + 1));
+            for then_ms in [start_ms, start_ms + 59_000, start_ms + 90_000] {
+                let Some(age_ms) = system.wall_ms().checked_sub(then_ms) else { continue };
+                let age = Duration::from_millis(age_ms);
+                let found = clock.find(shard.visible(), age).0.known(age).unwrap();
+                assert_eq!(found.wall_ms(), then_ms, "{election}");
+            }
+        }
     }
 
     #[test]
