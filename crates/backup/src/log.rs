@@ -16,6 +16,9 @@ use crate::set::{Part, Set};
 /// Bytes of records after which a file is written, and another log begins.
 const LOG_BYTES: usize = 8 << 20;
 
+/// Bytes after which a log ends that was written again and again, as in a quiet database.
+const SENT_BYTES_MAX: u64 = 16 * LOG_BYTES as u64;
+
 /// A log of so many bytes also ends if it takes so long to write. To write it again and again would
 /// fill a thin link.
 const SLOW_BYTES: u64 = 256 << 10;
@@ -28,6 +31,8 @@ pub(crate) struct Log {
     /// Apart, because they stand before the rows.
     pub(crate) lifetimes: Section,
     pub(crate) written: Option<Set>,
+    /// Bytes of all that were written of it so far.
+    sent_bytes: u64,
 }
 
 /// The records of one kind.
@@ -55,7 +60,8 @@ impl Section {
 
 impl Log {
     pub(crate) fn new(from: Timestamp) -> Log {
-        Log { from, rows: Section::default(), lifetimes: Section::default(), written: None }
+        let (rows, lifetimes) = Default::default();
+        Log { from, rows, lifetimes, written: None, sent_bytes: 0 }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -69,11 +75,11 @@ impl Log {
     /// Returns true if the next log begins, now that the files of this one took so long.
     pub(crate) fn ends(&self, took: Duration) -> bool {
         let is_long = self.written.as_ref().is_some_and(|set| set.bytes() >= SLOW_BYTES);
-        self.is_full() || is_long && took >= SLOW_TIME
+        self.is_full() || self.sent_bytes >= SENT_BYTES_MAX || is_long && took >= SLOW_TIME
     }
 
     /// Writes the rest of its files, and gives a new set those and its name.
-    pub(crate) async fn fill(&self, backups: &Backups, set: &mut Set) -> Result<()> {
+    pub(crate) async fn fill(&mut self, backups: &Backups, set: &mut Set) -> Result<()> {
         // It is listed after all earlier ones (`listing`).
         set.id = format!("log{:016x}{}", set.through.raw(), set.id);
         for Section { parts, rest } in [&self.lifetimes, &self.rows] {
@@ -83,6 +89,7 @@ impl Log {
                 set.parts.push(backups.write_part(name, rest.clone()).await?);
             }
         }
+        self.sent_bytes += set.bytes();
         Ok(())
     }
 }
@@ -91,6 +98,19 @@ impl Log {
 mod tests {
     use super::*;
     use crate::set::Kind;
+
+    /// An idle database wrote its last megabytes each minute, for ever.
+    #[tokio::test]
+    async fn a_log_that_is_written_again_and_again_ends() {
+        let folder = tempfile::tempdir().unwrap();
+        let backups = Backups::open_or_create(folder.path().to_str().unwrap(), None).await.unwrap();
+        let mut log = Log::new(Timestamp::ZERO);
+        log.rows.rest.bytes.extend_from_slice(b"rows");
+        log.sent_bytes = SENT_BYTES_MAX - 1;
+        assert!(!log.ends(Duration::ZERO));
+        log.fill(&backups, &mut crate::set::tests::set(Kind::Log, 0, 1)).await.unwrap();
+        assert!(log.ends(Duration::ZERO));
+    }
 
     #[tokio::test]
     async fn a_later_log_has_a_later_name() {
