@@ -34,7 +34,7 @@ const ATTEMPTS_MAX: u32 = 1000;
 const AGAIN: Duration = Duration::from_millis(5);
 
 /// Time limit for opening a stream to the leader of a shard.
-const CONNECT_TIME: Duration = Duration::from_secs(3);
+const CONNECT_TIME: Duration = Duration::from_secs(1);
 
 /// One HTTP/2 connection. Small calls share a stream on it, as in the client library.
 #[derive(Clone)]
@@ -67,7 +67,8 @@ impl Shared {
         calls: &Calls,
         call: Call,
     ) -> Result<std::result::Result<Q::Answer, Status>> {
-        let mut asked = calls.ask(call).ok_or("the connection is closed")?;
+        let closed = "the connection is closed; of a cluster with one shard, name the leader";
+        let mut asked = calls.ask(call).ok_or(closed)?;
         let answer = (&mut asked).await.ok_or("the connection broke")?;
         for shard in asked.take_shards() {
             let leader = shard.leader.as_str().into();

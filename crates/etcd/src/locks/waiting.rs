@@ -159,8 +159,8 @@ impl Part {
     }
 
     /// Deletes a key whose caller does not wait any more, unless another call with the same lease
-    /// may have got the turn with it. `is_unclaimed` says that none has. Returns false if the holder
-    /// has changed meanwhile.
+    /// may have got the turn with it. `is_unclaimed` says that none has. Returns false if the
+    /// holder has changed meanwhile.
     async fn leave(&self, is_unclaimed: bool) -> Result<bool, Status> {
         let (key, claim) = (self.key.clone(), self.claim);
         let order = self.queue.read(&self.api).await?;

@@ -6,7 +6,8 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -156,6 +157,8 @@ async fn attempt(
     let limits = etcd::Limits { connections: server::more_connections_max(), keep };
     let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
     let (recovered, elected, upgraded) = (calls.clone(), calls.clone(), calls.clone());
+    let is_guarded = Arc::new(AtomicBool::new(false));
+    let guarded = is_guarded.clone();
     let server = etcd::Server {
         recovery: Arc::new(move || recovered.last_recovery()),
         admin,
@@ -164,7 +167,7 @@ async fn attempt(
         term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
         allows_overwrites: Arc::new(move || upgraded.allows_etcd_overwrites()),
-        tell_guarded: Arc::new(warn_of_open_port(listen, calls.clone())),
+        tell_guarded: Arc::new(move |now| guarded.store(now, Relaxed)),
         peers: Arc::new(Nodes(calls.clone())),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
@@ -172,29 +175,28 @@ async fn attempt(
         // It fails before the first client is served, or never.
         served = etcd::serve(port, db.clone(), member, certs, Some(server), limits) => served,
         never = watch_login(&db, failing) => never,
+        never = watch_own_port(listen, calls, &is_guarded) => never,
     };
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
 }
 
-/// Returns what has the status warn while the server's own port leads past the users of this API.
-fn warn_of_open_port(listen: SocketAddr, calls: LocalCalls) -> impl Fn(bool) {
-    let was_open = AtomicBool::new(false);
-    move |is_guarded| {
-        let is_open = is_guarded && !listen.ip().is_loopback() && calls.lacks_users();
-        if was_open.swap(is_open, Ordering::Relaxed) == is_open {
-            return;
-        }
-        let what = format!(
-            "the API of etcd has users and Holm has none, so each client can read and write all \
-             its rows at port {}: `holm user add`, then restart with HOLM_USER and \
-             HOLM_PASSWORD_FILE",
-            listen.port()
-        );
-        if is_open {
+/// Has the status warn while the server's own port leads past the users of this API.
+async fn watch_own_port<T>(listen: SocketAddr, calls: &LocalCalls, is_guarded: &AtomicBool) -> T {
+    let what = format!(
+        "the API of etcd has users and Holm has none, so each client can read and write all its \
+         rows at port {}: `holm user add`, then restart with HOLM_USER and HOLM_PASSWORD_FILE",
+        listen.port()
+    );
+    let mut was_open = false;
+    loop {
+        let is_open = is_guarded.load(Relaxed) && !listen.ip().is_loopback() && calls.lacks_users();
+        if is_open && !was_open {
             warn!(event = "etcd_rows_open", "{what}");
         }
-        calls.set_failure("etcd_users", is_open.then_some(what));
+        was_open = is_open;
+        calls.set_failure("etcd_users", is_open.then(|| what.clone()));
+        tokio::time::sleep(AGAIN_AFTER).await;
     }
 }
 
