@@ -43,10 +43,14 @@ impl Semaphore {
 
     /// Reserves an amount for work that can do without it, if half of the limit is left then.
     pub(crate) fn enter_if_spare(self: &Arc<Semaphore>, amount: usize) -> Option<Permit> {
-        // Not by `enter`: a large amount in vain would have others refused meanwhile.
-        let add = |inside: usize| inside.checked_add(amount).filter(|sum| *sum <= self.limit / 2);
-        self.inside.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
-        Some(Permit { semaphore: self.clone(), amount })
+        self.add_up_to(amount, self.limit / 2).then(|| Permit { semaphore: self.clone(), amount })
+    }
+
+    /// Adds an amount unless the sum is too high. Not by `enter`, because a large amount in vain
+    /// would have others refused meanwhile.
+    fn add_up_to(&self, amount: usize, most: usize) -> bool {
+        let add = |inside: usize| inside.checked_add(amount).filter(|sum| *sum <= most);
+        self.inside.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     /// Returns true if half of the limit is left.
@@ -83,17 +87,17 @@ impl Permit {
         Ok(())
     }
 
-    /// Reserves another amount instead.
-    ///
-    /// # Errors
-    /// As [`Permit::grow`], if it is more.
-    pub(crate) fn resize(&mut self, amount: usize) -> Result<(), Error> {
-        if amount > self.amount {
-            return self.grow(amount - self.amount);
+    /// Reserves another amount instead, for work that can do without it: more only if a quarter of
+    /// the limit is left then. Returns false if it stays as it was.
+    pub(crate) fn resize_if_ample(&mut self, amount: usize) -> bool {
+        let semaphore = &self.semaphore;
+        if amount <= self.amount {
+            semaphore.inside.fetch_sub(self.amount - amount, Ordering::Relaxed);
+        } else if !semaphore.add_up_to(amount - self.amount, semaphore.limit / 4 * 3) {
+            return false;
         }
-        self.semaphore.inside.fetch_sub(self.amount - amount, Ordering::Relaxed);
         self.amount = amount;
-        Ok(())
+        true
     }
 
     /// Releases the amount before the pass is dropped.
@@ -129,10 +133,16 @@ mod tests {
         all.grow(2).unwrap();
         assert!(matches!(all.grow(1), Err(Error::Busy { .. })));
         assert_eq!((semaphore.inside(), all.amount()), (3, 3));
-        all.resize(1).unwrap();
-        assert!(all.resize(4).is_err() && semaphore.enter_if_spare(1).is_none());
-        assert_eq!((semaphore.inside(), all.amount()), (1, 1));
         drop(all);
         assert_eq!(semaphore.inside(), 0);
+    }
+
+    #[test]
+    fn work_that_can_do_without_leaves_a_part_to_others() {
+        let semaphore = Semaphore::new("bytes", 8);
+        assert!(semaphore.enter_if_spare(5).is_none());
+        let mut held = semaphore.enter_if_spare(4).unwrap();
+        assert_eq!([7, 6, 1].map(|amount| held.resize_if_ample(amount)), [false, true, true]);
+        assert_eq!((semaphore.inside(), held.amount()), (1, 1));
     }
 }

@@ -99,7 +99,13 @@ impl LocalCalls {
 
     /// Returns true if the server is known to have no users.
     pub fn lacks_users(&self) -> bool {
+        // With users, no call enters here.
         self.enter().is_some_and(|it| it.host.users.check_are_known().is_ok())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn host(&self) -> Arc<Host> {
+        self.enter().unwrap().host
     }
 
     /// Returns the number of this node in its cluster; 0 while it is in none.

@@ -397,6 +397,11 @@ impl Sessions {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn kept_for_watches(&self) -> Option<Timestamp> {
+        self.behind().kept()
+    }
+
     fn behind(&self) -> MutexGuard<'_, Behind> {
         self.behind.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -61,20 +61,22 @@ impl Gateway {
         if asked.read_ts == 0 {
             asked.read_ts = self.now(&head).await?.raw();
         }
-        if id.buckets().is_some() && asked.since.is_some() {
+        let read_ts = asked.read_ts;
+        let rows = if id.buckets().is_some() && asked.since.is_some() {
             // Each shard knows which buckets it has.
             let range = asked.range.clone().unwrap_or_default();
             let parts = Box::new(shards.map(move |at| (at, range.clone())));
-            return Ok(Response::new(self.rows(head, asked, parts)));
-        }
-        // Of no shards, too, this makes an answer with the read timestamp.
-        if id.buckets().is_some() || shards.is_empty() {
-            return self.merged(&head, asked, shards).await.map(Response::new);
-        }
-        let map = self.map.clone();
-        let parts = shards.map(move |at| (at, part(&keys, &map.shards()[at].keys)));
-        let parts: Parts = if asked.reverse { Box::new(parts.rev()) } else { Box::new(parts) };
-        Ok(Response::new(self.rows(head, asked, parts)))
+            self.rows(head, asked, parts)
+        } else if id.buckets().is_some() || shards.is_empty() {
+            // Of no shards, too, this makes an answer with the read timestamp.
+            self.merged(&head, asked, shards).await?
+        } else {
+            let map = self.map.clone();
+            let parts = shards.map(move |at| (at, part(&keys, &map.shards()[at].keys)));
+            let parts: Parts = if asked.reverse { Box::new(parts.rev()) } else { Box::new(parts) };
+            self.rows(head, asked, parts)
+        };
+        Ok(Response::new(self.keeping(read_ts, rows)))
     }
 
     /// Returns the shards that a transaction touches.

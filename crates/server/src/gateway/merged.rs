@@ -43,12 +43,11 @@ const VALUES_AT_ONCE: usize = 8;
 /// Rows that a shard is asked for beyond twice its share of a limit.
 const SHARE_ROWS_MIN: u64 = 8;
 
-/// The highest limit that is shared. A shard keeps its past only while it is asked, and longer
-/// scans may outlast the retention.
+/// The highest limit that is shared. With higher ones, the windows limit what is read in vain.
 const SHARED_ROWS_MAX: u64 = 1024;
 
 /// The share of the memory for answers that one scan is counted with at most, so that a scan of
-/// thousands of shards is not refused for ever.
+/// thousands of shards can keep its rows, too.
 const COUNTED_SHARE: usize = 8;
 
 struct Merged {
@@ -129,7 +128,7 @@ impl Merged {
             self.wanted.push(part);
             self.left -= 1;
         }
-        self.count_held()?;
+        self.hold_or_drop(rows.last());
         // An empty range gets an answer as well, with the read timestamp.
         let is_worth_telling = !rows.is_empty() || !std::mem::replace(&mut self.has_begun, true);
         self.has_begun = true;
@@ -140,17 +139,22 @@ impl Merged {
         }))
     }
 
-    /// Counts the rows that wait for the client to read on. After the last answer there are none.
-    fn count_held(&mut self) -> Answered<()> {
-        if self.left == 0 {
-            (self.parts, self.heads, self.held_bytes) = Default::default();
-        }
+    /// Counts the rows that wait for the client to read on. Without memory for them they are
+    /// dropped, and all shards are asked again from the last row that is sent.
+    fn hold_or_drop(&mut self, last: Option<&v1::Row>) {
         let limits = &self.asker.gateway.host.limits;
         let counted = match self.held_bytes > limits.small_message_bytes {
             true => self.held_bytes.min(limits.response_bytes / COUNTED_SHARE),
             false => 0,
         };
-        self.held.resize(counted).map_err(|busy| to_status(&busy))
+        if self.left > 0 && self.held.resize_if_ample(counted) {
+            return;
+        }
+        let behind = |part: &Part| last.map(|last| Part::behind(part.at, last.key.clone()));
+        self.parts = self.parts.iter().filter(|_| self.left > 0).filter_map(behind).collect();
+        self.wanted = (0..self.parts.len()).collect();
+        (self.heads, self.held_bytes, self.ahead) = Default::default();
+        self.held.release();
     }
 
     /// Returns the next row of each shard, and its part, in the order of the scan.

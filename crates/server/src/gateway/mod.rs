@@ -27,6 +27,7 @@ mod dating;
 mod execute;
 mod feeds;
 mod held;
+mod keeping;
 mod lifetimes;
 mod locks;
 mod lost;

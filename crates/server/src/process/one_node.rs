@@ -280,8 +280,9 @@ async fn a_scan_of_many_buckets_has_each_row_once_however_far_it_reads_ahead() {
 
 /// Each held a window for each shard, and no limit counted that.
 #[tokio::test(flavor = "multi_thread")]
-async fn hashed_scans_go_on_in_pieces_without_spare_memory_and_are_refused_at_the_limit() {
-    let limits = Limits { response_bytes: 4 << 20, small_message_bytes: 0, ..Limits::default() };
+async fn hashed_scans_are_counted_and_go_on_without_spare_memory() {
+    const LIMIT: usize = 4 << 20;
+    let limits = Limits { response_bytes: LIMIT, small_message_bytes: 0, ..Limits::default() };
     in_two_shards("pieces", limits, async |world| {
         let (name, buckets) = ("hashed".into(), 4);
         let create = OpenKeyspaceRequest { name, create: true, buckets, ..Default::default() };
@@ -301,18 +302,47 @@ async fn hashed_scans_go_on_in_pieces_without_spare_memory_and_are_refused_at_th
         let keys: Vec<_> = keys.into_iter().map(Bytes::from).collect();
         let asked = ScanRequest { keyspace: "hashed".into(), ..Default::default() };
         let mut unread = Vec::new();
-        let refused = loop {
-            assert!(unread.len() < 1000, "scans that are not read count for nothing");
-            let mut answers = led(async || world.local.scan(asked.clone()).await).await;
-            match answers.next().await.unwrap() {
-                Ok(_) => unread.push(answers),
-                Err(status) => break status,
+        let held = || world.local.host().holding().response_bytes;
+        // First they read in pieces, then they keep no rows at all.
+        for (least, more) in [(LIMIT / 2, 0), (LIMIT / 3 * 2, 20)] {
+            let mut beyond = 0;
+            while beyond <= more {
+                assert!(unread.len() < 200, "scans that are not read count for nothing");
+                let mut answers = led(async || world.local.scan(asked.clone()).await).await;
+                answers.next().await.unwrap().unwrap();
+                unread.push(answers);
+                beyond += usize::from(held() > least);
             }
+            world.check_scans("hashed", keys.clone(), &[1, 64, 65, 300, 1025]).await;
+            assert!(held() < LIMIT / 8 * 7, "{}", held());
+        }
+    })
+    .await;
+}
+
+/// Shards that it came to after the retention refused it as too old.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_of_several_shards_keeps_its_past_until_it_ends() {
+    let limits = Limits { lease: Duration::from_millis(30), ..Limits::default() };
+    in_two_shards("keeping", limits, async |world| {
+        let value = "v".repeat(100_000);
+        world.commit((0..20).map(|row| put(&format!("b{row}"), &value)).collect()).await;
+        let asked = ScanRequest { keyspace: "k".into(), ..Default::default() };
+        let mut answers = led(async || world.local.scan(asked.clone()).await).await;
+        let read_ts = answers.next().await.unwrap().unwrap().read_ts;
+        let until_kept = async |expected: Option<u64>| {
+            let first = world.local.host().gateway().unwrap().services().next().unwrap();
+            for _ in 0..10_000 {
+                if first.sessions.kept_for_watches().map(|ts| ts.raw()) == expected {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            panic!("{expected:?} is not what is kept");
         };
-        assert!(matches!(kind_of(&refused), Some(Kind::Busy(_))), "{refused:?}");
-        // More than half of the memory stays taken.
-        unread.truncate(unread.len() / 2);
-        world.check_scans("hashed", keys, &[1, 64, 65, 300, 1025, 2999]).await;
+        until_kept(Some(read_ts)).await;
+        drop(answers);
+        until_kept(None).await;
     })
     .await;
 }

@@ -28,6 +28,11 @@ impl Behind {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn kept(&self) -> Option<Timestamp> {
+        self.oldest.iter().chain(&self.before).map(KeptPast::timestamp).min()
+    }
+
     /// Begins the next period if this one is over.
     pub(super) fn pass(&mut self, now: Instant, lease: Duration) {
         if self.until.is_none_or(|until| until <= now) {

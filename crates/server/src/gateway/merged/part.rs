@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A call to another node holds its flow control window until the client reads on, and a scan has
-//! one for each shard. Between two pieces no call is open, so the shard keeps no history for it.
+//! one for each shard. Between two pieces no call is open.
 
 use std::collections::VecDeque;
 
@@ -97,6 +97,11 @@ impl Part {
         let mut part = Part { at, ..Part::default() };
         part.ask(asker, None, rows).await?;
         Ok(part)
+    }
+
+    /// Returns the rows of a shard that follow a key, without asking for them yet.
+    pub(super) fn behind(at: usize, key: Bytes) -> Part {
+        Part { at, goes_on_behind: Some(key), ..Part::default() }
     }
 
     /// Returns the next row; `None` after the last. At most `left` more are needed.
