@@ -105,11 +105,15 @@ impl Step {
         stamp_ms.min(self.after_ms.saturating_add(since))
     }
 
+    /// Returns true if only timestamps have jumped, and the clock was not set.
+    fn keeps_clock(self) -> bool {
+        self.before_ms == Some(self.after_ms)
+    }
+
     /// Returns true if the clock was not set, and timestamps were only a little ahead of it.
     fn can_be_left_out(self, before: Step) -> bool {
         let stamp_ms = self.from_ms.max(before.stamp_ms(self.after_ms));
-        self.before_ms == Some(self.after_ms)
-            && stamp_ms <= self.after_ms.saturating_add(LEFT_OUT_MS_MAX)
+        self.keeps_clock() && stamp_ms <= self.after_ms.saturating_add(LEFT_OUT_MS_MAX)
     }
 
     /// Returns the end of the step's key, and its value.
@@ -220,8 +224,12 @@ impl Timeline {
     /// their timestamps say.
     fn take_over(&mut self, clock_ms: u64, newest_ms: u64) {
         let is_ahead = self.last().clock_ms(newest_ms) > clock_ms.saturating_add(STEP_MS_MIN);
-        // The leader before may have been new, too.
-        let most_ms = self.last().stamp_ms(clock_ms).saturating_add(LEADER_AHEAD_MS_MAX);
+        // The leader before may have been ahead, too. A clock behind its start was set back.
+        let last = self.last();
+        let follows_one =
+            last.keeps_clock() && last.after_ms <= clock_ms.saturating_add(WRONG_MS_MAX);
+        let now_ms = if follows_one { last.stamp_ms(clock_ms) } else { clock_ms };
+        let most_ms = now_ms.saturating_add(LEADER_AHEAD_MS_MAX);
         if is_ahead && newest_ms <= most_ms {
             let before_ms = Some(clock_ms);
             self.push(Step { from_ms: newest_ms + 1, after_ms: clock_ms, before_ms });
@@ -251,8 +259,9 @@ pub(crate) struct DatabaseClock {
     /// True if timestamps are the clock's time, and will be until it is set.
     is_plain: AtomicBool,
     timeline: Mutex<Timeline>,
-    /// Number of steps in the catalogue, dropped ones included, and of those left out by then.
+    /// Number of steps in the catalogue, dropped ones included.
     saved: AtomicU64,
+    /// [`Timeline::left_out`] when they were saved.
     saved_left_out: AtomicU64,
 }
 
@@ -490,11 +499,17 @@ mod tests {
         timeline.take_over(now_ms, now_ms + HOUR_MS);
         timeline.compare(now_ms, now_ms + HOUR_MS);
         assert!(timeline.find(now_ms + 1000, 11_000).known(seconds(11)).is_err());
+        // The same just after an election.
+        let (mut timeline, back_ms) = (Timeline::default(), now_ms - HOUR_MS);
+        timeline.take_over(now_ms, now_ms + 2500);
+        timeline.take_over(back_ms, now_ms + 5500);
+        timeline.compare(back_ms, now_ms + 5500);
+        assert!(timeline.find(back_ms + 1000, 11_000).known(seconds(11)).is_err());
     }
 
     /// After two elections within seconds, or 65 in all, each earlier age was refused.
     #[test]
-    fn elections_leave_ages_known_however_many_and_quick_they_are() {
+    fn elections_leave_ages_known_also_if_there_are_many_or_some_are_quick() {
         let system = Arc::new(env::ManualClock::new(10 * HOUR_MS));
         let environment = crate::Environment {
             disk: Arc::new(env::SimDisk::new()),
