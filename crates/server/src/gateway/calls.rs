@@ -61,7 +61,7 @@ impl Gateway {
         if asked.read_ts == 0 {
             asked.read_ts = self.now(&head).await?.raw();
         }
-        let read_ts = asked.read_ts;
+        let needed = [asked.read_ts].into_iter().chain(asked.since.filter(|it| *it > 0)).collect();
         let rows = if id.buckets().is_some() && asked.since.is_some() {
             // Each shard knows which buckets it has.
             let range = asked.range.clone().unwrap_or_default();
@@ -76,7 +76,7 @@ impl Gateway {
             let parts: Parts = if asked.reverse { Box::new(parts.rev()) } else { Box::new(parts) };
             self.rows(head, asked, parts)
         };
-        Ok(Response::new(self.keeping(read_ts, rows)))
+        Ok(Response::new(self.keeping(needed, rows)))
     }
 
     /// Returns the shards that a transaction touches.

@@ -18,14 +18,14 @@ use crate::host::Host;
 use crate::options::Limits;
 
 impl Gateway {
-    /// Returns the same rows, which are read at a timestamp.
+    /// Returns the same rows, which need the past at some timestamps.
     pub(super) fn keeping(
         &self,
-        read_ts: u64,
+        needed: Vec<u64>,
         rows: Messages<ScanResponse>,
     ) -> Messages<ScanResponse> {
         let (read, read_at) = watch::channel(Instant::now());
-        let task = JoinSet::from_iter([keep(Arc::downgrade(&self.host), read_ts, read_at)]);
+        let task = JoinSet::from_iter([keep(Arc::downgrade(&self.host), needed, read_at)]);
         let note = move |_: &_| {
             let _ends_with_the_rows = &task;
             read.send_replace(Instant::now());
@@ -34,14 +34,14 @@ impl Gateway {
     }
 }
 
-async fn keep(host: Weak<Host>, read_ts: u64, read_at: watch::Receiver<Instant>) -> Option<()> {
+async fn keep(host: Weak<Host>, needed: Vec<u64>, read_at: watch::Receiver<Instant>) -> Option<()> {
     let Limits { lease, idle, .. } = host.upgrade()?.limits;
     loop {
         sleep(lease / 3).await;
         if read_at.borrow().elapsed() < idle
             && let Some(gateway) = host.upgrade()?.gateway()
         {
-            let asked = KeepAliveRequest { watch_positions: vec![read_ts], ..Default::default() };
+            let asked = KeepAliveRequest { watch_positions: needed.clone(), ..Default::default() };
             // One of three may fail.
             _ = gateway.ask_first(&Head::default(), asked).await;
         }

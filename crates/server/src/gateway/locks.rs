@@ -99,7 +99,10 @@ impl<'g> Unanswered<'g> {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        self.gateway.release(self.id);
+        // Without a runtime, the process ends.
+        if tokio::runtime::Handle::try_current().is_ok() {
+            self.gateway.release(self.id);
+        }
     }
 }
 

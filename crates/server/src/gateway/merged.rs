@@ -128,7 +128,10 @@ impl Merged {
             self.wanted.push(part);
             self.left -= 1;
         }
-        self.hold_or_drop(rows.last());
+        match rows.last().filter(|_| self.left > 0) {
+            Some(last) => self.hold_or_drop(&last.key),
+            None => self.replace_parts(Vec::new()),
+        }
         // An empty range gets an answer as well, with the read timestamp.
         let is_worth_telling = !rows.is_empty() || !std::mem::replace(&mut self.has_begun, true);
         self.has_begun = true;
@@ -140,18 +143,22 @@ impl Merged {
     }
 
     /// Counts the rows that wait for the client to read on. Without memory for them they are
-    /// dropped, and all shards are asked again from the last row that is sent.
-    fn hold_or_drop(&mut self, last: Option<&v1::Row>) {
+    /// dropped, and all shards are asked again from the last key that is sent.
+    fn hold_or_drop(&mut self, last: &Bytes) {
         let limits = &self.asker.gateway.host.limits;
         let counted = match self.held_bytes > limits.small_message_bytes {
             true => self.held_bytes.min(limits.response_bytes / COUNTED_SHARE),
             false => 0,
         };
-        if self.left > 0 && self.held.resize_if_ample(counted) {
-            return;
+        if !self.held.resize_if_ample(counted) {
+            let parts = self.parts.iter().map(|part| Part::behind(part.at, last.clone()));
+            self.replace_parts(parts.collect());
         }
-        let behind = |part: &Part| last.map(|last| Part::behind(part.at, last.key.clone()));
-        self.parts = self.parts.iter().filter(|_| self.left > 0).filter_map(behind).collect();
+    }
+
+    /// Drops all rows, and goes on with parts that have none yet.
+    fn replace_parts(&mut self, parts: Vec<Part>) {
+        self.parts = parts;
         self.wanted = (0..self.parts.len()).collect();
         (self.heads, self.held_bytes, self.ahead) = Default::default();
         self.held.release();
