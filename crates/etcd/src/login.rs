@@ -23,6 +23,9 @@ use crate::refusal::{self, Refusal};
 /// How long a token holds for new calls.
 const TOKEN_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// What the log says after a failed login.
+const ADVICE: &str = "wrong user or password: correct the client, or `etcdctl user passwd`";
+
 /// Passwords that are checked at once.
 const CHECKS_MAX: usize = 4;
 
@@ -121,7 +124,7 @@ pub(crate) async fn log_in(
         if !is_right && let Some(left_out) = REFUSALS.count(Instant::now()) {
             // An unknown name may be a password in the wrong place.
             let user = if accounts.users.contains_key(&user) { &user } else { "" };
-            tracing::warn!(event = "etcd_login_refused", user, left_out, "wrong user or password");
+            tracing::warn!(event = "etcd_login_refused", user, left_out, "{ADVICE}");
         }
         known.filter(|_| is_right).map(|hash| new_token(&user, hash, now_s()))
     };

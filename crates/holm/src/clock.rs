@@ -59,15 +59,15 @@ pub(crate) const STEP_MS_MIN: u64 = 100;
 const CLOSED_MS_MAX: u64 = 60_000;
 
 /// How far a new leader of a cluster may begin ahead of the one before it though no clock was set,
-/// in milliseconds: behind everything that that one may have issued.
+/// in milliseconds. It begins after all timestamps that the old leader may have issued.
 const LEADER_AHEAD_MS_MAX: u64 = 4000;
 
-/// How far ahead of the clock the step of a new leader may be that is left out for a newer one, in
-/// milliseconds. An age that ends within as long after it then finds a state as much too early.
+/// The step of an election can be left out if its timestamps were at most this far ahead of the
+/// clock, in milliseconds. A read by age just after that election is then as much too early.
 const LEFT_OUT_MS_MAX: u64 = 4 * LEADER_AHEAD_MS_MAX;
 
-/// Maximum number of steps that are remembered. Those of new leaders make room first. Ages before
-/// the oldest one are unknown once another kind was dropped.
+/// Maximum number of steps that are remembered. Those of elections are left out first. If there
+/// is none, the oldest step is dropped, and ages before the next one are unknown.
 const STEPS_MAX: usize = 64;
 
 /// Largest accepted uncertainty of an age, in milliseconds, and as a share of the age (a divisor).
@@ -224,7 +224,8 @@ impl Timeline {
     /// their timestamps say.
     fn take_over(&mut self, clock_ms: u64, newest_ms: u64) {
         let is_ahead = self.last().clock_ms(newest_ms) > clock_ms.saturating_add(STEP_MS_MIN);
-        // The leader before may have been ahead, too. A clock behind its start was set back.
+        // The old leader may have been ahead, too. But if the clock shows a time before its
+        // election, the clock was set back.
         let last = self.last();
         let follows_one =
             last.keeps_clock() && last.after_ms <= clock_ms.saturating_add(WRONG_MS_MAX);

@@ -159,14 +159,14 @@ impl Part {
     }
 
     /// Deletes a key whose caller does not wait any more, unless another call with the same lease
-    /// may have got the turn with it. `is_unclaimed` says that none has. Returns false if the
+    /// may have got the turn with it. `is_abandoned` says that none has. Returns false if the
     /// holder has changed meanwhile.
-    async fn leave(&self, is_unclaimed: bool) -> Result<bool, Status> {
+    async fn leave(&self, is_abandoned: bool) -> Result<bool, Status> {
         let (key, claim) = (self.key.clone(), self.claim);
         let order = self.queue.read(&self.api).await?;
         // Otherwise it is deleted only while another one has the turn.
         let stays = match order.up_to(&key) {
-            [.., own] if is_unclaimed => own,
+            [.., own] if is_abandoned => own,
             [] | [_] => return Ok(true),
             [holder, ..] => holder,
         };
@@ -194,11 +194,11 @@ impl Drop for Queued {
     fn drop(&mut self) {
         let (Ok(runtime), false) = (Handle::try_current(), self.has_turn) else { return };
         let mut part = self.part.clone();
-        let is_unclaimed = part.queue.give_up(&part.key, part.claim, part.claim_before);
+        let is_abandoned = part.queue.give_up(&part.key, part.claim, part.claim_before);
         runtime.spawn(async move {
             // The caller may have given up for an outage that is not over.
             for _ in 0..LEAVING_ATTEMPTS {
-                match part.leave(is_unclaimed).await {
+                match part.leave(is_abandoned).await {
                     Ok(false) => {}
                     Err(status) if status.code() == Code::Unavailable => {
                         sleep(AGAIN_AFTER).await;

@@ -1,8 +1,8 @@
 //! Keeps the past for a scan of several shards, for as long as its client reads.
 //!
 //! A shard keeps it only while its own part is open, and parts are opened one after the other or
-//! again and again. So the first shard, which keeps old versions for all, is told of the scan as of
-//! a watch that is behind.
+//! again and again. So the scan's timestamps are sent to the first shard, which keeps old versions
+//! for all shards. They travel like the positions of watches that are behind.
 
 use std::sync::{Arc, Weak};
 
@@ -42,7 +42,7 @@ async fn keep(host: Weak<Host>, needed: Vec<u64>, read_at: watch::Receiver<Insta
             && let Some(gateway) = host.upgrade()?.gateway()
         {
             let asked = KeepAliveRequest { watch_positions: needed.clone(), ..Default::default() };
-            // One of three may fail.
+            // A failure is ignored, because three are sent in each lease.
             _ = gateway.ask_first(&Head::default(), asked).await;
         }
     }
