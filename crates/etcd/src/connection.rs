@@ -48,11 +48,20 @@ pub(crate) struct Peer {
     pub(crate) name: Option<Arc<str>>,
 }
 
+/// How connections are encrypted.
+#[derive(Clone)]
+pub struct Tls {
+    /// The certificates of the server.
+    pub certs: Arc<NodeCerts>,
+    /// True if clients without a certificate are refused.
+    pub requires_client_certs: bool,
+}
+
 /// Accepts connections until the process ends.
 pub(crate) async fn accept(
     listener: TcpListener,
     api: Api,
-    certs: Option<Arc<NodeCerts>>,
+    tls: Option<Tls>,
     connections_max: usize,
 ) {
     let connections = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
@@ -81,7 +90,7 @@ pub(crate) async fn accept(
             continue;
         };
         is_full = false;
-        let serving = welcome(stream, api.clone(), certs.clone());
+        let serving = welcome(stream, api.clone(), tls.clone());
         tokio::spawn(async move {
             let _permit = permit;
             serving.await;
@@ -89,19 +98,20 @@ pub(crate) async fn accept(
     }
 }
 
-async fn welcome(stream: TcpStream, api: Api, certs: Option<Arc<NodeCerts>>) {
+async fn welcome(stream: TcpStream, api: Api, tls: Option<Tls>) {
     let _ = stream.set_nodelay(true);
     // HTTP/1 has no pings, and nothing is sent for a quiet watch whose client has vanished.
     let _ = sockopt::set_socket_keepalive(&stream, true);
     let _ = sockopt::set_tcp_keepidle(&stream, IDLE);
-    let Some(certs) = certs else {
+    let Some(Tls { certs, requires_client_certs }) = tls else {
         let Ok(Ok(is_http2)) = timeout(PATIENCE, speaks_http2(&stream)).await else { return };
         return match is_http2 {
             true => http2::serve(stream, api, Peer::default()).await,
             false => serve_http1(stream, api, Peer::default()).await,
         };
     };
-    let mut config = (*certs.server()).clone();
+    let config = if requires_client_certs { certs.server() } else { certs.server_for_all() };
+    let mut config = (*config).clone();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let Ok(from) = stream.peer_addr() else { return };
     let accepting = TlsAcceptor::from(Arc::new(config)).accept(stream);

@@ -86,9 +86,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holm_client::{Admin, Database};
-use tls::NodeCerts;
 use tokio::net::TcpListener;
 
+pub use crate::connection::Tls;
 pub use crate::locks::Waiters;
 pub use crate::recovery::LastRecovery;
 pub use crate::relay::{Peers, TakeRelayed};
@@ -194,13 +194,13 @@ pub async fn serve(
     listener: TcpListener,
     db: Database,
     member: Member,
-    certs: Option<Arc<NodeCerts>>,
+    tls: Option<Tls>,
     server: Option<Server>,
     limits: Limits,
 ) -> holm_client::Result<()> {
     let api = Api::open(db, member, server).await?;
     tokio::spawn(compaction::go_on(api.store.clone(), api.writer.clone(), limits.keep));
-    connection::accept(listener, api, certs, limits.connections).await;
+    connection::accept(listener, api, tls, limits.connections).await;
     Ok(())
 }
 

@@ -87,6 +87,8 @@ pub struct Config {
     pub backup_key: Option<PathBuf>,
     /// Where the API of etcd is served, if it is.
     pub etcd: Option<SocketAddr>,
+    /// True if, with `certs`, its clients need a certificate.
+    pub etcd_requires_certs: bool,
     /// How long its earlier revisions are kept; zero until a client compacts them.
     pub etcd_keep: Duration,
 }
@@ -245,6 +247,7 @@ impl Config {
             backup_rate: None,
             backup_key: None,
             etcd: None,
+            etcd_requires_certs: true,
             etcd_keep: Duration::ZERO,
         };
         for value in values {

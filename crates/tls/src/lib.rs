@@ -83,6 +83,7 @@ struct Current {
     /// When the files last changed.
     changed: Option<[SystemTime; 3]>,
     server: Arc<ServerConfig>,
+    server_for_all: Arc<ServerConfig>,
     pages: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     pem: Pem,
@@ -146,6 +147,11 @@ impl NodeCerts {
         self.current.load().server.clone()
     }
 
+    /// The same for clients that need no certificate. One that they show is still checked.
+    pub fn server_for_all(&self) -> Arc<ServerConfig> {
+        self.current.load().server_for_all.clone()
+    }
+
     /// Returns the configuration for pages over HTTPS, whose readers need no certificate.
     pub fn pages(&self) -> Arc<ServerConfig> {
         self.current.load().pages.clone()
@@ -202,27 +208,27 @@ impl Current {
         let provider = Arc::new(ring::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
-        let verifier = verifier.build().map_err(|error| Error::new(&authority_path, error))?;
+        let [verifier, optional] = [verifier.clone(), verifier.allow_unauthenticated()]
+            .map(|it| it.build().map_err(|error| Error::new(&authority_path, error)));
+        let (verifier, optional) = (verifier?, optional?);
         let of_servers =
             WebPkiServerVerifier::builder_with_provider(authorities.clone(), provider.clone());
         let of_servers = of_servers.build().map_err(|error| Error::new(&authority_path, error))?;
         let (first, chain, now) = (&own[0], &own[1..], UnixTime::now());
         let as_server = of_servers.verify_server_cert(first, chain, &node_name(), &[], now);
         let refusal = as_server.err().or(verifier.verify_client_cert(first, chain, now).err());
-        let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(wrong)?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(own.clone(), key()?)
-            .map_err(wrong)?;
-        server.alpn_protocols = vec![HTTP2.to_vec()];
-        let mut pages = ServerConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(wrong)?
-            .with_no_client_auth()
-            .with_single_cert(own.clone(), key()?)
-            .map_err(wrong)?;
-        pages.alpn_protocols = vec![HTTP1.to_vec()];
+        let serving = |verifier, protocol: &[u8]| {
+            let mut config = ServerConfig::builder_with_provider(provider.clone())
+                .with_safe_default_protocol_versions()
+                .map_err(wrong)?
+                .with_client_cert_verifier(verifier)
+                .with_single_cert(own.clone(), key()?)
+                .map_err(wrong)?;
+            config.alpn_protocols = vec![protocol.to_vec()];
+            Ok(Arc::new(config))
+        };
+        let (server, server_for_all) = (serving(verifier, HTTP2)?, serving(optional, HTTP2)?);
+        let pages = serving(WebPkiClientVerifier::no_client_auth(), HTTP1)?;
         // One of the chain that has ended without harm is not needed.
         let is_needed = |end: &SystemTime| refusal.is_some() || *end > SystemTime::now();
         let between = chain.iter().filter_map(end_of).filter(is_needed);
@@ -235,12 +241,12 @@ impl Current {
             .with_root_certificates(authorities.clone())
             .with_client_auth_cert(own, key()?)
             .map_err(wrong)?;
-        let (server, pages, client) = (Arc::new(server), Arc::new(pages), Arc::new(client));
         Ok(Current {
             changed,
             server,
+            server_for_all,
             pages,
-            client,
+            client: Arc::new(client),
             pem,
             authorities,
             is_unrelated: false,

@@ -1,10 +1,16 @@
 //! Clusters of real processes with certificates: who is let in, and certificates that are renewed
 //! or end.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
 use serde_json::Value;
+use tls::rustls::client::ResolvesClientCert;
+use tls::rustls::sign::CertifiedKey;
+use tls::rustls::{ClientConfig, ClientConnection, SignatureScheme, StreamOwned};
 
 use crate::bed::{Bed, Said};
 use crate::cluster::{node, until_true, wait_for};
@@ -146,4 +152,65 @@ fn a_running_client_takes_renewed_certificates_and_a_refused_one_is_logged() {
     assert!(logged["error"].as_str().unwrap().contains("authority is not in ca.crt"), "{logged}");
     assert!(bed.sh("mv old older; cp -r new old").status.success());
     until_true("an answer", || runtime.block_on(admin.status()).is_ok());
+}
+
+/// The certificate that a client shows, whichever authorities the server names.
+#[derive(Debug)]
+struct Shows(Option<Arc<CertifiedKey>>);
+
+impl ResolvesClientCert for Shows {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.0.clone()
+    }
+
+    fn has_certs(&self) -> bool {
+        self.0.is_some()
+    }
+}
+
+/// Posts JSON to the API of etcd with the certificate of a folder, or with none. Returns the
+/// answer, which is empty if the connection is refused.
+fn post_as(bed: &Bed, folder: Option<&str>, address: &str, path: &str, body: &str) -> String {
+    let config = |folder: &str| tls::ClientCerts::open(&bed.path.join(folder)).unwrap().config();
+    let own = |folder| {
+        let schemes = [SignatureScheme::ECDSA_NISTP256_SHA256, SignatureScheme::ED25519];
+        config(folder).client_auth_cert_resolver.resolve(&[], &schemes).unwrap()
+    };
+    let mut config = ClientConfig::clone(&config("certs"));
+    config.client_auth_cert_resolver = Arc::new(Shows(folder.map(own)));
+    config.alpn_protocols.clear();
+    let tls = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+    let mut stream = StreamOwned::new(tls, TcpStream::connect(address).unwrap());
+    let head = format!("host: a\r\nconnection: close\r\ncontent-length: {}", body.len());
+    let mut answer = String::new();
+    _ = write!(stream, "POST /v3/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}");
+    _ = stream.read_to_string(&mut answer);
+    answer
+}
+
+#[test]
+fn clients_of_etcd_need_no_certificate_only_if_the_settings_say_so() {
+    let bed = Bed::new();
+    for folder in ["certs", "other"] {
+        bed.ok(&["cert", "--certs", folder, "ca"]);
+        bed.ok(&["cert", "--certs", folder, "client", "root"]);
+    }
+    bed.ok(&["cert", "--certs", "certs", "node", "127.0.0.1", "localhost"]);
+    for (setting, takes_all) in [(&[][..], false), (&["--etcd-client-certs", "optional"], true)] {
+        let arguments = [&["--certs", "certs", "--etcd", "127.0.0.1:0"], setting].concat();
+        let mut served = node(&bed, &format!("db-{takes_all}"), &arguments);
+        let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
+        let address = url.strip_prefix("https://").unwrap();
+        let post = |folder, path, body| post_as(&bed, folder, address, path, body);
+        let reads = |folder| post(folder, "kv/range", r#"{"key": "YQ=="}"#).contains("200 OK");
+        assert_eq!([Some("certs"), Some("other"), None].map(reads), [true, false, takes_all]);
+        // Holm's own port still needs one.
+        assert_eq!(post_as(&bed, None, &served.address, "kv/range", "{}"), "");
+        post(Some("certs"), "auth/user/add", r#"{"name": "root", "password": "horse"}"#);
+        post(Some("certs"), "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
+        assert!(post(Some("certs"), "auth/enable", "{}").contains("200 OK"));
+        assert_eq!([Some("certs"), Some("other"), None].map(reads), [true, false, false]);
+        let login = post(None, "auth/authenticate", r#"{"name": "root", "password": "horse"}"#);
+        assert_eq!(login.contains("token"), takes_all, "{login}");
+    }
 }

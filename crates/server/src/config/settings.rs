@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use base::quantity;
 
 use super::values::{
-    commit, directory, durability, interval, nodes, one_node, rate, reads, replicas, retention,
-    shard_calls, shard_size, time, zone,
+    commit, directory, durability, interval, is_required, nodes, one_node, rate, reads, replicas,
+    retention, shard_calls, shard_size, time, zone,
 };
 use super::{Config, Quoted};
 use crate::logging::LogFormat;
@@ -58,7 +58,7 @@ pub(crate) const SHARD_CALLS_DEFAULT: u64 = match u64::from_str_radix(SHARD_CALL
 };
 
 /// All settings. The manual has the same table, and a test compares them.
-pub static SETTINGS: [Setting; 26] = [
+pub static SETTINGS: [Setting; 27] = [
     Setting {
         name: "db",
         form: "DIR",
@@ -256,6 +256,15 @@ pub static SETTINGS: [Setting; 26] = [
         set: Set::Text(|config, text, address| {
             config.etcd = if text.is_empty() { None } else { Some(address(text)?) };
             Ok(())
+        }),
+    },
+    Setting {
+        name: "etcd-client-certs",
+        form: "required|optional",
+        default: "required",
+        what: "Whether clients of etcd need a certificate if the server has --certs",
+        set: Set::Text(|config, text, _| {
+            is_required(text).map(|it| config.etcd_requires_certs = it)
         }),
     },
     Setting {

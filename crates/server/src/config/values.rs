@@ -135,6 +135,14 @@ pub(super) fn commit(text: &str) -> Result<CommitMode, String> {
     }
 }
 
+pub(super) fn is_required(text: &str) -> Result<bool, String> {
+    match text {
+        "required" => Ok(true),
+        "optional" => Ok(false),
+        _ => Err("required or optional is wanted".to_string()),
+    }
+}
+
 pub(super) fn reads(text: &str) -> Result<ReadMode, String> {
     match text {
         "lease" => Ok(ReadMode::Lease),

@@ -44,6 +44,7 @@ fn a_port_in_use_leaves_no_database_behind() {
             backup_rate: None,
             backup_key: None,
             etcd: None,
+            etcd_requires_certs: true,
             etcd_keep: Duration::ZERO,
         };
         let refused = process::run(&config, |_| panic!("it serves"));

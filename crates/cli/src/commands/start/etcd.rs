@@ -6,8 +6,6 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +15,7 @@ use holm_client::{Admin, Database, Error};
 use server::LocalCalls;
 use server::config::Config;
 use tls::NodeCerts;
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::own;
@@ -39,6 +38,11 @@ const LEAVING_TIME: Duration = Duration::from_secs(3);
 
 /// How often certificate files are looked at.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
+
+/// What the status says while clients need neither a certificate nor a password.
+const UNGUARDED: &str = "clients of etcd need no certificate and no password, so any program that \
+                         reaches the port can read and write all its rows: `etcdctl auth enable`, \
+                         or --etcd-client-certs required";
 
 /// Takes the port, before the directory is opened.
 pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
@@ -157,8 +161,7 @@ async fn attempt(
     let limits = etcd::Limits { connections: server::more_connections_max(), keep };
     let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
     let (recovered, elected, upgraded) = (calls.clone(), calls.clone(), calls.clone());
-    let is_guarded = Arc::new(AtomicBool::new(false));
-    let guarded = is_guarded.clone();
+    let (guarded, is_guarded) = watch::channel(None);
     let server = etcd::Server {
         recovery: Arc::new(move || recovered.last_recovery()),
         admin,
@@ -167,35 +170,49 @@ async fn attempt(
         term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
         allows_overwrites: Arc::new(move || upgraded.allows_etcd_overwrites()),
-        tell_guarded: Arc::new(move |now| guarded.store(now, Relaxed)),
+        tell_guarded: Arc::new(move |now| _ = guarded.send_replace(Some(now))),
         peers: Arc::new(Nodes(calls.clone())),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
+    let requires_client_certs = config.etcd_requires_certs;
+    let tls = certs.map(|certs| etcd::Tls { certs, requires_client_certs });
+    let takes_strangers = tls.is_some() && !requires_client_certs && !address.ip().is_loopback();
     let served = tokio::select! {
         // It fails before the first client is served, or never.
-        served = etcd::serve(port, db.clone(), member, certs, Some(server), limits) => served,
+        served = etcd::serve(port, db.clone(), member, tls, Some(server), limits) => served,
         never = watch_login(&db, failing) => never,
-        never = watch_own_port(listen, calls, &is_guarded) => never,
+        never = watch_ways_in(listen, takes_strangers, calls, is_guarded) => never,
     };
     renewing.into_iter().for_each(|task| task.abort());
     served.map_err(|error| error.to_string())
 }
 
-/// Has the status warn while the server's own port leads past the users of this API.
-async fn watch_own_port<T>(listen: SocketAddr, calls: &LocalCalls, is_guarded: &AtomicBool) -> T {
-    let what = format!(
-        "the API of etcd has users and Holm has none, so each client can read and write all its \
-         rows at port {}: `holm user add`, then restart with HOLM_USER and HOLM_PASSWORD_FILE",
-        listen.port()
-    );
-    let mut was_open = false;
+/// Has the status warn while clients get at the rows without a login: at the server's own port, or
+/// at this one if it `takes_strangers`. `is_guarded` says whether this API has users, once known.
+async fn watch_ways_in<T>(
+    listen: SocketAddr,
+    takes_strangers: bool,
+    calls: &LocalCalls,
+    is_guarded: watch::Receiver<Option<bool>>,
+) -> T {
+    let mut before = None;
     loop {
-        let is_open = is_guarded.load(Relaxed) && !listen.ip().is_loopback() && calls.lacks_users();
-        if is_open && !was_open {
+        let is_guarded = *is_guarded.borrow();
+        let way = match is_guarded {
+            Some(true) if !listen.ip().is_loopback() && calls.lacks_users() => Some(format!(
+                "the API of etcd has users and Holm has none, so each client can read and write \
+                 all its rows at port {}: `holm user add`, then restart with HOLM_USER and \
+                 HOLM_PASSWORD_FILE",
+                listen.port()
+            )),
+            Some(false) if takes_strangers => Some(UNGUARDED.to_string()),
+            _ => None,
+        };
+        if let Some(what) = way.as_ref().filter(|_| way != before) {
             warn!(event = "etcd_rows_open", "{what}");
         }
-        was_open = is_open;
-        calls.set_failure("etcd_users", is_open.then(|| what.clone()));
+        calls.set_failure("etcd_users", way.clone());
+        before = way;
         tokio::time::sleep(AGAIN_AFTER).await;
     }
 }
