@@ -321,28 +321,30 @@ async fn hashed_scans_are_counted_and_go_on_without_spare_memory() {
 }
 
 /// Shards that it came to after the retention refused it as too old.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_scan_of_several_shards_keeps_its_past_until_it_ends() {
-    let limits = Limits { lease: Duration::from_millis(30), ..Limits::default() };
-    in_two_shards("keeping", limits, async |world| {
+    let Limits { lease, .. } = Limits::default();
+    in_two_shards("keeping", Limits::default(), async |world| {
         let value = "v".repeat(100_000);
         world.commit((0..20).map(|row| put(&format!("b{row}"), &value)).collect()).await;
         let asked = ScanRequest { keyspace: "k".into(), ..Default::default() };
         let mut answers = led(async || world.local.scan(asked.clone()).await).await;
         let read_ts = answers.next().await.unwrap().unwrap().read_ts;
-        let until_kept = async |expected: Option<u64>| {
-            let first = world.local.host().gateway().unwrap().services().next().unwrap();
-            for _ in 0..10_000 {
-                if first.sessions.kept_for_watches().map(|ts| ts.raw()) == expected {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
+        let first = world.local.host().gateway().unwrap().services().next().unwrap();
+        let kept_after = async |thirds_of_lease| {
+            for _ in 0..thirds_of_lease {
+                // Time is not left paused, because it would pass while the node's threads work.
+                tokio::time::pause();
+                tokio::time::advance(lease / 3).await;
+                tokio::time::resume();
+                // Tasks that are due run during a call.
+                world.get("a").await;
             }
-            panic!("{expected:?} is not what is kept");
+            first.sessions.kept_for_watches().map(|ts| ts.raw())
         };
-        until_kept(Some(read_ts)).await;
+        assert_eq!(kept_after(8).await, Some(read_ts));
         drop(answers);
-        until_kept(None).await;
+        assert_eq!(kept_after(9).await, None);
     })
     .await;
 }
