@@ -357,6 +357,13 @@ impl DatabaseClock {
         offset(clock_ms, passed_ms).min(self.first_offset_ms)
     }
 
+    /// Returns by how much the system's clock was set forward since the opening.
+    pub(crate) fn set_forward(&self) -> Duration {
+        let (clock_ms, passed_ms) = self.read();
+        let forward_ms = offset(clock_ms, passed_ms).saturating_sub(self.first_offset_ms);
+        Duration::from_millis(forward_ms.try_into().unwrap_or(0))
+    }
+
     /// Returns by how much the newest timestamp is ahead of the system's clock.
     pub(crate) fn ahead(&self, newest: Timestamp) -> Duration {
         Duration::from_millis(newest.wall_ms().saturating_sub(self.system.wall_ms()))

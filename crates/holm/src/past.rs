@@ -167,6 +167,13 @@ impl Db {
     pub fn clock_ahead(&self) -> Duration {
         self.inner().clock.ahead(self.now())
     }
+
+    /// Returns how far the system's clock was set forward since the database was opened. Holds and
+    /// lifetimes do not follow it until the next opening.
+    #[doc(hidden)]
+    pub fn clock_set_forward(&self) -> Duration {
+        self.inner().clock.set_forward()
+    }
 }
 
 #[cfg(test)]

@@ -44,9 +44,10 @@ impl Admin for Follower {
     async fn verify(&self, request: Request<v1::VerifyRequest>) -> Answered<v1::VerifyResponse> {
         self.host.admit(Operation::Verify, request)?;
         let pass = self.host.semaphores.waiting_threads.enter(1).map_err(|it| to_status(&it))?;
+        let turn = self.host.semaphores.verifying.clone().lock_owned().await;
         let node = self.node.clone();
         let verifying = tokio::task::spawn_blocking(move || {
-            let _pass = pass;
+            let _held = (pass, turn);
             node.verify().inspect_err(|error| node.look_for_damage(error))
         });
         match verifying.await.map_err(|failed| Status::internal(failed.to_string()))? {

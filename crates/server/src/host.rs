@@ -15,6 +15,7 @@ use holm::Error;
 use protocol::v1;
 use tls::NodeCerts;
 use tokio::sync::oneshot;
+use tokio::time::MissedTickBehavior;
 use tonic::{Request, Status};
 use transaction::{SpareRoom, WAITING_BYTES_MAX};
 
@@ -135,6 +136,10 @@ pub(crate) struct Semaphores {
     pub(crate) spare_room: Arc<SpareRoom>,
     /// Turns of watches that read the history. These wait, and are not refused.
     pub(crate) walks: Arc<tokio::sync::Semaphore>,
+    /// The turns to verify and to compact all files. Both go on if their client leaves, so a client
+    /// that repeats its call must not begin another one beside it.
+    pub(crate) verifying: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) compacting: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Semaphores {
@@ -155,6 +160,8 @@ impl Semaphores {
             ),
             spare_room: Arc::default(),
             walks: Arc::new(tokio::sync::Semaphore::new(crate::walks::WALKS_MAX)),
+            verifying: Arc::default(),
+            compacting: Arc::default(),
         }
     }
 
@@ -283,6 +290,8 @@ impl Host {
             feed_bytes: _,
             spare_room: _,
             walks: _,
+            verifying: _,
+            compacting: _,
         } = &self.semaphores;
         Holding {
             connections: connections.inside(),
@@ -365,6 +374,7 @@ impl Host {
     pub(crate) fn look_after(&self) -> impl Future<Output = ()> + use<> {
         let (connections, idle) = (self.connections.clone(), self.idle.clone());
         let mut ticks = tokio::time::interval(self.limits.lease / TICKS_PER_LEASE);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         async move {
             loop {
                 ticks.tick().await;

@@ -20,7 +20,7 @@
 mod accounts;
 mod asks;
 mod rights;
-mod token;
+pub(crate) mod token;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -79,6 +79,7 @@ mod system;
 mod telemetry;
 
 pub use ::node::{CommitMode, ReadMode, RecoveryPlan};
+pub use identity::token::end_of_token;
 pub use last_state::LastState;
 pub use local::LocalCalls;
 pub use logging::{LogFormat, take_stderr, write_last_line};

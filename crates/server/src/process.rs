@@ -34,6 +34,7 @@ use node::{Identity, Listening};
 use thiserror::Error;
 use tls::{ClientCerts, NodeCerts};
 use tokio::sync::oneshot;
+use tokio::time::MissedTickBehavior;
 
 use crate::Signals;
 use crate::config::{self, Config};
@@ -345,6 +346,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
 /// Loads renewed certificates, for ever.
 async fn renew(certs: Arc<NodeCerts>) {
     let mut ticks = tokio::time::interval(RENEW_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
         match certs.refresh() {
@@ -400,6 +402,7 @@ impl Sockets {
 /// Reports to the service manager's watchdog for as long as the process is live.
 async fn report_alive(health: Arc<Health>, every: Duration) {
     let mut ticks = tokio::time::interval(every);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
         if health.judge(Instant::now()).is_live {

@@ -17,6 +17,7 @@ use holm::{Db, Error, StorageError};
 use protocol::v1::StatusResponse;
 use tls::{ClientCerts, NodeCerts};
 use tokio::task::JoinHandle;
+use tokio::time::MissedTickBehavior;
 use tonic::Code;
 
 use crate::health::{Finding, Health, Look};
@@ -96,6 +97,7 @@ impl Telemetry {
         watched: impl Fn() -> Watched + Send + 'static,
     ) {
         let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut look = None;
         loop {
             ticks.tick().await;

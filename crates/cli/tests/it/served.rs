@@ -30,6 +30,13 @@ impl Served {
         Served::of(Served::command(bed, arguments))
     }
 
+    /// The same with a variable in its environment.
+    pub(crate) fn start_with(bed: &Bed, (name, value): (&str, &str), arguments: &[&str]) -> Served {
+        let mut command = Served::command(bed, arguments);
+        command.env(name, value);
+        Served::of(command)
+    }
+
     fn of(mut command: Command) -> Served {
         let mut child = command.spawn().unwrap();
         let mut said = String::new();

@@ -289,3 +289,18 @@ fn certificates_name_users() {
     bed.ok(&["grant", "ada", "read", "default/a"]);
     bed.ok(&["revoke", "ada", "read", "default/a"]);
 }
+
+#[test]
+fn a_server_warns_before_its_own_token_ends() {
+    let bed = Bed::new();
+    let served = Served::start(&bed, &[]);
+    bed.holm(&["--db", &served.url(), "user", "add", "root"], PASSWORD.as_bytes());
+    let token = text(&by(&bed, "root", &served, "user token root --for 2d"));
+    drop(served);
+    let variable = ("HOLM_TOKEN", token.lines().next().unwrap());
+    let served = Served::start_with(&bed, variable, &["--etcd", "127.0.0.1:0"]);
+    wait_for(|| {
+        let (code, page) = served.page("/readyz?verbose");
+        if code == 200 && page.contains("ends within 2d") { Ok(()) } else { Err(page.into()) }
+    });
+}

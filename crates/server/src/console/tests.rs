@@ -211,7 +211,7 @@ async fn a_server_with_users_asks_for_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_was_set_back_is_a_finding() {
+async fn a_clock_that_was_set_is_a_finding() {
     const HOUR_MS: u64 = 3_600_000;
     let clock = ManualClock::new(9 * HOUR_MS);
     let environment = Environment { clock: Arc::new(clock.clone()), ..Environment::system() };
@@ -222,4 +222,10 @@ async fn a_clock_that_was_set_back_is_a_finding() {
     let text = report["health"]["findings"][0]["text"].as_str().unwrap_or_default();
     assert!(text.ends_with("which was set back"), "{report}");
     assert_eq!(report["health"]["state"], "warning");
+    let service = world._running.route().upgrade().unwrap().service().unwrap();
+    let is_told = |what| service.report().problems.iter().any(|it| it.contains(what));
+    clock.set(9 * HOUR_MS);
+    assert!(!is_told("clock"));
+    clock.set(12 * HOUR_MS);
+    assert!(is_told("was set forward by 3h,"));
 }

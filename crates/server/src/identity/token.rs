@@ -9,6 +9,7 @@
 
 use std::fmt::Write;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use http::HeaderValue;
 use ring::hmac::{HMAC_SHA256, Key, sign as sign_bytes, verify};
@@ -48,6 +49,12 @@ pub(super) fn read(table: &Table, header: &HeaderValue, now_ms: u64) -> Result<C
         return Err(ended("the token has ended: log in again"));
     }
     Ok(Caller::User { name: name.into(), until_ms: Some(until_ms), secret })
+}
+
+/// Returns when a token says that it ends, without checking it; `None` if it has another form.
+pub fn end_of_token(token: &str) -> Option<SystemTime> {
+    let until_ms = token.rsplit(':').nth(1)?.parse().ok()?;
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(until_ms))
 }
 
 pub(super) fn hex(bytes: &[u8]) -> String {

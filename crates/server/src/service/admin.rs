@@ -41,7 +41,8 @@ impl Admin for Service {
         request: Request<v1::CompactRequest>,
     ) -> Answered<Response<v1::CompactResponse>> {
         let (_, mut call) = self.enter(Operation::Compact, Needs::New, request)?;
-        let compacted = self.read_files(&mut call, Db::compact).await;
+        let turn = &self.host.semaphores.compacting;
+        let compacted = self.read_files(&mut call, turn, Db::compact).await;
         call.end(compacted.map(|()| v1::CompactResponse {}))
     }
 
@@ -50,7 +51,8 @@ impl Admin for Service {
         request: Request<v1::VerifyRequest>,
     ) -> Answered<Response<v1::VerifyResponse>> {
         let (_, mut call) = self.enter(Operation::Verify, Needs::New, request)?;
-        let verified = self.read_files(&mut call, Db::verify).await;
+        let turn = &self.host.semaphores.verifying;
+        let verified = self.read_files(&mut call, turn, Db::verify).await;
         call.end(verified.map(|verified| to_verified(&verified)))
     }
 
@@ -115,10 +117,13 @@ impl Service {
     async fn read_files<R: Send + 'static>(
         &self,
         call: &mut Call,
+        turn: &Arc<tokio::sync::Mutex<()>>,
         work: fn(&Db) -> Result<R>,
     ) -> Result<R> {
+        let turn = turn.clone().lock_owned().await;
         let (db, host) = (self.db.clone(), Arc::downgrade(&self.host));
         let read = move || {
+            let _turn = turn;
             let done = work(&db);
             host.upgrade().inspect(|host| host.look_for_damage(&done));
             done
@@ -225,6 +230,14 @@ impl Service {
                 ),
             });
         }
+        let forward = self.db.clock_set_forward();
+        if forward >= FORWARD_SHOWN_MIN {
+            status.problems.push(format!(
+                "the system's clock was set forward by {}, and holds and earlier lifetimes may \
+                 last that much longer: if it is right now, start this server again",
+                quantity::show(Duration::from_secs(forward.as_secs()))
+            ));
+        }
         status
     }
 }
@@ -232,6 +245,9 @@ impl Service {
 /// Minimum lead of the timestamps over the clock that is reported. Time servers correct smaller
 /// ones, and a new leader of a cluster begins up to three seconds ahead.
 const AHEAD_SHOWN_MIN: Duration = Duration::from_secs(5);
+
+/// Minimum jump of the clock that is reported. Smaller ones matter little to holds and lifetimes.
+const FORWARD_SHOWN_MIN: Duration = Duration::from_secs(60);
 
 fn to_wire(keyspace: &holm::Keyspace) -> v1::Keyspace {
     protocol::keyspaces::to_wire(KeyspaceId(keyspace.id()), keyspace.name())

@@ -2,13 +2,16 @@
 
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::sync::Once;
+use std::time::{Duration, Instant, SystemTime};
 
+use base::quantity;
 use holm_client::Options;
 use server::LocalCalls;
 use server::config::Config;
 use tokio::runtime::Runtime;
 
+use crate::args::variable;
 use crate::login::log_in;
 
 /// Returns the URL of the server: certificates name the address that others use.
@@ -57,12 +60,51 @@ pub(super) fn start(
     };
     let own = calls.clone();
     let run = move || match runtime.enable_all().build() {
-        Ok(runtime) => run(runtime, own),
+        Ok(runtime) => {
+            runtime.spawn(watch_token(own.clone()));
+            run(runtime, own);
+        }
         Err(error) => failed(&own, error),
     };
     if let Err(error) = std::thread::Builder::new().name(thread.into()).spawn(run) {
         failed(&calls, error);
     }
+}
+
+/// Time before the end of the server's token from which on the status warns.
+const TOKEN_LEFT_MIN: Duration = Duration::from_secs(7 * 86_400);
+
+/// How often the time that is left is looked at.
+const TOKEN_LOOK_EVERY: Duration = Duration::from_secs(60);
+
+/// Has the status warn before the token ends with which the server logs in.
+async fn watch_token(calls: LocalCalls) {
+    static LOGGED: Once = Once::new();
+    let token = variable("HOLM_TOKEN");
+    let Some(end) = token.and_then(|it| server::end_of_token(it.to_str()?)) else { return };
+    loop {
+        let warning = token_warning(end.duration_since(SystemTime::now()).unwrap_or_default());
+        if let Some(what) = &warning {
+            LOGGED.call_once(|| tracing::warn!(event = "token_ends", "{what}"));
+        }
+        calls.set_failure("token", warning);
+        tokio::time::sleep(TOKEN_LOOK_EVERY).await;
+    }
+}
+
+fn token_warning(left: Duration) -> Option<String> {
+    let when = match left.as_secs() {
+        0 => "has ended".to_string(),
+        _ if left > TOKEN_LEFT_MIN => return None,
+        seconds => {
+            let hours = Duration::from_secs(seconds.div_ceil(3600) * 3600);
+            format!("ends within {}", quantity::show(hours))
+        }
+    };
+    Some(format!(
+        "HOLM_TOKEN, which the server needs for --backup and --etcd, {when}: start the server \
+         again with a new one from `holm user token`"
+    ))
 }
 
 /// Time for which work has to fail before the status warns: longer than a start or an election.
@@ -102,6 +144,15 @@ impl Failing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_end_of_a_token_is_announced_a_week_before() {
+        let warning = |seconds| token_warning(Duration::from_secs(seconds)).unwrap_or_default();
+        assert_eq!(warning(8 * 86_400), "");
+        assert!(warning(7 * 86_400 - 5).contains("ends within 7d:"));
+        assert!(warning(3601).contains("ends within 2h:"));
+        assert!(warning(0).contains("has ended:"));
+    }
 
     #[test]
     fn a_port_on_all_addresses_is_announced_at_that_of_the_server() {
