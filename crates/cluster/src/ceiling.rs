@@ -9,9 +9,14 @@
 
 use base::Timestamp;
 
-/// How far above the last timestamp the ceiling is raised, in milliseconds. Each raise is an entry
-/// of the log, and timestamps may jump by so much when the leader changes.
+/// How far above the clock the ceiling is raised, in milliseconds. Each raise is an entry of the
+/// log, and timestamps may jump by so much when the leader changes.
 const AHEAD_MS: u64 = 3000;
+
+/// How far above the last timestamp it is raised at least. This lasts as long, because timestamps
+/// that are ahead of the clock rise at a sixteenth of its speed at most. Elections in quick
+/// succession each add this much to the timestamps.
+const ABOVE_LAST_MS: u64 = AHEAD_MS / 16;
 
 /// The ceiling as its leader keeps it ahead.
 #[derive(Debug)]
@@ -28,14 +33,15 @@ impl Ceiling {
     /// Returns the ceiling to propose, if it is time to raise it. `last` is the last timestamp that
     /// was given to a commit.
     pub(crate) fn raise(&mut self, last: Timestamp, wall_ms: u64) -> Option<Timestamp> {
-        let half = Timestamp::from_parts(AHEAD_MS / 2, 0).raw();
-        let now = last.next().max(Timestamp::from_parts(wall_ms, 0));
-        let is_near = now.raw().saturating_add(half) > self.proposed.raw();
-        if self.proposed > self.applied || !is_near {
+        let with_share_of_margins = |divisor: u64| {
+            let above = Timestamp::from_parts(ABOVE_LAST_MS / divisor, 0).raw();
+            let of_last = Timestamp::from_raw(last.next().raw().saturating_add(above));
+            of_last.max(Timestamp::from_parts(wall_ms.saturating_add(AHEAD_MS / divisor), 0))
+        };
+        if self.proposed > self.applied || with_share_of_margins(2) <= self.proposed {
             return None;
         }
-        let ahead = Timestamp::from_parts(AHEAD_MS, 0).raw();
-        self.proposed = Timestamp::from_raw(now.raw().saturating_add(ahead));
+        self.proposed = with_share_of_margins(1);
         Some(self.proposed)
     }
 
@@ -61,12 +67,23 @@ mod tests {
         assert_eq!(ceiling.raise(Timestamp::ZERO, 5), Some(at(3005)));
         assert_eq!(ceiling.raise(Timestamp::ZERO, 5), None, "it is proposed already");
         ceiling.refused();
-        assert_eq!(ceiling.raise(at(6), 5), Some(Timestamp::from_parts(3006, 1)));
-        ceiling.applied(Timestamp::from_parts(3006, 1));
+        assert_eq!(ceiling.raise(at(6), 6), Some(at(3006)));
+        ceiling.applied(at(3006));
         assert_eq!(ceiling.raise(at(1000), 1000), None, "it is far above");
         // The clock may run ahead of commits, and commits ahead of the clock.
         assert!(ceiling.raise(at(1000), 2000).is_some());
         ceiling.refused();
-        assert!(ceiling.raise(at(2000), 1000).is_some());
+        assert_eq!(ceiling.raise(at(2000), 1000), None);
+        assert_eq!(ceiling.raise(at(5000), 1000), Some(Timestamp::from_parts(5187, 1)));
+    }
+
+    /// Each added three seconds, by which lifetimes were longer and ages unknown.
+    #[test]
+    fn elections_in_quick_succession_do_not_add_up() {
+        let mut applied = Timestamp::ZERO;
+        for wall_ms in (0..100).map(|election| 200 * election) {
+            applied = Ceiling::new(applied).raise(applied, wall_ms).unwrap();
+            assert_eq!(applied.wall_ms(), wall_ms + AHEAD_MS);
+        }
     }
 }
