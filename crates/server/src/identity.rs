@@ -22,7 +22,7 @@ mod asks;
 mod rights;
 pub(crate) mod token;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -41,6 +41,7 @@ pub(crate) use self::asks::Asks;
 use self::rights::Table;
 use crate::observe::Operation;
 use crate::route::{HANDED_ON, no_leader};
+use crate::service::moved;
 use crate::system::now_ms;
 
 /// The header by which nodes prove what they are.
@@ -92,13 +93,19 @@ pub(crate) struct Users {
     are_unknown: AtomicBool,
     /// The node's copy lacks commits, which may have changed the accounts.
     are_outdated: AtomicBool,
+    /// Number of times that the accounts have changed.
+    changes: AtomicU64,
 }
+
+/// The users when a call began; `None` if there were none.
+pub(crate) struct UsersBefore(Option<Arc<Table>>);
 
 impl Users {
     /// Takes the accounts over, if they have changed.
     pub(crate) fn learn(&self, accounts: &Accounts) {
         if self.table.load().source != *accounts {
             self.table.store(Arc::new(Table::new(accounts)));
+            self.changes.fetch_add(1, Ordering::Relaxed);
         }
         self.are_unknown.store(false, Ordering::Release);
     }
@@ -302,6 +309,39 @@ impl Users {
             }
             Some(Caller::Unknown | Caller::Node) => true,
         }
+    }
+
+    /// Returns how often the accounts have changed.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the users for [`Users::check_not_narrowed`]. Call it before a call is admitted.
+    pub(crate) fn before(&self) -> UsersBefore {
+        let table = self.table.load();
+        UsersBefore((!table.is_empty()).then(|| Arc::clone(&table)))
+    }
+
+    /// Fails if the caller has lost a right during its call. A call that has waited for a lock
+    /// would otherwise return what was written after that.
+    ///
+    /// # Errors
+    /// That of a lost answer, so that the client repeats the call, which is checked anew.
+    pub(crate) fn check_not_narrowed(
+        &self,
+        caller: &Caller,
+        UsersBefore(before): &UsersBefore,
+    ) -> Result<(), Status> {
+        let now = self.table.load();
+        let keeps_rights = match (caller, before) {
+            (Caller::Node, _) => true,
+            _ if now.is_empty() => true,
+            (Caller::User { name, .. }, Some(before)) => {
+                Arc::ptr_eq(before, &now) || now.keeps_rights(name, before)
+            }
+            _ => false,
+        };
+        if keeps_rights { Ok(()) } else { Err(moved()) }
     }
 
     /// Returns what checks a caller's rights as long as a call is answered.

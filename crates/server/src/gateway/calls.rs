@@ -21,7 +21,7 @@ use super::locks::Unanswered;
 use super::map::Touched;
 use super::rows::{Parts, part};
 use super::several::txn_id;
-use super::{Gateway, Led, Shard, in_turns};
+use super::{Gateway, Head, Led, Shard, in_turns};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader};
 use crate::service::{Answer, Answered, key_range};
@@ -77,6 +77,39 @@ impl Gateway {
             self.rows(head, asked, parts)
         };
         Ok(Response::new(self.keeping(needed, rows)))
+    }
+
+    /// Locks keys and ranges in the shards that have them.
+    async fn lock(
+        &self,
+        head: &Head,
+        asked: LockKeysRequest,
+    ) -> Answered<Response<LockKeysResponse>> {
+        asked.keys.iter().try_for_each(|set| not_reserved(&set.keyspace))?;
+        if asked.is_precedence {
+            let heard = self.host.precedences.hear(&asked);
+            return heard.map(Response::new).map_err(|error| to_status(&error));
+        }
+        if !asked.ranges.is_empty() {
+            check_keys(&asked.keys)?;
+            asked.ranges.iter().try_for_each(|it| not_reserved(&it.keyspace))?;
+            return self.lock_ranges(head, asked).await;
+        }
+        let locked = asked
+            .keys
+            .iter()
+            .flat_map(|Keys { keyspace, keys }| keys.iter().map(|key| (&**keyspace, &key[..])));
+        let shards = self.touched(&asked.reads, locked.collect()).await?.all()?;
+        // Before a commit, a node asks so about all its keys in a shard, however many.
+        if let ([shard], true) = (&shards[..], asked.only_held) {
+            return self.lock_held(shard, head, asked).await;
+        }
+        check_keys(&asked.keys)?;
+        self.note_locks(asked.id);
+        match shards[..] {
+            [shard] => self.lock_in(shard, head, asked).await,
+            _ => self.lock_in_several(head, asked).await,
+        }
     }
 
     /// Returns the shards that a transaction touches.
@@ -296,13 +329,14 @@ impl Database for Gateway {
         &self,
         request: Request<ExecuteRequest>,
     ) -> Result<Response<ExecuteResponse>, Status> {
+        let users = self.host.users.before();
         let (head, mut asked) = self.enter(Operation::Execute, request)?;
         // The shards do not learn who calls.
         if !crate::precedence::may_precede(&self.host.users, &head.caller, &asked) {
             (asked.forgoes_precedence, asked.precedence) = (true, None);
         }
         let shards = self.touched_by(&asked.operations).await?;
-        match shards[..] {
+        let answer = match shards[..] {
             [shard] if self.records_in(shard, asked.id.as_ref(), asked.anchored)? => {
                 self.execute_in_one(shard, &head, asked).await
             }
@@ -312,7 +346,8 @@ impl Database for Gateway {
                 unanswered.end();
                 answer
             }
-        }
+        };
+        self.host.users.check_not_narrowed(&head.caller, &users).and(answer)
     }
 
     async fn check(
@@ -331,32 +366,10 @@ impl Database for Gateway {
         &self,
         request: Request<LockKeysRequest>,
     ) -> Result<Response<LockKeysResponse>, Status> {
+        let users = self.host.users.before();
         let (head, asked) = self.enter(Operation::LockKeys, request)?;
-        asked.keys.iter().try_for_each(|set| not_reserved(&set.keyspace))?;
-        if asked.is_precedence {
-            let heard = self.host.precedences.hear(&asked);
-            return heard.map(Response::new).map_err(|error| to_status(&error));
-        }
-        if !asked.ranges.is_empty() {
-            check_keys(&asked.keys)?;
-            asked.ranges.iter().try_for_each(|it| not_reserved(&it.keyspace))?;
-            return self.lock_ranges(&head, asked).await;
-        }
-        let locked = asked
-            .keys
-            .iter()
-            .flat_map(|Keys { keyspace, keys }| keys.iter().map(|key| (&**keyspace, &key[..])));
-        let shards = self.touched(&asked.reads, locked.collect()).await?.all()?;
-        // Before a commit, a node asks so about all its keys in a shard, however many.
-        if let ([shard], true) = (&shards[..], asked.only_held) {
-            return self.lock_held(shard, &head, asked).await;
-        }
-        check_keys(&asked.keys)?;
-        self.note_locks(asked.id);
-        match shards[..] {
-            [shard] => self.lock_in(shard, &head, asked).await,
-            _ => self.lock_in_several(&head, asked).await,
-        }
+        let answer = self.lock(&head, asked).await;
+        self.host.users.check_not_narrowed(&head.caller, &users).and(answer)
     }
 
     async fn keep_alive(

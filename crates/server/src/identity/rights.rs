@@ -56,6 +56,14 @@ impl Table {
         self.users.get(name).map(|user| user.secret.clone())
     }
 
+    /// Returns true if a user still has the password and all rights that it had in another table.
+    pub(super) fn keeps_rights(&self, name: &str, before: &Table) -> bool {
+        let Some((now, before)) = self.users.get(name).zip(before.users.get(name)) else {
+            return false;
+        };
+        now.secret == before.secret && before.grants.iter().all(|it| now.grants.contains(it))
+    }
+
     /// Returns the user that a client's certificate names.
     pub(super) fn user_of_certificate(&self, name: &str) -> Option<Caller> {
         let (name, user) = self.users.get_key_value(name)?;

@@ -127,11 +127,14 @@ impl Database for Service {
         &self,
         request: Request<ExecuteRequest>,
     ) -> Result<Response<ExecuteResponse>, Status> {
+        let users = self.host.users.before();
         let (request, mut call) = self.enter(Operation::Execute, Needs::New, request)?;
         call.check_route(request.route.as_ref())?;
         call.note_operations(&request.operations);
         let answer = self.run(request, &mut call).await;
-        self.end(call, answer).await
+        let narrowed = self.host.users.check_not_narrowed(&call.caller, &users);
+        let answer = self.end(call, answer).await;
+        narrowed.and(answer)
     }
 
     async fn check(
@@ -148,15 +151,19 @@ impl Database for Service {
         request: Request<LockKeysRequest>,
     ) -> Result<Response<LockKeysResponse>, Status> {
         let needs = beginning(request.get_ref().read_ts);
+        let users = self.host.users.before();
         let (request, mut call) = self.enter(Operation::LockKeys, needs, request)?;
         call.check_route(request.route.as_ref())?;
         let id = request.id;
-        match self.lock(request, &mut call).await {
+        let answer = self.lock(request, &mut call).await;
+        let narrowed = self.host.users.check_not_narrowed(&call.caller, &users);
+        let answer = match answer {
             Err(holm::Error::Finished) if self.sessions.are_closed() => {
                 call.end_elsewhere(&self.db)
             }
             answer => self.end(call, answer).await.map_err(|status| self.with_cycle(status, id)),
-        }
+        };
+        narrowed.and(answer)
     }
 
     async fn keep_alive(

@@ -13,7 +13,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::world::{World, bytes, writes};
+use crate::world::{World, bytes, until, writes};
 
 const PASSWORD: &str = "correct horse";
 
@@ -165,4 +165,47 @@ async fn calls_on_a_stream_are_those_of_its_user() {
     let ended = world.admin.clone().create_token(by(&root, wanted)).await.unwrap().into_inner();
     assert!(answer(&ended.token).await.is_err());
     tokio::time::sleep(Duration::ZERO).await;
+}
+
+/// It returned what the holder of the lock wrote after that.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_waits_for_a_lock_gets_no_values_once_its_user_has_lost_rights() {
+    let world = World::with_endless_leases().await;
+    let root = with_root(&world).await;
+    let grant = |right: Right| Grant { right: right.into(), ..Default::default() };
+    for user in ["ada", "bob"] {
+        change(&world, &root, user, Change::Password(PASSWORD.into())).await.unwrap();
+        for right in [Right::Read, Right::Write] {
+            change(&world, &root, user, Change::Grant(grant(right))).await.unwrap();
+        }
+    }
+    let rows = world.db.keyspace("k").unwrap();
+    let mut holder = world.db.begin();
+    for key in ["ada", "bob", "batch"] {
+        holder.get_for_update(&rows, key).unwrap();
+        holder.put(&rows, key, "secret").unwrap();
+    }
+    let lock = async |user: &str| {
+        let keys = vec![Keys { keyspace: "k".into(), keys: vec![bytes(user)] }];
+        let asked = LockKeysRequest { id: world.id(), keys, ..Default::default() };
+        let token = log_in(&world, user, PASSWORD).await.unwrap();
+        world.client.clone().lock_keys(by(&token, asked)).await.map(drop).map_err(|it| it.code())
+    };
+    let batch = async {
+        let put = operation::Action::Put(Write { key: bytes("batch"), value: Some(bytes("1")) });
+        let operations = [operation::Action::Get(bytes("batch")), put]
+            .map(|action| Operation { keyspace: "k".into(), action: Some(action) });
+        let asked =
+            ExecuteRequest { id: world.id(), operations: operations.into(), ..Default::default() };
+        let token = log_in(&world, "ada", PASSWORD).await.unwrap();
+        world.client.clone().execute(by(&token, asked)).await.map(drop).map_err(|it| it.code())
+    };
+    let revoke = async {
+        until(|| world.server.holding().lock_waits == 3).await;
+        change(&world, &root, "ada", Change::Revoke(grant(Right::Read))).await.unwrap();
+        holder.commit().unwrap();
+    };
+    let (ada, batch, bob, ()) = tokio::join!(lock("ada"), batch, lock("bob"), revoke);
+    assert_eq!([ada, batch, bob], [Err(Code::Unavailable), Err(Code::Unavailable), Ok(())]);
+    assert_eq!(lock("ada").await, Err(Code::PermissionDenied));
 }
