@@ -113,6 +113,14 @@ impl Backups {
         invalid(format!("{}: there are no backups here", place.name()))
     }
 
+    /// Checks that a key fits the backups of a place, if there are any. Writes nothing.
+    ///
+    /// # Errors
+    /// `Invalid` if the key is missing or wrong; errors of the place.
+    pub async fn check_key(target: &str, key: Option<Key>) -> Result<()> {
+        Backups::find(&Place::open(target, false)?, key).await.map(drop)
+    }
+
     /// Checks the name of a place, without looking at the place.
     ///
     /// # Errors
@@ -170,13 +178,14 @@ impl Backups {
             }
             (false, Some(_)) => {
                 return invalid(format!(
-                    "{name}: these backups are not encrypted: leave the key out"
+                    "{name}: these backups are not encrypted: leave the key out; encrypted ones \
+                     need a new place"
                 ));
             }
             (true, Some(key)) if about.refuses(key) => {
                 return invalid(format!(
                     "{name}: this is the wrong key: name the file with the key that these backups \
-                     were made with"
+                     were made with; those with another key need a new place"
                 ));
             }
             _ => {}

@@ -4,7 +4,7 @@
 //!   HOLM_TOKEN            a token, in place of a user and a password
 //!   --user, HOLM_USER     then the password:
 //!     HOLM_PASSWORD         in the variable
-//!     HOLM_PASSWORD_FILE    in the first line of a file
+//!     HOLM_PASSWORD_FILE    in the first line of a file, which is read for each login
 //!     otherwise             asked for at the terminal, once
 //! ```
 //!
@@ -46,7 +46,11 @@ pub(crate) fn log_in(
         (Some(password), _) => password,
         (None, Some(file)) => {
             let wrong = |what| Failure::usage(format!("HOLM_PASSWORD_FILE: {what}"));
-            FILE.get(&server::paths::given(&file).map_err(wrong)?, first_line_of)?
+            let path = server::paths::given(&file).map_err(wrong)?;
+            let first = FILE.get(&path, first_line_of)?;
+            // It may be unreadable while it is replaced.
+            let current = move || FILE.get(&path, first_line_of).unwrap_or_else(|_| first.clone());
+            return Ok(options.user_with(user, current));
         }
         (None, None) => match TYPED.get() {
             Some(typed) => typed.clone(),

@@ -156,8 +156,20 @@ impl Options {
     /// Logs in to servers as a user with a password. Use certificates as well: without them the
     /// password can be read on its way.
     #[cfg(feature = "remote")]
-    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Options {
-        self.session = Some(Arc::new(Session::with_password(name.into(), password.into())));
+    pub fn user(self, name: impl Into<String>, password: impl Into<String>) -> Options {
+        let password = password.into();
+        self.user_with(name, move || password.clone())
+    }
+
+    /// As [`Options::user`], for a password that may be replaced while the program runs. `password`
+    /// is called for each login, so it should not take long.
+    #[cfg(feature = "remote")]
+    pub fn user_with(
+        mut self,
+        name: impl Into<String>,
+        password: impl Fn() -> String + Send + Sync + 'static,
+    ) -> Options {
+        self.session = Some(Arc::new(Session::with_password(name.into(), password)));
         self
     }
 

@@ -84,7 +84,8 @@ pub(crate) fn failed(error: &Error) -> Status {
         Error::TooOld { .. } => COMPACTED.into(),
         Error::TooLarge { .. } => REQUEST_TOO_LARGE.into(),
         Error::Denied(_) => Status::permission_denied(format!(
-            "{NO_LOGIN}: {error}; restart the server with HOLM_USER and HOLM_PASSWORD_FILE"
+            "{NO_LOGIN}: {error}; HOLM_USER and HOLM_PASSWORD_FILE of the server have to name a \
+             user who may administer"
         )),
         // Clients repeat a call that is unavailable, at once and for ever.
         Error::Invalid(what) if what.starts_with(FOREIGN) => {

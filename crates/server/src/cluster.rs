@@ -86,6 +86,9 @@ impl ClusterCalls {
                 let mut described = describe(&node.status());
                 described.advice.extend(node.not_empty());
                 described.advice.extend(node.disagreements());
+                // Only the status of the leader has it, and the leader answers here.
+                let backup = self.host.health.failure("backup");
+                described.advice.extend(backup.map(|why| format!("at node {}, {why}", node.id())));
                 described
             }
             Part::Alone => alone(&self.host.address),

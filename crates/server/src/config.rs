@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base::quantity::show;
 use holm::Durability;
 use node::{CommitMode, ReadMode};
 use toml::de::{DeTable, DeValue};
@@ -187,7 +188,7 @@ pub fn collect(
 impl Config {
     /// Returns the names and values of the settings that hold for a whole cluster, and are taken
     /// from whichever node leads.
-    pub(crate) fn of_cluster(&self) -> [(&'static str, String); 4] {
+    pub(crate) fn of_cluster(&self) -> Vec<(&'static str, String)> {
         let size = match self.shard_size {
             ShardSize::Auto => "auto".into(),
             ShardSize::Above(bytes) => format!("{bytes} bytes"),
@@ -195,12 +196,20 @@ impl Config {
         };
         // Its place may have a password in it.
         let backup = if self.backup.is_empty() { "not set" } else { "set" };
-        [
-            ("retention", base::quantity::show(self.retention)),
+        let reads = if self.reads == ReadMode::Lease { "lease" } else { "quorum" };
+        let mut all = vec![
+            ("retention", show(self.retention)),
             ("shard-size", size),
             ("shard-calls", self.shard_calls.map_or("off".into(), |calls| calls.to_string())),
+            ("reads", reads.into()),
+            ("compare", show(self.compare)),
             ("backup", backup.into()),
-        ]
+        ];
+        if !self.backup.is_empty() {
+            all.push(("backup-every", show(self.backup_every)));
+            all.push(("backup-keep", show(self.backup_keep)));
+        }
+        all
     }
 
     /// Parses the values of all settings.

@@ -186,6 +186,11 @@ impl Health {
         }
     }
 
+    /// Returns why some work fails, if it does.
+    pub(crate) fn failure(&self, work: &str) -> Option<String> {
+        self.failing.lock().unwrap_or_else(PoisonError::into_inner).get(work).cloned()
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Relaxed)
     }

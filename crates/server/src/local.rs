@@ -97,6 +97,12 @@ impl LocalCalls {
         self.health.set_failure(work, why);
     }
 
+    /// Returns how often the users or their rights have changed; `None` unless the server runs.
+    pub fn changes_of_users(&self) -> Option<u64> {
+        let target = self.target.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(target.as_ref()?.host.upgrade()?.users.changes())
+    }
+
     /// Returns true if the server is known to have no users.
     pub fn lacks_users(&self) -> bool {
         // With users, no call enters here.

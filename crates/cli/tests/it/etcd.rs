@@ -13,7 +13,7 @@ use crate::cluster::{can_lose, lead, node, three_in, until, wait_for};
 use crate::served::page;
 use crate::sharded::leaders;
 
-fn post(address: &str, path: &str, body: &Value) -> Value {
+pub(crate) fn post(address: &str, path: &str, body: &Value) -> Value {
     let (mut stream, body) = (TcpStream::connect(address).unwrap(), body.to_string());
     let head = format!("host: a\r\nconnection: close\r\ncontent-length: {}", body.len());
     write!(stream, "POST /v3/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();

@@ -30,10 +30,10 @@ impl Served {
         Served::of(Served::command(bed, arguments))
     }
 
-    /// The same with a variable in its environment.
-    pub(crate) fn start_with(bed: &Bed, (name, value): (&str, &str), arguments: &[&str]) -> Served {
+    /// The same with variables in its environment.
+    pub(crate) fn start_with(bed: &Bed, variables: &[(&str, &str)], arguments: &[&str]) -> Served {
         let mut command = Served::command(bed, arguments);
-        command.env(name, value);
+        command.envs(variables.iter().copied());
         Served::of(command)
     }
 

@@ -2,9 +2,11 @@
 
 use holm_client::{Admin, Batch, Error, Grant, KeyRange, Options, Right};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
+use serde_json::json;
 
 use crate::bed::{Bed, Said};
 use crate::cluster::{three, wait_for};
+use crate::etcd::post;
 use crate::served::Served;
 use crate::sharded::leaders;
 
@@ -298,9 +300,45 @@ fn a_server_warns_before_its_own_token_ends() {
     let token = text(&by(&bed, "root", &served, "user token root --for 2d"));
     drop(served);
     let variable = ("HOLM_TOKEN", token.lines().next().unwrap());
-    let served = Served::start_with(&bed, variable, &["--etcd", "127.0.0.1:0"]);
+    let served = Served::start_with(&bed, &[variable], &["--etcd", "127.0.0.1:0"]);
     wait_for(|| {
         let (code, page) = served.page("/readyz?verbose");
         if code == 200 && page.contains("ends within 2d") { Ok(()) } else { Err(page.into()) }
+    });
+}
+
+/// The API of etcd refused all calls until the server was started again.
+#[test]
+fn a_server_takes_its_new_password_from_the_file() {
+    let bed = Bed::new();
+    let served = Served::start(&bed, &[]);
+    bed.holm(&["--db", &served.url(), "user", "add", "root"], PASSWORD.as_bytes());
+    drop(served);
+    bed.write("password", PASSWORD);
+    let login = [("HOLM_USER", "root"), ("HOLM_PASSWORD_FILE", "password")];
+    let mut served = Served::start_with(&bed, &login, &["--etcd", "127.0.0.1:0"]);
+    let url = served.log_to("etcd")["address"].as_str().unwrap().to_string();
+    let put = || post(&url["http://".len()..], "kv/put", &json!({"key": "YQ=="}));
+    assert_eq!(put()["header"]["revision"], "2");
+    bed.write("password", "another horse");
+    assert_eq!(by(&bed, "root", &served, "user password root < password").code, 0);
+    assert_eq!(put()["header"]["revision"], "3");
+}
+
+/// It showed only when the server next began to make backups.
+#[test]
+fn a_server_warns_of_a_key_that_does_not_fit_its_backups() {
+    let bed = Bed::new();
+    bed.write("old", "1".repeat(64));
+    bed.write("new", "2".repeat(64));
+    bed.ok(&["put", "a", "1"]);
+    bed.ok(&["backup", "target", "--key-file", "old"]);
+    let arguments = ["--backup", "target", "--backup-key", "new", "--db", "other"];
+    let first = Served::start(&bed, &[]);
+    let mut served = Served::start(&bed, &[&arguments[..], &["--join", &first.address]].concat());
+    assert!(served.log_to("backup_key_wrong").to_string().contains("this is the wrong key"));
+    wait_for(|| {
+        let (_, page) = served.page("/readyz?verbose");
+        if page.contains("--backup-key does not fit") { Ok(()) } else { Err(page.into()) }
     });
 }

@@ -40,7 +40,7 @@ pub(crate) struct Session {
 }
 
 enum Proof {
-    Password { user: String, password: String },
+    Password { user: String, password: Box<dyn Fn() -> String + Send + Sync> },
     Token(String),
 }
 
@@ -76,8 +76,12 @@ impl fmt::Debug for Session {
 }
 
 impl Session {
-    pub(crate) fn with_password(user: String, password: String) -> Session {
-        Session::new(Proof::Password { user, password }, None)
+    /// `password` is called for each login.
+    pub(crate) fn with_password(
+        user: String,
+        password: impl Fn() -> String + Send + Sync + 'static,
+    ) -> Session {
+        Session::new(Proof::Password { user, password: Box::new(password) }, None)
     }
 
     pub(crate) fn with_token(token: String) -> Session {
@@ -163,7 +167,7 @@ impl Session {
             return Ok(header);
         }
         let (user, password) = match &self.proof {
-            Proof::Password { user, password } => (user.clone(), password.clone()),
+            Proof::Password { user, password } => (user.clone(), password),
             // It has characters that none has.
             Proof::Token(token) => return header(token),
         };
@@ -175,9 +179,13 @@ impl Session {
             None => {}
         }
         let begun = Instant::now();
-        let login = match ask(LoginRequest { user, password }).await {
+        let login = match ask(LoginRequest { user, password: password() }).await {
             Ok(login) => login.into_inner(),
             Err(status) if status.code() == Code::PermissionDenied => {
+                // The password may have been replaced here before it is at the server.
+                if let Some(header) = self.last() {
+                    return Ok(header);
+                }
                 let mut last = self.refused();
                 if last.as_ref().is_none_or(|last| last.begun < begun) {
                     *last = Some(Refused { begun, status: status.clone() });
@@ -216,8 +224,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn a_token_is_used_until_the_server_refuses_it_even_if_a_login_is_refused() {
+        let session = Session::with_password("ada".into(), || "pw".into());
+        let token = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
+        let header = session.log_in_by(|_| async { Ok(Response::new(token)) }).await.unwrap();
+        tokio::time::advance(Duration::from_secs(40)).await;
+        let refuse = |_| async { Err(Status::permission_denied("wrong")) };
+        assert_eq!(session.log_in_by(refuse).await.unwrap(), header);
+        session.forget(&header);
+        assert!(session.log_in_by(refuse).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn calls_share_few_logins_at_a_slow_server() {
-        let (session, logins) = (Session::with_password("ada".into(), "pw".into()), Cell::new(0));
+        let (session, logins) =
+            (Session::with_password("ada".into(), || "pw".into()), Cell::new(0));
         let ask = |_| async {
             logins.set(logins.get() + 1);
             tokio::time::sleep(OTHER_LOGIN_TIME * 5 / 2).await;
@@ -230,7 +251,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn all_calls_end_soon_beside_a_login_that_is_not_polled() {
         for is_right in [false, true] {
-            let session = Session::with_password("ada".into(), "pw".into());
+            let session = Session::with_password("ada".into(), || "pw".into());
             let (_held, begun) = (session.logging_in.lock().await, Instant::now());
             let logins = Cell::new(0);
             let ask = |_| async {
@@ -248,7 +269,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn calls_with_a_wrong_password_share_few_logins_and_none_gets_an_old_refusal() {
-        let session = Session::with_password("ada".into(), "wrong".into());
+        let session = Session::with_password("ada".into(), || "wrong".into());
         let (logins, is_right) = (Cell::new(0), Cell::new(false));
         let ask = |_| async {
             logins.set(logins.get() + 1);

@@ -33,6 +33,12 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// What the status says. The reason may have the address of the place, with a password.
 const NOT_MADE: &str = "no backups are made: the log says why (`backup_failed`, `backup_waits`)";
 
+const KEY_WRONG: &str = "--backup-key does not fit the backups, so they stop when this server \
+                         starts again or begins to lead: the log says why (`backup_key_wrong`)";
+
+/// How often the key is compared with the backups.
+const KEY_CHECK_EVERY: Duration = Duration::from_secs(60);
+
 /// Makes backups from now on, in a thread of its own, if the settings say where.
 pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
     if config.backup.is_empty() {
@@ -42,6 +48,7 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1);
     own::start(("backup", "holm-backups"), calls, runtime, move |runtime, calls| {
+        runtime.spawn(watch_key(config.clone(), calls.clone()));
         runtime.block_on(async {
             let failing = Failing::new(calls, "backup");
             loop {
@@ -77,9 +84,7 @@ async fn make(
         return Ok(());
     }
     let db = options.open(url).await.map_err(|error| error.to_string())?;
-    static KEY: SecretFile<Key> = SecretFile::new();
-    let key = config.backup_key.as_deref().map(|path| KEY.get(path, Key::read)).transpose();
-    let key = key.map_err(|error| error.to_string())?;
+    let key = key(config).map_err(|error| error.to_string())?;
     let backups = Backups::open_or_create(&config.backup, key).await;
     let backups = backups.map_err(|error| error.to_string())?;
     tokio::select! {
@@ -87,6 +92,33 @@ async fn make(
             made.map_err(|error| error.to_string())
         }
         never = warn_of_restores(&db) => never,
+    }
+}
+
+fn key(config: &Config) -> holm_backup::Result<Option<Key>> {
+    static KEY: SecretFile<Key> = SecretFile::new();
+    config.backup_key.as_deref().map(|path| KEY.get(path, Key::read)).transpose()
+}
+
+/// Has the status warn while this node's key does not fit the backups. The leader goes on with the
+/// key that it has read, so this would otherwise show only after an election, or in a restore.
+async fn watch_key(config: Config, calls: LocalCalls) {
+    let mut was_wrong = false;
+    loop {
+        let wrong = match key(&config) {
+            Err(error) => Some(error),
+            Ok(key) => match Backups::check_key(&config.backup, key).await {
+                Err(error @ holm_backup::Error::Invalid(_)) => Some(error),
+                // The leader tells of a place that fails.
+                _ => None,
+            },
+        };
+        if let Some(error) = wrong.as_ref().filter(|_| !was_wrong).map(ToString::to_string) {
+            warn!(event = "backup_key_wrong", error, "this server cannot go on with the backups");
+        }
+        was_wrong = wrong.is_some();
+        calls.set_failure("backup_key", was_wrong.then(|| KEY_WRONG.into()));
+        tokio::time::sleep(KEY_CHECK_EVERY).await;
     }
 }
 

@@ -164,7 +164,7 @@ async fn attempt(
     let (guarded, is_guarded) = watch::channel(None);
     let server = etcd::Server {
         recovery: Arc::new(move || recovered.last_recovery()),
-        admin,
+        admin: admin.clone(),
         waiters: waiters.clone(),
         node: Arc::new(move || own.node()),
         term: Arc::new(move || elected.term()),
@@ -180,7 +180,7 @@ async fn attempt(
     let served = tokio::select! {
         // It fails before the first client is served, or never.
         served = etcd::serve(port, db.clone(), member, tls, Some(server), limits) => served,
-        never = watch_login(&db, failing) => never,
+        never = watch_login((&db, &admin), calls, failing) => never,
         never = watch_ways_in(listen, takes_strangers, calls, is_guarded) => never,
     };
     renewing.into_iter().for_each(|task| task.abort());
@@ -237,14 +237,25 @@ impl etcd::Peers for Nodes {
     }
 }
 
-/// Has the status warn while the server refuses the user of this API.
-async fn watch_login<T>(db: &Database, failing: &own::Failing) -> T {
+/// Has the status warn while the user of this API cannot log in, or may not administer.
+async fn watch_login<T>(
+    (db, admin): (&Database, &Admin),
+    calls: &LocalCalls,
+    failing: &own::Failing,
+) -> T {
     tokio::time::sleep(STARTED_AFTER).await;
+    let mut checked = None;
     loop {
-        match db.snapshot().await {
+        let changes = calls.changes_of_users();
+        // Only after a change, because a call that administers is a line of the audit log.
+        let answer = match checked == changes {
+            true => db.snapshot().await.map(drop),
+            false => admin.users().await.map(|_| checked = changes),
+        };
+        match answer {
             Err(error @ Error::Denied(_)) => failing.failed(format!(
-                "the API of etcd is not served: {error}; restart the server with HOLM_USER and \
-                 HOLM_PASSWORD_FILE"
+                "the API of etcd is not served: {error}; HOLM_USER and HOLM_PASSWORD_FILE of the \
+                 server have to name a user who may administer"
             )),
             _ => failing.works(),
         }
