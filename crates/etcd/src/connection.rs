@@ -107,7 +107,10 @@ async fn welcome(stream: TcpStream, api: Api, tls: Option<Tls>) {
         let Ok(Ok(is_http2)) = timeout(PATIENCE, speaks_http2(&stream)).await else { return };
         return match is_http2 {
             true => http2::serve(stream, api, Peer::default()).await,
-            false => serve_http1(stream, api, Peer::default()).await,
+            false => {
+                let is_probe = is_single_get(&stream).await;
+                serve_http1(stream, api, Peer::default(), is_probe).await
+            }
         };
     };
     let config = if requires_client_certs { certs.server() } else { certs.server_for_all() };
@@ -124,7 +127,7 @@ async fn welcome(stream: TcpStream, api: Api, tls: Option<Tls>) {
     let name = tls::last_client_name(connection.peer_certificates()).map(Arc::from);
     match connection.alpn_protocol() {
         Some(b"h2") => http2::serve(stream, api, Peer { name }).await,
-        _ => serve_http1(stream, api, Peer { name }).await,
+        _ => serve_http1(stream, api, Peer { name }, false).await,
     }
 }
 
@@ -150,10 +153,22 @@ async fn speaks_http2(stream: &TcpStream) -> std::io::Result<bool> {
     }
 }
 
+/// Returns true if a connection, which has begun, is for one GET only.
+async fn is_single_get(stream: &TcpStream) -> bool {
+    let mut head = [0; 1024];
+    let len = stream.peek(&mut head).await.unwrap_or(0);
+    let head = String::from_utf8_lossy(&head[..len]).to_ascii_lowercase();
+    let is_old = head.contains(" http/1.0") && !head.contains("keep-alive");
+    head.starts_with("get ") && (is_old || head.contains("connection: close"))
+}
+
+/// A probe is answered even if its client has ended its side of the connection, as `nc` does. Other
+/// requests end then, so that no lock goes to a client that has left.
 async fn serve_http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     api: Api,
     peer: Peer,
+    is_probe: bool,
 ) {
     let answer = service_fn(move |mut request: Request<Incoming>| {
         let api = api.clone();
@@ -163,6 +178,7 @@ async fn serve_http1(
     let mut builder = hyper::server::conn::http1::Builder::new();
     // The time between two requests counts, too.
     builder.timer(TokioTimer::new()).header_read_timeout(IDLE);
+    builder.half_close(is_probe).keep_alive(!is_probe);
     // An error is a client that has left.
     let _ = builder.serve_connection(TokioIo::new(stream), answer).await;
 }

@@ -251,12 +251,16 @@ fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
 ///
 /// # Errors
 /// For an unknown name in an enumeration. It would be skipped like an unknown field, and so a
-/// misspelt `NOT_EQUAL` would mean `EQUAL`.
+/// misspelt `NOT_EQUAL` would mean `EQUAL`. For a number with a point or an exponent, as in etcd.
 fn prepare(value: &mut Value, kind: &Kind) -> Result<(), Status> {
     match (value, kind) {
         (Value::String(text), Kind::Bytes) => text.retain(|it| it != '\n' && it != '\r'),
         (Value::String(name), Kind::Enum(known)) if known.get_value_by_name(name).is_none() => {
             let what = format!("unknown value {name:?} for enum {}", known.full_name());
+            return Err(Status::invalid_argument(what));
+        }
+        (Value::Number(number), Kind::Int64 | Kind::Uint64) if number.is_f64() => {
+            let what = format!("{number} is no integer, and may be rounded: send it as a string");
             return Err(Status::invalid_argument(what));
         }
         (Value::Array(values), _) => {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   before   … 5  6  7            6 and 7 were acknowledged, and only lost nodes had them
-//!   after    … 5 ──────────► 1798502400000000  …001  …002       all earlier ones are compacted
+//!   after    … 5 ─────────────► 3127680000000  …001  …002       all earlier ones are compacted
 //! ```
 //!
 //! Clients may remember the lost revisions, and rows in another shard may have them. Given again,
@@ -22,6 +22,14 @@ use crate::store::{HEAD, Store, read, user_row, write};
 
 /// The number of revisions that are left out if the clock is behind them.
 const LEFT_OUT: i64 = 1_000_000_000;
+
+/// A revision jumps to the time since 2026, in units of which each second has more than the API
+/// makes revisions. That stays below [`SHORT_MAX`] for 31 years.
+const JUMPS_FROM_MS: i64 = 1_767_225_600_000;
+const JUMP_PER_MS: i64 = 100;
+
+/// Clients in Lua round numbers to 14 digits when they write JSON.
+const SHORT_MAX: i64 = 100_000_000_000_000;
 
 /// Returns the last plan of a recovery that the node has accepted; 0 if none.
 pub type LastRecovery = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -128,9 +136,13 @@ impl Store {
 impl Head {
     /// Returns the head of a new history, whose revisions are above all that were ever given.
     pub(crate) fn jumped(self, now: Timestamp) -> Head {
-        // The microseconds since 1970 are above any revision, also after earlier jumps.
-        let micros = now.wall_ms() as i64 * 1000;
-        let last = if micros > self.revision { micros } else { self.revision + LEFT_OUT };
+        // This is above any revision, also after earlier jumps. One that has many digits already
+        // has jumped to the microseconds since 1970.
+        let by_clock = match now.wall_ms() as i64 {
+            ms if self.revision < SHORT_MAX => (ms - JUMPS_FROM_MS) * JUMP_PER_MS,
+            ms => ms * 1000,
+        };
+        let last = if by_clock > self.revision { by_clock } else { self.revision + LEFT_OUT };
         // The count of histories may be lost, too.
         Head { revision: last, compacted: last, restored: last, replaced: last, ..self }
     }
@@ -149,6 +161,20 @@ mod tests {
     use crate::proto::etcdserverpb::PutRequest;
     use crate::turn::Ask;
     use crate::writer::Writer;
+
+    #[test]
+    fn a_revision_jumps_beyond_earlier_jumps_and_stays_short() {
+        let jump = |revision, years: i64| {
+            let ms = JUMPS_FROM_MS + years * 31_557_600_000;
+            Head { revision, ..Head::default() }
+                .jumped(Timestamp::from_parts(ms as u64, 0))
+                .revision
+        };
+        assert_eq!(jump(5, 1), 3_155_760_000_000);
+        assert!(jump(5, 31) < SHORT_MAX && jump(5, 2) > jump(5, 1) + 1000 * LEFT_OUT);
+        assert_eq!(jump(5, -30), 5 + LEFT_OUT, "the clock is behind");
+        assert_eq!(jump(JUMPS_FROM_MS * 1000, 1), 1_798_783_200_000_000);
+    }
 
     #[tokio::test]
     async fn the_revision_jumps_once_for_each_recovery_and_before_the_next_write() {

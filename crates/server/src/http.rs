@@ -162,6 +162,8 @@ pub(crate) async fn serve(
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_TIME_MAX)
                 .max_buf_size(HEAD_BYTES_MAX)
+                // A probe with `nc` ends its side after the request.
+                .half_close(true)
                 .serve_connection(TokioIo::new(stream), answer);
             // All errors here are caused by the client, which notices them itself.
             let _ = timeout(CONNECTION_TIME_MAX, connection).await;

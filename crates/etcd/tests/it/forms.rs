@@ -2,6 +2,8 @@
 
 use http::Request;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::server::Server;
 
@@ -131,4 +133,28 @@ async fn a_stream_that_fails_at_once_has_the_status_of_its_error() {
     assert_eq!(renew().await, 401);
     let refused = server.call("lease/keepalive", Some("ended"), json!({ "ID": 7 })).await;
     assert_eq!(refused["message"], "etcdserver: invalid auth token");
+}
+
+/// A client in Lua got another lease, and its watches missed events.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_number_that_may_be_rounded_is_refused() {
+    let server = Server::start().await;
+    let refused = server.post("/v3/lease/grant", r#"{"TTL": 50, "ID": 7.5878697534394e+18}"#).await;
+    assert_eq!(refused["code"], 3, "{refused}");
+    let granted = server.post("/v3/lease/grant", r#"{"TTL": 50, "ID": 7587869753439400001}"#).await;
+    assert_eq!(granted["ID"], "7587869753439400001");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_is_answered_after_its_client_has_ended_its_side() {
+    let server = Server::start().await;
+    let heads = ["HTTP/1.0\r\n", "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n"];
+    for head in heads.repeat(10) {
+        let mut stream = TcpStream::connect(server.address).await.unwrap();
+        stream.write_all(format!("GET /metrics {head}\r\n").as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.contains("200 OK"), "{head}: {answer}");
+    }
 }
