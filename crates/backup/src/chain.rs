@@ -19,7 +19,7 @@ use crate::save::{id_of, spaces};
 use crate::set::{Set, gap, lead};
 
 /// The name of a hold that keeps nothing. Its timestamp is that of the last recovery.
-pub const RECOVERED: &str = "cluster-recovered";
+pub const RECOVERED: &str = base::key::RECOVERED_HOLD;
 
 /// Records that a cluster was recovered from the loss of a majority. Backups may have commits that
 /// it has lost, so the next one in each place has all rows.

@@ -44,6 +44,9 @@ pub const ETCD_REVISIONS: &str = "etcd-revisions";
 /// The name of the hold that keeps the past of these revisions.
 pub const ETCD_HOLD: &str = "etcd";
 
+/// The name of a hold that keeps nothing. Its timestamp is that of the last recovery of a cluster.
+pub const RECOVERED_HOLD: &str = "cluster-recovered";
+
 /// The suffix of a key that has no row. A full disk accepts a small transaction that deletes it, so
 /// that a compaction of revisions can commit.
 pub const FREES_THE_PAST: &[u8] = b"\0frees the past";

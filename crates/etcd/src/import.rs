@@ -24,7 +24,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::time::Instant;
 
-use base::Portion;
+use base::key::RECOVERED_HOLD;
+use base::{Portion, Timestamp};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holm_client::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -80,7 +81,7 @@ pub enum ImportError {
     #[error(
         "the etcd API of this database has data already, at revision {revision}: import into a \
          database without. Only what came from a running etcd can be imported again, from that \
-         etcd, and until something else is written"
+         etcd, and until something else is written, or the revision has jumped after a recovery"
     )]
     HasData {
         /// Its newest revision.
@@ -92,6 +93,11 @@ pub enum ImportError {
          the other one ends"
     )]
     Overtaken,
+    /// The cluster was recovered while the import ran.
+    #[error(
+        "the cluster was recovered meanwhile, and may have lost rows of this import: run it again"
+    )]
+    Recovered,
     /// The source has gone back, and lost most keys of the last import.
     #[error(
         "this etcd has {keys} keys at revision {revision}, and had {keys_before} at revision \
@@ -130,8 +136,8 @@ pub struct Imported {
 /// Imports data. The database may be served meanwhile, but nothing may write through this API.
 ///
 /// # Errors
-/// `HasData`, `SourceLost`, `Overtaken`, and those of the source and the database. After the last
-/// three, the rows may be of several revisions, until another import has succeeded.
+/// `HasData`, `SourceLost`, `Overtaken`, `Recovered`, and those of the source and the database.
+/// After the last four, the rows may be of several revisions, until another import has succeeded.
 pub async fn import(
     db: &Database,
     source: &Source,
@@ -147,14 +153,23 @@ pub async fn import(
     }
 }
 
+/// Returns the origin of the last import. One from before a recovery counts as broken, because its
+/// rows may be in other shards.
 async fn origin(store: &Store, now: &Snapshot) -> Result<Option<Origin>> {
-    let row = now.get(&store.revisions, typed::encode(&ORIGIN)).await?;
-    Ok(row.map(|bytes| read(&bytes)).transpose()?)
+    let row = now.get_versioned(&store.revisions, typed::encode(&ORIGIN)).await?;
+    let Some((written, bytes)) = row else { return Ok(None) };
+    let origin: Origin = read(&bytes)?;
+    Ok(Some(if is_recovered_since(store, written).await? { origin.broken() } else { origin }))
+}
+
+async fn is_recovered_since(store: &Store, moment: Timestamp) -> Result<bool> {
+    Ok(store.db.holds().await?.iter().any(|it| *it.name == *RECOVERED_HOLD && it.from > moment))
 }
 
 /// The database that the data goes to.
 struct Target<'p> {
     store: Store,
+    began: Timestamp,
     head: Head,
     /// The row with the number of this import; that of the last one until it has its own.
     number: Option<Bytes>,
@@ -186,6 +201,7 @@ impl<'p> Target<'p> {
             head: store.head(&now).await?,
             number: now.get(&store.revisions, typed::encode(&IMPORTS)).await?,
             store,
+            began: now.timestamp(),
             keys: 0,
             deleted: 0,
             portion: Portion::default(),
@@ -242,7 +258,7 @@ impl<'p> Target<'p> {
 
     /// Makes sure that the next import reads everything, if this one does not come to its end.
     async fn break_with(&self, origin: Origin) -> Result<()> {
-        let broken = write(&Origin { keys: -1 - origin.last_keys(), ..origin })?;
+        let broken = write(&origin.broken())?;
         self.commit(self.batch().put(&self.store.revisions, typed::encode(&ORIGIN), broken)).await
     }
 
@@ -437,6 +453,9 @@ impl<'p> Target<'p> {
         let missing_ttl = if origin.is_some() { LEASE_MIN } else { LOST_LEASE };
         self.write_leases(leases.clone(), missing_ttl).await?;
         let store = &self.store;
+        if is_recovered_since(store, self.began).await? {
+            return Err(ImportError::Recovered);
+        }
         let done = loop {
             let (head, batch) = self.unchanged().await?;
             let replaced = head.replaced + i64::from(head.imported > 0 && !self.is_continued);

@@ -249,14 +249,19 @@ fn refusal(hello: &Hello, shared: &Shared) -> Option<Frame> {
     if let Some(from) = hello.from
         && is_given_up(from)
     {
-        let advice = match recovery.as_ref().is_some_and(|it| it.for_good.contains(&from)) {
-            true => "it was carried out, so move the node's directory away",
-            false => "to keep it, make a new plan and apply that",
-        };
-        return Some(Frame::Refused(format!(
+        let what = format!(
             "node {from} is given up by a plan that node {node} has accepted (`holm cluster \
-             recover`): {advice}"
-        )));
+             recover`)"
+        );
+        return Some(match recovery.as_ref().is_some_and(|it| it.for_good.contains(&from)) {
+            // It has to stop, because no later plan keeps what it would commit.
+            true => {
+                let what =
+                    format!("{what}: it is being carried out, so move the node's directory away");
+                Frame::GivenUp { what, by: node }
+            }
+            false => Frame::Refused(format!("{what}: to keep it, make a new plan and apply that")),
+        });
     }
     None
 }

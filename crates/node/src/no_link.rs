@@ -19,6 +19,8 @@ pub(crate) enum Found {
     Silent,
     /// A node that waits to join, as after damage.
     NotJoined,
+    /// No connection is tried, because this node has accepted a plan that gives the other up.
+    GivenUp,
     /// Nothing that may be this node.
     Nothing,
 }
@@ -36,6 +38,15 @@ impl NoLink {
     pub(crate) fn silent(address: &str) -> NoLink {
         let what = format!("{address}: it takes the connection, and does not answer");
         NoLink { what, found: Found::Silent }
+    }
+
+    pub(crate) fn given_up() -> NoLink {
+        NoLink { what: "a recovery has given it up".into(), found: Found::GivenUp }
+    }
+
+    /// Returns true if a recovery gives the node up, whether it runs or not.
+    pub fn is_given_up(&self) -> bool {
+        self.found == Found::GivenUp
     }
 
     /// Returns true if a program at its address waits to join, as after the loss of its directory.

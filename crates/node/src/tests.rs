@@ -249,6 +249,19 @@ fn a_learner_that_does_not_know_its_number_is_removed_by_the_next_leader() {
     until(&others[0], |status| status.members.iter().all(|member| member.node != lost));
 }
 
+/// It stayed for ever, as a node "at an unknown address".
+#[test]
+fn a_learner_whose_address_was_lost_in_a_crash_is_removed() {
+    let bed = Bed::new();
+    let (first, before) = (bed.found(), bed.identity());
+    Bed::new().join(&bed);
+    drop(first);
+    before.write(&*bed.disk, Path::new("db")).unwrap();
+    let moved = Bed { disk: bed.disk, ..Bed::new() };
+    let first = moved.start();
+    until(&first, |status| status.highest == NodeId(2) && status.members.len() == 1);
+}
+
 /// Starts a cluster of three voters.
 fn three(beds: &[Bed; 3]) -> [Arc<Node>; 3] {
     let first = beds[0].found();
@@ -408,6 +421,20 @@ fn a_node_that_was_given_up_learns_that_from_a_seed() {
     let first = moved.start();
     until(&first, |status| status.leader.is_some() && status.members.len() == 1);
     lost.seeds = vec![moved.address.clone()];
+    let (tell, told) = channel();
+    let _lost = lost.start_with(move |leadership| _ = tell.send(leadership));
+    let mut news = std::iter::from_fn(|| told.recv_timeout(PATIENCE).ok());
+    assert!(news.any(|it| matches!(it, Leadership::Failed { cause: Cause::GivenUp, .. })));
+}
+
+/// It went on with other lost nodes, and their commits were lost when the plan was applied again.
+#[test]
+fn a_node_stops_once_a_plan_that_gives_it_up_is_carried_out_in_part() {
+    let (old, lost) = (Bed::new(), Bed::new());
+    let first = old.found();
+    let number = lost.join(&old).node;
+    let recovery = Recovery { plan: 1, lost: vec![number], for_good: vec![number] };
+    first.shared.set_recovery(recovery).unwrap();
     let (tell, told) = channel();
     let _lost = lost.start_with(move |leadership| _ = tell.send(leadership));
     let mut news = std::iter::from_fn(|| told.recv_timeout(PATIENCE).ok());

@@ -10,6 +10,7 @@ mod login;
 mod measured;
 mod merges;
 mod outages;
+mod recovered;
 mod recovery;
 mod shards;
 mod small;
@@ -146,7 +147,7 @@ impl ClusterCalls {
     fn recovery(&self) -> Result<Recovery, Status> {
         let Part::Node(node) = &self.part else { return Err(no_node()) };
         let (certs, users) = (self.host.certs.clone(), self.host.users.clone());
-        Ok(Recovery { node: node.clone(), certs, users })
+        Ok(Recovery { node: node.clone(), certs, users, route: self.route.clone() })
     }
 
     /// Runs work that waits for other nodes.

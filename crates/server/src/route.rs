@@ -15,6 +15,7 @@ mod reach;
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
@@ -49,6 +50,8 @@ const DATABASE: &str = "/holm.v1.Database/";
 pub(crate) struct Route {
     now: ArcSwap<Served>,
     changes: watch::Sender<()>,
+    /// When the last plan of a recovery was made that this process has carried out.
+    pub(crate) recovered_ms: AtomicU64,
 }
 
 /// The place where the database is served.
@@ -138,7 +141,11 @@ impl Here {
 
 impl Route {
     pub(crate) fn new(served: Served) -> Route {
-        Route { now: ArcSwap::from_pointee(served), changes: watch::Sender::new(()) }
+        Route {
+            now: ArcSwap::from_pointee(served),
+            changes: watch::Sender::new(()),
+            recovered_ms: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn now(&self) -> Guard<Arc<Served>> {

@@ -218,7 +218,8 @@ fn unfinished(directory: &Path) -> Result<PathBuf> {
     match unfinished.exists() {
         false => Ok(unfinished),
         true => Err(Failure::new(format!(
-            "{} is left of a restore or a copy that was interrupted: remove it",
+            "{} is of a restore or a copy that still runs, or was interrupted: if none runs, \
+             remove it",
             shown(&unfinished)
         ))),
     }

@@ -364,3 +364,21 @@ fn replace_lost(bed: &Bed, node: &Served) {
     ordered(&["cluster", "split", "j"]);
     assert_eq!(shards(bed, node).iter().filter(|shard| shard.0 > 100).count(), 2);
 }
+
+/// Only the command set it, at its end. After Ctrl-C the next backup kept rows that were lost.
+#[test]
+fn the_cluster_itself_sets_the_hold_of_a_recovery() {
+    let bed = Bed::new();
+    let mut nodes = three(&bed);
+    let url = nodes[0].url();
+    nodes[1..].iter_mut().for_each(kill);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let admin = Admin::new(&url).unwrap();
+        admin.recover(&admin.plan_recovery().await.unwrap()).await.unwrap();
+    });
+    wait_for(|| match bed.ok(&["--db", &url, "holds"]) {
+        holds if holds.contains("cluster-recovered") => Ok(()),
+        holds => Err(holds.into()),
+    });
+}

@@ -32,6 +32,11 @@ impl Origin {
     pub(super) fn last_keys(&self) -> i64 {
         self.keys.max(-1 - self.keys)
     }
+
+    /// Returns one after which the next import reads everything.
+    pub(super) fn broken(self) -> Origin {
+        Origin { keys: -1 - self.last_keys(), ..self }
+    }
 }
 
 /// Of the keys that are there, some that were put last. No other key is newer than any of them.

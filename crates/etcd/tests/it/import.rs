@@ -110,6 +110,28 @@ async fn a_running_etcd_is_taken_over_in_two_steps() {
     assert_eq!(imported.call("kv/range", None, count).await["count"], "22");
 }
 
+/// It took only what had changed, so rows that a shard had lost stayed wrong.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_recovery_an_import_reads_everything() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    let (source, db) = (from(&server), &target.db);
+    target.import(&source).await.unwrap();
+    let recover = async || {
+        db.put(&db.keyspace("other").await.unwrap(), "a", "").await.unwrap();
+        let now = db.now().await.unwrap();
+        db.hold("cluster-recovered", now, Some(std::time::Duration::ZERO)).await.unwrap();
+    };
+    recover().await;
+    assert!(!target.import(&source).await.unwrap().is_continued);
+    assert!(target.import(&source).await.unwrap().is_continued);
+    put(&server, "k1", "new", 0).await;
+    let wait = |work| tokio::runtime::Handle::current().block_on(work);
+    let mut meanwhile = |_| tokio::task::block_in_place(|| wait(recover()));
+    assert!(matches!(import(db, &source, &mut meanwhile).await, Err(ImportError::Recovered)));
+    assert!(!target.import(&source).await.unwrap().is_continued);
+}
+
 /// A watch from there is accepted, and etcd has lost the deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {

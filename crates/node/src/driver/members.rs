@@ -152,7 +152,11 @@ impl Driver {
     /// Changes the voters if nodes were added, lost or replaced.
     pub(super) fn change_members(&mut self, config: &Config, addresses: &Addresses, now: Ticks) {
         let members = config.members().into_iter().map(|id| NodeId(id.0));
-        self.taken.set(members.filter(|node| addresses.is_taken(*node)), now);
+        // Its leader crashed before it had saved the address, and so before it answered.
+        let never_joined =
+            |node: NodeId| addresses.of(node).is_none() && !config.is_voter(ReplicaId(node.0));
+        self.taken
+            .set(members.filter(|node| addresses.is_taken(*node) || never_joined(*node)), now);
         let members = config.members().into_iter().map(|id| NodeId(id.0));
         let full = Vec::from_iter(members.filter(|node| self.shared.placement().is_full(*node)));
         self.full.set(full.iter().copied(), now);

@@ -8,6 +8,7 @@ use raft::{Config, ReplicaId, Ticks};
 
 use super::Driver;
 use crate::Leadership;
+use crate::no_link::NoLink;
 use crate::status::{MemberStatus, Status};
 
 /// Time after the last change of the shards at which freed memory goes back to the system: each
@@ -114,7 +115,7 @@ impl Driver {
                 gets_snapshot: other.is_some_and(|other| other.gets_snapshot),
                 failure: match self.given_up.contains(&node) {
                     // No connection to it is tried any more.
-                    true => Some("a recovery has given it up".into()),
+                    true => Some(NoLink::given_up()),
                     false => self.outgoing.failure(node).filter(|_| !is_here),
                 },
             }

@@ -215,6 +215,13 @@ fn advice(
             advice.push(format!("node {node} at {what}: give all nodes those of one authority"));
             continue;
         }
+        if member.failure.as_ref().is_some_and(|it| it.is_given_up()) {
+            advice.push(format!(
+                "node {node} at {address} is given up by a recovery that has not ended: make a new \
+                 plan (`holm cluster recover plan`), and apply it"
+            ));
+            continue;
+        }
         if member.failure.as_ref().is_some_and(|it| it.waits_to_join()) {
             advice.push(format!(
                 "node {node} at {address} does not answer, and a program without its data waits \

@@ -24,9 +24,9 @@ use protocol::v1::RecoverNodeRequest;
 use tls::NodeCerts;
 use tonic::{Code, Status};
 
-use super::CHANGE_TIME;
+use super::{CHANGE_TIME, recovered};
 use crate::identity::Users;
-use crate::route::Leader;
+use crate::route::{Leader, Route};
 
 /// Time limit for the answer of a node.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
@@ -45,6 +45,7 @@ pub(super) struct Recovery {
     pub(super) node: Arc<Node>,
     pub(super) certs: Option<Arc<NodeCerts>>,
     pub(super) users: Arc<Users>,
+    pub(super) route: Arc<Route>,
 }
 
 impl Recovery {
@@ -125,17 +126,18 @@ impl Recovery {
             plan.accept(&survey).map_err(again)?;
             surveys.push(survey);
         }
-        if surveys.iter().any(|survey| survey.accepted != plan.id()) {
-            let lost = plan.lost.keys().filter(|node| !plan.was_given_up(**node));
-            let lost: Vec<_> = lost.map(|node| NodeId(node.0)).collect();
-            let is_there = |survey: &Result<_, _>| !matches!(survey, Err(Absence::Away(_)));
-            let back = self.ask_all(&lost, &self.request()).await;
-            if let Some((node, _)) = back.iter().find(|(_, survey)| is_there(survey)) {
-                return Err(again(format!("node {node} is back, and may have more")));
-            }
-            if plan.loses_more(surveys) {
-                return Err(again("more keys seem lost than the plan says".into()));
-            }
+        // Also if all have accepted: until one of them has acted, a new plan keeps such a node.
+        let is_gone = |node| surveys.iter().any(|survey| survey.for_good.contains(node));
+        let lost = plan.lost.keys().filter(|node| !is_gone(*node));
+        let lost: Vec<_> = lost.map(|node| NodeId(node.0)).collect();
+        let is_there = |survey: &Result<_, _>| !matches!(survey, Err(Absence::Away(_)));
+        let back = self.ask_all(&lost, &self.request()).await;
+        if let Some((node, _)) = back.iter().find(|(_, survey)| is_there(survey)) {
+            return Err(again(format!("node {node} is back, and may have more")));
+        }
+        let is_new = surveys.iter().any(|survey| survey.accepted != plan.id());
+        if is_new && plan.loses_more(surveys) {
+            return Err(again("more keys seem lost than the plan says".into()));
         }
         // One after the other, so that of two plans at once the first node lets one pass.
         let accept = RecoverNodeRequest { plan: text.to_string(), ..self.request() };
@@ -148,7 +150,12 @@ impl Recovery {
         let surveys = loop {
             let mut surveys = Vec::new();
             for (node, survey) in self.ask_all(&survivors, &carry_out).await {
-                surveys.push(survey.map_err(|what| refused(format!("node {node}: {what}")))?);
+                surveys.push(survey.map_err(|what| {
+                    refused(format!(
+                        "node {node}: {what}. The plan is carried out in part: once that node runs, \
+                         apply it again; if it is lost, too, make a new plan"
+                    ))
+                })?);
             }
             let mut waits_for = plan.waits_for(&surveys);
             // The lost nodes cannot be removed while such a shard needs them.
@@ -258,6 +265,11 @@ impl Recovery {
             (text, false) => Step::Accept(Plan::parse(text).map_err(refused)?),
             (text, true) => Step::CarryOut(Plan::parse(text).map_err(refused)?),
         };
+        if let Step::CarryOut(plan) = &step
+            && plan.id() == self.node.last_recovery()
+        {
+            recovered::note(&self.route, plan.made_ms);
+        }
         let node = self.node.clone();
         blocking(move || node.recover(step)).await?.map_err(refused)
     }
