@@ -41,7 +41,6 @@ pub(crate) use self::asks::Asks;
 use self::rights::Table;
 use crate::observe::Operation;
 use crate::route::{HANDED_ON, no_leader};
-use crate::service::moved;
 use crate::system::now_ms;
 
 /// The header by which nodes prove what they are.
@@ -341,7 +340,9 @@ impl Users {
             }
             _ => false,
         };
-        if keeps_rights { Ok(()) } else { Err(moved()) }
+        let what = "the user's rights have changed during the call, so its answer is kept back: \
+                    make it again";
+        if keeps_rights { Ok(()) } else { Err(Status::unavailable(what)) }
     }
 
     /// Returns what checks a caller's rights as long as a call is answered.
