@@ -95,7 +95,8 @@ pub enum ImportError {
     Overtaken,
     /// The cluster was recovered while the import ran.
     #[error(
-        "the cluster was recovered meanwhile, and may have lost rows of this import: run it again"
+        "the cluster was recovered meanwhile, and may have lost rows of this import: run it again; \
+         if its nodes serve the API of etcd already, into a new database"
     )]
     Recovered,
     /// The source has gone back, and lost most keys of the last import.

@@ -23,6 +23,7 @@ use tonic::{Code, Status};
 use crate::connection::call;
 use crate::health::Probe;
 use crate::http2::FRAME_BYTES;
+use crate::recovery::SHORT_MAX;
 use crate::services::Api;
 use crate::{VERSION, metrics};
 
@@ -251,7 +252,7 @@ fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
 ///
 /// # Errors
 /// For an unknown name in an enumeration. It would be skipped like an unknown field, and so a
-/// misspelt `NOT_EQUAL` would mean `EQUAL`. For a number with a point or an exponent, as in etcd.
+/// misspelt `NOT_EQUAL` would mean `EQUAL`. For a long number with a point or an exponent.
 fn prepare(value: &mut Value, kind: &Kind) -> Result<(), Status> {
     match (value, kind) {
         (Value::String(text), Kind::Bytes) => text.retain(|it| it != '\n' && it != '\r'),
@@ -259,8 +260,11 @@ fn prepare(value: &mut Value, kind: &Kind) -> Result<(), Status> {
             let what = format!("unknown value {name:?} for enum {}", known.full_name());
             return Err(Status::invalid_argument(what));
         }
-        (Value::Number(number), Kind::Int64 | Kind::Uint64) if number.is_f64() => {
-            let what = format!("{number} is no integer, and may be rounded: send it as a string");
+        (Value::Number(number), Kind::Int64 | Kind::Uint64)
+            if number.is_f64()
+                && number.as_f64().is_some_and(|it| it.abs() >= SHORT_MAX as f64) =>
+        {
+            let what = format!("{number} may be rounded: send all its digits, without an exponent");
             return Err(Status::invalid_argument(what));
         }
         (Value::Array(values), _) => {

@@ -29,7 +29,7 @@ const JUMPS_FROM_MS: i64 = 1_767_225_600_000;
 const JUMP_PER_MS: i64 = 100;
 
 /// Clients in Lua round numbers to 14 digits when they write JSON.
-const SHORT_MAX: i64 = 100_000_000_000_000;
+pub(crate) const SHORT_MAX: i64 = 100_000_000_000_000;
 
 /// Returns the last plan of a recovery that the node has accepted; 0 if none.
 pub type LastRecovery = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -136,8 +136,8 @@ impl Store {
 impl Head {
     /// Returns the head of a new history, whose revisions are above all that were ever given.
     pub(crate) fn jumped(self, now: Timestamp) -> Head {
-        // This is above any revision, also after earlier jumps. One that has many digits already
-        // has jumped to the microseconds since 1970.
+        // This is above any revision, also after earlier jumps of the same kind. A long revision is
+        // from an earlier program, which has jumped to the microseconds since 1970.
         let by_clock = match now.wall_ms() as i64 {
             ms if self.revision < SHORT_MAX => (ms - JUMPS_FROM_MS) * JUMP_PER_MS,
             ms => ms * 1000,

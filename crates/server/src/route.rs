@@ -50,8 +50,8 @@ const DATABASE: &str = "/holm.v1.Database/";
 pub(crate) struct Route {
     now: ArcSwap<Served>,
     changes: watch::Sender<()>,
-    /// When the last plan of a recovery was made that this process has carried out.
-    pub(crate) recovered_ms: AtomicU64,
+    /// The plan of a recovery whose hold this node is about to set; 0 if none.
+    pub(crate) noted_plan: AtomicU64,
 }
 
 /// The place where the database is served.
@@ -144,7 +144,7 @@ impl Route {
         Route {
             now: ArcSwap::from_pointee(served),
             changes: watch::Sender::new(()),
-            recovered_ms: AtomicU64::new(0),
+            noted_plan: AtomicU64::new(0),
         }
     }
 

@@ -141,7 +141,8 @@ async fn a_number_that_may_be_rounded_is_refused() {
     let server = Server::start().await;
     let refused = server.post("/v3/lease/grant", r#"{"TTL": 50, "ID": 7.5878697534394e+18}"#).await;
     assert_eq!(refused["code"], 3, "{refused}");
-    let granted = server.post("/v3/lease/grant", r#"{"TTL": 50, "ID": 7587869753439400001}"#).await;
+    let granted =
+        server.post("/v3/lease/grant", r#"{"TTL": 5.0, "ID": 7587869753439400001}"#).await;
     assert_eq!(granted["ID"], "7587869753439400001");
 }
 

@@ -7,42 +7,52 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use base::Timestamp;
 use base::key::RECOVERED_HOLD;
 use holm::Db;
+use node::{FIRST_SHARD, RecoveryPlan};
+use tokio::time::{sleep, timeout};
 
+use super::CHANGE_TIME;
 use crate::route::Route;
 
 /// Pause between two looks whether this node leads.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Time after which another node has done it, or the recovery needs another plan.
-const WAIT_TIME: Duration = Duration::from_secs(3600);
+/// Time after which another node has set the hold, or the plan has to be applied again.
+const WAIT_TIME: Duration = CHANGE_TIME.saturating_mul(3);
 
-/// Has the hold set for the plan that was made at a time. A repeated call does nothing.
-pub(super) fn note(route: &Arc<Route>, made_ms: u64) {
-    if route.recovered_ms.swap(made_ms, Relaxed) != made_ms {
-        let setting = set_when_leading(Arc::downgrade(route), made_ms);
-        tokio::spawn(tokio::time::timeout(WAIT_TIME, setting));
+/// Has the hold set for a plan, unless this node is about to do that.
+pub(super) fn note(route: &Arc<Route>, plan: &RecoveryPlan) {
+    let id = plan.id();
+    if route.noted_plan.swap(id, Relaxed) == id {
+        return;
     }
+    let copies = plan.survivors.iter().filter_map(|it| it.copies.get(&FIRST_SHARD));
+    let before = copies.map(|copy| copy.complete_until).max().unwrap_or_default();
+    let route = Arc::downgrade(route);
+    tokio::spawn(async move {
+        _ = timeout(WAIT_TIME, set_when_leading(&route, before)).await;
+        route.upgrade().map(|it| it.noted_plan.compare_exchange(id, 0, Relaxed, Relaxed))
+    });
 }
 
-async fn set_when_leading(route: Weak<Route>, made_ms: u64) -> Option<()> {
+async fn set_when_leading(route: &Weak<Route>, before: Timestamp) -> Option<()> {
     loop {
         let first = route.upgrade()?.service();
         if let Some(first) = first {
-            let set = tokio::task::spawn_blocking(move || set(&first.db, made_ms));
+            let set = tokio::task::spawn_blocking(move || set(&first.db, before));
             if set.await.ok()?.is_ok() {
                 return Some(());
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        sleep(PAUSE).await;
     }
 }
 
-/// Sets the hold, unless another node or the operator has since the plan was made.
-fn set(first: &Db, made_ms: u64) -> holm::Result<()> {
-    let holds = first.holds();
-    if holds.iter().any(|it| *it.name == *RECOVERED_HOLD && it.from.wall_ms() > made_ms) {
+/// Sets the hold, unless it is newer than the last commit of the first shard `before` the plan.
+fn set(first: &Db, before: Timestamp) -> holm::Result<()> {
+    if first.holds().iter().any(|it| *it.name == *RECOVERED_HOLD && it.from > before) {
         return Ok(());
     }
     // Twice, because only after a commit is the time of this shard above that of all others.

@@ -268,7 +268,7 @@ impl Recovery {
         if let Step::CarryOut(plan) = &step
             && plan.id() == self.node.last_recovery()
         {
-            recovered::note(&self.route, plan.made_ms);
+            recovered::note(&self.route, plan);
         }
         let node = self.node.clone();
         blocking(move || node.recover(step)).await?.map_err(refused)

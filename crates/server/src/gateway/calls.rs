@@ -24,7 +24,7 @@ use super::several::txn_id;
 use super::{Gateway, Head, Led, Shard, in_turns};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader};
-use crate::service::{Answer, Answered, key_range};
+use crate::service::{Answer, Answered, is_blind, key_range};
 
 impl Gateway {
     /// Returns the rows of a scan, from one shard or from several.
@@ -336,6 +336,7 @@ impl Database for Gateway {
             (asked.forgoes_precedence, asked.precedence) = (true, None);
         }
         let shards = self.touched_by(&asked.operations).await?;
+        let has_reads = !asked.operations.iter().all(is_blind);
         let answer = match shards[..] {
             [shard] if self.records_in(shard, asked.id.as_ref(), asked.anchored)? => {
                 self.execute_in_one(shard, &head, asked).await
@@ -347,7 +348,10 @@ impl Database for Gateway {
                 answer
             }
         };
-        self.host.users.check_not_narrowed(&head.caller, &users).and(answer)
+        if has_reads {
+            self.host.users.check_not_narrowed(&head.caller, &users)?;
+        }
+        answer
     }
 
     async fn check(

@@ -300,7 +300,7 @@ fn unfinished(directory: &Path) -> Result<PathBuf> {
     name.push(".unfinished");
     let unfinished = directory.with_file_name(name);
     if unfinished.exists() {
-        let what = "is left of a copy that was interrupted: remove it";
+        let what = "is of a copy that still runs, or was interrupted: if none runs, remove it";
         return Err(Error::Invalid(format!("{} {what}", unfinished.display())));
     }
     Ok(unfinished)

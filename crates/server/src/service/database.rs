@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::scanning::{LEAVE_OUT, Rows};
 use super::watching::{Changes, EAGER};
-use super::{Needs, Service};
+use super::{Needs, Service, is_blind};
 use crate::observe::Operation;
 use crate::route::elsewhere;
 
@@ -131,10 +131,11 @@ impl Database for Service {
         let (request, mut call) = self.enter(Operation::Execute, Needs::New, request)?;
         call.check_route(request.route.as_ref())?;
         call.note_operations(&request.operations);
+        let has_reads = !request.operations.iter().all(is_blind);
         let answer = self.run(request, &mut call).await;
         let narrowed = self.host.users.check_not_narrowed(&call.caller, &users);
         let answer = self.end(call, answer).await;
-        narrowed.and(answer)
+        if has_reads { narrowed.and(answer) } else { answer }
     }
 
     async fn check(

@@ -244,20 +244,28 @@ async fn watch_login<T>(
     failing: &own::Failing,
 ) -> T {
     tokio::time::sleep(STARTED_AFTER).await;
-    let mut checked = None;
+    let advice = "HOLM_USER and HOLM_PASSWORD_FILE of the server have to name a user who may \
+                  administer";
+    let (mut checked, mut refusal) = (None, None);
     loop {
         let changes = calls.changes_of_users();
-        // Only after a change, because a call that administers is a line of the audit log.
-        let answer = match checked == changes {
-            true => db.snapshot().await.map(drop),
-            false => admin.users().await.map(|_| checked = changes),
-        };
-        match answer {
-            Err(error @ Error::Denied(_)) => failing.failed(format!(
-                "the API of etcd is not served: {error}; HOLM_USER and HOLM_PASSWORD_FILE of the \
-                 server have to name a user who may administer"
-            )),
-            _ => failing.works(),
+        if let Err(error @ Error::Denied(_)) = db.snapshot().await {
+            failing.failed(format!("the API of etcd is not served: {error}; {advice}"));
+        } else {
+            // Only after a change, because each such call is a line of the audit log.
+            if checked != changes {
+                match admin.users().await {
+                    Ok(_) => (checked, refusal) = (changes, None),
+                    Err(error @ Error::Denied(_)) => (checked, refusal) = (changes, Some(error)),
+                    Err(_) => {}
+                }
+            }
+            match &refusal {
+                Some(error) => failing.failed(format!(
+                    "calls of the API of etcd, or its compactions, fail: {error}; {advice}"
+                )),
+                None => failing.works(),
+            }
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
