@@ -117,6 +117,11 @@ impl History {
         filled.map_or(Timestamp::ZERO, |branch| branch.until)
     }
 
+    /// Returns one gap with all moments of other copies that are not older than `oldest`.
+    pub fn as_one_gap(&self, oldest: Timestamp) -> Gap {
+        self.branches.iter().fold(Gap::default(), |all, branch| all.join(*branch, oldest))
+    }
+
     /// If `ts` belongs to another copy, returns the timestamp from which this copy has a history
     /// again.
     pub fn elsewhere_until(&self, ts: Timestamp) -> Option<Timestamp> {

@@ -6,7 +6,7 @@ use server::RecoveryPlan;
 use tokio::time::timeout;
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, can_lose, five, node, three, until, wait_for};
+use crate::cluster::{PATIENCE, can_lose, five, lead, node, three, until, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 
@@ -380,5 +380,30 @@ fn the_cluster_itself_sets_the_hold_of_a_recovery() {
     wait_for(|| match bed.ok(&["--db", &url, "holds"]) {
         holds if holds.contains("cluster-recovered") => Ok(()),
         holds => Err(holds.into()),
+    });
+}
+
+/// Only the single server knew that it was a copy. In the cluster, a batch ran a second time.
+#[test]
+fn a_cluster_refuses_the_moments_that_the_copy_it_was_made_from_never_had() {
+    let bed = Bed::new();
+    let put = |value| bed.ok(&["--db", "original", "put", "a", value]);
+    put("1");
+    bed.ok(&["--db", "original", "checkpoint", "n1"]);
+    let lost = holm::Timestamp::from_raw(put("2").trim()["ok @".len()..].parse().unwrap());
+    let nodes = three(&bed);
+    let url = nodes[1].url();
+    lead(&bed, &nodes[1], "2");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let db = Database::open(&url).await.unwrap();
+        let rows = db.keyspace("default").await.unwrap();
+        let own = db.put(&rows, "z", "3").await.unwrap();
+        for _ in ["in one shard", "in two"] {
+            let refused = db.watch(&rows, "m".., WatchFrom::After(lost)).await.err();
+            assert!(matches!(refused, Some(Error::TooOld { .. })), "{refused:?}");
+            db.watch(&rows, "m".., WatchFrom::After(own)).await.unwrap();
+            bed.ok(&["--db", &url, "cluster", "split", "m"]);
+        }
     });
 }

@@ -18,7 +18,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use base::{Timestamp, key};
+use base::{Gap, Timestamp, key};
 use env::Disk;
 use raft::{Config, Position};
 use storage::{Engine, EngineOptions, Value};
@@ -28,6 +28,7 @@ use super::open::{new_state, read_states};
 use crate::error::Error;
 use crate::options::{FIRST_GROUP, ReplicaOptions};
 use crate::state::{FIRST_TERM, ReplicaState, state_key};
+use crate::version::GAPS;
 
 impl Node {
     /// Turns the database of a single node into the first replica of a group, which is a quorum
@@ -54,7 +55,7 @@ impl Node {
         let before = before.and_then(|bytes| ReplicaState::decode(&bytes).ok());
         let index = before.map_or_else(Default::default, |state| state.applied.index).next();
         let config = Arc::new(Config::new(&[options.id.0], &[]));
-        let state = ReplicaState {
+        let mut state = ReplicaState {
             applied: Position { term: FIRST_TERM, index },
             config_index: index,
             ceiling: last,
@@ -65,6 +66,11 @@ impl Node {
             },
             ..ReplicaState::new(config, key::all_data())
         };
+        // Other nodes do not get the history of this directory, so the group has to know it.
+        state.gap = engine.history().as_one_gap(state.gc_ts);
+        if state.gap != Gap::default() {
+            state.version = GAPS;
+        }
         engine.seal(last);
         write_state(&engine, FIRST_GROUP, &state)?;
         engine.close()?;
