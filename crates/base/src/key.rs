@@ -47,6 +47,14 @@ pub const ETCD_HOLD: &str = "etcd";
 /// The name of a hold that keeps nothing. Its timestamp is that of the last recovery of a cluster.
 pub const RECOVERED_HOLD: &str = "cluster-recovered";
 
+/// The same for the last repair that has lost rows.
+pub const REPAIRED_HOLD: &str = "repaired";
+
+/// Returns true for the name of a hold before whose timestamp commits may be lost.
+pub fn is_hold_of_loss(name: &str) -> bool {
+    [RECOVERED_HOLD, REPAIRED_HOLD].contains(&name)
+}
+
 /// The suffix of a key that has no row. A full disk accepts a small transaction that deletes it, so
 /// that a compaction of revisions can commit.
 pub const FREES_THE_PAST: &[u8] = b"\0frees the past";

@@ -24,7 +24,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::time::Instant;
 
-use base::key::RECOVERED_HOLD;
 use base::{Portion, Timestamp};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -154,17 +153,15 @@ pub async fn import(
     }
 }
 
-/// Returns the origin of the last import. One from before a recovery counts as broken, because its
-/// rows may be in other shards.
+/// Returns the origin of the last import. It counts as broken if rows may be lost: after a recovery
+/// or a repair, and in a copy, which does not know of those.
 async fn origin(store: &Store, now: &Snapshot) -> Result<Option<Origin>> {
     let row = now.get_versioned(&store.revisions, typed::encode(&ORIGIN)).await?;
     let Some((written, bytes)) = row else { return Ok(None) };
     let origin: Origin = read(&bytes)?;
-    Ok(Some(if is_recovered_since(store, written).await? { origin.broken() } else { origin }))
-}
-
-async fn is_recovered_since(store: &Store, moment: Timestamp) -> Result<bool> {
-    Ok(store.db.holds().await?.iter().any(|it| *it.name == *RECOVERED_HOLD && it.from > moment))
+    let is_copy = origin.database.is_some_and(|id| id != store.db.id() as u64);
+    let may_lack_rows = is_copy || store.has_lost_since(written).await?;
+    Ok(Some(if may_lack_rows { origin.broken() } else { origin }))
 }
 
 /// The database that the data goes to.
@@ -454,7 +451,7 @@ impl<'p> Target<'p> {
         let missing_ttl = if origin.is_some() { LEASE_MIN } else { LOST_LEASE };
         self.write_leases(leases.clone(), missing_ttl).await?;
         let store = &self.store;
-        if is_recovered_since(store, self.began).await? {
+        if store.has_lost_since(self.began).await? {
             return Err(ImportError::Recovered);
         }
         let done = loop {

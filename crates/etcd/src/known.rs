@@ -19,7 +19,7 @@ use std::ops::{Index, IndexMut};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use holm_client::{Answer, Batch, Result};
+use holm_client::{Answer, Batch, Durability, Result};
 
 use crate::access::{Access, Place, ROW_BYTES, Range, Reading, Values};
 use crate::attached::next_part;
@@ -222,7 +222,8 @@ impl Known {
     /// were.
     pub(crate) async fn commit(&mut self, store: &Store, decided: Decided) -> Result<bool> {
         let Decided { read, writes } = decided;
-        let mut batch = Batch::new().label("etcd");
+        // Whatever the default is: after a crash, lost revisions would be given again.
+        let mut batch = Batch::new().label("etcd").durability(Durability::Sync);
         for (place, key, value) in read.iter().cloned() {
             batch = batch.check_shared(store.keyspace(place), key, value);
         }

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base::Timestamp;
+use base::key::is_hold_of_loss;
 use holm_client::{Batch, Result};
 use tracing::warn;
 
 use crate::accounts::ROOT;
 use crate::row::{Head, Revisions};
-use crate::store::{HEAD, Store, read, user_row, write};
+use crate::store::{HEAD, ORIGIN, Store, read, user_row, write};
 
 /// The number of revisions that are left out if the clock is behind them.
 const LEFT_OUT: i64 = 1_000_000_000;
@@ -68,6 +69,32 @@ impl Store {
         Ok(())
     }
 
+    /// Returns true if a recovery or a repair after a moment may have lost commits.
+    pub(crate) async fn has_lost_since(&self, moment: Timestamp) -> Result<bool> {
+        Ok(self.db.holds().await?.iter().any(|it| is_hold_of_loss(&it.name) && it.from > moment))
+    }
+
+    /// Keeps rows that were imported, and are served for the first time after a loss, from passing
+    /// for those of one revision. What is from a running etcd has to be imported again. Returns
+    /// true for other rows, whose revision has to jump.
+    pub(crate) async fn doubt_import(&self) -> Result<bool> {
+        let (now, key) = (self.db.snapshot().await?, typed::encode(&HEAD));
+        let Some(bytes) = now.get(&self.revisions, &key).await? else { return Ok(false) };
+        let head: Head = read(&bytes)?;
+        let imported = self.transaction_of(&now, head.revision).await?;
+        let Some((.., ended)) = imported else { return Ok(false) };
+        if !self.has_lost_since(ended).await? {
+            return Ok(false);
+        }
+        if now.get(&self.revisions, typed::encode(&ORIGIN)).await?.is_none() {
+            return Ok(true);
+        }
+        let importing = write(&Head { importing: head.revision, ..head })?;
+        // If the check fails, another server or an import was quicker.
+        let batch = Batch::new().check(&self.revisions, &key, Some(&bytes[..]));
+        self.db.execute(batch.put(&self.revisions, &key, importing)).await.map(|_| false)
+    }
+
     /// Returns true if a server may have given revisions. None has if the data was only imported.
     pub(crate) async fn was_served(&self) -> Result<bool> {
         let now = self.db.snapshot().await?;
@@ -108,6 +135,8 @@ impl Store {
         }
         let mut head = Head { recovery: plan, recovery_before: before.recovery, ..before };
         let mut batch = Batch::new().check(&self.revisions, &key, bytes.as_deref());
+        // The import that has to follow replaces all revisions.
+        let jumps = jumps && !before.is_importing();
         if jumps {
             head = head.jumped(now.timestamp());
             let last = head.revision;
@@ -177,6 +206,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_crash_takes_no_revision_back_whatever_the_default_durability() {
+        let open = async |disk: &env::SimDisk| {
+            let (disk, system) = (Arc::new(disk.clone()), holm::Environment::system());
+            let options = holm::Options::new().durability(holm::Durability::None);
+            let db = options.open_in(holm::Environment { disk, ..system }, "db").unwrap();
+            Store::open(db.into()).await.unwrap()
+        };
+        let disk = env::SimDisk::new();
+        let writer = Writer::start(open(&disk).await);
+        for _ in 0..3 {
+            let put = PutRequest { key: "a".into(), ..PutRequest::default() };
+            writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        }
+        let store = open(&disk.crash(env::CrashMode::LoseUnsynced)).await;
+        assert_eq!(store.head(&store.db.snapshot().await.unwrap()).await.unwrap().revision, 4);
+    }
+
+    #[tokio::test]
     async fn the_revision_jumps_once_for_each_recovery_and_before_the_next_write() {
         let directory = tempfile::tempdir().unwrap();
         let db = Database::open(directory.path().to_str().unwrap()).await.unwrap();
@@ -209,5 +256,10 @@ mod tests {
         store.db.put(&store.accounts, user_row(ROOT), "").await.unwrap();
         store.db.delete(&store.revisions, typed::encode(&HEAD)).await.unwrap();
         assert!(put_after(u64::MAX).await.guarded, "users may have been needed");
+        // An import that has not ended counted as whole afterwards.
+        let importing = write(&Head { importing: 1, ..Head::default() }).unwrap();
+        store.db.put(&store.revisions, typed::encode(&HEAD), importing).await.unwrap();
+        assert!(store.write_recovery(7, true).await.unwrap());
+        assert!(store.head(&store.db.snapshot().await.unwrap()).await.unwrap().is_importing());
     }
 }

@@ -19,7 +19,12 @@ impl Store {
     pub(crate) async fn check_restored(&self, now: &Snapshot) -> Result<()> {
         let noted = async {
             let Some(notes) = self.db.find_keyspace(RESTORES).await? else { return Ok(None) };
-            now.get(&notes, self.revisions.name()).await
+            for (name, _) in self.keyspaces() {
+                if let Some(note) = now.get(&notes, name).await? {
+                    return Ok(Some(note));
+                }
+            }
+            Ok(None)
         };
         match noted.await {
             // Its user may have rights for its own keyspaces only.
@@ -91,13 +96,15 @@ mod tests {
     async fn nothing_is_served_until_a_restore_has_ended() {
         let db = Timed::open().await.api.store.db.clone();
         let notes = db.keyspace(RESTORES).await.unwrap();
-        for keyspace in ["other", ETCD_REVISIONS] {
+        for keyspace in ["other", "etcd", ETCD_REVISIONS] {
             db.put(&notes, keyspace, "{}").await.unwrap();
         }
         db.release_hold(HOLD).await.unwrap();
         let refused = Store::open(db.clone()).await.err().unwrap();
         assert!(refused.to_string().contains("restored only in part"), "{refused}");
         db.delete(&notes, ETCD_REVISIONS).await.unwrap();
+        assert!(Store::open(db.clone()).await.is_err(), "it may be restored by itself");
+        db.delete(&notes, "etcd").await.unwrap();
         assert!(Store::open(db).await.is_ok());
     }
 

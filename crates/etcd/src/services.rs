@@ -93,7 +93,8 @@ impl Api {
             store.allows_overwrites = server.allows_overwrites.clone();
             store.tell_guarded = server.tell_guarded.clone();
         }
-        store.note_recovery(is_older && store.was_served().await?).await?;
+        let jumps = is_older && (store.was_served().await? || store.doubt_import().await?);
+        store.note_recovery(jumps).await?;
         store.join(&member).await?;
         let writer = match &server {
             Some(server) => {

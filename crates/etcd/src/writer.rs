@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use base::limits::{KEY_BYTES_MAX, TRANSACTION_SHARDS_MAX};
 use futures_util::FutureExt;
-use holm_client::{Error, Result};
+use holm_client::{Durability, Error, Result};
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -473,7 +473,7 @@ async fn carry_out(store: &Store, waiting: &[Job]) -> Result<Replies> {
 }
 
 async fn run_locked(store: &Store, asks: &[Request], ended_max: usize) -> Result<Replies> {
-    let transaction = store.db.transaction().label("etcd");
+    let transaction = store.db.transaction().label("etcd").durability(Durability::Sync);
     let done = transaction.run(async |txn| {
         // In one shard, no other server of this API goes on meanwhile.
         txn.get_for_update(&store.revisions, typed::encode(&HEAD)).await?;

@@ -43,6 +43,7 @@ use serde_json::json;
 use self::delimited::Delimited;
 use self::header::Header;
 use self::keys::Met;
+pub(super) use self::note::NOTES_KEYSPACE;
 use self::note::{Note, Notes};
 use self::objects::Objects;
 use self::record::{Item, Shape};

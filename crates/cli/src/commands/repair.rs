@@ -2,12 +2,16 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
+use base::key::{ETCD_HOLD, ETCD_REVISIONS, REPAIRED_HOLD};
 use env::{Disk, RealDisk};
+use holm::Db;
 use serde_json::json;
 use storage::repair::{self, RepairPlan};
 
 use super::Context;
+use super::import::NOTES_KEYSPACE;
 use crate::exit::{Code, Failure, Result, say};
 use crate::form::shown;
 use crate::output::Output;
@@ -38,7 +42,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         false => repair::plan(&disk, &directory, &owner)?,
     };
     // Also if nothing is damaged any more, because an earlier run may have failed here.
-    let named = if args.yes { name_keyspaces(context, plan.is_needed()) } else { Ok(()) };
+    let named = if args.yes { mend_catalogue(context, &plan) } else { Ok(()) };
     let told = show(&mut context.output, &plan, args.yes, &directory);
     named.map_err(|failure| failure.at("to name keyspaces that may be lost, run this again"))?;
     told.and_then(|()| context.output.flush())?;
@@ -72,16 +76,29 @@ fn apply(disk: &Arc<dyn Disk>, directory: &Path, owner: &str) -> Result<RepairPl
     Ok(done?)
 }
 
-fn name_keyspaces(context: &Context, was_repaired: bool) -> Result {
+fn mend_catalogue(context: &Context, plan: &RepairPlan) -> Result {
     let db = match context.target.open_directory() {
         // Such as that of a node.
-        Err(_) if !was_repaired => return Ok(()),
+        Err(_) if !plan.is_needed() => return Ok(()),
         db => db?,
     };
     for keyspace in db.name_lost_keyspaces()? {
         say(&format!("the name of a keyspace is lost: it is now {}", keyspace.name()));
     }
+    if !plan.losses.is_empty() || !plan.doubts.is_empty() {
+        note_losses(&db)?;
+    }
     Ok(db.close()?)
+}
+
+/// Has imports begin anew, and the revision of the API of etcd jump.
+fn note_losses(db: &Db) -> Result {
+    if [ETCD_REVISIONS, NOTES_KEYSPACE].iter().any(|name| db.find_keyspace(name).is_some()) {
+        // Twice, because the hold has to be newer than the last commit.
+        (0..2).try_for_each(|_| db.hold(REPAIRED_HOLD, db.now(), Some(Duration::ZERO)))?;
+        db.release_hold(ETCD_HOLD)?;
+    }
+    Ok(())
 }
 
 fn show(output: &mut Output, plan: &RepairPlan, is_done: bool, directory: &Path) -> Result {

@@ -24,6 +24,9 @@ pub(super) struct Origin {
     pub(super) keys: i64,
     #[serde(default)]
     pub(super) newest: Newest,
+    /// The lower half of the id of the database that was imported into.
+    #[serde(default)]
+    pub(super) database: Option<u64>,
 }
 
 impl Origin {

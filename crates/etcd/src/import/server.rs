@@ -341,7 +341,8 @@ pub(super) async fn import(
         (revision, keys) = all_rows(&etcd, target, revision).await?;
     }
     let newest = target.take_newest().await?;
-    let origin = Origin { cluster, revision, keys, newest };
+    let database = Some(target.store.db.id() as u64);
+    let origin = Origin { cluster, revision, keys, newest, database };
     target.end(revision, &etcd.leases().await?, Some(origin)).await
 }
 

@@ -132,6 +132,22 @@ async fn after_a_recovery_an_import_reads_everything() {
     assert!(!target.import(&source).await.unwrap().is_continued);
 }
 
+/// Rows of another shard could have later revisions, which were then given again.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_that_may_have_lost_rows_is_not_written_to() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    let (source, db) = (from(&server), target.db.clone());
+    target.import(&source).await.unwrap();
+    db.hold("repaired", db.now().await.unwrap(), Some(std::time::Duration::ZERO)).await.unwrap();
+    let served = target.serve().await;
+    let put = async || served.call("kv/put", None, json!({ "key": "a" })).await;
+    let refused = put().await;
+    assert!(refused.to_string().contains("import"), "{refused}");
+    assert!(!import(&db, &source, &mut |_| {}).await.unwrap().is_continued);
+    assert_eq!(put().await["header"]["revision"], "44");
+}
+
 /// A watch from there is accepted, and etcd has lost the deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {

@@ -18,7 +18,7 @@ use crate::form::shown;
 use crate::store::{Keyspace, Manner, Store, Transaction};
 
 /// The keyspace of the notes. Its prefix is reserved for keyspaces of the program itself.
-const NOTES_KEYSPACE: &str = "holm.imports";
+pub(crate) const NOTES_KEYSPACE: &str = "holm.imports";
 
 /// The position and state of an import.
 #[derive(Debug, Clone, PartialEq)]
@@ -182,8 +182,8 @@ impl<'a> Notes<'a> {
         }
         if self.is_recovered_since(run["began"].as_u64().map_or(written, Timestamp::from_raw))? {
             crate::exit::say(
-                "the cluster was recovered, and may have lost rows of the last import: that one \
-                 cannot be continued",
+                "the database was recovered or repaired, and may have lost rows of the last import: \
+                 that one cannot be continued",
             );
             return Ok(None);
         }
@@ -218,7 +218,7 @@ impl<'a> Notes<'a> {
     /// The rows may be in other shards than the note.
     fn is_recovered_since(&self, moment: Timestamp) -> Result<bool> {
         let holds = self.db.holds()?;
-        Ok(holds.iter().any(|it| *it.name == *holm_backup::RECOVERED && it.from > moment))
+        Ok(holds.iter().any(|it| base::key::is_hold_of_loss(&it.name) && it.from > moment))
     }
 
     pub(super) fn remove(&self, txn: &mut Transaction) -> Result {
