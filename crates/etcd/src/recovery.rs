@@ -74,21 +74,28 @@ impl Store {
         Ok(self.db.holds().await?.iter().any(|it| is_hold_of_loss(&it.name) && it.from > moment))
     }
 
-    /// Keeps rows that were imported, and are served for the first time after a loss, from passing
-    /// for those of one revision. What is from a running etcd has to be imported again. Returns
-    /// true for other rows, whose revision has to jump.
+    /// Keeps rows that were imported before a loss from passing for those of one revision. What is
+    /// from a running etcd, and was never served, has to be imported again. Returns true for other
+    /// rows, whose revision has to jump.
     pub(crate) async fn doubt_import(&self) -> Result<bool> {
         let (now, key) = (self.db.snapshot().await?, typed::encode(&HEAD));
         let Some(bytes) = now.get(&self.revisions, &key).await? else { return Ok(false) };
         let head: Head = read(&bytes)?;
-        let imported = self.transaction_of(&now, head.revision).await?;
-        let Some((.., ended)) = imported else { return Ok(false) };
-        if !self.has_lost_since(ended).await? {
+        if !head.is_as_imported() || head.is_importing() {
             return Ok(false);
         }
-        if now.get(&self.revisions, typed::encode(&ORIGIN)).await?.is_none() {
+        // The row of the import may be lost, too.
+        let imported = self.transaction_of(&now, head.revision).await?;
+        if !self.has_lost_since(imported.map_or(Timestamp::ZERO, |(.., ended)| ended)).await? {
+            return Ok(false);
+        }
+        let origin = now.get(&self.revisions, typed::encode(&ORIGIN)).await?;
+        if origin.is_none() || self.was_served().await? {
             return Ok(true);
         }
+        let what = "rows of the last import may be lost, so keys cannot be changed: import again; \
+                    if that etcd is gone, import a snapshot of this API into a new database";
+        warn!(event = "etcd_import_doubted", "{what}");
         let importing = write(&Head { importing: head.revision, ..head })?;
         // If the check fails, another server or an import was quicker.
         let batch = Batch::new().check(&self.revisions, &key, Some(&bytes[..]));

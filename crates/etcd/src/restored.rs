@@ -49,8 +49,9 @@ impl Store {
         Ok(false)
     }
 
-    /// Has all revisions so far count as compacted.
-    pub(crate) async fn begin_past(&self, now: &Snapshot) -> Result<()> {
+    /// Has all revisions so far count as compacted. That of an import stays, unless it
+    /// `is_doubted`.
+    pub(crate) async fn begin_past(&self, now: &Snapshot, is_doubted: bool) -> Result<()> {
         let key = typed::encode(&HEAD);
         let bytes = now.get(&self.revisions, &key).await?;
         let before: Head = bytes.as_deref().map_or(Ok(Head::default()), read)?;
@@ -59,7 +60,7 @@ impl Store {
         if is_new && (before.is_importing() || !self.has_records(now).await?) {
             return Ok(());
         }
-        let head = match before.is_as_imported() {
+        let head = match before.is_as_imported() && !is_doubted {
             // The next import goes on from this revision.
             true => Head { compacted: from, restored: from, ..before },
             // Only some of the keyspaces may have been copied.

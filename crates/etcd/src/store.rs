@@ -72,7 +72,8 @@ impl Store {
         let now = store.db.snapshot().await?;
         if store.kept_from().await?.is_none() {
             store.check_restored(&now).await?;
-            store.begin_past(&now).await?;
+            let is_doubted = store.doubt_import().await?;
+            store.begin_past(&now, is_doubted).await?;
             store.keep_from(now.timestamp()).await?;
         }
         Ok(store)

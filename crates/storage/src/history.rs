@@ -117,9 +117,14 @@ impl History {
         filled.map_or(Timestamp::ZERO, |branch| branch.until)
     }
 
-    /// Returns one gap with all moments of other copies that are not older than `oldest`.
-    pub fn as_one_gap(&self, oldest: Timestamp) -> Gap {
-        self.branches.iter().fold(Gap::default(), |all, branch| all.join(*branch, oldest))
+    /// Returns the newest branch, together with earlier ones that no commit of this copy separates
+    /// from it.
+    pub fn last_gap(&self) -> Gap {
+        let join = |earlier: Gap, later: Gap| match earlier.until < later.after {
+            true => later,
+            false => earlier.join(later, Timestamp::ZERO),
+        };
+        self.branches.iter().copied().reduce(join).unwrap_or_default()
     }
 
     /// If `ts` belongs to another copy, returns the timestamp from which this copy has a history
@@ -230,6 +235,19 @@ mod tests {
         take_up(&disk, 0, 10);
         mark_filled(&disk, Path::new("db"), Timestamp::from_raw(90)).unwrap();
         assert_eq!(take_up(&disk, 20, 30).resumed().raw(), 90);
+    }
+
+    #[test]
+    fn the_last_gap_has_no_moment_of_this_copy() {
+        let gap = |(after, until)| Gap {
+            after: Timestamp::from_raw(after),
+            until: Timestamp::from_raw(until),
+        };
+        let last =
+            |all: &[_]| History { branches: all.iter().copied().map(gap).collect() }.last_gap();
+        assert_eq!(last(&[]), Gap::default());
+        assert_eq!(last(&[(0, 20), (20, 30), (20, 40)]), gap((0, 40)));
+        assert_eq!(last(&[(0, 20), (20, 30), (35, 40)]), gap((35, 40)));
     }
 
     #[test]

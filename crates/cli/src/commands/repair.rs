@@ -1,6 +1,7 @@
 //! `holm repair`.
 
-use std::path::Path;
+use std::fs::DirEntry;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use crate::exit::{Code, Failure, Result, say};
 use crate::form::shown;
 use crate::output::Output;
 use crate::table::{count, grouped};
+
+/// An empty file in the folder of a repair, which says that imports and the API of etcd know of it.
+const ENDED: &str = "ENDED";
 
 /// Shows what of a damaged database can be kept and what would be lost, and keeps it if told so.
 ///
@@ -42,9 +46,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         false => repair::plan(&disk, &directory, &owner)?,
     };
     // Also if nothing is damaged any more, because an earlier run may have failed here.
-    let named = if args.yes { mend_catalogue(context, &plan) } else { Ok(()) };
+    let named = if args.yes { mend_catalogue(context, &plan, &directory) } else { Ok(()) };
     let told = show(&mut context.output, &plan, args.yes, &directory);
-    named.map_err(|failure| failure.at("to name keyspaces that may be lost, run this again"))?;
+    named.map_err(|failure| failure.at("to end the repair, run this again"))?;
     told.and_then(|()| context.output.flush())?;
     match plan.is_needed() && !args.yes {
         true => Err(Failure::with_code(
@@ -76,7 +80,7 @@ fn apply(disk: &Arc<dyn Disk>, directory: &Path, owner: &str) -> Result<RepairPl
     Ok(done?)
 }
 
-fn mend_catalogue(context: &Context, plan: &RepairPlan) -> Result {
+fn mend_catalogue(context: &Context, plan: &RepairPlan, directory: &Path) -> Result {
     let db = match context.target.open_directory() {
         // Such as that of a node.
         Err(_) if !plan.is_needed() => return Ok(()),
@@ -85,18 +89,28 @@ fn mend_catalogue(context: &Context, plan: &RepairPlan) -> Result {
     for keyspace in db.name_lost_keyspaces()? {
         say(&format!("the name of a keyspace is lost: it is now {}", keyspace.name()));
     }
-    if !plan.losses.is_empty() || !plan.doubts.is_empty() {
-        note_losses(&db)?;
-    }
+    note_losses(&db, plan, directory)?;
     Ok(db.close()?)
 }
 
-/// Has imports begin anew, and the revision of the API of etcd jump.
-fn note_losses(db: &Db) -> Result {
-    if [ETCD_REVISIONS, NOTES_KEYSPACE].iter().any(|name| db.find_keyspace(name).is_some()) {
+/// Has imports begin anew and the revision of the API of etcd jump, if this repair has lost
+/// something, or an earlier one has ended before this step.
+fn note_losses(db: &Db, plan: &RepairPlan, directory: &Path) -> Result {
+    let entries = std::fs::read_dir(directory).map_err(Failure::io(directory, "read"))?;
+    let is_of_repair = |it: &DirEntry| it.file_name().as_encoded_bytes().starts_with(b"damaged-");
+    let folders = entries.flatten().filter(is_of_repair).map(|it| it.path());
+    let open = Vec::from_iter(folders.filter(|it| it.is_dir() && !it.join(ENDED).exists()));
+    let is_own =
+        |folder: &PathBuf| plan.is_needed() && folder.file_name() == plan.copies.file_name();
+    let has_lost = !plan.losses.is_empty() || !plan.doubts.is_empty() || !open.iter().all(is_own);
+    if has_lost && [ETCD_REVISIONS, NOTES_KEYSPACE].iter().any(|it| db.find_keyspace(it).is_some())
+    {
         // Twice, because the hold has to be newer than the last commit.
         (0..2).try_for_each(|_| db.hold(REPAIRED_HOLD, db.now(), Some(Duration::ZERO)))?;
         db.release_hold(ETCD_HOLD)?;
+    }
+    for path in open.iter().map(|folder| folder.join(ENDED)) {
+        std::fs::write(&path, "").map_err(Failure::io(&path, "write"))?;
     }
     Ok(())
 }

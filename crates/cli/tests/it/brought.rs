@@ -576,3 +576,20 @@ fn an_import_of_a_damaged_archive_says_that_its_rows_may_be_wrong() {
     let said = Bed::new().holm(&["import", "-", "--format", "csv", "--batches"], &packed);
     assert!(said.code == 1 && said.err.contains("damage may have changed"), "{said:?}");
 }
+
+/// A run that failed late left no mark, and the next one found nothing damaged.
+#[test]
+fn imports_and_the_api_of_etcd_learn_once_of_a_repair_that_has_not_ended() {
+    let bed = Bed::new();
+    bed.ok(&["keyspaces", "create", "etcd-revisions"]);
+    let holds_after_repair = || {
+        bed.ok(&["holds", "set", "etcd"]);
+        bed.ok(&["repair", "--yes"]);
+        let holds = bed.ok(&["holds"]);
+        ["repaired", "etcd"].map(|name| holds.contains(name))
+    };
+    assert_eq!(holds_after_repair(), [false, true]);
+    std::fs::create_dir(bed.path.join("holm-data/damaged-1")).unwrap();
+    assert_eq!(holds_after_repair(), [true, false]);
+    assert_eq!(holds_after_repair(), [true, true]);
+}

@@ -18,7 +18,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use base::{Gap, Timestamp, key};
+use base::{Timestamp, key};
 use env::Disk;
 use raft::{Config, Position};
 use storage::{Engine, EngineOptions, Value};
@@ -67,9 +67,9 @@ impl Node {
             ..ReplicaState::new(config, key::all_data())
         };
         // Other nodes do not get the history of this directory, so the group has to know it.
-        state.gap = engine.history().as_one_gap(state.gc_ts);
-        if state.gap != Gap::default() {
-            state.version = GAPS;
+        let gap = engine.history().last_gap();
+        if gap.until > state.gc_ts {
+            (state.gap, state.version) = (gap, GAPS);
         }
         engine.seal(last);
         write_state(&engine, FIRST_GROUP, &state)?;

@@ -148,6 +148,22 @@ async fn an_import_that_may_have_lost_rows_is_not_written_to() {
     assert_eq!(put().await["header"]["revision"], "44");
 }
 
+/// A repair had cut the log back to the import, and the revisions after it were given again.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_revision_of_an_import_that_was_served_jumps_after_a_repair() {
+    let (server, target) = (Server::start().await, Target::new().await);
+    fill(&server).await;
+    let db = target.db.clone();
+    target.import(&from(&server)).await.unwrap();
+    let before = target.serve().await;
+    all(&before).await;
+    db.hold("repaired", db.now().await.unwrap(), Some(std::time::Duration::ZERO)).await.unwrap();
+    db.release_hold("etcd").await.unwrap();
+    let after = Server::start_with(tempfile::tempdir().unwrap(), db).await;
+    let put = after.call("kv/put", None, json!({ "key": "a" })).await;
+    assert!(put["header"]["revision"].as_str().unwrap().len() > 9, "{put}");
+}
+
 /// A watch from there is accepted, and etcd has lost the deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compaction_at_the_next_revision_makes_an_import_read_everything() {

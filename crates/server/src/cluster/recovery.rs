@@ -152,8 +152,8 @@ impl Recovery {
             for (node, survey) in self.ask_all(&survivors, &carry_out).await {
                 surveys.push(survey.map_err(|what| {
                     refused(format!(
-                        "node {node}: {what}. The plan is carried out in part: once that node runs, \
-                         apply it again; if it is lost, too, make a new plan"
+                        "node {node}: {what}. The plan is carried out in part: once that node \
+                         runs, apply it again; if it is lost, too, make a new plan"
                     ))
                 })?);
             }

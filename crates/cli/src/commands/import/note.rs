@@ -182,8 +182,8 @@ impl<'a> Notes<'a> {
         }
         if self.is_recovered_since(run["began"].as_u64().map_or(written, Timestamp::from_raw))? {
             crate::exit::say(
-                "the database was recovered or repaired, and may have lost rows of the last import: \
-                 that one cannot be continued",
+                "the database was recovered or repaired, and may have lost rows of the last \
+                 import: that one cannot be continued",
             );
             return Ok(None);
         }
