@@ -124,6 +124,8 @@ pub struct Directory {
     is_new: bool,
     _lock: Box<dyn LockGuard>,
     _open_here: OpenHere,
+    /// What has to be stored as the retention once the disk has space.
+    pub(crate) owed_retention: crate::sync::Mutex<Option<Option<std::time::Duration>>>,
 }
 
 /// The databases that this process has open: a file lock does not distinguish its own process from
@@ -253,7 +255,8 @@ impl Directory {
             }
         };
         let path = path.to_path_buf();
-        Ok(Directory { disk, path, id, is_new, _lock: lock, _open_here: OpenHere::new(id) })
+        let (_open_here, owed_retention) = (OpenHere::new(id), Default::default());
+        Ok(Directory { disk, path, id, is_new, _lock: lock, _open_here, owed_retention })
     }
 
     /// Returns the id of the database.

@@ -508,6 +508,7 @@ impl Engine {
         }
         self.wal.close(self.log_start())?;
         self.remove_spares(0);
+        self.directory.store_owed_retention();
         Ok(())
     }
 

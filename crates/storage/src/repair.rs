@@ -244,7 +244,7 @@ impl Salvage {
                 let values = Values::read(disk, &folder, named, &mut plan)?;
                 let tables = Tables::named(&**disk, &folder, state, &values, &mut plan)?;
                 (loses_past, kept_in_tables) = (!plan.losses.is_empty(), plan.kept_versions);
-                let log = Log::read(&**disk, wal_folder, id, start, index, &mut plan)?;
+                let log = Log::read(&**disk, wal_folder, id, start, Some(index), &mut plan)?;
                 // The lost parts may have contained older versions.
                 if loses_past {
                     let last_ts = plan.last_ts.max(highest_ts);
@@ -274,7 +274,7 @@ impl Salvage {
                 let there = there.into_iter().map(|number| (number, None));
                 let values = Values::read(disk, &folder, there, &mut plan)?;
                 let tables = Tables::all(&**disk, &folder, &values, &mut plan)?;
-                let log = Log::read(&**disk, wal_folder, id, start, 0, &mut plan)?;
+                let log = Log::read(&**disk, wal_folder, id, start, None, &mut plan)?;
                 plan.losses.push(format!(
                     "the manifest: the database is put together from the tables that are there \
                      and the log; the past before timestamp {} cannot be read any more",

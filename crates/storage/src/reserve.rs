@@ -187,11 +187,15 @@ impl Reserve {
     /// Keeps room for the flush of a memtable, in a database of `data_bytes` with its log.
     pub(crate) fn keep_room_for_flush(&self, memtable_bytes: u64, data_bytes: u64) {
         let mut state = lock(&self.state);
-        let has = state.file.bytes();
-        let room = FlushRoom::of(memtable_bytes, data_bytes, has, self.free_bytes());
+        let (has, free) = (state.file.bytes(), self.free_bytes());
+        let room = FlushRoom::of(memtable_bytes, data_bytes, has, free);
         state.flush_bytes = room.wanted;
         self.shown.is_nearly_full.store(room.is_nearly_full, Ordering::Relaxed);
         if self.is_given_up() {
+            // Deletes go on, and their flush has to fit, too. The last opening may have had smaller
+            // memtables, and so have left less room.
+            let most = free.map_or(u64::MAX, |free| (free / 2).max(BYTES_MIN));
+            self.shown.memtable_bytes_max.fetch_min(most, Ordering::Relaxed);
             return;
         }
         // Under a quota, each attempt would take all the space for a moment.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use env::{Disk, OpenMode};
 
 use crate::directory::{Directory, Replacement, with_checksum, without_checksum};
+use crate::sync::lock;
 use crate::{Error, Result};
 
 /// Name of the file in the directory of a database.
@@ -36,15 +37,25 @@ impl Directory {
     /// Stores a retention durably, or removes it.
     ///
     /// # Errors
-    /// The system's errors. On a full disk the old one stays, so that the database can be opened.
+    /// The system's errors. On a full disk the old one stays for now, so that the database can be
+    /// opened.
     pub fn set_retention(&self, retention: Option<Duration>) -> Result<()> {
         if self.retention().is_ok_and(|stored| stored.map(encode) == retention.map(encode)) {
             return Ok(());
         }
         match write(&**self.disk(), self.path(), retention) {
-            Err(Error::DiskFull { .. }) => Ok(()),
+            Err(Error::DiskFull { .. }) => {
+                *lock(&self.owed_retention) = Some(retention);
+                Ok(())
+            }
             written => written,
         }
+    }
+
+    /// Tries again to store a retention for which the disk had no space.
+    pub(crate) fn store_owed_retention(&self) {
+        let is_stored = |owed: &mut _| write(&**self.disk(), self.path(), *owed).is_ok();
+        lock(&self.owed_retention).take_if(is_stored);
     }
 }
 

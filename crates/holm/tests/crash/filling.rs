@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use env::{ManualClock, SeededRandom, SimDisk};
+use env::{CrashMode, ManualClock, SeededRandom, SimDisk};
 use holm::{Db, Durability, Options};
 
 use crate::world::open;
@@ -134,4 +134,30 @@ fn large_values_are_freed_after_a_restart() {
     full.pass_retention();
     let used = full.disk.allocated_bytes();
     assert!(used < 17 << 20, "{used} bytes are in use");
+}
+
+/// Its deletes waited for a memtable that did not fit, and took the last room.
+#[test]
+fn rows_are_freed_by_an_opening_with_more_memory() {
+    let full = filled(14 << 20, 4 << 20, 104);
+    full.db.close().unwrap();
+    let larger = full.options.clone().memory(256 << 20);
+    let full = Filled { db: open(&full.disk, &full.clock, &larger).unwrap(), ..full };
+    full.delete(&full.keys);
+    full.pass_retention();
+    full.db.put(&full.db.keyspace("rows").unwrap(), "a", "1").unwrap();
+}
+
+/// The next opening without a retention removed the past.
+#[test]
+fn a_retention_is_stored_once_there_is_room_for_it() {
+    let (disk, clock, day) = (SimDisk::new(), ManualClock::new(0), Duration::from_secs(86_400));
+    open(&disk, &clock, &Options::new()).unwrap().close().unwrap();
+    disk.set_capacity_bytes(disk.allocated_bytes());
+    let db = open(&disk, &clock, &Options::new().retention(day)).unwrap();
+    disk.set_capacity_bytes(1 << 40);
+    db.maintain();
+    let after = disk.crash(CrashMode::LoseUnsynced);
+    drop(db);
+    assert_eq!(open(&after, &clock, &Options::new()).unwrap().retention(), day);
 }

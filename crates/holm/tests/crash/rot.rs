@@ -269,3 +269,32 @@ fn oldest_needed(closed: &Closed) -> PathBuf {
     };
     used_segments(closed).into_iter().filter(begins_before).max().unwrap()
 }
+
+/// The manifest had the index of a record that the crash lost, so the next one left it out. The
+/// repair took that for damage, and dropped all later commits.
+#[test]
+fn a_repair_of_the_manifest_keeps_the_log_after_a_crash() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(0));
+    let options = Options::new().memory(4 << 20).durability(holm::Durability::None);
+    let db = open(&disk, &clock, &options).unwrap();
+    let rows = db.keyspace("rows").unwrap();
+    for key in 0..2000u32 {
+        db.put(&rows, key.to_be_bytes(), [1; 1000]).unwrap();
+        let engine = db.stats().engine;
+        if engine.sealed > 0 || engine.flushes > 0 {
+            break;
+        }
+        db.sync().unwrap();
+    }
+    db.maintain();
+    let disk = disk.crash(CrashMode::LoseUnsynced);
+    drop(db);
+    let db = open(&disk, &clock, &Options::new()).unwrap();
+    db.put(&db.keyspace("rows").unwrap(), "later", "1").unwrap();
+    db.close().unwrap();
+    disk.flip_bit(Path::new(PATH).join("MANIFEST"), 30, 1).unwrap();
+    let shared: std::sync::Arc<dyn Disk> = std::sync::Arc::new(disk.clone());
+    storage::repair::apply(&shared, Path::new(PATH), "a test").unwrap();
+    let db = open(&disk, &clock, &Options::new()).unwrap();
+    assert!(db.get(&db.keyspace("rows").unwrap(), "later").unwrap().is_some());
+}

@@ -66,7 +66,12 @@ impl Engine {
 
     pub(super) fn keep_room_for_flush(&self) {
         let data_bytes = self.tables.live_bytes() + self.apart_bytes() + self.log_bytes();
+        let before = self.seal_bytes();
         self.reserve.keep_room_for_flush(self.memory.memtable_bytes as u64, data_bytes);
+        if self.seal_bytes() < before {
+            // The next look at the memtable was planned for the larger size.
+            self.next_look.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Returns the size at which the active memtable is sealed, in bytes.
@@ -232,6 +237,9 @@ impl Engine {
             _ = if self.wants_flush() { self.reserve.while_needed(look) } else { look() };
         }
         self.keep_room_for_flush();
+        if !self.reserve.is_given_up() {
+            self.directory.store_owed_retention();
+        }
         // They may need more space than the reserve did.
         self.wal.write_unwritten(on_durable);
     }

@@ -50,6 +50,8 @@ pub struct Recovered {
     pub torn_bytes: u64,
     /// True if the log ends with the mark of a clean close.
     pub closed: bool,
+    /// True if indexes may be left out.
+    may_jump: bool,
 }
 
 impl Recovered {
@@ -178,16 +180,40 @@ pub(crate) fn read_log_through_damage(
     read_up_to(disk, folder, database_id, (start, None), visit)
 }
 
-/// The same, without a look at the files after the segment `last`, which a writer may be changing.
+/// The same from a position that no manifest names. Indexes may jump there: a manifest may have
+/// counted records that a crash has lost, and the log went on from its count.
+pub(crate) fn read_log_without_manifest(
+    disk: &dyn Disk,
+    folder: &Path,
+    database_id: [u8; 16],
+    start: Lsn,
+    visit: impl FnMut(Record<'_>) -> Result<()>,
+) -> Result<(Recovered, Option<DamagedSpan>)> {
+    let recovered = Recovered { may_jump: true, ..Recovered::default() };
+    read_into(recovered, disk, folder, database_id, (start, None), visit)
+}
+
+/// As [`read_log_through_damage`], without a look at the files after the segment `last`, which a
+/// writer may be changing.
 pub(crate) fn read_up_to(
+    disk: &dyn Disk,
+    folder: &Path,
+    database_id: [u8; 16],
+    bounds: (Lsn, Option<u64>),
+    visit: impl FnMut(Record<'_>) -> Result<()>,
+) -> Result<(Recovered, Option<DamagedSpan>)> {
+    read_into(Recovered::default(), disk, folder, database_id, bounds, visit)
+}
+
+fn read_into(
+    mut recovered: Recovered,
     disk: &dyn Disk,
     folder: &Path,
     database_id: [u8; 16],
     (start, last): (Lsn, Option<u64>),
     mut visit: impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<(Recovered, Option<DamagedSpan>)> {
-    let end = LogEnd { next: start, vouched: start, ..LogEnd::default() };
-    let mut recovered = Recovered { end, ..Recovered::default() };
+    recovered.end = LogEnd { next: start, vouched: start, ..LogEnd::default() };
     let (mut used, damaged) = list_used(disk, folder, database_id, last, &mut recovered)?;
     let unreadable = cut_at_damage(&mut used, damaged, folder, start, &mut recovered);
     for (position, segment) in used.iter().enumerate() {
@@ -281,6 +307,7 @@ fn read_segment(
         let is_embedded = record.group == EMBEDDED_GROUP;
         if let Some(last) = recovered.end.last_index.filter(|_| is_embedded)
             && Some(record.index) != last.checked_add(u64::from(record.kind == RecordKind::Entry))
+            && !(recovered.may_jump && record.index > last)
         {
             return Ok(damage(lsn, format!("index {} follows {last}", record.index)));
         }
