@@ -93,6 +93,9 @@ impl<'s> ChangedRows<'s> {
             #[cfg(feature = "embedded")]
             Core::Embedded(now) => {
                 let keyspace = self.keyspace.embedded()?;
+                if let Some(Core::Embedded(before)) = self.since.map(|it| &it.core) {
+                    before.check_is_whole()?;
+                }
                 Feed::Embedded(now.changes_behind(
                     keyspace,
                     &self.range,

@@ -24,7 +24,7 @@ const ROW_BYTES: usize = 32;
 pub struct ChangedRows<'s> {
     now: &'s Snapshot,
     /// Keeps what was deleted since then.
-    _before: Option<&'s Snapshot>,
+    before: Option<&'s Snapshot>,
     since: Timestamp,
     /// The engine's keys that are still to be read.
     ranges: VecDeque<KeyRange>,
@@ -72,7 +72,16 @@ impl Snapshot {
     ) -> ChangedRows<'s> {
         let from = since.map_or(Timestamp::ZERO, Snapshot::timestamp);
         let rows = self.changes_behind(keyspace, &range.into(), from, None);
-        ChangedRows { _before: since, ..rows }
+        ChangedRows { before: since, ..rows }
+    }
+
+    /// Fails if the changes since this snapshot would not bring each of its readers up to date.
+    ///
+    /// # Errors
+    /// `TooOld` for a moment that only another copy had, or whose commits a recovery may have lost.
+    #[doc(hidden)]
+    pub fn check_is_whole(&self) -> Result<()> {
+        self.core.check_is_whole()
     }
 
     /// As [`Snapshot::changes`], to go on behind a key. The caller sees to it that the earlier
@@ -109,7 +118,7 @@ impl Snapshot {
         };
         let ranges = keyspace.id.ranges(range).map(part).filter(|part| !part.is_empty());
         let (ranges, page) = (ranges.collect(), VecDeque::new());
-        ChangedRows { now: self, _before: None, since, ranges, page, has_failed: false }
+        ChangedRows { now: self, before: None, since, ranges, page, has_failed: false }
     }
 }
 
@@ -118,7 +127,7 @@ impl ChangedRows<'_> {
     ///
     /// # Errors
     /// Disk errors, if a table must be read: `Damaged` names the file. The next call tries the same
-    /// rows again.
+    /// rows again. `TooOld` if a watch could not go on from the earlier snapshot either.
     pub fn next_page(&mut self) -> Result<Vec<ChangedRow>> {
         if !self.page.is_empty() {
             return Ok(std::mem::take(&mut self.page).into());
@@ -143,6 +152,7 @@ impl ChangedRows<'_> {
     /// As [`ChangedRows::next_page`].
     #[doc(hidden)]
     pub fn next_piece(&mut self) -> Result<Vec<ChangedRow>> {
+        self.before.map_or(Ok(()), Snapshot::check_is_whole)?;
         let (mut page, mut bytes, mut left) = (Vec::new(), 0, KEYS_AT_ONCE);
         while bytes < PAGE_BYTES
             && let Some(range) = self.ranges.front_mut()

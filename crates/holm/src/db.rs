@@ -326,13 +326,16 @@ impl Db {
         }
         let new_id = random_id(self.inner.next_seed());
         let directory = directory.as_ref();
-        self.inner.shard.checkpoint(directory, new_id).map_err(|error| match error.as_storage() {
-            Some(storage::Error::NotADatabase { what, .. }) => {
-                let directory = directory.display();
-                let hint = "name a directory that is empty or not there";
-                Error::Invalid(format!("{directory}: {what}: {hint}"))
+        let retention = self.inner.options.retention_to_store();
+        self.inner.shard.checkpoint(directory, new_id, retention).map_err(|error| {
+            match error.as_storage() {
+                Some(storage::Error::NotADatabase { what, .. }) => {
+                    let directory = directory.display();
+                    let hint = "name a directory that is empty or not there";
+                    Error::Invalid(format!("{directory}: {what}: {hint}"))
+                }
+                _ => error,
             }
-            _ => error,
         })
     }
 

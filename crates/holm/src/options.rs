@@ -187,6 +187,11 @@ impl Options {
         self
     }
 
+    /// Returns the retention, if it is longer than the one of a directory that has none.
+    pub(crate) fn retention_to_store(&self) -> Option<Duration> {
+        Some(self.retention).filter(|it| *it > RETENTION_DEFAULT)
+    }
+
     /// Stores the retention in the directory if one was set; otherwise takes the stored one.
     pub(crate) fn share_retention(&mut self, directory: &Directory) -> Result<()> {
         if !self.is_retention_set {
@@ -196,7 +201,7 @@ impl Options {
                 stored => stored?.unwrap_or(RETENTION_DEFAULT),
             };
         } else if !self.is_read_only {
-            directory.set_retention(Some(self.retention).filter(|it| *it > RETENTION_DEFAULT))?;
+            directory.set_retention(self.retention_to_store())?;
         }
         Ok(())
     }

@@ -117,6 +117,12 @@ impl History {
         filled.map_or(Timestamp::ZERO, |branch| branch.until)
     }
 
+    /// Returns it with one more branch, unless that has no moments.
+    pub(crate) fn with(&self, gap: Gap) -> History {
+        let more = Some(gap).filter(|gap| gap.after < gap.until);
+        History { branches: self.branches.iter().copied().chain(more).collect() }
+    }
+
     /// Returns the newest branch, together with earlier ones that no commit of this copy separates
     /// from it.
     pub fn last_gap(&self) -> Gap {

@@ -6,6 +6,7 @@ mod promises;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{KeyRange, KeyspaceId, Timestamp, key};
 use bytes::Bytes;
@@ -171,7 +172,10 @@ impl Shard {
     /// # Errors
     /// `TooOld`, `InTheFuture`.
     pub fn snapshot_at(&self, ts: Timestamp) -> Result<ReadSnapshot> {
-        Ok(ReadSnapshot::new(self.pin_at(ts)?))
+        let mut snapshot = ReadSnapshot::new(self.pin_at(ts)?);
+        let lost = Some(self.log.gap()).filter(|gap| gap.contains(ts)).map(|gap| gap.until);
+        snapshot.gap_until = lost.or_else(|| self.engine.history().elsewhere_until(ts));
+        Ok(snapshot)
     }
 
     /// Starts a feed of the changes to a range of engine keys: after a timestamp, or from now on.
@@ -298,13 +302,19 @@ impl Shard {
     }
 
     /// Copies everything committed before the call to a new database in an empty directory, while
-    /// work goes on.
+    /// work goes on. The copy stores `retention`, or else that of the directory.
     ///
     /// # Errors
     /// As [`Engine::checkpoint`].
-    pub fn checkpoint(&self, target: &Path, new_id: [u8; 16]) -> Result<Checkpoint> {
+    pub fn checkpoint(
+        &self,
+        target: &Path,
+        new_id: [u8; 16],
+        retention: Option<Duration>,
+    ) -> Result<Checkpoint> {
         self.flush()?;
-        self.engine.checkpoint(target, new_id).map_err(|error| self.note(error))
+        let made = self.engine.checkpoint_with(target, new_id, self.log.gap(), retention);
+        made.map_err(|error| self.note(error))
     }
 
     /// Checks that there is memory for what a transaction writes.

@@ -7,18 +7,30 @@ use bytes::Bytes;
 use storage::ReadPin;
 use storage::memtable::Direction;
 
-use crate::Result;
 use crate::scan::{Scan, Source};
+use crate::{Error, Result};
 
 /// The state of the shard at one timestamp. While it lives, all versions that it can see are kept,
 /// however old they get.
 pub struct ReadSnapshot {
     pin: ReadPin,
+    /// The end of the gap that its timestamp lies in, if there is one.
+    pub(crate) gap_until: Option<Timestamp>,
 }
 
 impl ReadSnapshot {
     pub(crate) fn new(pin: ReadPin) -> ReadSnapshot {
-        ReadSnapshot { pin }
+        ReadSnapshot { pin, gap_until: None }
+    }
+
+    /// Fails if a reader may have seen commits at its timestamp that are not here. The changes since
+    /// then would not bring that reader up to date.
+    ///
+    /// # Errors
+    /// `TooOld`.
+    pub fn check_is_whole(&self) -> Result<()> {
+        let too_old = |oldest| Err(Error::TooOld { asked: self.read_ts(), oldest });
+        self.gap_until.map_or(Ok(()), too_old)
     }
 
     /// Returns the read timestamp.

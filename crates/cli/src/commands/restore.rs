@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use base::Timestamp;
 use holm_backup::{Backups, Error, RestoreOptions, Restored, Selection, time};
 use serde_json::json;
+use transaction::ID_AHEAD_MS_MAX;
 
 use super::Context;
 use super::backup::{KeyArgs, watched};
@@ -172,15 +173,17 @@ fn restore_new(
     let restored = db.wait(watched(&backups, backups.restore(&db, options)));
     let filled = db.wait(db.now());
     let closed = db.close();
-    if let Err(error) = restored {
-        // It is this program's own, and of no use.
-        _ = std::fs::remove_dir_all(&unfinished);
-        return Err(error.into());
-    }
+    // It is this program's own, and of no use.
+    let restored = restored.inspect_err(|_| _ = std::fs::remove_dir_all(&unfinished))?;
     closed?;
-    holm::mark_filled(&unfinished, filled?)?;
+    let filled = filled?;
+    // After an election the original's timestamps are ahead of the clock. Those that are far ahead
+    // are refused anyway, and should not be kept.
+    let is_near = restored.timestamp.wall_ms() <= filled.wall_ms() + ID_AHEAD_MS_MAX;
+    let until = if is_near { filled.max(restored.timestamp.next()) } else { filled };
+    holm::mark_filled(&unfinished, until)?;
     put_in_place(&unfinished, &directory).map_err(Failure::io(&directory, "fill it"))?;
-    Ok(restored?)
+    Ok(restored)
 }
 
 fn put_in_place(unfinished: &Path, directory: &Path) -> std::io::Result<()> {

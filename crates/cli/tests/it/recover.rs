@@ -399,11 +399,26 @@ fn a_cluster_refuses_the_moments_that_the_copy_it_was_made_from_never_had() {
         let db = Database::open(&url).await.unwrap();
         let rows = db.keyspace("default").await.unwrap();
         let own = db.put(&rows, "z", "3").await.unwrap();
-        for _ in ["in one shard", "in two"] {
-            let refused = db.watch(&rows, "m".., WatchFrom::After(lost)).await.err();
-            assert!(matches!(refused, Some(Error::TooOld { .. })), "{refused:?}");
-            db.watch(&rows, "m".., WatchFrom::After(own)).await.unwrap();
-            bed.ok(&["--db", &url, "cluster", "split", "m"]);
+        let check = async |url: &str| {
+            let db = Database::open(url).await.unwrap();
+            let (rows, now) = (db.keyspace("default").await.unwrap(), db.snapshot().await.unwrap());
+            for (since, is_refused) in [(lost, true), (own, false)] {
+                let watched = db.watch(&rows, "m".., WatchFrom::After(since)).await.err();
+                let before = db.at(since).await.unwrap();
+                let scanned = now.changes(&rows, "m".., Some(&before)).next_page().await.err();
+                for error in [watched, scanned] {
+                    let is_too_old = error.as_ref().map(|it| matches!(it, Error::TooOld { .. }));
+                    assert_eq!(is_too_old, is_refused.then_some(true), "{url}: {error:?}");
+                }
+            }
+        };
+        check(&url).await;
+        let copy = bed.path.join("copy").to_str().unwrap().to_string();
+        bed.ok(&["--db", &url, "checkpoint", &copy]);
+        check(&copy).await;
+        bed.ok(&["--db", &url, "cluster", "split", "m"]);
+        for node in &nodes {
+            check(&node.url()).await;
         }
     });
 }

@@ -18,19 +18,24 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::{KeyRange, Timestamp};
+use base::{Gap, KeyRange, Timestamp};
 use raft::LogIndex;
 
 use super::Replica;
 
 /// The rows of a replica, as long as they are there.
 #[derive(Debug, Clone)]
-pub struct RowCopy(Arc<AtomicBool>);
+pub struct RowCopy(Arc<AtomicBool>, Gap);
 
 impl RowCopy {
     /// Returns true if everything that was read before this call was right.
     pub fn is_whole(&self) -> bool {
         self.0.load(Ordering::SeqCst)
+    }
+
+    /// Returns the moments whose commits the group may have lost.
+    pub fn gap(&self) -> Gap {
+        self.1
     }
 }
 
@@ -58,7 +63,10 @@ impl Replica {
         if !is_here || keys.iter().any(|keys| self.is_unsettled(keys, ts)) {
             return None;
         }
-        let copy = self.copy.get_or_insert_with(|| RowCopy(Arc::new(AtomicBool::new(true))));
+        let copy = self
+            .copy
+            .get_or_insert_with(|| RowCopy(Arc::new(AtomicBool::new(true)), Gap::default()));
+        copy.1 = self.state.gap;
         Some(copy.clone())
     }
 

@@ -81,6 +81,11 @@ pub(super) trait Asked: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Returns the timestamp whose changes it asks for, if it does.
+    fn since(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns true if the answer may be larger than what it costs to find a copy for it.
     fn is_large(&self) -> bool {
         false
@@ -280,6 +285,10 @@ impl Asked for BatchGetRequest {
 
 impl Asked for ScanRequest {
     type Answer = Messages<ScanResponse>;
+
+    fn since(&self) -> Option<u64> {
+        self.since
+    }
 
     fn is_large(&self) -> bool {
         self.limit == 0 || self.limit > FEW_ROWS

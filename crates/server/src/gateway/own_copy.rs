@@ -77,6 +77,10 @@ impl Gateway {
             own.rest();
             return None;
         };
+        // The leader refuses it.
+        if message.since().is_some_and(|since| rows.gap().contains(Timestamp::from_raw(since))) {
+            return None;
+        }
         let copied = own.get();
         known.iter().for_each(|(name, id)| copied.service.db.learn_keyspace(name, id.0));
         copied.rows.pass(ts);

@@ -18,7 +18,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use base::Gap;
 use env::Disk;
 
 use super::Engine;
@@ -42,6 +44,21 @@ impl Engine {
     /// # Durability
     /// The checkpoint survives a crash once this returns.
     pub fn checkpoint(&self, target: &Path, new_id: [u8; 16]) -> Result<Checkpoint> {
+        self.checkpoint_with(target, new_id, Gap::default(), None)
+    }
+
+    /// As [`Engine::checkpoint`], with what the directory of a node does not have: the gap of its
+    /// group, and the retention.
+    ///
+    /// # Errors
+    /// As [`Engine::checkpoint`].
+    pub fn checkpoint_with(
+        &self,
+        target: &Path,
+        new_id: [u8; 16],
+        gap: Gap,
+        retention: Option<Duration>,
+    ) -> Result<Checkpoint> {
         self.check_writable()?;
         let (state, version) = {
             let manifest = lock(&self.manifest);
@@ -55,7 +72,7 @@ impl Engine {
             &disk,
             &self.directory,
             target,
-            (&state, &self.history),
+            (&state, &self.history.with(gap), retention),
             DatabaseId(new_id),
             &mut made,
         );
@@ -81,7 +98,7 @@ fn write_checkpoint(
     disk: &Arc<dyn Disk>,
     source: &directory::Directory,
     target: &Path,
-    (state, history): (&ManifestState, &History),
+    (state, history, retention): (&ManifestState, &History, Option<Duration>),
     id: DatabaseId,
     made: &mut Vec<PathBuf>,
 ) -> Result<()> {
@@ -100,7 +117,7 @@ fn write_checkpoint(
     Manifest::replace(disk.clone(), target, id, state.clone())?;
     made.push(target.join(HISTORY_NAME));
     history.write_copied(&**disk, target)?;
-    if let Some(retention) = source.retention()? {
+    if let Some(retention) = retention.map_or_else(|| source.retention(), |it| Ok(Some(it)))? {
         made.push(target.join(RETENTION_NAME));
         retention::write(&**disk, target, Some(retention))?;
     }
