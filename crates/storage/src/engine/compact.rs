@@ -213,18 +213,10 @@ impl Engine {
         let done = match &choice {
             Choice::Move(plan) => self.name_compacted(plan, plan.edit(true)),
             Choice::Drop(plan) => self.name_compacted(plan, giving_up(watermark, plan.edit(false))),
-            _ => {
-                let mut merge = || self.merge(plan, &version, watermark, &mut pace);
-                match self.with_reserve(&mut merge) {
-                    // Nothing else is left to free space, and that segment may be long.
-                    Err(Error::DiskFull { .. })
-                        if plan.reason == Reason::Sweep && self.remove_spares(0) =>
-                    {
-                        self.reserve.while_needed(merge)
-                    }
-                    done => done,
-                }
+            _ if plan.reason == Reason::Sweep => {
+                self.with_all_space(|| self.merge(plan, &version, watermark, &mut pace))
             }
+            _ => self.with_reserve(|| self.merge(plan, &version, watermark, &mut pace)),
         };
         drop(version);
         if let Err(Error::Damaged { path, .. }) = &done

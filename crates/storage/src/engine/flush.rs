@@ -72,7 +72,7 @@ impl Engine {
             let _next = lock(&self.flushes_next);
             lock(&self.flushing)
         };
-        let flushed = self.with_reserve(|| self.flush_oldest(&may)).and_then(|has_flushed| {
+        let flushed = self.with_all_space(|| self.flush_oldest(&may)).and_then(|has_flushed| {
             self.tables.remove_obsolete();
             // Apart from the flush: tried again, that would take the next memtable, too.
             self.with_reserve(|| self.release_log())?;

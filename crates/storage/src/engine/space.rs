@@ -56,6 +56,15 @@ impl Engine {
         })
     }
 
+    /// The same, and then with the last spare segment, too, which may be long. For work without
+    /// which deletes free nothing.
+    pub(super) fn with_all_space<T>(&self, mut f: impl FnMut() -> Result<T>) -> Result<T> {
+        match self.with_reserve(&mut f) {
+            Err(Error::DiskFull { .. }) if self.remove_spares(0) => self.reserve.while_needed(f),
+            done => done,
+        }
+    }
+
     /// Creates the reserve of a database that was just opened, if it is missing and there is space.
     pub(super) fn restore_reserve(&self) {
         if !self.is_read_only {
