@@ -1,7 +1,7 @@
 //! `holm repair`.
 
-use std::fs::DirEntry;
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::form::shown;
 use crate::output::Output;
 use crate::table::{count, grouped};
 
-/// An empty file in the folder of a repair, which says that imports and the API of etcd know of it.
-const ENDED: &str = "ENDED";
+/// An empty file in the folder of a repair, until imports and the API of etcd know of its losses.
+const UNNOTED: &str = "UNNOTED";
 
 /// Shows what of a damaged database can be kept and what would be lost, and keeps it if told so.
 ///
@@ -67,8 +67,14 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 /// Repairs. If that fails on the way, it tells the losses, which the next run may not find again.
 fn apply(disk: &Arc<dyn Disk>, directory: &Path, owner: &str) -> Result<RepairPlan> {
     let mut begun = None;
-    let done =
-        repair::apply_telling(disk, directory, owner, &mut |plan| begun = Some(plan.clone()));
+    let done = repair::apply_telling(disk, directory, owner, &mut |plan| {
+        if may_lose(plan)
+            && let Err(error) = mark_losses(&plan.copies)
+        {
+            say(&format!("if this repair is interrupted, imports do not learn of it: {error}"));
+        }
+        begun = Some(plan.clone());
+    });
     if let (Err(_), Some(plan)) = (&done, begun) {
         plan.losses.iter().for_each(|loss| say(&format!("lost: {loss}")));
         plan.doubts.iter().for_each(|doubt| say(&format!("not certain: {doubt}")));
@@ -93,26 +99,32 @@ fn mend_catalogue(context: &Context, plan: &RepairPlan, directory: &Path) -> Res
     Ok(db.close()?)
 }
 
+fn may_lose(plan: &RepairPlan) -> bool {
+    !plan.losses.is_empty() || !plan.doubts.is_empty()
+}
+
+/// Records durably that [`note_losses`] has to follow, even if this run does not get that far.
+fn mark_losses(folder: &Path) -> std::io::Result<()> {
+    File::create(folder.join(UNNOTED))?.sync_all()?;
+    File::open(folder)?.sync_all()
+}
+
 /// Has imports begin anew and the revision of the API of etcd jump, if this repair has lost
-/// something, or an earlier one has ended before this step.
+/// something, or an earlier one that has ended before this step.
 fn note_losses(db: &Db, plan: &RepairPlan, directory: &Path) -> Result {
     let entries = std::fs::read_dir(directory).map_err(Failure::io(directory, "read"))?;
-    let is_of_repair = |it: &DirEntry| it.file_name().as_encoded_bytes().starts_with(b"damaged-");
-    let folders = entries.flatten().filter(is_of_repair).map(|it| it.path());
-    let open = Vec::from_iter(folders.filter(|it| it.is_dir() && !it.join(ENDED).exists()));
-    let is_own =
-        |folder: &PathBuf| plan.is_needed() && folder.file_name() == plan.copies.file_name();
-    let has_lost = !plan.losses.is_empty() || !plan.doubts.is_empty() || !open.iter().all(is_own);
-    if has_lost && [ETCD_REVISIONS, NOTES_KEYSPACE].iter().any(|it| db.find_keyspace(it).is_some())
-    {
+    let marks = entries.flatten().map(|it| it.path().join(UNNOTED));
+    let marks = Vec::from_iter(marks.filter(|mark| mark.exists()));
+    let has_readers = [ETCD_REVISIONS, NOTES_KEYSPACE].map(|it| db.find_keyspace(it).is_some());
+    if (may_lose(plan) || !marks.is_empty()) && has_readers.contains(&true) {
         // Twice, because the hold has to be newer than the last commit.
         (0..2).try_for_each(|_| db.hold(REPAIRED_HOLD, db.now(), Some(Duration::ZERO)))?;
         db.release_hold(ETCD_HOLD)?;
+        if !may_lose(plan) {
+            say("an earlier repair had lost rows: imports and the API of etcd know of that now");
+        }
     }
-    for path in open.iter().map(|folder| folder.join(ENDED)) {
-        std::fs::write(&path, "").map_err(Failure::io(&path, "write"))?;
-    }
-    Ok(())
+    marks.iter().try_for_each(|it| std::fs::remove_file(it).map_err(Failure::io(it, "remove")))
 }
 
 fn show(output: &mut Output, plan: &RepairPlan, is_done: bool, directory: &Path) -> Result {

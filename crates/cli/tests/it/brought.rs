@@ -588,8 +588,9 @@ fn imports_and_the_api_of_etcd_learn_once_of_a_repair_that_has_not_ended() {
         let holds = bed.ok(&["holds"]);
         ["repaired", "etcd"].map(|name| holds.contains(name))
     };
-    assert_eq!(holds_after_repair(), [false, true]);
     std::fs::create_dir(bed.path.join("holm-data/damaged-1")).unwrap();
+    assert_eq!(holds_after_repair(), [false, true]);
+    bed.write("holm-data/damaged-1/UNNOTED", "");
     assert_eq!(holds_after_repair(), [true, false]);
     assert_eq!(holds_after_repair(), [true, true]);
 }
