@@ -23,8 +23,8 @@ impl ReadSnapshot {
         ReadSnapshot { pin, gap_until: None }
     }
 
-    /// Fails if a reader may have seen commits at its timestamp that are not here. The changes since
-    /// then would not bring that reader up to date.
+    /// Fails if a reader may have seen commits at its timestamp that are not here. The changes
+    /// since then would not bring that reader up to date.
     ///
     /// # Errors
     /// `TooOld`.
