@@ -94,7 +94,7 @@ impl<'s> ChangedRows<'s> {
             Core::Embedded(now) => {
                 let keyspace = self.keyspace.embedded()?;
                 if let Some(Core::Embedded(before)) = self.since.map(|it| &it.core) {
-                    before.check_is_whole()?;
+                    before.check_is_in_no_gap()?;
                 }
                 Feed::Embedded(now.changes_behind(
                     keyspace,

@@ -13,9 +13,9 @@ use base::Timestamp;
 /// log, and timestamps may jump by so much when the leader changes.
 const AHEAD_MS: u64 = 3000;
 
-/// How far above the last timestamp it is raised at least. This lasts as long, because timestamps
-/// that are ahead of the clock rise at a sixteenth of its speed at most. Elections in quick
-/// succession each add this much to the timestamps.
+/// Minimum distance of a raised ceiling from the last timestamp, in milliseconds. Each of several
+/// quick elections adds this much, so it is small. It needs no more raises than [`AHEAD_MS`],
+/// because timestamps that are ahead of the clock rise at most a sixteenth as fast.
 const ABOVE_LAST_MS: u64 = AHEAD_MS / 16;
 
 /// The ceiling as its leader keeps it ahead.

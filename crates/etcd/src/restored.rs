@@ -118,7 +118,7 @@ mod tests {
             store.db.release_hold(HOLD).await.unwrap();
             Store::open(store.db.clone()).await.unwrap();
             let head = store.head(&store.db.snapshot().await.unwrap()).await.unwrap();
-            assert_eq!((head.revision > 1 << 29, head.compacted), (jumps, head.revision));
+            assert_eq!((head.revision > 1 << 40, head.compacted), (jumps, head.revision));
         }
     }
 
@@ -132,7 +132,7 @@ mod tests {
             store.db.release_hold(HOLD).await.unwrap();
             Store::open(store.db.clone()).await.unwrap();
             let head = store.head(&store.db.snapshot().await.unwrap()).await.unwrap();
-            assert_eq!((head.revision > 1 << 29, head.unmatched > 0), (jumps, jumps));
+            assert_eq!((head.revision > 1 << 40, head.unmatched > 0), (jumps, jumps));
         }
     }
 

@@ -80,8 +80,8 @@ impl Snapshot {
     /// # Errors
     /// `TooOld` for a moment that only another copy had, or whose commits a recovery may have lost.
     #[doc(hidden)]
-    pub fn check_is_whole(&self) -> Result<()> {
-        self.core.check_is_whole()
+    pub fn check_is_in_no_gap(&self) -> Result<()> {
+        self.core.check_is_in_no_gap()
     }
 
     /// As [`Snapshot::changes`], to go on behind a key. The caller sees to it that the earlier
@@ -152,7 +152,7 @@ impl ChangedRows<'_> {
     /// As [`ChangedRows::next_page`].
     #[doc(hidden)]
     pub fn next_piece(&mut self) -> Result<Vec<ChangedRow>> {
-        self.before.map_or(Ok(()), Snapshot::check_is_whole)?;
+        self.before.map_or(Ok(()), Snapshot::check_is_in_no_gap)?;
         let (mut page, mut bytes, mut left) = (Vec::new(), 0, KEYS_AT_ONCE);
         while bytes < PAGE_BYTES
             && let Some(range) = self.ranges.front_mut()

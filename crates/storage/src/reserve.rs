@@ -192,8 +192,8 @@ impl Reserve {
         state.flush_bytes = room.wanted;
         self.shown.is_nearly_full.store(room.is_nearly_full, Ordering::Relaxed);
         if self.is_given_up() {
-            // Deletes go on, and their flush has to fit, too. The last opening may have had smaller
-            // memtables, and so have left less room.
+            // Deletes go on, and their flush has to fit. An earlier opening with smaller memtables
+            // has left too little room for a whole one.
             let most = free.map_or(u64::MAX, |free| (free / 2).max(BYTES_MIN));
             self.shown.memtable_bytes_max.fetch_min(most, Ordering::Relaxed);
             return;

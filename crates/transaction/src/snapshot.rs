@@ -28,7 +28,7 @@ impl ReadSnapshot {
     ///
     /// # Errors
     /// `TooOld`.
-    pub fn check_is_whole(&self) -> Result<()> {
+    pub fn check_is_in_no_gap(&self) -> Result<()> {
         let too_old = |oldest| Err(Error::TooOld { asked: self.read_ts(), oldest });
         self.gap_until.map_or(Ok(()), too_old)
     }

@@ -77,7 +77,7 @@ fn in_a_restored_database_earlier_revisions_are_compacted() {
         let (_restored, address) = serve(name);
         let next = put(&address, "Mw==");
         let next: u64 = next["header"]["revision"].as_str().unwrap().parse().unwrap();
-        assert!(next > 1 << 29, "{name}: {next}");
+        assert!((1 << 40..10u64.pow(14)).contains(&next), "{name}: {next}");
         let at = |revision: u64| {
             post(&address, "kv/range", &json!({"key": "YQ==", "revision": revision}))
         };

@@ -25,17 +25,20 @@ use super::Replica;
 
 /// The rows of a replica, as long as they are there.
 #[derive(Debug, Clone)]
-pub struct RowCopy(Arc<AtomicBool>, Gap);
+pub struct RowCopy {
+    is_whole: Arc<AtomicBool>,
+    gap: Gap,
+}
 
 impl RowCopy {
     /// Returns true if everything that was read before this call was right.
     pub fn is_whole(&self) -> bool {
-        self.0.load(Ordering::SeqCst)
+        self.is_whole.load(Ordering::SeqCst)
     }
 
     /// Returns the moments whose commits the group may have lost.
     pub fn gap(&self) -> Gap {
-        self.1
+        self.gap
     }
 }
 
@@ -63,17 +66,18 @@ impl Replica {
         if !is_here || keys.iter().any(|keys| self.is_unsettled(keys, ts)) {
             return None;
         }
-        let copy = self
-            .copy
-            .get_or_insert_with(|| RowCopy(Arc::new(AtomicBool::new(true)), Gap::default()));
-        copy.1 = self.state.gap;
+        let copy = self.copy.get_or_insert_with(|| RowCopy {
+            is_whole: Arc::new(AtomicBool::new(true)),
+            gap: Gap::default(),
+        });
+        copy.gap = self.state.gap;
         Some(copy.clone())
     }
 
     /// Ends the reads of the rows, because they are about to be replaced or erased.
     pub(crate) fn end_copy(&mut self) {
         if let Some(copy) = self.copy.take() {
-            copy.0.store(false, Ordering::SeqCst);
+            copy.is_whole.store(false, Ordering::SeqCst);
         }
     }
 

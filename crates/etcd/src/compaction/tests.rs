@@ -115,7 +115,7 @@ pub(crate) struct Timed {
 
 impl Timed {
     pub(crate) async fn open() -> Timed {
-        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1 << 40)));
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1 << 41)));
         let environment =
             holm::Environment { disk, clock: clock.clone(), ..holm::Environment::system() };
         let options = holm::Options::new().retention(Duration::from_secs(60));

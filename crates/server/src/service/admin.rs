@@ -225,7 +225,7 @@ impl Service {
             status.problems.push(match self.host.node.get() {
                 None => format!("{behind}, which was set back"),
                 Some(_) => format!(
-                    "{behind}: each new leader begins up to 3s ahead, which passes by itself; if \
+                    "{behind}: a new leader begins up to 3s ahead, which passes by itself; if \
                      leaders have not changed lately, compare the clocks of the nodes"
                 ),
             });

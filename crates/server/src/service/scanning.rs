@@ -164,7 +164,7 @@ impl Since {
     /// Keeps the versions from then on. Without them, deletions may be missing.
     fn keep(&self, db: &Db) -> Result<Option<Snapshot>> {
         let kept = (self.since > Timestamp::ZERO).then(|| db.at(self.since)).transpose()?;
-        kept.as_ref().map_or(Ok(()), Snapshot::check_is_whole).map(|()| kept)
+        kept.as_ref().map_or(Ok(()), Snapshot::check_is_in_no_gap).map(|()| kept)
     }
 }
 

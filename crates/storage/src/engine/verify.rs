@@ -111,7 +111,8 @@ impl Engine {
         let (disk, folder) = (&**self.directory.disk(), self.directory.wal_path());
         let (start, id) = (self.log_start(), self.directory.id().0);
         let (durable, last) = self.wal.durable_end();
-        let (log, damage) = wal::read_up_to(disk, &folder, id, (start, Some(last)), |record| {
+        let part = wal::Part { start, last: Some(last), may_jump: false };
+        let (log, damage) = wal::read_part(disk, &folder, id, part, |record| {
             each_write(&folder, &record, |_, _| ())
         })?;
         if let Some(damage) = damage.filter(|damage| damage.lsn < durable) {

@@ -21,8 +21,7 @@ use crate::{Error, Result};
 pub(super) struct Log {
     folder: PathBuf,
     id: DatabaseId,
-    start: Lsn,
-    has_manifest: bool,
+    part: wal::Part,
     /// The index of the last record that is kept.
     pub(super) last_index: u64,
     /// A position beyond every record ever written.
@@ -43,8 +42,9 @@ impl Log {
         index: Option<u64>,
         plan: &mut RepairPlan,
     ) -> Result<Log> {
-        let (mut last_index, has_manifest) = (index.unwrap_or(0), index.is_some());
-        let (recovered, damage) = read(disk, &folder, id, start, has_manifest, |record| {
+        let mut last_index = index.unwrap_or(0);
+        let part = wal::Part { start, last: None, may_jump: index.is_none() };
+        let (recovered, damage) = wal::read_part(disk, &folder, id.0, part, |record| {
             refuse_replicated(&folder, &record)?;
             plan.last_ts = plan.last_ts.max(record.timestamp);
             last_index = record.index;
@@ -60,14 +60,14 @@ impl Log {
                 recovered.end.next, plan.last_ts
             ));
         }
-        plan.damages.extend(damage.as_ref().map(Error::to_string));
+        plan.damages.extend(damage.map(|damage| damage.into_error().to_string()));
         let bytes: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
         let known = recovered.segments.last().map_or(start, |last| last.end.max(start));
         // No position may be used twice, not even one in a segment whose header cannot be read.
         let new_start =
             Lsn((known.max(recovered.end.next).0 + bytes).next_multiple_of(8)).max(wal::FIRST);
         let new_segment = segments.last().map_or(1, |(number, _)| number + 1);
-        Ok(Log { folder, id, start, has_manifest, last_index, new_start, new_segment, is_cut })
+        Ok(Log { folder, id, part, last_index, new_start, new_segment, is_cut })
     }
 
     /// Writes the intact records to tables of level 0, a memtable at a time.
@@ -87,7 +87,7 @@ impl Log {
             edit: Edit::default(),
         };
         let disk = new.disk;
-        read(disk, &self.folder, self.id, self.start, self.has_manifest, |record| {
+        wal::read_part(disk, &self.folder, self.id.0, self.part, |record| {
             writer.make_room(new, record.payload.len())?;
             let replay = writer.replay.get_or_insert_with(new_replay);
             each_write(&self.folder, &record, |key, value| {
@@ -109,21 +109,6 @@ impl Log {
         }
         disk.sync_dir(folder).map_err(Error::io(folder, "sync"))
     }
-}
-
-fn read(
-    disk: &dyn Disk,
-    folder: &Path,
-    id: DatabaseId,
-    start: Lsn,
-    has_manifest: bool,
-    visit: impl FnMut(wal::Record<'_>) -> Result<()>,
-) -> Result<(wal::Recovered, Option<Error>)> {
-    let (recovered, damage) = match has_manifest {
-        true => wal::read_log_through_damage(disk, folder, id.0, start, visit)?,
-        false => wal::read_log_without_manifest(disk, folder, id.0, start, visit)?,
-    };
-    Ok((recovered, damage.map(|damage| damage.into_error())))
 }
 
 fn new_replay() -> Replay {

@@ -5,9 +5,10 @@ use std::path::Path;
 use base::checksum;
 use env::{Disk, SimDisk};
 
+use super::reader::read_log_through_damage;
 use super::record::{HEADER_BYTES, decode_header, encode_header, record_bytes};
 use super::segment::{SEGMENT_HEADER_BYTES, encode_segment_header};
-use super::{Lsn, Record, RecordKind, read_log_through_damage, segment_name};
+use super::{Lsn, Record, RecordKind, segment_name};
 use crate::batch::decode_batch;
 
 const ID: [u8; 16] = *b"0123456789abcdef";

@@ -50,8 +50,6 @@ pub struct Recovered {
     pub torn_bytes: u64,
     /// True if the log ends with the mark of a clean close.
     pub closed: bool,
-    /// True if indexes may be left out.
-    may_jump: bool,
 }
 
 impl Recovered {
@@ -177,43 +175,31 @@ pub(crate) fn read_log_through_damage(
     start: Lsn,
     visit: impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<(Recovered, Option<DamagedSpan>)> {
-    read_up_to(disk, folder, database_id, (start, None), visit)
+    read_part(disk, folder, database_id, Part { start, ..Part::default() }, visit)
 }
 
-/// The same from a position that no manifest names. Indexes may jump there: a manifest may have
-/// counted records that a crash has lost, and the log went on from its count.
-pub(crate) fn read_log_without_manifest(
+/// The part of a log that is read.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Part {
+    pub(crate) start: Lsn,
+    /// The last segment to look at, if a writer may be changing later ones.
+    pub(crate) last: Option<u64>,
+    /// True if no manifest names the start. Indexes may jump forward then: after a crash the log
+    /// continues from the manifest's index, which may count records that were lost.
+    pub(crate) may_jump: bool,
+}
+
+/// As [`read_log_through_damage`], for a part of the log.
+pub(crate) fn read_part(
     disk: &dyn Disk,
     folder: &Path,
     database_id: [u8; 16],
-    start: Lsn,
-    visit: impl FnMut(Record<'_>) -> Result<()>,
-) -> Result<(Recovered, Option<DamagedSpan>)> {
-    let recovered = Recovered { may_jump: true, ..Recovered::default() };
-    read_into(recovered, disk, folder, database_id, (start, None), visit)
-}
-
-/// As [`read_log_through_damage`], without a look at the files after the segment `last`, which a
-/// writer may be changing.
-pub(crate) fn read_up_to(
-    disk: &dyn Disk,
-    folder: &Path,
-    database_id: [u8; 16],
-    bounds: (Lsn, Option<u64>),
-    visit: impl FnMut(Record<'_>) -> Result<()>,
-) -> Result<(Recovered, Option<DamagedSpan>)> {
-    read_into(Recovered::default(), disk, folder, database_id, bounds, visit)
-}
-
-fn read_into(
-    mut recovered: Recovered,
-    disk: &dyn Disk,
-    folder: &Path,
-    database_id: [u8; 16],
-    (start, last): (Lsn, Option<u64>),
+    part: Part,
     mut visit: impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<(Recovered, Option<DamagedSpan>)> {
-    recovered.end = LogEnd { next: start, vouched: start, ..LogEnd::default() };
+    let Part { start, last, .. } = part;
+    let end = LogEnd { next: start, vouched: start, ..LogEnd::default() };
+    let mut recovered = Recovered { end, ..Recovered::default() };
     let (mut used, damaged) = list_used(disk, folder, database_id, last, &mut recovered)?;
     let unreadable = cut_at_damage(&mut used, damaged, folder, start, &mut recovered);
     for (position, segment) in used.iter().enumerate() {
@@ -229,7 +215,7 @@ fn read_into(
             continue;
         }
         let later = &used[position + 1..];
-        let damage = read_segment(segment, later, start, &mut recovered, &mut visit)?;
+        let damage = read_segment(segment, later, part, &mut recovered, &mut visit)?;
         if damage.is_some() {
             return Ok((recovered, damage));
         }
@@ -282,7 +268,7 @@ fn check_next(
 fn read_segment(
     segment: &Used,
     later: &[Used],
-    start: Lsn,
+    Part { start, may_jump, .. }: Part,
     recovered: &mut Recovered,
     visit: &mut impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<Option<DamagedSpan>> {
@@ -307,7 +293,7 @@ fn read_segment(
         let is_embedded = record.group == EMBEDDED_GROUP;
         if let Some(last) = recovered.end.last_index.filter(|_| is_embedded)
             && Some(record.index) != last.checked_add(u64::from(record.kind == RecordKind::Entry))
-            && !(recovered.may_jump && record.index > last)
+            && !(may_jump && record.index > last)
         {
             return Ok(damage(lsn, format!("index {} follows {last}", record.index)));
         }

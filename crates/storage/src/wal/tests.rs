@@ -12,6 +12,7 @@ use std::sync::Arc;
 use base::{Timestamp, checksum};
 use env::{CrashMode, Disk, OpenMode, SeededRandom, SimDisk};
 
+use super::reader::read_log_through_damage;
 use super::segment::SEGMENT_HEADER_BYTES;
 use super::*;
 use crate::{Error, Result};
