@@ -1,6 +1,7 @@
 //! A disk that the database fills by itself, with rows that do not compress. Deleting them has to
 //! give the space back, without any help from outside.
 
+use std::path::Path;
 use std::time::Duration;
 
 use env::{CrashMode, ManualClock, SeededRandom, SimDisk};
@@ -146,6 +147,23 @@ fn rows_are_freed_by_an_opening_with_more_memory() {
     full.delete(&full.keys);
     full.pass_retention();
     full.db.put(&full.db.keyspace("rows").unwrap(), "a", "1").unwrap();
+}
+
+/// Two segments of the log took half of the disk, and the last deletes never left them.
+#[test]
+fn a_disk_for_a_few_segments_is_freed_after_a_crash() {
+    for (capacity_mib, value_bytes) in [(5, 104), (6, 504), (7, 504)] {
+        let full = filled(capacity_mib << 20, 256 << 20, value_bytes);
+        let is_log = |path: &Path| path.extension().is_some_and(|it| it == "wal");
+        let log = full.disk.files().into_iter().filter(|(path, _)| is_log(path));
+        let log_bytes: u64 = log.map(|(_, bytes)| bytes).sum();
+        assert!(log_bytes <= (capacity_mib << 20) / 3, "the log has {log_bytes} bytes");
+        let disk = full.disk.crash(CrashMode::LoseUnsynced);
+        let full = Filled { db: open(&disk, &full.clock, &full.options).unwrap(), disk, ..full };
+        full.delete(&full.keys);
+        full.pass_retention();
+        full.db.put(&full.db.keyspace("rows").unwrap(), "a", "1").unwrap();
+    }
 }
 
 /// The next opening without a retention removed the past.

@@ -26,6 +26,9 @@ use crate::{Error, Result};
 /// Length of a segment created while the disk is full, in bytes.
 const SCARCE_SEGMENT_BYTES: u64 = 64 << 10;
 
+/// Where memtables are sealed early for lack of space, one takes at least so many segments.
+const SEGMENTS_IF_TIGHT: u64 = 2;
+
 /// An idle log leaves a segment that is at least so many times as long as the shortest. A shorter
 /// one is not worth a flush.
 const LONG_FACTOR: u64 = 4;
@@ -78,7 +81,16 @@ impl Wal {
             return SCARCE_SEGMENT_BYTES.min(self.options.segment_bytes_min);
         }
         let twice = queue.active.file_bytes.saturating_mul(2);
-        twice.clamp(self.options.segment_bytes_min, self.options.segment_bytes_max)
+        let usual = twice.clamp(self.options.segment_bytes_min, self.options.segment_bytes_max);
+        usual.min(self.affordable_bytes())
+    }
+
+    /// Returns the longest segment that the disk can afford. On a small one, a segment of the usual
+    /// length would keep the room in which deleted rows are swept.
+    fn affordable_bytes(&self) -> u64 {
+        let memtable = self.reserve.as_ref().map_or(u64::MAX, |it| it.memtable_bytes_max());
+        (memtable / SEGMENTS_IF_TIGHT).max(SCARCE_SEGMENT_BYTES) / SCARCE_SEGMENT_BYTES
+            * SCARCE_SEGMENT_BYTES
     }
 
     /// Returns true if the next segment should be prepared now that the log has reached `position`.
@@ -171,6 +183,7 @@ impl Wal {
                 let oldest = oldest.clone();
                 if queue.spares.len() < self.options.spares_max
                     && oldest.file_bytes >= self.next_segment_bytes(&queue)
+                    && oldest.file_bytes / 2 <= self.affordable_bytes()
                 {
                     queue.forget_oldest();
                     queue.spares.push((oldest.path, oldest.file_bytes));
