@@ -7,7 +7,7 @@
 //! ```text
 //!   open for reading, list, exists ───► was it changed? ── no ──► the disk below
 //!                                              │ yes
-//!   open for writing, rename, remove ───► memory ◄── a file is copied once it may be written
+//!   open for writing, rename, remove ───► memory ◄── a page is copied once it is written
 //! ```
 //!
 //! # Invariants
@@ -17,12 +17,15 @@
 //! # Not here
 //! Hard links: the file is copied instead.
 
+mod file;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::disk::{AlignedBuffer, Disk, File, LockGuard, OpenMode};
+use self::file::MemoryFile;
+use crate::disk::{Disk, File, LockGuard, OpenMode};
 
 /// A read-only disk, with changes in memory.
 pub struct Overlay {
@@ -32,10 +35,6 @@ pub struct Overlay {
     /// New folders.
     folders: Mutex<BTreeSet<PathBuf>>,
 }
-
-/// A file in memory. Clones are the same file.
-#[derive(Clone, Default)]
-struct MemoryFile(Arc<RwLock<Vec<u8>>>);
 
 /// The lock on a disk without locks.
 struct NoLock;
@@ -63,14 +62,13 @@ impl Overlay {
         self.folders.lock().unwrap_or_else(PoisonError::into_inner).contains(path)
     }
 
-    /// Returns a writable file, copied from the disk below if necessary.
+    /// Returns a writable file, which begins as the one below.
     fn to_write(&self, path: &Path) -> io::Result<MemoryFile> {
         let mut changed = self.changed();
         if let Some(known) = changed.get(path) {
             return known.clone().ok_or_else(|| ErrorKind::NotFound.into());
         }
-        let bytes = self.below.open(path, OpenMode::Read)?.read_all()?;
-        let file = MemoryFile(Arc::new(RwLock::new(bytes)));
+        let file = MemoryFile::over(self.below.open(path, OpenMode::Read)?)?;
         changed.insert(path.to_path_buf(), Some(file.clone()));
         Ok(file)
     }
@@ -182,45 +180,5 @@ impl Disk for Overlay {
 
     fn is_in_place(&self, path: &Path) -> io::Result<bool> {
         self.below.is_in_place(path)
-    }
-}
-
-impl File for MemoryFile {
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let bytes = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
-        let len = buf.len().min(bytes.len() - from);
-        buf[..len].copy_from_slice(&bytes[from..from + len]);
-        Ok(len)
-    }
-
-    fn write_at(&self, new: &[u8], offset: u64) -> io::Result<()> {
-        let from = usize::try_from(offset).map_err(io::Error::other)?;
-        let mut bytes = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let end = from + new.len();
-        if bytes.len() < end {
-            bytes.resize(end, 0);
-        }
-        bytes[from..end].copy_from_slice(new);
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn write_durable(&self, buffer: &AlignedBuffer, offset: u64) -> io::Result<()> {
-        buffer.assert_aligned_at(offset);
-        self.write_at(buffer.as_slice(), offset)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).len() as u64)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let len = usize::try_from(len).map_err(io::Error::other)?;
-        self.0.write().unwrap_or_else(PoisonError::into_inner).resize(len, 0);
-        Ok(())
     }
 }

@@ -257,6 +257,22 @@ fn scan_buckets(db: &Db) -> usize {
     PEAK.load(Ordering::Relaxed) - before
 }
 
+/// Returns the memory that it takes to open a log with a segment of 16 MiB, to read and to write.
+fn open_long_segment(environment: &Environment, budget: usize) -> usize {
+    let path = folder("segment", false);
+    let long = Options::new().segment_bytes(16 << 20, 16 << 20);
+    let db = long.open_in(environment.clone(), &path).unwrap();
+    db.put(&db.keyspace("rows").unwrap(), "a", "1").unwrap();
+    db.close().unwrap();
+    let before = LIVE.load(Ordering::Relaxed);
+    PEAK.store(before, Ordering::Relaxed);
+    for options in [Options::new().memory(budget).read_only(), Options::new().memory(budget)] {
+        options.open_in(environment.clone(), &path).unwrap().close().unwrap();
+    }
+    std::fs::remove_dir_all(&path).unwrap();
+    PEAK.load(Ordering::Relaxed) - before
+}
+
 #[test]
 fn whatever_is_done_the_budget_holds_all_of_it() {
     let budget = 32 << 20;
@@ -268,6 +284,8 @@ fn whatever_is_done_the_budget_holds_all_of_it() {
         seed: 1,
         has_background: false,
     };
+    let opened = open_long_segment(&environment, 4 << 20);
+    assert!(opened <= 4 << 20, "an opening took {opened} bytes");
     let before = LIVE.load(Ordering::Relaxed);
     let options = Options::new().memory(budget).retention(Duration::from_secs(1));
     let db = options.open_in(environment, &path).unwrap();

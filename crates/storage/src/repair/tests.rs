@@ -138,6 +138,26 @@ fn the_holes_of_a_cached_log_cost_nothing_if_the_manifest_is_lost_or_an_earlier_
     }
 }
 
+/// Its header was written with a sync, and the hole ended the log before the synced commits.
+#[test]
+fn a_hole_in_the_only_segment_costs_nothing_either() {
+    let disk = SimDisk::new();
+    let (mut engine, _) = Engine::open(Arc::new(disk.clone()), &path(), options()).unwrap();
+    engine.allow_cached_log();
+    commit(&engine, 1);
+    (2..=60).for_each(|number| engine.write_log_to(append(&engine, number)).unwrap());
+    engine.seal(Timestamp::from_raw(60));
+    assert!(engine.flush_next(Timestamp::from_raw(60)).unwrap());
+    let disk = disk.crash(CrashMode::LoseUnsynced);
+    let engine = open(&disk).unwrap();
+    (61..=63).for_each(|number| commit(&engine, number));
+    let disk = disk.crash(CrashMode::LoseUnsynced);
+    assert_eq!(disk.list(&path().join(WAL_FOLDER)).unwrap().len(), 1);
+    disk.remove(&path().join(MANIFEST_NAME)).unwrap();
+    apply_to(&disk);
+    assert_eq!(keys_in(&disk).len(), 63);
+}
+
 #[test]
 fn a_whole_database_needs_no_repair() {
     let disk = database();

@@ -20,6 +20,7 @@
 mod files;
 pub(super) mod salvage;
 pub(super) mod tail;
+pub(super) mod window;
 
 use std::path::{Path, PathBuf};
 
@@ -27,6 +28,7 @@ use base::Timestamp;
 use env::{Disk, OpenMode};
 
 use self::files::{Used, cut_at_damage, list_used};
+use self::window::{Beyond, Window};
 use super::Lsn;
 use super::record::{self, EMBEDDED_GROUP, NextSegment, Record, RecordKind};
 use super::segment::{SEGMENT_HEADER_BYTES, list_segment_files, segment_name};
@@ -243,10 +245,9 @@ fn check_next(
     let what = match left {
         Some((_, bytes)) if bytes >= next.file_bytes => {
             let file = disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
-            let bytes = file.read_all().map_err(Error::io(&path, "read"))?;
             let base = recovered.end.next;
-            let rest = bytes.get(SEGMENT_HEADER_BYTES as usize..).unwrap_or_default();
-            let Beyond { voucher, end } = find_beyond(base, base, rest);
+            let Beyond { voucher, end } =
+                Window::new(&*file, &path, base, bytes).find_beyond(base)?;
             let Some(voucher) = voucher else {
                 if end > base {
                     recovered.torn_bytes += end.0 - base.0;
@@ -272,9 +273,8 @@ fn read_segment(
     recovered: &mut Recovered,
     visit: &mut impl FnMut(Record<'_>) -> Result<()>,
 ) -> Result<Option<DamagedSpan>> {
-    let bytes = segment.file.read_all().map_err(Error::io(&segment.path, "read"))?;
+    let mut window = segment.window();
     let offset_of = |lsn: Lsn| (lsn.0 - segment.base.0 + SEGMENT_HEADER_BYTES) as usize;
-    let rest_of = |lsn: Lsn| bytes.get(offset_of(lsn)..).unwrap_or_default();
     let damage = |lsn: Lsn, what: String| {
         let offset = offset_of(lsn) as u64;
         Some(DamagedSpan { lsn, path: segment.path.clone(), offset, what })
@@ -288,7 +288,7 @@ fn read_segment(
     let next_base = later.first().map(|next| next.base);
     let mut lsn = start.max(segment.base);
     while next_base.is_none_or(|next| lsn < next) {
-        let Some((record, taken)) = record::decode(lsn, rest_of(lsn)) else { break };
+        let Some((record, taken)) = window.record_at(lsn)? else { break };
         // Replicated groups overwrite entries, so only their replicas can check the order.
         let is_embedded = record.group == EMBEDDED_GROUP;
         if let Some(last) = recovered.end.last_index.filter(|_| is_embedded)
@@ -325,12 +325,10 @@ fn read_segment(
         // That one was begun only after all of this one was durable.
         return Ok(damage(lsn, "a record that the next segment vouches for is not whole".into()));
     }
-    let beyond = find_beyond(lsn, lsn, rest_of(lsn));
+    let beyond = window.find_beyond(lsn)?;
     let mut all = beyond;
-    for Used { file, path, base, .. } in later {
-        let bytes = file.read_all().map_err(Error::io(path, "read"))?;
-        let rest = bytes.get(SEGMENT_HEADER_BYTES as usize..).unwrap_or_default();
-        let more = find_beyond(lsn, *base, rest);
+    for segment in later {
+        let more = segment.window().find_beyond(lsn)?;
         all = Beyond { voucher: all.voucher.or(more.voucher), end: all.end.max(more.end) };
     }
     if let Some(voucher) = all.voucher {
@@ -349,28 +347,4 @@ fn read_segment(
     recovered.torn_bytes = all.end.0 - lsn.0;
     recovered.end.remains_end = if beyond.end > lsn { offset_of(beyond.end) as u64 } else { 0 };
     Ok(None)
-}
-
-/// The remains beyond the end of the log.
-#[derive(Clone, Copy)]
-struct Beyond {
-    /// A later record that vouches for the position, if there is one.
-    voucher: Option<Lsn>,
-    /// The end of the last valid record header with its payload.
-    end: Lsn,
-}
-
-/// Searches for records after the incomplete one at `end`. `rest` begins at `from`.
-fn find_beyond(end: Lsn, from: Lsn, rest: &[u8]) -> Beyond {
-    let mut beyond = Beyond { voucher: None, end };
-    for offset in (0..rest.len()).step_by(record::ALIGN as usize) {
-        let lsn = Lsn(from.0 + offset as u64);
-        let Some(header) = record::decode_header(lsn, &rest[offset..]) else { continue };
-        if header.synced > end {
-            beyond.voucher.get_or_insert(lsn);
-        }
-        let until = offset as u64 + record::record_bytes(header.payload_len);
-        beyond.end = beyond.end.max(Lsn(from.0 + until.min(rest.len() as u64)));
-    }
-    beyond
 }

@@ -214,10 +214,9 @@ pub(super) fn decode_header(lsn: Lsn, bytes: &[u8]) -> Option<Header> {
     })
 }
 
-/// Decodes the record that begins at `lsn` with the first of `bytes`; `None` if there is no
-/// complete one. The second value is the number of bytes it takes.
-pub(super) fn decode(lsn: Lsn, bytes: &[u8]) -> Option<(Record<'_>, u64)> {
-    let header = decode_header(lsn, bytes)?;
+/// Decodes the rest of the record that begins at `lsn` with the first of `bytes`; `None` if it is
+/// not complete. The second value is the number of bytes it takes.
+pub(super) fn decode_behind(lsn: Lsn, header: Header, bytes: &[u8]) -> Option<(Record<'_>, u64)> {
     let payload = bytes.get(HEADER_BYTES..HEADER_BYTES.checked_add(header.payload_len)?)?;
     if checksum::of(&[payload]) != header.payload_crc {
         return None;

@@ -16,16 +16,19 @@
 //!
 //! A header is written once all earlier segments are durable. If a cached log writes it sooner, it
 //! has "unsynced" in bytes 56 to 64. A program that does not know this reads such a log, too, but
-//! takes what a loss of power has torn for damage.
+//! takes what a loss of power has torn for damage. Any other header gets "in cache" there before
+//! records behind it are written without a sync. Either mark tells a repair that a hole in the
+//! segment need not be damage.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use base::checksum;
 use base::codec::{Reader, Truncated};
-use env::{Disk, File, OpenMode, WRITE_ALIGN};
+use env::{AlignedBuffer, Disk, File, OpenMode, WRITE_ALIGN};
 
 use super::Lsn;
+use crate::sync::{AtomicBool, Ordering};
 use crate::{Error, Result};
 
 /// Bytes before the first record: one aligned write.
@@ -35,6 +38,7 @@ const MAGIC: &[u8; 8] = b"holm wal";
 const FORMAT: u32 = 1;
 const FIELDS_END: usize = 56;
 const EARLY: &[u8; 8] = b"unsynced";
+const CACHED: &[u8; 8] = b"in cache";
 
 /// Zeros are written in pieces of this size, in bytes: large enough for the disk's full speed.
 const ZERO_CHUNK_BYTES: usize = 256 << 10;
@@ -62,14 +66,16 @@ pub(super) struct Segment {
     pub(super) file: Box<dyn File>,
     /// The length of the file in bytes.
     pub(super) file_bytes: u64,
+    /// True once the header is known to have one of the marks of a cached log.
+    is_marked: AtomicBool,
 }
 
 /// The state of a segment according to its first block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HeaderState {
     /// The segment holds the stream from `base` on; its file was created with `file_bytes` bytes.
-    /// If it was begun early, those before it may not be durable.
-    Used { base: Lsn, file_bytes: u64, is_early: bool },
+    /// If it was begun early, those before it may not be durable. If it is cached, it may have holes.
+    Used { base: Lsn, file_bytes: u64, is_early: bool, is_cached: bool },
     /// The segment was prepared and never used.
     Unused,
 }
@@ -121,7 +127,28 @@ impl Segment {
         let path = folder.join(segment_name(number));
         let file = disk.open(&path, OpenMode::WriteDurable).map_err(Error::io(&path, "open"))?;
         let file_bytes = file.len().map_err(Error::io(&path, "read the length of"))?;
-        Ok(Segment { number, path, file, file_bytes })
+        Ok(Segment { number, path, file, file_bytes, is_marked: AtomicBool::new(false) })
+    }
+
+    /// Notes in the header, which is written, that records behind it may be only in the cache.
+    ///
+    /// # Durability
+    /// The mark survives a crash once this returns.
+    pub(super) fn mark_cached(&self) -> Result<()> {
+        if self.is_marked.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut header = [0; FIELDS_END + CACHED.len()];
+        self.file.read_at(&mut header, 0).map_err(Error::io(&self.path, "read"))?;
+        if !is_marked(&header) {
+            let mut block = AlignedBuffer::with_capacity(WRITE_ALIGN);
+            block.extend_from_slice(&header[..FIELDS_END]);
+            block.extend_from_slice(CACHED);
+            block.pad_to(WRITE_ALIGN);
+            self.file.write_durable(&block, 0).map_err(Error::io(&self.path, "write"))?;
+        }
+        self.is_marked.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns the bytes of the stream that fit into the file.
@@ -181,6 +208,10 @@ pub(super) fn mark_early(block: &mut [u8]) {
     block[FIELDS_END..][..EARLY.len()].copy_from_slice(EARLY);
 }
 
+fn is_marked(header: &[u8]) -> bool {
+    header[FIELDS_END..] == *EARLY || header[FIELDS_END..] == *CACHED
+}
+
 /// Reads the header of the segment called `number`.
 ///
 /// # Errors
@@ -225,9 +256,12 @@ fn decode_segment_header(
     }
     let is_early = bytes[FIELDS_END..] == *EARLY;
     match found.cmp(&number) {
-        std::cmp::Ordering::Equal => {
-            Ok(HeaderState::Used { base: Lsn(base), file_bytes, is_early })
-        }
+        std::cmp::Ordering::Equal => Ok(HeaderState::Used {
+            base: Lsn(base),
+            file_bytes,
+            is_early,
+            is_cached: is_marked(bytes),
+        }),
         // The file was segment `found`, was renamed to become this one, and has not been used
         // since.
         std::cmp::Ordering::Less => Ok(HeaderState::Unused),

@@ -3,6 +3,7 @@
 
 mod cached;
 mod threads;
+mod window;
 mod zeros;
 
 use std::io::ErrorKind;
@@ -65,6 +66,10 @@ fn payload(number: u64) -> Vec<u8> {
 fn append(wal: &Wal, number: u64) -> Result<Lsn> {
     let payload = payload(number);
     wal.append(Timestamp::from_raw(number), &payload, checksum::of(&[&payload]))
+}
+
+fn decode(lsn: Lsn, bytes: &[u8]) -> Option<(Record<'_>, u64)> {
+    record::decode_behind(lsn, record::decode_header(lsn, bytes)?, bytes)
 }
 
 fn expect_prefix(payloads: &[Vec<u8>], acked: u64, tried: u64, context: &str) {
@@ -610,7 +615,7 @@ fn arbitrary_bytes_are_never_a_record() {
     for _ in 0..20_000 {
         let len = random.below(200) as usize;
         let bytes: Vec<u8> = (0..len).map(|_| random.next_u64() as u8).collect();
-        assert!(record::decode(Lsn(random.next_u64() % 64 * 8), &bytes).is_none());
+        assert!(decode(Lsn(random.next_u64() % 64 * 8), &bytes).is_none());
     }
 }
 
@@ -627,8 +632,8 @@ fn a_record_is_only_valid_where_it_was_written() {
         0,
         checksum::of(&[]),
     );
-    assert!(record::decode(Lsn(64), &header).is_some());
-    assert!(record::decode(Lsn(72), &header).is_none());
+    assert!(decode(Lsn(64), &header).is_some());
+    assert!(decode(Lsn(72), &header).is_none());
     assert!(Path::new(&segment_name(7)).extension().is_some());
     assert_eq!(segment_number(&segment_name(7)), Some(7));
     assert_eq!(segment_number("7.wal"), None);

@@ -14,7 +14,7 @@
 //!   syncs all their segments, and the log fails if that fails: their buffers are gone.
 //! * The header of a segment is durable before anything follows it, so the position at which replay
 //!   begins is always found. It says that it does not vouch for the segments before it.
-//! * Below that position, the log on the disk may have holes.
+//! * Below that position, the log on the disk may have holes, but only in marked segments.
 
 use std::sync::Arc;
 
@@ -173,6 +173,8 @@ impl Batch {
                 block.extend_from_slice(header);
                 mark_early(block.as_mut_slice());
                 segment.file.write_durable(&block, 0).map_err(failed())?;
+            } else {
+                segment.mark_cached()?;
             }
             segment.file.write_at(records, *offset + header.len() as u64).map_err(failed())?;
             bytes += buffer.len() as u64;

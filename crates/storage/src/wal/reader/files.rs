@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use env::{Disk, File, OpenMode};
 
+use super::window::Window;
 use super::{DamagedSpan, Recovered};
 use crate::wal::Lsn;
 use crate::wal::segment::{HeaderState, list_segments, read_segment_header, segment_name};
@@ -23,6 +24,14 @@ pub(super) struct Used {
     pub(super) made_bytes: u64,
     /// True if it was begun before those before it were durable.
     pub(super) is_early: bool,
+    /// True if some of its records went to the system's cache without a sync.
+    pub(super) is_cached: bool,
+}
+
+impl Used {
+    pub(super) fn window(&self) -> Window<'_> {
+        Window::new(&*self.file, &self.path, self.base, self.file_bytes)
+    }
 }
 
 /// The number of a segment with a damaged header, and the damage.
@@ -46,9 +55,17 @@ pub(super) fn list_used(
         let file_bytes = file.len().map_err(Error::io(&path, "read the length of"))?;
         match read_segment_header(&*file, &path, number, database_id) {
             Ok(HeaderState::Unused) => recovered.unused.push(number),
-            Ok(HeaderState::Used { base, file_bytes: made_bytes, is_early }) => {
-                used.push(Used { number, base, path, file, file_bytes, made_bytes, is_early })
-            }
+            Ok(HeaderState::Used { base, file_bytes: made_bytes, is_early, is_cached }) => used
+                .push(Used {
+                    number,
+                    base,
+                    path,
+                    file,
+                    file_bytes,
+                    made_bytes,
+                    is_early,
+                    is_cached,
+                }),
             Err(Error::Damaged { path, offset, what }) => {
                 damaged.push((number, DamagedSpan { lsn: Lsn(0), path, offset, what }));
             }

@@ -6,8 +6,8 @@ use std::path::Path;
 use env::{Disk, OpenMode};
 
 use super::Recovered;
-use super::files::{Used, list_used};
-use crate::wal::segment::{SEGMENT_HEADER_BYTES, list_segments, segment_name, sound_base};
+use super::files::list_used;
+use crate::wal::segment::{list_segments, segment_name, sound_base};
 use crate::wal::{Lsn, record};
 use crate::{Error, Result};
 
@@ -53,14 +53,15 @@ pub(crate) fn behind_holes(
 ) -> Result<Lsn> {
     let (mut used, _) = list_used(disk, folder, id, None, &mut Recovered::default())?;
     used.retain(|segment| segment.base >= oldest);
-    if !used.iter().any(|segment| segment.is_early) {
+    if !used.iter().any(|segment| segment.is_cached) {
         return Ok(oldest);
     }
     let (mut stretches, mut durable) = (Vec::<Range<Lsn>>::new(), oldest);
-    for Used { file, path, base, .. } in &used {
-        let (bytes, mut lsn) = (file.read_all().map_err(Error::io(path, "read"))?, *base);
-        while let Some(rest) = bytes.get((lsn.0 - base.0 + SEGMENT_HEADER_BYTES) as usize..) {
-            let Some((record, taken)) = record::decode(lsn, rest) else {
+    for segment in &used {
+        let (mut window, mut lsn) = (segment.window(), segment.base);
+        while let Some((found, _)) = window.find_header(lsn)? {
+            lsn = found;
+            let Some((record, taken)) = window.record_at(lsn)? else {
                 lsn.0 += record::ALIGN;
                 continue;
             };
