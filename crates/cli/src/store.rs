@@ -183,6 +183,20 @@ impl Store {
         }
     }
 
+    /// Returns the keyspaces that were only restored in part at a moment, as far as that is known.
+    pub(crate) fn half_restored(&self, moment: Timestamp) -> Vec<String> {
+        let db = self.clone().asynchronous().ok();
+        db.and_then(|db| db.wait(holm_backup::in_part_at(&db, moment)).ok()).unwrap_or_default()
+    }
+
+    /// Stops a restore into a keyspace. None runs in a directory that this program has open.
+    pub(crate) fn stop_restore(&self, keyspace: &str) -> Result<()> {
+        match self {
+            Store::Directory(_) => Ok(()),
+            Store::Server(server) => server.wait(holm_backup::stop_restore(&server.db, keyspace)),
+        }
+    }
+
     /// Returns the newest commit timestamp.
     pub(crate) fn now(&self) -> Result<Timestamp> {
         match self {

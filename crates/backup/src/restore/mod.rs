@@ -21,9 +21,9 @@ use futures_util::{StreamExt, stream};
 use holm_client::{Database, Durability, Keyspace, KeyspaceOptions};
 
 use self::filler::{Batch, Filler, Row};
-pub use self::notes::half_restored;
+pub(crate) use self::notes::NOTES;
 use self::notes::{Claim, Note, has_rows, noted};
-pub(crate) use self::notes::{NOTES, in_part_at};
+pub use self::notes::{half_restored, in_part_at, stop_restore};
 use crate::backups::Backups;
 use crate::chain::is_recovered_since;
 use crate::error::{Error, Result, invalid};
@@ -101,6 +101,7 @@ impl Backups {
         let as_before = begun.and_then(|(_, base)| base).map(|base| based_on(sets.clone(), base));
         let way = match as_before.as_deref().map(|sets| lead(sets, to)) {
             Some(Ok(way)) => way,
+            Some(Err(_)) if options.to.is_none() => lead(&sets, to).map_err(|_| pruned())?,
             _ => lead(&sets, to)?,
         };
         let base = way.first().map_or(Timestamp::ZERO, |set| set.through);
@@ -149,7 +150,7 @@ impl Backups {
         filler: &mut Filler<'_>,
     ) -> Result<bool> {
         let sets = based_on(self.sets().await?, at.map_or(base, |at| at.max(base)));
-        for set in lead(&sets, Some(to))? {
+        for set in lead(&sets, Some(to)).map_err(|_| pruned())? {
             let reach = set.through.min(to);
             if at.is_some_and(|at| reach <= at) {
                 continue;
@@ -267,8 +268,9 @@ impl Backups {
                         )
                     }
                     Some(Note { to: then, is_newest, .. }) if then != to.to_string() => format!(
-                        "the keyspace {into:?} is left of a restore to another moment: delete its \
-                         rows (with --keyspace, `delete --all`), or go on with that one ({})",
+                        "the keyspace {into:?} is left of a restore to another moment, which may \
+                         still be running: delete its rows (with --keyspace, `delete --all`), or \
+                         go on with that one ({})",
                         if is_newest { "without --to".into() } else { format!("--to @{then}") }
                     ),
                     Some(_) => format!(
@@ -341,6 +343,14 @@ impl Backups {
         filler.write(batch, at_once).await?;
         filler.wait(0).await
     }
+}
+
+fn pruned() -> Error {
+    Error::Invalid(
+        "the backup with which this restore began is gone, as after `holm backup prune`: delete \
+         the rows that it has left (with --keyspace, `delete --all`), then restore a later moment"
+            .into(),
+    )
 }
 
 /// Leaves out the full backups after a timestamp.

@@ -33,7 +33,7 @@ pub(super) struct Note {
     /// one would not delete all that this one has written.
     #[serde(default)]
     pub(super) base: Option<u64>,
-    /// Another one each time that a restore is begun.
+    /// Another one each time that a restore is begun; empty once that was stopped.
     #[serde(default)]
     pub(super) run: String,
 }
@@ -113,8 +113,8 @@ pub(super) async fn check(txn: &Transaction, claims: &[&Claim]) -> holm_client::
     match claims.iter().zip(found).find(|(it, found)| found.as_deref() != Some(&it.note[..])) {
         None => Ok(()),
         Some((Claim { target, .. }, _)) => Err(holm_client::Error::Invalid(format!(
-            "another restore has taken the keyspace {target:?} over, so this one has stopped: if \
-             that one fails, too, run the command again"
+            "another restore has taken the keyspace {target:?} over, or its rows are being \
+             deleted, so this one has stopped: unless the other one succeeds, run the command again"
         ))),
     }
 }
@@ -128,6 +128,29 @@ pub(super) async fn release(db: &Database, claims: &[&Claim]) -> Result<()> {
     Ok(release.await?)
 }
 
+/// Stops the restore that is writing into a keyspace, if there is one. It would not notice that its
+/// rows are deleted, and report success. The note stays, as that of a restore that was interrupted.
+///
+/// # Errors
+/// Those of the database, but none if the user has no right to the notes.
+pub async fn stop_restore(db: &Database, keyspace: &str) -> holm_client::Result<()> {
+    let stopped = async {
+        let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(()) };
+        let stop = db.transact(async |txn| {
+            let Some(note) = decode(txn.get(&notes, keyspace).await?.as_ref()) else {
+                return Ok(());
+            };
+            let note = serde_json::to_vec(&Note { run: String::new(), ..note });
+            txn.put(&notes, keyspace, note.unwrap_or_default())
+        });
+        stop.await
+    };
+    match stopped.await {
+        Err(holm_client::Error::Denied(_)) => Ok(()),
+        stopped => stopped,
+    }
+}
+
 /// Returns the keyspaces into which a restore has begun to write, and has not ended.
 ///
 /// # Errors
@@ -137,7 +160,10 @@ pub async fn half_restored(db: &Database) -> Result<Vec<String>> {
 }
 
 /// The same at a moment; none if the user may not know, or the notes of that moment are lost.
-pub(crate) async fn in_part_at(db: &Database, moment: Timestamp) -> Result<Vec<String>> {
+///
+/// # Errors
+/// Those of the database.
+pub async fn in_part_at(db: &Database, moment: Timestamp) -> Result<Vec<String>> {
     let rows = async {
         let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(Vec::new()) };
         db.at(moment).await?.scan(&notes, ..).collect().await

@@ -548,6 +548,26 @@ async fn a_backup_that_was_interrupted_goes_on_with_its_database_and_not_with_a_
     }
 }
 
+/// It reported success without the rows that were deleted meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_is_stopped_fails_and_can_be_repeated() {
+    let mut world = World::new(1).await;
+    let backups = Backups::open_or_create(&world.target("b"), None).await.unwrap();
+    world.work(50).await;
+    backups.save(&world.db, &SaveOptions::default()).await.unwrap();
+    let db = Database::open(&world.target("new")).await.unwrap();
+    let stop = |_| {
+        let (runtime, stop) =
+            (tokio::runtime::Handle::current(), holm_backup::stop_restore(&db, "ordered"));
+        tokio::task::block_in_place(|| runtime.block_on(stop)).unwrap();
+    };
+    let options = RestoreOptions { progress: Some(&stop), ..RestoreOptions::default() };
+    let refused = backups.restore(&db, &options).await.unwrap_err().to_string();
+    assert!(refused.contains("being deleted"), "{refused}");
+    backups.restore(&db, &RestoreOptions::default()).await.unwrap();
+    assert_eq!(rows(&db, None).await, rows(&world.db, None).await);
+}
+
 /// Both had found the keyspaces empty, and both reported success.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_writes_nothing_once_another_one_has_taken_over() {

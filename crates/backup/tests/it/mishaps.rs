@@ -202,6 +202,21 @@ async fn keyspaces_that_are_restored_in_part_are_named() {
     assert!(holm_backup::half_restored(&db).await.unwrap().is_empty());
 }
 
+/// It said which moments there are, as if one had been asked for.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_whose_backup_is_gone_says_what_to_do() {
+    let (mut world, backups, set) = saved(5).await;
+    world.work(5).await;
+    std::fs::remove_file(world.target(&format!("b/parts/{}-000000", set.id))).unwrap();
+    let db = Database::open(&world.target("restored")).await.unwrap();
+    backups.restore(&db, &RestoreOptions::default()).await.unwrap_err();
+    db.put(&db.keyspace("ordered").await.unwrap(), "restored", "1").await.unwrap();
+    backups.save(&world.db, &SaveOptions { is_full: true, ..Default::default() }).await.unwrap();
+    std::fs::remove_file(world.target(&format!("b/sets/{}.json", set.id))).unwrap();
+    let refused = backups.restore(&db, &RestoreOptions::default()).await.unwrap_err().to_string();
+    assert!(refused.contains("is gone") && refused.contains("delete --all"), "{refused}");
+}
+
 /// It succeeded without the rows that were lost, and could not be repeated.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_across_a_recovery_has_to_be_run_again() {

@@ -1,5 +1,6 @@
 //! `holm checkpoint`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde_json::json;
@@ -42,9 +43,12 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
              the whole path that it is to have on the server's machine"
         )));
     }
+    // After a long copy, its moment is too old to ask.
+    let before = db.half_restored(db.now()?);
     let checkpoint = db.checkpoint(&directory)?;
-    let db = db.asynchronous()?;
-    db.wait(super::restore::warn_if_half_restored(&db));
+    let in_part =
+        BTreeSet::from_iter(before.into_iter().chain(db.half_restored(checkpoint.timestamp)));
+    in_part.iter().for_each(|name| super::restore::warn_of_part(name, "checkpoint"));
     if context.output.is_json() {
         let rest = json!({
             "timestamp": checkpoint.timestamp.raw(),

@@ -14,7 +14,8 @@ use crate::table::count;
 ///
 /// With --prefix or --all it deletes any number of keys, in many transactions: if it is
 /// interrupted, some are left, and keys that are written meanwhile may stay. Those that were there
-/// at its start are deleted even if they have got a new value since.
+/// at its start are deleted even if they have got a new value since. A restore into the keyspace
+/// is stopped.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The key, in text form.
@@ -51,8 +52,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         return put::acknowledge(&mut context.output, txn.commit()?);
     }
     let range = args.prefix.map_or(KeyRange::all(), |prefix| KeyRange::prefix(&prefix.0));
-    let keys = keyspace.map_or(Ok(0), |keyspace| delete_range(&db, &keyspace, range))?;
     let name = &context.target.keyspace;
+    db.stop_restore(name)?;
+    let keys = keyspace.map_or(Ok(0), |keyspace| delete_range(&db, &keyspace, range))?;
     match context.output.is_json() {
         true => context.output.json(&json!({ "deleted": keys, "keyspace": name })),
         false => context.output.line(&format!("deleted {} from {name}", count(keys, "key"))),

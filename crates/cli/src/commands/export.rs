@@ -73,6 +73,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if args.skip_lost {
         gaps(&db.shards().unwrap_or_default())
             .for_each(|gap| say(&format!("lost, and in no export: the keys {gap}")));
+    } else if db.half_restored(snapshot.timestamp()).contains(&context.target.keyspace) {
+        super::restore::warn_of_part(&context.target.keyspace, "export");
     }
     let rows = write_file(&args.file, format, rows)?;
     tell(context, rows, snapshot.timestamp());

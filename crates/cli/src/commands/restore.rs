@@ -149,11 +149,19 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 pub(super) async fn warn_if_half_restored(db: &holm_client::Database) {
     for name in holm_backup::half_restored(db).await.unwrap_or_default() {
         say(&format!(
-            "the keyspace {name:?} is only restored in part: run the restore again before it is \
-             used. To give that up, delete its rows (with --keyspace, `delete --all`), and its \
-             name in the keyspace holm.restores"
+            "the keyspace {name:?} is only restored in part: unless the restore is still running, \
+             run it again before the rows are used. To give that up, delete them (with \
+             --keyspace, `delete --all`), and its name in the keyspace holm.restores"
         ));
     }
+}
+
+/// Says that a copy was made of a keyspace while that was being restored.
+pub(super) fn warn_of_part(keyspace: &str, copy: &str) {
+    say(&format!(
+        "the keyspace {keyspace:?} is only restored in part in this {copy}: make another once \
+         the restore has ended"
+    ));
 }
 
 /// Restores into a directory that appears once it is whole.

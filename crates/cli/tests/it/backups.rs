@@ -41,6 +41,19 @@ fn sets(bed: &Bed, target: &str) -> Vec<Value> {
     lines.map(|line| serde_json::from_slice(line).unwrap()).collect()
 }
 
+#[test]
+fn copies_of_a_keyspace_that_is_being_restored_warn() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "db", "put", "a", "1"]);
+    let warn = |folder| {
+        let commands = [&["--db", "db", "export"][..], &["--db", "db", "checkpoint", folder]];
+        commands.map(|command| bed.holm(command, b"").err.contains("only restored in part"))
+    };
+    assert_eq!(warn("whole"), [false; 2]);
+    bed.ok(&["--db", "db", "--keyspace", "holm.restores", "put", "default", "{}"]);
+    assert_eq!(warn("part"), [true; 2]);
+}
+
 /// It got the rows of the backup as changes, and kept those that were written later.
 #[test]
 fn a_watch_of_the_original_does_not_go_on_in_a_restored_directory() {
