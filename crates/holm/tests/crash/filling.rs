@@ -166,6 +166,32 @@ fn a_disk_for_a_few_segments_is_freed_after_a_crash() {
     }
 }
 
+/// One short table had all versions, and waited for the watermark to pass the newest of them.
+#[test]
+fn overwritten_large_values_are_freed_up_to_a_hold() {
+    let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
+    let options = Options::new().memory(32 << 20).retention(RETENTION);
+    let db = open(&disk, &clock, &options).unwrap();
+    let (rows, mut random) = (db.keyspace("rows").unwrap(), SeededRandom::new(1));
+    db.hold("past", db.now(), None).unwrap();
+    let mut put = || {
+        let value = Vec::from_iter((0..12_500).flat_map(|_| random.next_u64().to_le_bytes()));
+        db.put(&rows, "a", value)
+    };
+    let commits = Vec::from_iter((0..100).map(|_| put().unwrap()));
+    db.compact().unwrap();
+    db.hold("past", commits[98], None).unwrap();
+    // Another program takes all space, also that of the reserve once the flush has got it.
+    disk.set_capacity_bytes(0);
+    db.flush().unwrap_err();
+    disk.set_capacity_bytes(disk.allocated_bytes() + (200 << 10));
+    assert!(put().unwrap_err().is_disk_full());
+    Filled { disk: disk.clone(), options, clock, db: db.clone(), keys: Vec::new() }
+        .pass_retention();
+    let values = disk.files().into_iter().filter(|it| it.0.extension() == Some("values".as_ref()));
+    assert!(values.map(|(_, bytes)| bytes).sum::<u64>() < 1 << 20, "{:?}", disk.files());
+}
+
 /// The next opening without a retention removed the past.
 #[test]
 fn a_retention_is_stored_once_there_is_room_for_it() {

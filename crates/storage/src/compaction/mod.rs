@@ -96,7 +96,7 @@ use bytes::Bytes;
 
 pub(crate) use gain::LOOKED_UP_MAX;
 pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick};
-pub(crate) use picker::{RISEN_PART, Scope, is_share, pick_within, unmeasured};
+pub(crate) use picker::{RISEN_PART, Scope, is_share, pick_unsettled, pick_within, unmeasured};
 pub(crate) use run::write_keys;
 pub use run::{Done, Failed, PROGRESS_BYTES, Progress, RunOptions, run, write};
 pub use shape::{InProgress, Shape, TreeShape, ValuesShape};

@@ -86,7 +86,7 @@ pub(crate) fn pick_within(
         let mut leveled = views().filter(|view| view.tree.style == Style::Leveled);
         leveled.find_map(|view| leveled::costly(&view))
     };
-    let unsettled = || views().find_map(|view| view.rewrite_unsettled(unsettled_below));
+    let unsettled = || views().find_map(|view| view.rewrite_unsettled(unsettled_below, 0));
     // Freeing value files may rewrite all tables, so merges that wear more of them come first.
     // Merges for age do not while writers are slowed or stopped by the garbage in those files.
     let is_pressing = is_full || values::debt_bytes(counted, options) > 0;
@@ -98,6 +98,21 @@ pub(crate) fn pick_within(
         .or_else(|| (is_all && !is_full).then(costly)?)
         .or_else(|| (unsettled_below > 0 && !is_full).then(unsettled)?)
         .unwrap_or(Choice::Nothing)
+}
+
+/// Returns the rewrite of a short table below a number that reaches above the watermark, and may
+/// keep many overwritten large values. On a full disk no commit would ever settle it.
+pub(crate) fn pick_unsettled(
+    end: u64,
+    shape: &Shape,
+    options: &CompactionOptions,
+    busy: &InProgress,
+    watermark: Timestamp,
+) -> Option<Choice> {
+    // Without room, no value is copied.
+    let options = &CompactionOptions { small_values_bytes: 0, ..options.clone() };
+    let view = |tree| View { tree, options, busy, watermark, now_ms: 0, values: &[], worn: &[] };
+    shape.trees.iter().find_map(|tree| view(tree).rewrite_unsettled(end, leveled::APART_SHARE))
 }
 
 /// Returns the numbers of the tables whose [`TreeShape::hidden_bytes`] could lead to a choice.
@@ -355,11 +370,13 @@ impl View<'_> {
     }
 
     /// Returns the choice to rewrite a table that has garbage, and entries on both sides of the
-    /// watermark. A hold can keep the watermark inside a table. Only numbers below `end` count.
-    fn rewrite_unsettled(&self, end: u64) -> Option<Choice> {
+    /// watermark. A hold can keep the watermark inside a table. Only numbers below `end` count,
+    /// and tables that refer to `apart_share` times their length in large values.
+    fn rewrite_unsettled(&self, end: u64, apart_share: u64) -> Option<Choice> {
         let mut tables = self.tree.levels.iter().flatten().flatten().filter(|table| {
             let is_across = table.ts_min() <= self.watermark && !self.is_settled(table);
-            is_across && table.number < end && table.garbage_entries() > 0
+            let is_cheap = table.apart_bytes() >= apart_share.saturating_mul(table.bytes);
+            is_across && is_cheap && table.number < end && table.garbage_entries() > 0
         });
         let plan = tables.find_map(|table| {
             let target = Target { level: usize::from(table.level), run: table.run };

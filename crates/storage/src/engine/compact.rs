@@ -36,6 +36,10 @@ const BENEATH: u64 = 2;
 /// again and again otherwise, and no other would run.
 const DAMAGE_PAUSE_MS: u64 = 10 * 60 * 1000;
 
+/// Least time between two rounds of rewrites on a full disk, in milliseconds. A watermark that
+/// keeps moving would have the same tables rewritten without a pause.
+const ROUND_PAUSE_MS: u64 = 10_000;
+
 /// The running compactions.
 #[derive(Default)]
 pub(super) struct Compactions {
@@ -51,6 +55,16 @@ pub(super) struct Compactions {
     is_measuring: bool,
     /// When that has failed, if it did the last time.
     unmeasured_ms: Option<u64>,
+    unsettled: Round,
+}
+
+/// The last round of rewrites of tables that reach above the watermark, on a full disk.
+#[derive(Default)]
+struct Round {
+    watermark: Timestamp,
+    began_ms: u64,
+    /// Tables from this number on were written since.
+    next_file: u64,
 }
 
 impl Compactions {
@@ -163,6 +177,25 @@ impl Engine {
         None
     }
 
+    /// Returns the next rewrite of that round, or of a new one, while the disk is full.
+    fn pick_unsettled(
+        &self,
+        compactions: &mut Compactions,
+        shape: &Shape,
+        watermark: Timestamp,
+        now_ms: u64,
+    ) -> Option<Choice> {
+        let Compactions { in_progress: busy, unsettled: round, .. } = compactions;
+        if !self.is_short_of_space() {
+            return None;
+        }
+        if watermark > round.watermark && now_ms.abs_diff(round.began_ms) >= ROUND_PAUSE_MS {
+            *round = Round { watermark, began_ms: now_ms, next_file: self.tables.next_number() };
+        }
+        let options = self.tables.grown(&self.compaction);
+        compaction::pick_unsettled(round.next_file, shape, &options, busy, watermark)
+    }
+
     pub(super) fn compact(
         &self,
         now_ms: u64,
@@ -189,6 +222,12 @@ impl Engine {
             let (choice, unmeasured) = match self.pick_sweep(&mut compactions, &shape, watermark) {
                 Some(sweep) => (sweep, Vec::new()),
                 None => self.pick(by_hand, &shape, &compactions.in_progress, watermark, now_ms),
+            };
+            let choice = match choice {
+                Choice::Nothing if compactions.in_progress.is_empty() => self
+                    .pick_unsettled(&mut compactions, &shape, watermark, now_ms)
+                    .unwrap_or(Choice::Nothing),
+                choice => choice,
             };
             if let Some(plan) = choice.plan() {
                 compactions.in_progress.begin(plan);
