@@ -584,6 +584,7 @@ mod tests {
             Response::Refused(Refusal::NotAVoter),
             Response::Refused(Refusal::NoAnchor),
             Response::Refused(Refusal::OtherNodes),
+            Response::Refused(Refusal::DiskFull { group: 7 }),
             Response::Promised { since: ts },
         ];
         for response in responses {

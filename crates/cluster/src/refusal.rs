@@ -62,6 +62,12 @@ pub enum Refusal {
     /// A replica does not support this request.
     #[error("the request is not one for a replica")]
     Unsupported,
+    /// A part of a transaction in several groups adds data, and no other leader would have room.
+    #[error("shard {group}: the disk is full")]
+    DiskFull {
+        /// The group of that part.
+        group: u64,
+    },
 }
 
 impl Refusal {
@@ -93,6 +99,7 @@ impl Refusal {
             Refusal::OtherGroup => (10, [0; 2]),
             Refusal::NoAnchor => (11, [0; 2]),
             Refusal::OtherNodes => (12, [0; 2]),
+            Refusal::DiskFull { group } => (13, [group, 0]),
         }
     }
 
@@ -112,6 +119,7 @@ impl Refusal {
             10 => Refusal::OtherGroup,
             11 => Refusal::NoAnchor,
             12 => Refusal::OtherNodes,
+            13 => Refusal::DiskFull { group: a },
             _ => return None,
         })
     }

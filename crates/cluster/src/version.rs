@@ -14,6 +14,7 @@
 //! | 10 | a hard state in a node's log can repeat the unapplied entries of its group |
 //! | 11 | a recovered group knows which moments it may have lost; states of format 8 |
 //! | 12 | one commit of the etcd API can have several puts of a key |
+//! | 13 | a part of a transaction can be refused because disks are full |
 //!
 //! Replicas that apply a command differently diverge for good. So a leader uses the additions of a
 //! version only after the group has that version, and a group gets the next one only after each
@@ -28,7 +29,7 @@
 //! A node stops before it applies anything newer than its program.
 
 /// The newest cluster version that this program understands.
-pub const VERSION: u64 = 12;
+pub const VERSION: u64 = 13;
 
 /// The first version in which every leader ends the lifetimes of keys.
 pub(crate) const LIFETIMES: u64 = 3;
@@ -72,3 +73,6 @@ pub(crate) const GAPS: u64 = 11;
 /// The first version in which every server of the etcd API finds the puts that later ones of the
 /// same commit have overwritten.
 pub const ETCD_OVERWRITES: u64 = 12;
+
+/// The first version in which every node understands [`crate::Refusal::DiskFull`].
+pub(crate) const FULL_PARTS: u64 = 13;

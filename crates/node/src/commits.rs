@@ -121,6 +121,9 @@ impl WideCommit {
             Response::Refused(Refusal::InTheFuture { asked, newest }) => {
                 Error::InTheFuture { asked, newest }
             }
+            Response::Refused(Refusal::DiskFull { group }) => {
+                storage::Error::DiskFull { path: format!("shard {group}").into() }.into()
+            }
             Response::Refused(refusal) => Error::Invalid(refusal.to_string()),
             Response::NotLeader { .. } | Response::Busy { .. } => return WideOutcome::NotDone,
             _ => return WideOutcome::Unknown,

@@ -5,6 +5,7 @@
 //! Commits that add data are refused until there is space, and another node may have some. If all
 //! are known to be full, the leader stays: a new one keeps all versions for a while, so deleted
 //! rows would never go. If the leadership comes back all the same, it stays for a while.
+//! They are also refused if too many of the others are full ([`super::full_voters`]).
 //!
 //! A follower drops entries that its log has no room for, as if they had been lost on their way. It
 //! gets them again when there is space. Nor does it take snapshots. It votes meanwhile, until the
@@ -106,6 +107,7 @@ impl Replica {
     pub(super) fn leave_if_full(&mut self) {
         let heir = self.heir();
         self.note_heir(heir.is_some());
+        self.note_full_voters();
         if !self.engine.is_short_of_space() && self.engine.no_room().is_none() {
             self.was_full_at = None;
             return;
@@ -164,13 +166,14 @@ impl Replica {
             }
             // The answer would say that the log is durable.
             Body::Append { .. } => !self.engine.has_log_room_for_election(),
-            Body::Snapshot { .. } => self.engine.is_short_of_space(),
+            Body::Snapshot { .. } => self.engine.is_short_of_space() || self.are_snapshots_paused(),
             _ => false,
         }
     }
 
     pub(crate) fn set_full_nodes(&mut self, nodes: Arc<[ReplicaId]>) {
         self.full_nodes = nodes;
+        self.note_full_voters();
     }
 
     /// Returns the voter with the longest log of those that answer and have space.
@@ -181,9 +184,13 @@ impl Replica {
     fn heir_among(&self, is_fit: impl Fn(&Other) -> bool) -> Option<ReplicaId> {
         let config = self.raft.current_config().1;
         let voters = self.raft.others().filter(|other| config.is_voter(other.id) && is_fit(other));
-        let silent_ticks = 2 * self.options.raft.election_timeout_ticks;
-        let voters = voters.filter(|other| self.raft.hears(other.id, silent_ticks, self.now));
+        let voters = voters.filter(|other| self.answers(other.id));
         voters.max_by_key(|other| other.matched).map(|other| other.id)
+    }
+
+    /// Returns true if this leader has heard another replica lately.
+    pub(super) fn answers(&self, other: ReplicaId) -> bool {
+        self.raft.hears(other, 2 * self.options.raft.election_timeout_ticks, self.now)
     }
 
     /// Hands the leadership to the replica with the longest log, if this disk has been slow for

@@ -44,6 +44,7 @@ use storage::{BulkTables, Engine, Error, Result};
 use transaction::record::Records;
 use transaction::{Appended, CommitLog, Part};
 
+use super::full_voters::FullVoters;
 use super::lease::Lease;
 use crate::command::{Body, Command};
 use crate::request::{Commit, Isolation};
@@ -71,6 +72,7 @@ pub(super) struct LeaderLog {
     anchored_after: AtomicU64,
     /// True if another replica could lead.
     has_heir: AtomicBool,
+    pub(super) full_voters: FullVoters,
 }
 
 #[derive(Default)]
@@ -187,6 +189,7 @@ impl LeaderLog {
             version: AtomicU64::new(0),
             anchored_after: AtomicU64::new(u64::MAX),
             has_heir: AtomicBool::new(false),
+            full_voters: FullVoters::default(),
         })
     }
 
@@ -228,8 +231,9 @@ impl LeaderLog {
 
     /// Appends the promise to commit a part of a transaction.
     pub(super) fn append_promise(&self, ts: Timestamp, part: &Part) -> Result<Appended> {
-        let writes = part.writes.entries().map(|(key, value)| (&key[..], value.as_deref()));
-        self.engine.check_space_for_writes(writes)?;
+        let writes = || part.writes.entries().map(|(key, value)| (&key[..], value.as_deref()));
+        self.engine.check_space_for_writes(writes())?;
+        self.full_voters.check(|| Engine::grows_by_writes(writes()))?;
         let part = Arc::new(Commit {
             txn: part.txn,
             read_ts: part.txn.start,
@@ -469,6 +473,7 @@ impl LeaderLog {
 impl CommitLog for LeaderLog {
     fn append(&self, _: Timestamp, ts: Timestamp, payload: &[u8], _: u32) -> Result<Appended> {
         self.engine.check_space_for(payload).inspect_err(|_| self.note_no_room())?;
+        self.full_voters.check(|| Engine::grows_by(payload))?;
         self.push(ts, Command::encode_commit(self.epoch, self.term, ts, payload))
     }
 
@@ -531,7 +536,7 @@ impl CommitLog for LeaderLog {
     }
 
     fn may_move(&self) -> bool {
-        self.has_heir.load(Ordering::Relaxed)
+        self.has_heir.load(Ordering::Relaxed) && !self.full_voters.are_needed()
     }
 
     /// A quiet leader has no other step in which to hand the leadership on.

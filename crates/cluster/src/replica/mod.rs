@@ -44,6 +44,7 @@ mod chunk;
 mod commits;
 mod copies;
 mod digest;
+mod full_voters;
 mod inspect;
 mod leader_log;
 mod lease;
@@ -200,6 +201,7 @@ pub struct Replica {
     incoming: Option<Box<Incoming>>,
     arrived: Option<Box<Arrived>>,
     spoiled: Option<Spoiled>,
+    no_room: receiving::Pause,
     failure: Option<String>,
     is_damaged: bool,
     /// The failure is that a leader lacks committed entries.
@@ -317,6 +319,7 @@ impl Replica {
             incoming: None,
             arrived: None,
             spoiled: None,
+            no_room: receiving::Pause::default(),
             failure: None,
             is_damaged: false,
             is_contradicted: false,

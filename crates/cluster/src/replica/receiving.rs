@@ -37,6 +37,18 @@ const WAITING_BYTES_MAX: usize = WAITING_MAX << 20;
 /// arrived. The group may have been merged, and then no other one replaces it.
 const ABANDONED_TIMEOUTS: u64 = 240;
 
+/// The longest pause after snapshots that had no room, and the time after which it begins anew, in
+/// the usual pauses between two attempts.
+const RETRIES_MAX: u64 = 16;
+const FORGOTTEN_RETRIES: u64 = 300;
+
+/// The last pause after a snapshot that had no room.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Pause {
+    until: Ticks,
+    ticks: u64,
+}
+
 /// A snapshot that could not be installed. The protocol learns of the failure after a pause, so
 /// that a node with a full disk does not get snapshots as fast as the network carries them.
 #[derive(Debug, Clone, Copy)]
@@ -235,6 +247,9 @@ impl Replica {
         let ChunkWrite { replica, attempt, written, failure, .. } = write;
         if let Some(what) = failure {
             let shard = self.group;
+            if storage::blames_full_disk(&what) {
+                self.pause_snapshots();
+            }
             out.push(Output::Trouble(format!("a snapshot of shard {shard} is not taken: {what}")));
         }
         // The entry with the version may be in the snapshot.
@@ -306,7 +321,24 @@ impl Replica {
 
     /// Deletes the part of a snapshot whose rest has no room: it may be what fills the disk.
     pub(super) fn drop_unfinished_snapshot(&mut self) {
-        self.incoming.take_if(|incoming| incoming.announced.is_none());
+        if self.incoming.take_if(|incoming| incoming.announced.is_none()).is_some() {
+            self.pause_snapshots();
+        }
+    }
+
+    /// Takes no snapshot for a while, longer each time. The disk has room again without the last
+    /// one, and the next would only fill it once more.
+    fn pause_snapshots(&mut self) {
+        let (first, last) = (self.options.raft.snapshot_retry_ticks, self.no_room);
+        // One that has failed long ago does not count.
+        let is_again = self.now < last.until.after(FORGOTTEN_RETRIES * first);
+        let ticks =
+            if is_again { (2 * last.ticks).clamp(first, RETRIES_MAX * first) } else { first };
+        self.no_room = Pause { until: self.now.after(ticks), ticks };
+    }
+
+    pub(super) fn are_snapshots_paused(&self) -> bool {
+        self.now < self.no_room.until
     }
 
     /// Returns the snapshot that has arrived, if it is the one that was announced.

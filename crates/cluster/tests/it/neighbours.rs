@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::{Commit, FIRST_GROUP, Input, Node, ReplicaOptions, Request, Response, TxnId};
+use cluster::{
+    Commit, FIRST_GROUP, Input, Node, Refusal, ReplicaOptions, Request, Response, TxnId,
+};
 use env::{CrashMode, SeededRandom, SimDisk};
 use raft::Ticks;
 
@@ -171,16 +173,58 @@ fn the_commit_that_finds_the_disk_full_takes_place_if_the_reserve_has_room_for_i
 fn a_full_leader_stays_as_long_as_the_others_are_full_too() {
     let mut nodes = Nodes::open(3, |options| options);
     let (leader, ids) = (nodes.leader(), Vec::from_iter(nodes.nodes.iter().map(Node::id)));
+    let put = put(&mut nodes, "a", 1, 10_000);
+    nodes.call(FIRST_GROUP, put);
     nodes.nodes[leader].set_full_nodes(&ids);
     nodes.disks[leader].set_capacity_bytes(nodes.disks[leader].allocated_bytes());
-    let put = put(&mut nodes, "a", 1, 100_000);
-    nodes.call(FIRST_GROUP, put);
+    nodes.nodes[leader].flush(&mut Vec::new()).unwrap();
     nodes.run(2000);
     assert!(nodes.nodes[leader].engine().is_short_of_space());
     assert_eq!(nodes.leader(), leader);
     nodes.nodes[leader].set_full_nodes(&[ids[leader], ids[(leader + 1) % 3]]);
     nodes.run(2000);
     assert_eq!(nodes.leader(), (leader + 2) % 3);
+}
+
+/// Its commits used up the reserves of the others. The next one waited for ever, and with it reads
+/// and deletes.
+#[test]
+fn a_leader_with_room_refuses_more_rows_while_no_majority_has_any() {
+    let mut nodes = Nodes::open(3, |options| options);
+    let leader = nodes.leader();
+    let others = [1, 2].map(|next| nodes.nodes[(leader + next) % 3].id());
+    nodes.nodes[leader].set_full_nodes(&others[..1]);
+    commit(&mut nodes, FIRST_GROUP, "a", 1);
+    nodes.nodes[leader].set_full_nodes(&others);
+    let refused = put(&mut nodes, "b", 2, 2000);
+    assert!(matches!(nodes.call(FIRST_GROUP, refused), Some(Response::Busy { .. })));
+    let Request::Commit(delete) = put(&mut nodes, "a", 3, 0) else { unreachable!() };
+    let delete = Request::Commit(Commit { writes: vec![(key("a"), None)], ..delete });
+    assert!(matches!(nodes.call(FIRST_GROUP, delete), Some(Response::Committed { .. })));
+    nodes.nodes[leader].set_full_nodes(&[]);
+    commit(&mut nodes, FIRST_GROUP, "b", 4);
+}
+
+/// It was repeated until there was space, and its other part blocked its keys meanwhile.
+#[test]
+fn a_transaction_is_refused_if_one_of_its_groups_has_no_room() {
+    for commit_all in [Request::CommitAtOnce, Request::CommitAll] {
+        for (full_key, other_key, group) in [("a", "z", FIRST_GROUP), ("z", "a", SECOND_GROUP)] {
+            let mut nodes = Nodes::open(3, |options| options);
+            nodes.split([key("m")]);
+            let ids = Vec::from_iter(nodes.nodes.iter().map(Node::id));
+            nodes.nodes.iter_mut().for_each(|node| node.set_full_nodes(&ids));
+            let Request::Commit(whole) = put(&mut nodes, "a", 1, 0) else { unreachable!() };
+            let mut writes = [(key(full_key), Some("more".into())), (key(other_key), None)];
+            writes.sort();
+            let parts = writes.map(|write| Commit { writes: vec![write], ..whole.clone() });
+            let answer = nodes.call(FIRST_GROUP, commit_all(parts.to_vec()));
+            assert_eq!(answer, Some(Response::Refused(Refusal::DiskFull { group })));
+            nodes.nodes.iter_mut().for_each(|node| node.set_full_nodes(&[]));
+            commit(&mut nodes, FIRST_GROUP, "a", 2);
+            commit(&mut nodes, SECOND_GROUP, "z", 3);
+        }
+    }
 }
 
 /// Opens a node again after a loss of power, on a disk that has no space even to overwrite.
@@ -316,7 +360,8 @@ fn a_full_disk_takes_deletes_of_long_keys_and_no_promises_of_rows() {
     });
     assert!(is_full);
     let adds = promise(&mut nodes, "b", 5001, Some(300));
-    assert!(matches!(nodes.call(FIRST_GROUP, adds), Some(Response::Busy { .. })));
+    let refused = Response::Refused(Refusal::DiskFull { group: FIRST_GROUP });
+    assert_eq!(nodes.call(FIRST_GROUP, adds), Some(refused));
     let deletes = promise(&mut nodes, "c", 5002, None);
     assert!(matches!(nodes.call(FIRST_GROUP, deletes), Some(Response::Promised { .. })));
     // Parts in other groups wait for this record.

@@ -159,9 +159,17 @@ impl Engine {
         if !self.is_short_of_space() {
             return Ok(());
         }
-        let mut balance = Balance::default();
-        writes.for_each(|(key, value)| balance.count(key, value));
-        self.check_balance(&balance)
+        self.check_balance(&Balance::of_writes(writes))
+    }
+
+    /// Returns true if a full disk would refuse a transaction for what it adds.
+    pub fn grows_by(payload: &[u8]) -> bool {
+        Balance::of(payload).grows()
+    }
+
+    /// The same for a part of a transaction.
+    pub fn grows_by_writes<'w>(writes: impl Iterator<Item = (&'w [u8], Option<&'w [u8]>)>) -> bool {
+        Balance::of_writes(writes).grows()
     }
 
     /// Returns true if a node's log has room for some records with `payload_bytes` bytes of payload
@@ -275,6 +283,12 @@ impl Balance {
             Ok(_) => balance,
             Err(_) => Balance { added_bytes: payload.len(), ..Balance::default() },
         }
+    }
+
+    fn of_writes<'w>(writes: impl Iterator<Item = (&'w [u8], Option<&'w [u8]>)>) -> Balance {
+        let mut balance = Balance::default();
+        writes.for_each(|(key, value)| balance.count(key, value));
+        balance
     }
 
     fn count(&mut self, key: &[u8], value: Option<&[u8]>) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::{Timestamp, key};
 use bytes::Bytes;
 use raft::Role;
-use transaction::{Durability, Error, Shard, Transaction, TransactionOptions};
+use transaction::{CommitLog, Durability, Error, Shard, Transaction, TransactionOptions};
 
 use super::{Answer, Leading, Replica, Taken};
 use crate::command::Body;
@@ -15,7 +15,7 @@ use crate::refusal::Refusal;
 use crate::replica::promises::is_far_ahead;
 use crate::request::{Commit, Request, Response};
 use crate::state::{Outcome, TxnId};
-use crate::version::{PROMISES, SPLITS};
+use crate::version::{FULL_PARTS, PROMISES, SPLITS};
 
 impl Replica {
     /// Handles a request that only a leader can answer.
@@ -164,7 +164,7 @@ impl Replica {
             }
             _ => Ok(Response::Refused(Refusal::Unsupported).into()),
         };
-        let taken = taken.unwrap_or_else(|error| self.refusal(error, out).into());
+        let taken = taken.unwrap_or_else(|error| self.refusal(&request, error, out).into());
         let not_leader = self.not_leader();
         // A promise that still waits is not wanted any more.
         let is_late = |waiting: &Request| match (&request, waiting) {
@@ -402,7 +402,7 @@ impl Replica {
     }
 
     /// Returns the answer to a request that the shard has refused.
-    fn refusal(&mut self, error: Error, out: &mut Vec<Output>) -> Response {
+    fn refusal(&mut self, request: &Request, error: Error, out: &mut Vec<Output>) -> Response {
         match &error {
             Error::Conflict(conflict) => {
                 let key = conflict.keyspace.id.encode(&conflict.key).into();
@@ -412,7 +412,14 @@ impl Replica {
             Error::GivenUp => Response::Ended(Some(Outcome::Aborted)),
             Error::MemoryFull { .. } => self.busy(),
             Error::Storage(storage) if matches!(**storage, storage::Error::DiskFull { .. }) => {
-                self.busy()
+                // While a part waits, the promises of the others block their keys.
+                let is_part = matches!(request, Request::Promise(_))
+                    || matches!(request, Request::Commit(commit) if !commit.promised.is_empty());
+                let may_move = self.leader_log().is_none_or(|log| log.may_move());
+                match is_part && !may_move && self.state.version >= FULL_PARTS {
+                    true => Response::Refused(Refusal::DiskFull { group: self.group }),
+                    false => self.busy(),
+                }
             }
             // Only reads use the disk here, and those come before anything is ordered.
             Error::Storage(storage)
