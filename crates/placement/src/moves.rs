@@ -376,8 +376,9 @@ impl Placement {
             && !self.links.divide(&plan.nodes, |node| is_up(&&node));
         let has_room = !awaited.clone().any(|node| self.layout.has_better_target(&plan, node));
         // It would keep its nodes from other moves.
-        let is_stalled =
-            matches!(plan.why, Reason::Room | Reason::Load) && !self.layout.can_commit(voters);
+        let is_stalled = !self.layout.can_commit(voters)
+            && (plan.why == Reason::Load
+                || plan.why == Reason::Room && !self.layout.lets_full_shards_move());
         let keeps_worse = plan.drops_spares()
             && !plan.nodes.iter().all(|node| is_up(&node))
             && plan.was.iter().any(|node| !plan.nodes.contains(node) && is_usable(*node));
@@ -579,7 +580,14 @@ mod tests {
             |it| (4..=5).for_each(|id| node(it, id).room = Room::Little);
         assert!(is_move_kept(Reason::Drained, both_are_full));
         let cannot_commit = |it: &mut Layout| (2..=3).for_each(|id| node(it, id).room = Room::Full);
-        assert!(!is_move_kept(Reason::Room, cannot_commit));
+        assert!(is_move_kept(Reason::Room, cannot_commit));
+        assert!(!is_move_kept(Reason::Load, cannot_commit));
+        let another_can = |it: &mut Layout| {
+            (2..=3).for_each(|id| node(it, id).room = Room::Full);
+            let voters = [1, 3, 5].map(NodeId).to_vec();
+            it.shards.insert(9, crate::plan::Placed { voters, ..Default::default() });
+        };
+        assert!(!is_move_kept(Reason::Room, another_can));
     }
 
     #[test]

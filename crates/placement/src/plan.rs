@@ -453,6 +453,22 @@ impl Layout {
         2 * voters.iter().filter(|node| self.room(**node) == Room::Full).count() < voters.len()
     }
 
+    /// Returns true if a shard whose majority is full may try to move. It commits that with the
+    /// reserves of the disks, if anything is left of them. If not, it keeps its nodes from other
+    /// moves, so no shard that can commit may be in need of one.
+    pub(crate) fn lets_full_shards_move(&self) -> bool {
+        let is_fit = |node: &NodeId| {
+            self.nodes.get(node).is_some_and(|it| it.is_usable() && it.room != Room::Full)
+        };
+        let needs_move = |shard: &Placed| {
+            let is_placed = shard.plan.as_ref().is_some_and(Plan::is_done);
+            let is_whole = shard.voters.len() >= self.copies && shard.voters.iter().all(is_fit);
+            let mut others = self.nodes.keys().filter(|node| !shard.voters.contains(node));
+            !is_placed && !is_whole && self.can_commit(&shard.voters) && others.any(is_fit)
+        };
+        !self.shards.values().any(needs_move)
+    }
+
     fn room(&self, node: NodeId) -> Room {
         self.nodes.get(&node).map_or(Room::Enough, |node| node.room)
     }

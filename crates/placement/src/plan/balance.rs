@@ -15,6 +15,7 @@
 //! * A move leaves both nodes below the pressure that the fuller one had. So no move is undone
 //!   while the measures stay, and the moves come to an end.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -149,7 +150,8 @@ impl Layout {
                     continue;
                 }
                 for (voters, shards) in sets {
-                    if voters.contains(&to.node) || !keeps_zones(voters) {
+                    let may_try = why == Reason::Room || self.can_commit(voters);
+                    if voters.contains(&to.node) || !may_try || !keeps_zones(voters) {
                         continue;
                     }
                     let plan = replaced(voters, from.node, to.node, why);
@@ -209,8 +211,13 @@ impl Layout {
     fn movable(&self) -> Movable<'_> {
         let mut all = Movable::new();
         let is_full = |node: NodeId| self.room(node) == Room::Full;
-        for (group, shard) in self.shards.iter().filter(|(_, it)| self.can_commit(&it.voters)) {
-            let may_give = |node: &&NodeId| shard.is_movable(|it| is_full(it) && is_full(**node));
+        let lets_full_ones = LazyCell::new(|| self.lets_full_shards_move());
+        for (group, shard) in &self.shards {
+            let can_commit = self.can_commit(&shard.voters);
+            let may_give = |node: &&NodeId| {
+                shard.is_movable(|it| is_full(it) && is_full(**node))
+                    && (can_commit || is_full(**node) && *lets_full_ones)
+            };
             for node in shard.voters.iter().filter(may_give) {
                 let sets = all.entry(*node).or_default();
                 sets.entry(&shard.voters).or_default().push((*group, shard));

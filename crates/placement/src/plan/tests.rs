@@ -319,7 +319,23 @@ fn a_full_node_gives_all_shards_away_and_gets_none() {
     two_full.shards.insert(7, Placed { voters, missing, ..placed() });
     assert_eq!(two_full.balance().len(), 1);
     two_full.shards.insert(7, Placed { voters: ids(&[1, 2, 3]), ..placed() });
-    assert_eq!(two_full.balance(), [], "it could not commit the change");
+    assert_eq!(two_full.balance().len(), 1, "it may commit the change with the reserves");
+    two_full.shards.insert(8, Placed { voters: ids(&[1, 4, 5]), ..placed() });
+    let moved = Vec::from_iter(two_full.balance().into_iter().map(|(group, _)| group));
+    assert_eq!(moved, [8], "it must not keep its nodes from one that can");
+}
+
+/// Nothing moved, although the advice was to start more nodes.
+#[test]
+fn nodes_that_join_a_full_cluster_get_its_shards() {
+    let mut world = World::new(6, 12);
+    world.layout.nodes = layout("1= 2= 3= 4 5 6").nodes;
+    for shard in world.layout.shards.values_mut() {
+        (shard.voters, shard.leader) = (ids(&[1, 2, 3]), Some(NodeId(1)));
+    }
+    world.seen = world.layout.clone();
+    world.settle();
+    assert_eq!(world.loads(), [0, 0, 0, 12, 12, 12]);
 }
 
 #[test]
