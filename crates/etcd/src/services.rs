@@ -95,7 +95,11 @@ impl Api {
         }
         let jumps = is_older && (store.was_served().await? || store.doubt_import().await?);
         store.note_recovery(jumps).await?;
-        store.join(&member).await?;
+        // A full disk needs this API, for the compaction that makes room.
+        let is_listed = match store.join(&member).await {
+            Err(error) if error.is_disk_full() => false,
+            joined => joined.map(|()| true)?,
+        };
         let writer = match &server {
             Some(server) => {
                 let writer = Writer::start_in_line(store.clone(), server.has_shards.clone());
@@ -134,25 +138,25 @@ impl Api {
             server,
         }));
         if api.server.is_some() {
-            tokio::spawn(api.clone().follow_cluster(member));
+            tokio::spawn(api.clone().follow_cluster(member, is_listed));
         }
         Ok(api)
     }
 
     /// Lists this node anew once it is one of a cluster, which gives it an id, and after each
     /// recovery, which may have lost the list, and leaves more to mend.
-    async fn follow_cluster(self, mut member: Member) {
-        let (mut listed, mut pause) = ((member.id, 0), LOOK_EVERY);
+    async fn follow_cluster(self, mut member: Member, is_listed: bool) {
+        let (mut listed, mut pause) = (is_listed.then_some((member.id, 0)), LOOK_EVERY);
         while let Some(server) = &self.server {
             tokio::time::sleep(pause).await;
             let now @ (id, _) = ((server.node)(), (server.recovery)());
-            if id != 0 && now != listed {
-                if id != member.id {
+            if listed.is_none_or(|listed| id != 0 && now != listed) {
+                if id != 0 && id != member.id {
                     member = Member { id, name: format!("holm-{id}"), ..member };
                 }
                 if self.store.join(&member).await.is_ok() {
-                    self.node.store(id, Ordering::Relaxed);
-                    listed = now;
+                    self.node.store(member.id, Ordering::Relaxed);
+                    listed = Some(now);
                 }
             }
             if !self.store.is_unmatched() {

@@ -72,7 +72,15 @@ pub(crate) async fn send(api: Api, out: Sender) {
 async fn send_all(api: &Api, out: &Sender) -> Result<bool> {
     let store = &api.store;
     let now = store.db.snapshot().await?;
-    let revision = store.head(&now).await?.revision;
+    let head = store.head(&now).await?;
+    if head.is_importing() {
+        // It is not refused: it is the way to get at the keys of an import that cannot be ended.
+        tracing::warn!(
+            event = "etcd_snapshot_of_part",
+            "this snapshot lacks keys, because an import has not ended: save another after it"
+        );
+    }
+    let revision = head.revision;
     // As for a range of all keys: other programs may have written beside them.
     let all = Span::new(&[0], &[0]).rows();
     let (mut found, mut rows) = (Vec::new(), now.scan(&store.rows, all));

@@ -251,17 +251,20 @@ impl Store {
     pub(crate) async fn join(&self, member: &Member) -> Result<()> {
         let Member { id, name, peer, client } = member.clone();
         let now = self.db.snapshot().await?;
-        let nodes = self.nodes(&now).await?.into_iter();
+        let nodes = self.nodes(&now).await?;
         // Each machine of a cluster has such an address.
         let is_local = id > 0 && (client.contains("//127.") || client.contains("//[::1]"));
         let is_same = |node: &Node| node.client == client && (!is_local || node.peer == peer);
-        let same = nodes.filter(|(other, node)| *other != id && is_same(node));
-        let batch = same.fold(Batch::new(), |batch, (other, _)| {
-            batch.delete(&self.members, typed::encode(&other))
+        let same =
+            Vec::from_iter(nodes.iter().filter(|(other, node)| *other != id && is_same(node)));
+        let own = (id, Node { name, peer, client, database: self.db.id() as i64 });
+        if same.is_empty() && nodes.contains(&own) {
+            return Ok(());
+        }
+        let batch = same.iter().fold(Batch::new(), |batch, (other, _)| {
+            batch.delete(&self.members, typed::encode(other))
         });
-        let database = self.db.id() as i64;
-        let node = write(&Node { name, peer, client: client.clone(), database })?;
-        self.db.execute(batch.put(&self.members, typed::encode(&id), node)).await?;
+        self.db.execute(batch.put(&self.members, typed::encode(&id), write(&own.1)?)).await?;
         Ok(())
     }
 

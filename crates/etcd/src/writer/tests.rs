@@ -491,11 +491,14 @@ async fn a_lease_ends_with_more_keys_than_a_transaction_can_have() {
 #[tokio::test]
 async fn a_node_with_a_new_id_is_listed_once() {
     let (_directory, store) = open().await;
+    let mut commits = BTreeSet::new();
     for id in [0, 1, 1] {
         let (name, url) = (format!("holm-{id}"), "http://a:2379".to_string());
         let member = crate::Member { id, name, peer: url.clone(), client: url };
         store.join(&member).await.unwrap();
+        commits.insert(store.db.now().await.unwrap());
     }
+    assert_eq!(commits.len(), 2, "a restart must not need room on the disk");
     let nodes = store.nodes(&store.db.snapshot().await.unwrap()).await.unwrap();
     assert_eq!(nodes.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), [1]);
 }
