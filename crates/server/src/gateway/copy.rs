@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use base::Timestamp;
+use env::{Disk, RealDisk};
 use futures_util::StreamExt;
 use holm::{Checkpoint, Error, KeyspaceOptions, Result};
 use protocol::error::{kind_of, to_status};
@@ -100,6 +101,7 @@ pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Che
     source.hold(&mut hold).await?;
     let (parts, receiver) = mpsc::channel(AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
+        claim(&unfinished)?;
         let copied = copy(&unfinished, &directory, ts, receiver);
         // What cannot be removed is reported by the next copy to the same place.
         let _ = std::fs::remove_dir_all(&unfinished);
@@ -299,11 +301,22 @@ fn unfinished(directory: &Path) -> Result<PathBuf> {
     let mut name = OsString::from(name);
     name.push(".unfinished");
     let unfinished = directory.with_file_name(name);
-    if unfinished.exists() {
-        let what = "is of a copy that still runs, or was interrupted: if none runs, remove it";
-        return Err(Error::Invalid(format!("{} {what}", unfinished.display())));
+    if unfinished.exists() { Err(taken(&unfinished)) } else { Ok(unfinished) }
+}
+
+/// Creates that folder. Of two copies that reach it by different paths, only one may use it, and
+/// remove it. The opening of the database reports other errors.
+fn claim(unfinished: &Path) -> Result<()> {
+    let _ = unfinished.parent().map(|parent| RealDisk.create_dir_all(parent));
+    match std::fs::create_dir(unfinished) {
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Err(taken(unfinished)),
+        _ => Ok(()),
     }
-    Ok(unfinished)
+}
+
+fn taken(unfinished: &Path) -> Error {
+    let what = "is of a copy that still runs, or was interrupted: if none runs, remove it";
+    Error::Invalid(format!("{} {what}", unfinished.display()))
 }
 
 fn interrupted() -> Status {
@@ -323,5 +336,14 @@ mod tests {
         assert!(refused.contains("still being made") && copying.begin(Path::new("b")).is_ok());
         drop(running);
         copying.begin(directory).unwrap();
+    }
+
+    /// The one that lost removed the files of the other.
+    #[test]
+    fn only_one_copy_gets_a_folder() {
+        let parent = std::env::temp_dir().join(format!("holm-claim-{}", std::process::id()));
+        let claims = [(); 2].map(|()| claim(&parent.join("a.unfinished")).is_ok());
+        std::fs::remove_dir_all(parent).unwrap();
+        assert_eq!(claims, [true, false]);
     }
 }

@@ -168,7 +168,7 @@ impl Gateway {
         }
         // Before the reads, which would be outdated by the holders. After a deadlock it goes on
         // without locks: operations do not end with one.
-        let mut held = Held::new(self, asked.id, &asked.label);
+        let mut held = Held::new(self, asked.id, &asked.label, false);
         let has_reads = !asked.operations.iter().all(is_blind);
         let may_have_lost = !asked.is_first && has_reads && asked.id.is_some() && writes_any;
         let keys = || (self.named_keys(&asked.operations, may_have_lost), asked.encoded_len());

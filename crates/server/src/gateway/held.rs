@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //! * Only fairness depends on this: if a shard fails to answer, the commit goes on. So does one
-//!   that is sent again after it has waited, if the shard takes its name for ended.
+//!   that had locks of its own and is sent again, if the shard takes its name for ended.
 //! * A transaction waits for one lock at a time, as the search for deadlocks expects.
 
 use std::sync::Arc;
@@ -55,6 +55,8 @@ pub(super) struct Held<'g> {
     gateway: &'g Gateway,
     id: Option<v1::TxnId>,
     label: String,
+    /// True if its client has taken locks under its name. Once they are lost, it must not get any.
+    has_own: bool,
     /// The shards in which it may have some.
     shards: Vec<u64>,
     /// A task for each shard that has given it some. The set is made with the first of them.
@@ -68,8 +70,13 @@ impl Drop for Held<'_> {
 }
 
 impl<'g> Held<'g> {
-    pub(super) fn new(gateway: &'g Gateway, id: Option<v1::TxnId>, label: &str) -> Held<'g> {
-        Held { gateway, id, label: label.to_string(), shards: Vec::new(), renewals: None }
+    pub(super) fn new(
+        gateway: &'g Gateway,
+        id: Option<v1::TxnId>,
+        label: &str,
+        has_own: bool,
+    ) -> Held<'g> {
+        Held { gateway, id, label: label.to_string(), has_own, shards: Vec::new(), renewals: None }
     }
 
     /// Takes the locks of keys, in line with other transactions. `keys` returns the engine's keys
@@ -109,7 +116,8 @@ impl<'g> Held<'g> {
                 continue;
             }
             let (id, label) = (self.id, self.label.clone());
-            let may_reuse_id = !ids::is_of_client(txn_id(id).home);
+            // An earlier attempt that was given up in line has ended the name.
+            let may_reuse_id = !self.has_own || !ids::is_of_client(txn_id(id).home);
             let short = LockKeysRequest {
                 lease_ms: NODE_LEASE_MS,
                 // Its call has given way already, or has precedence.

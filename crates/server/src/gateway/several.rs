@@ -172,7 +172,7 @@ impl Gateway {
             // An earlier attempt may have committed, before some of these shards were split.
             return self.settle(head, id, named_anchor).await?.ok_or(refusal);
         }
-        let mut held = Held::new(self, id, &asked.label);
+        let mut held = Held::new(self, id, &asked.label, asked.has_locks);
         let commit = self.gather(asked, anchor.clone(), call).await?;
         let written = || keys_of(&commit.reads, &commit.writes);
         if let Some(deadlock) = held.lock(Which::Held, shards, head, written).await? {

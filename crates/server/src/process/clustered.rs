@@ -52,6 +52,13 @@ struct Failure {
     cause: Cause,
 }
 
+/// Returns true if the process or the system had no file left to open. That passes, unlike other
+/// errors that keep a failed node from starting again.
+fn lacks_files(error: &ProcessError) -> bool {
+    // Some errors only have the text of their cause.
+    error.to_string().contains("Too many open files")
+}
+
 impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     /// Joins the cluster of the given nodes, or founds one on request (`holm cluster init`).
     /// Returns `None` if the process has to stop before that.
@@ -163,6 +170,9 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 Ok(Some(failure)) => failure,
                 Err(ProcessError::Node(error)) if error.is_damage() => {
                     Failure { what: error.to_string(), cause: Cause::Damage }
+                }
+                Err(error) if self.announce.is_none() && lacks_files(&error) => {
+                    Failure { what: error.to_string(), cause: Cause::Failure }
                 }
                 Err(error) => return Err(error),
             };

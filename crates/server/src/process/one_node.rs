@@ -176,6 +176,57 @@ async fn an_answer_from_several_shards_is_too_large_as_one_from_a_single_one() {
     .await;
 }
 
+/// Each writer that had waited for ten seconds overtook the holder, whose long commit then failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_was_given_up_in_line_waits_again_when_it_is_repeated() {
+    in_two_shards("in-line", Limits::default(), async |world| {
+        let holder = world.transaction(Vec::new()).await.id;
+        let batch = world.transaction(vec![put("a", "1"), put("z", "1")]).await;
+        let roll_back = async |id| {
+            world.database.clone().rollback(RollbackRequest { id, route: None }).await.unwrap()
+        };
+        for (id, key) in [(holder, "a"), (batch.id, "b")] {
+            let keys = vec![Keys { keyspace: "k".into(), keys: vec![bytes(key)] }];
+            let asked = LockKeysRequest { id, keys, number: 1, ..Default::default() };
+            world.database.clone().lock_keys(asked).await.unwrap();
+        }
+        // So ends an attempt whose call is cut.
+        roll_back(batch.id).await;
+        let waits = async {
+            loop {
+                let listed =
+                    world.cluster.clone().transactions(TransactionsRequest::default()).await;
+                if listed.unwrap().into_inner().transactions.iter().any(|it| it.waits.is_some()) {
+                    break;
+                }
+            }
+        };
+        let mut repeated = std::pin::pin!(world.execute(&batch));
+        tokio::select! {
+            done = &mut repeated => panic!("it has not waited: {done:?}"),
+            () = waits => {}
+        }
+        roll_back(holder).await;
+        repeated.await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_longest_start_of_a_deleted_range_can_be_an_anchor() {
+    in_two_shards("anchor", Limits::default(), async |world| {
+        let key = Bytes::from([&[b'x'; base::limits::KEY_BYTES_MAX][..], &[0]].concat());
+        let range = KeyRange { start: key.clone(), ..Default::default() };
+        let asked = world.transaction(vec![step(Action::DeleteRange(range))]).await;
+        world.execute(&ExecuteRequest { anchored: true, ..asked.clone() }).await.unwrap();
+        let anchor = Some(Anchor { keyspace: "k".into(), key });
+        let status = TransactionStatusRequest { id: asked.id, anchor, ..Default::default() };
+        let status = world.database.clone().transaction_status(status).await.unwrap();
+        assert_eq!(status.into_inner().state(), State::Committed);
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadlock_over_shards_is_kept_with_its_cycle() {
     in_two_shards("deadlock", Limits::default(), async |world| {

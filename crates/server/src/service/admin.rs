@@ -33,7 +33,7 @@ impl Admin for Service {
         let (_, mut call) = self.enter(Operation::Flush, Needs::Old, request)?;
         let db = self.db.clone();
         let flushed = self.run_blocking(&mut call, move || db.flush()).await;
-        call.end(flushed.map(|()| v1::FlushResponse {}))
+        self.end_work(call, flushed.map(|()| v1::FlushResponse {}))
     }
 
     async fn compact(
@@ -43,7 +43,7 @@ impl Admin for Service {
         let (_, mut call) = self.enter(Operation::Compact, Needs::New, request)?;
         let turn = &self.host.semaphores.compacting;
         let compacted = self.read_files(&mut call, turn, Db::compact).await;
-        call.end(compacted.map(|()| v1::CompactResponse {}))
+        self.end_work(call, compacted.map(|()| v1::CompactResponse {}))
     }
 
     async fn verify(
@@ -53,7 +53,7 @@ impl Admin for Service {
         let (_, mut call) = self.enter(Operation::Verify, Needs::New, request)?;
         let turn = &self.host.semaphores.verifying;
         let verified = self.read_files(&mut call, turn, Db::verify).await;
-        call.end(verified.map(|verified| to_verified(&verified)))
+        self.end_work(call, verified.map(|verified| to_verified(&verified)))
     }
 
     async fn checkpoint(
@@ -73,12 +73,15 @@ impl Admin for Service {
                 self.run_blocking(&mut call, move || db.checkpoint(request.directory)).await
             }
         };
-        call.end(made.map(|made| v1::CheckpointResponse {
-            ts: made.timestamp.raw(),
-            tables: made.tables,
-            value_files: made.value_files,
-            bytes: made.bytes,
-        }))
+        self.end_work(
+            call,
+            made.map(|made| v1::CheckpointResponse {
+                ts: made.timestamp.raw(),
+                tables: made.tables,
+                value_files: made.value_files,
+                bytes: made.bytes,
+            }),
+        )
     }
 
     async fn change_user(
@@ -113,6 +116,15 @@ impl Admin for Service {
 }
 
 impl Service {
+    /// Ends a call that has worked on the files. If the shard has ended here meanwhile, its error
+    /// would blame the disk.
+    fn end_work<M>(&self, call: Call, answer: Result<M>) -> Answered<Response<M>> {
+        match answer {
+            Err(_) if self.db.has_moved() => call.end_elsewhere(&self.db),
+            answer => call.end(answer),
+        }
+    }
+
     /// Runs work that may find damage. The node learns of that even if the client has left.
     async fn read_files<R: Send + 'static>(
         &self,

@@ -601,7 +601,8 @@ pub(crate) fn going_down() -> Status {
 fn anchor(db: &Db, is_anchored: bool, first: Option<(&str, &Bytes)>) -> Result<Option<Anchor>> {
     let Some((keyspace, key)) = first.filter(|_| is_anchored) else { return Ok(None) };
     // It becomes a part of the record's key, which has no limit of its own.
-    reading::check_key(key)?;
+    // It may be the start of a deleted range.
+    transaction::check::check_range(&base::KeyRange { start: key.clone(), end: None })?;
     Ok(Some(Anchor::new(&find_keyspace(db, keyspace)?, key)))
 }
 
