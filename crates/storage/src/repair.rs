@@ -55,8 +55,8 @@ use base::{Timestamp, text};
 use env::{Disk, LockGuard, Overlay};
 
 use crate::directory::{
-    self, DatabaseId, Directory, FORMAT_NAME, FileKind, NODE_NAME, NODE_ONLY, TABLES_FOLDER,
-    WAL_FOLDER,
+    self, DatabaseId, Directory, FORMAT_NAME, FileKind, NODE_LOST, NODE_NAME, NODE_ONLY,
+    TABLES_FOLDER, WAL_FOLDER,
 };
 use crate::manifest::{MANIFEST_NAME, Manifest, ManifestState, TableMeta};
 use crate::wal::{self, Lsn};
@@ -118,7 +118,7 @@ pub fn plan(disk: &Arc<dyn Disk>, path: &Path, owner: &str) -> Result<RepairPlan
     // The disk may be mounted read-only, so not even the lock is written to it.
     let disk: Arc<dyn Disk> = Arc::new(Overlay::new(disk.clone()));
     let (disk, _lock) = hold_and_lock(disk, path, owner)?;
-    Ok(Salvage::read(&disk, path)?.plan)
+    Ok(salvage(&disk, path)?.plan)
 }
 
 /// Repairs the database, if there is anything to repair.
@@ -154,7 +154,7 @@ fn apply_within(
     tell: &mut dyn FnMut(&RepairPlan),
 ) -> Result<RepairPlan> {
     let (disk, _lock) = hold_and_lock(disk.clone(), path, owner)?;
-    let salvage = Salvage::read(&disk, path)?;
+    let salvage = salvage(&disk, path)?;
     if salvage.plan.is_needed() {
         // A copy may lack a folder.
         for folder in [TABLES_FOLDER, WAL_FOLDER].map(|name| path.join(name)) {
@@ -287,11 +287,6 @@ impl Salvage {
         if retention_is_damaged {
             plan.losses.push("the retention, and the past beyond the default one".into());
         }
-        // A node must not forget its votes, and gets its data from the others.
-        let node = path.join(NODE_NAME);
-        if plan.is_needed() && disk.exists(&node).map_err(Error::io(&node, "look for"))? {
-            return Err(Error::NotADatabase { path: path.to_path_buf(), what: NODE_ONLY.into() });
-        }
         Ok(Salvage {
             plan,
             id,
@@ -369,6 +364,20 @@ impl Salvage {
             retention::write(&**disk, path, None)?;
         }
         self.log.begin_anew(&**disk)
+    }
+}
+
+/// Reads what can be kept, unless a node's directory would have to be repaired: a node must not
+/// forget its votes, and gets its data from the others.
+fn salvage(disk: &Arc<dyn Disk>, path: &Path) -> Result<Salvage> {
+    let (read, node) = (Salvage::read(disk, path), path.join(NODE_NAME));
+    let is_refused = match &read {
+        Ok(salvage) => salvage.plan.is_needed(),
+        Err(error) => matches!(error, Error::NotADatabase { what, .. } if what == NODE_LOST),
+    };
+    match is_refused && disk.exists(&node).map_err(Error::io(&node, "look for"))? {
+        true => Err(Error::NotADatabase { path: path.to_path_buf(), what: NODE_ONLY.into() }),
+        false => read,
     }
 }
 

@@ -64,6 +64,8 @@ fn a_database_in_shards_answers_at_every_node_as_a_whole_one() {
         assert_eq!(bed.ok(&["--db", &nodes[2].url(), "get", key]), "later\n");
     }
     nodes[0].wait();
+    let repair = bed.holm(&["--db", "n1", "repair"], b"");
+    assert!(repair.err.contains("`holm start` serves it"), "{repair:?}");
     nodes[0] = node(&bed, "n1", &[]);
     until(&bed, &nodes[1], can_lose(1));
     assert_eq!(bed.ok(&["--db", &nodes[0].url(), "get", "k251"]), "later\n");

@@ -87,8 +87,12 @@ macro_rules! ask {
 }
 
 /// Copies everything that is committed now to a new database in a directory that is empty or does
-/// not exist.
-pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Checkpoint> {
+/// not exist. It gets the retention of the shards.
+pub(crate) async fn copy_to(
+    host: Arc<Host>,
+    directory: PathBuf,
+    retention: Duration,
+) -> Answered<Checkpoint> {
     let _running = host.copies.begin(&directory).map_err(|error| to_status(&error))?;
     // A shutdown waits for calls that have this, also if their client has left.
     let _place = host.semaphores.requests.enter(1).map_err(|error| to_status(&error))?;
@@ -102,7 +106,7 @@ pub(crate) async fn copy_to(host: Arc<Host>, directory: PathBuf) -> Answered<Che
     let (parts, receiver) = mpsc::channel(AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
         claim(&unfinished)?;
-        let copied = copy(&unfinished, &directory, ts, receiver);
+        let copied = copy(&unfinished, &directory, ts, retention, receiver);
         // What cannot be removed is reported by the next copy to the same place.
         let _ = std::fs::remove_dir_all(&unfinished);
         copied

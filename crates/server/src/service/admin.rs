@@ -65,7 +65,8 @@ impl Admin for Service {
         let made = match self.db.is_part() {
             true => {
                 // Goes on to its end, or to a clean failure, if the client leaves.
-                let copying = tokio::spawn(copy_to(self.host.clone(), request.directory.into()));
+                let (host, retention) = (self.host.clone(), self.db.retention());
+                let copying = tokio::spawn(copy_to(host, request.directory.into(), retention));
                 Ok(copying.await.map_err(|error| Status::internal(error.to_string()))??)
             }
             false => {

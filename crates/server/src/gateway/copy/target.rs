@@ -4,6 +4,7 @@
 //! lifetimes. So rows go in transactions until a long stretch of them has had no lifetime.
 
 use std::path::Path;
+use std::time::Duration;
 
 use base::Timestamp;
 use holm::{
@@ -74,10 +75,11 @@ pub(super) fn copy(
     unfinished: &Path,
     directory: &Path,
     ts: Timestamp,
+    retention: Duration,
     mut parts: mpsc::Receiver<Part>,
 ) -> Result<Checkpoint> {
     // Below, so that what a killed server leaves does not open as a database.
-    let db = Db::open(unfinished.join("part"))?;
+    let db = holm::Options::new().retention(retention).open(unfinished.join("part"))?;
     let mut target: Option<Target> = None;
     let end = |target: Option<Target>| target.map_or(Ok(()), |mut it| it.end_load());
     loop {
@@ -107,9 +109,18 @@ pub(super) fn copy(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[test]
+    fn a_copy_has_the_retention_of_the_original() {
+        let parent = std::env::temp_dir().join(format!("holm-target-{}", std::process::id()));
+        let ((parts, receiver), day) = (mpsc::channel(1), Duration::from_secs(86_400));
+        assert!(parts.try_send(Part::End).is_ok());
+        copy(&parent.join("a"), &parent.join("b"), Timestamp::ZERO, day, receiver).unwrap();
+        let retention = Db::open(parent.join("b")).unwrap().retention();
+        std::fs::remove_dir_all(parent).unwrap();
+        assert_eq!(retention, day);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn loads_and_rows_with_lifetimes_take_turns_and_the_time_of_the_copy_counts() {
