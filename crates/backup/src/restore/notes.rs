@@ -129,26 +129,54 @@ pub(super) async fn release(db: &Database, claims: &[&Claim]) -> Result<()> {
 }
 
 /// Stops the restore that is writing into a keyspace, if there is one. It would not notice that its
-/// rows are deleted, and report success. The note stays, as that of a restore that was interrupted.
+/// rows are deleted, and report success. The note stays, as that of a restore that was interrupted,
+/// unless it is too long for a full disk.
 ///
 /// # Errors
 /// Those of the database, but none if the user has no right to the notes.
 pub async fn stop_restore(db: &Database, keyspace: &str) -> holm_client::Result<()> {
     let stopped = async {
         let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(()) };
-        let stop = db.transact(async |txn| {
-            let Some(note) = decode(txn.get(&notes, keyspace).await?.as_ref()) else {
-                return Ok(());
-            };
-            let note = serde_json::to_vec(&Note { run: String::new(), ..note });
-            txn.put(&notes, keyspace, note.unwrap_or_default())
-        });
-        stop.await
+        let mut stopped = Ok(());
+        for way in [Stop::Rewrite, Stop::RewriteBesideDelete, Stop::Delete] {
+            stopped = db.transact(async |txn| stop(txn, &notes, keyspace, way).await).await;
+            if !stopped.as_ref().is_err_and(holm_client::Error::is_disk_full) {
+                break;
+            }
+        }
+        stopped
     };
     match stopped.await {
         Err(holm_client::Error::Denied(_)) => Ok(()),
         stopped => stopped,
     }
+}
+
+/// What becomes of the note of a restore that is stopped. The restore may have filled the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    Rewrite,
+    /// A full disk takes a short row in a transaction that also deletes.
+    RewriteBesideDelete,
+    Delete,
+}
+
+async fn stop(
+    txn: &mut Transaction,
+    notes: &Keyspace,
+    keyspace: &str,
+    way: Stop,
+) -> holm_client::Result<()> {
+    let note = decode(txn.get(notes, keyspace).await?.as_ref());
+    let Some(note) = note.filter(|note| !note.run.is_empty()) else { return Ok(()) };
+    match way {
+        Stop::Rewrite => {}
+        // No keyspace has this name.
+        Stop::RewriteBesideDelete => txn.delete(notes, [0xff])?,
+        Stop::Delete => return txn.delete(notes, keyspace),
+    }
+    let note = serde_json::to_vec(&Note { run: String::new(), ..note });
+    txn.put(notes, keyspace, note.unwrap_or_default())
 }
 
 /// Returns the keyspaces into which a restore has begun to write, and has not ended.

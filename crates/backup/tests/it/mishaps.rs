@@ -1,6 +1,7 @@
 //! Files that are deleted, copies that write to the same place, and recoveries.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use holm_backup::{Backups, Error, Kind, RestoreOptions, SaveOptions, Set};
@@ -200,6 +201,34 @@ async fn keyspaces_that_are_restored_in_part_are_named() {
     backups.restore(&db, &RestoreOptions::default()).await.unwrap();
     assert!(named_by_its_backup("whole").await.is_empty());
     assert!(holm_backup::half_restored(&db).await.unwrap().is_empty());
+}
+
+/// The delete that would have made room was refused.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_can_be_stopped_on_a_full_disk() {
+    for (backups, stays) in [("b".to_string(), true), ("b".repeat(300), false)] {
+        let disk = env::SimDisk::new();
+        disk.set_capacity_bytes(24 << 20);
+        let environment =
+            holm::Environment { disk: Arc::new(disk.clone()), ..holm::Environment::system() };
+        let db = Database::from(holm::Options::new().open_in(environment, "db").unwrap());
+        let notes = db.keyspace(base::key::RESTORES).await.unwrap();
+        let note = serde_json::json!({
+            "backups": backups, "to": "", "keyspace": "k", "prefix": [], "is_newest": true,
+            "run": "going",
+        });
+        db.put(&notes, "k", note.to_string()).await.unwrap();
+        let rows = db.keyspace("k").await.unwrap();
+        disk.set_capacity_bytes(disk.allocated_bytes());
+        for bytes in [3000, 1] {
+            while db.put(&rows, "row", vec![1; bytes]).await.is_ok() {}
+        }
+        assert!(db.put(&notes, "k", "{}").await.unwrap_err().is_disk_full());
+        holm_backup::stop_restore(&db, "k").await.unwrap();
+        let left = db.get(&notes, "k").await.unwrap();
+        assert_eq!(left.is_some(), stays);
+        assert!(!String::from_utf8_lossy(&left.unwrap_or_default()).contains("going"));
+    }
 }
 
 /// It said which moments there are, as if one had been asked for.
