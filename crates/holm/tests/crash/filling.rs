@@ -170,7 +170,8 @@ fn a_disk_for_a_few_segments_is_freed_after_a_crash() {
 #[test]
 fn overwritten_large_values_are_freed_up_to_a_hold() {
     let (disk, clock) = (SimDisk::new(), ManualClock::new(1_000_000));
-    let options = Options::new().memory(32 << 20).retention(RETENTION);
+    // All versions are in one table, which reaches above the hold.
+    let options = Options::new().memory(512 << 20).retention(RETENTION);
     let db = open(&disk, &clock, &options).unwrap();
     let (rows, mut random) = (db.keyspace("rows").unwrap(), SeededRandom::new(1));
     db.hold("past", db.now(), None).unwrap();
@@ -179,12 +180,12 @@ fn overwritten_large_values_are_freed_up_to_a_hold() {
         db.put(&rows, "a", value)
     };
     let commits = Vec::from_iter((0..100).map(|_| put().unwrap()));
-    db.compact().unwrap();
+    db.flush().unwrap();
     db.hold("past", commits[98], None).unwrap();
     // Another program takes all space, also that of the reserve once the flush has got it.
     disk.set_capacity_bytes(0);
     db.flush().unwrap_err();
-    disk.set_capacity_bytes(disk.allocated_bytes() + (200 << 10));
+    disk.set_capacity_bytes(disk.allocated_bytes() + (400 << 10));
     assert!(put().unwrap_err().is_disk_full());
     Filled { disk: disk.clone(), options, clock, db: db.clone(), keys: Vec::new() }
         .pass_retention();

@@ -181,7 +181,8 @@ async fn an_answer_from_several_shards_is_too_large_as_one_from_a_single_one() {
 async fn a_batch_that_was_given_up_in_line_waits_again_when_it_is_repeated() {
     in_two_shards("in-line", Limits::default(), async |world| {
         let holder = world.transaction(Vec::new()).await.id;
-        let batch = world.transaction(vec![put("a", "1"), put("z", "1")]).await;
+        let mut batch = world.transaction(vec![put("a", "1"), put("z", "1")]).await;
+        batch.id = batch.id.map(|id| TxnId { home: protocol::ids::home_of_client(7), ..id });
         let roll_back = async |id| {
             world.database.clone().rollback(RollbackRequest { id, route: None }).await.unwrap()
         };
