@@ -9,7 +9,7 @@
 //! Streams with the metadata `hasleader`, which the client of Go sends for the watches of
 //! Kubernetes and for renewals of leases, therefore end, and their clients go to another node.
 //! Leases do not expire meanwhile, because they cannot be renewed ([`crate::leases`]). Nor do they
-//! while only their own shard has no leader, while a full disk refuses renewals here, or while
+//! while only their own shard has no leader, while a full disk refuses renewals, or while
 //! clients renew them at an etcd that they were imported from.
 //!
 //! A read is the test, and not the state of the cluster, because that asks every node, and says
@@ -57,7 +57,12 @@ pub(crate) async fn probe(store: Store, feed: Feed) -> Option<Renewals> {
     store.doubt_recovery(head);
     (store.tell_guarded)(head.guarded);
     let has_leases = matches!(timeout(LOST_AFTER / 2, store.lease(&now, 0)).await, Ok(Ok(_)));
-    let can_renew = has_leases && !store.was_full.swap(false, Ordering::Relaxed);
+    let was_full = store.was_full.swap(false, Ordering::Relaxed);
+    if was_full && (store.is_shared)() {
+        // If this fails, so do the ends of leases.
+        _ = timeout(LOST_AFTER / 4, store.tell_of_refusal()).await;
+    }
+    let can_renew = has_leases && !was_full;
     Some(if can_renew && !head.is_as_imported() { Renewals::Here } else { Renewals::NotHere })
 }
 

@@ -9,6 +9,9 @@
 //! over only if its whole time lies in one period of [contact](crate::contact). Nor does the
 //! time count in which a read has waited for a leader. In several shards, contact says nothing of
 //! those with the rows of a lease, so they are read before its end is asked for.
+//!
+//! Full disks refuse renewals, and take the ends of leases. The server that was refused deletes the
+//! row of [`NO_LEASE`], upon which each lease has its whole time again at all servers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,6 +32,9 @@ use crate::span::row_key;
 use crate::store::{Store, read};
 use crate::turn::{Ask, Reply};
 use crate::writer::Writer;
+
+/// The number that no lease has.
+pub(crate) const NO_LEASE: i64 = 0;
 
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
@@ -126,6 +132,10 @@ impl Leases {
             Some(lease) => {
                 let until = Instant::now() + time_of(lease);
                 known.insert(id, Known { lease, until, was_away: false });
+            }
+            None if id == NO_LEASE => {
+                let now = Instant::now();
+                known.values_mut().for_each(|known| known.until = now + time_of(known.lease));
             }
             None => {
                 if known.remove(&id).is_some_and(|it| it.until.elapsed() > LEFT_TO_LEADER / 2) {
@@ -286,6 +296,16 @@ mod tests {
         assert_eq!(end_with(9..11).await, 11);
         assert_eq!(end_with(2..9).await, 19);
         assert_eq!(end_with(9..60).await, 70);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_has_its_whole_time_again_after_a_refusal_at_another_server() {
+        let (leases, lease) = (Leases::default(), Lease::new(10));
+        leases.set(1, Some(lease));
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        assert_eq!(leases.left(1, lease), Some(3));
+        leases.set(NO_LEASE, None);
+        assert_eq!(leases.left(1, lease), Some(10));
     }
 
     #[tokio::test(start_paused = true)]

@@ -92,6 +92,8 @@ impl Api {
             store.recoveries = Some(Recoveries::new(server.recovery.clone()));
             store.allows_overwrites = server.allows_overwrites.clone();
             store.tell_guarded = server.tell_guarded.clone();
+            let node = server.node.clone();
+            store.is_shared = Arc::new(move || node() != 0);
         }
         let jumps = is_older && (store.was_served().await? || store.doubt_import().await?);
         store.note_recovery(jumps).await?;

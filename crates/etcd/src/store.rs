@@ -11,6 +11,7 @@ use typed::value;
 use crate::Member;
 use crate::accounts::Accounts;
 use crate::ahead::SharedRows;
+use crate::leases::NO_LEASE;
 use crate::pages::Pages;
 use crate::read::record_of;
 use crate::recovery::Recoveries;
@@ -56,6 +57,8 @@ pub(crate) struct Store {
     pub(crate) rivals: Arc<Rivals>,
     /// A full disk has refused a renewal since the last [probe](crate::contact::probe).
     pub(crate) was_full: Arc<AtomicBool>,
+    /// Whether other servers follow the same leases.
+    pub(crate) is_shared: Arc<dyn Fn() -> bool + Send + Sync>,
     /// `None` if the database is not that of this server.
     pub(crate) recoveries: Option<Arc<Recoveries>>,
     /// As in [`crate::Server`].
@@ -94,6 +97,7 @@ impl Store {
             replayed: Arc::default(),
             rivals: Arc::default(),
             was_full: Arc::default(),
+            is_shared: Arc::new(|| false),
             recoveries: None,
             allows_overwrites: Arc::new(|| true),
             tell_guarded: Arc::new(|_| ()),
@@ -205,6 +209,11 @@ impl Store {
 
     pub(crate) async fn lease(&self, at: &Snapshot, id: i64) -> Result<Option<Lease>> {
         at.get(&self.leases, typed::encode(&id)).await?.map(|bytes| read(&bytes)).transpose()
+    }
+
+    /// Tells all servers that a full disk has refused a renewal. It does take a delete.
+    pub(crate) async fn tell_of_refusal(&self) -> Result<()> {
+        self.db.delete(&self.leases, typed::encode(&NO_LEASE)).await.map(drop)
     }
 
     /// Returns the keys that end with a lease.

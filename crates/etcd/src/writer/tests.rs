@@ -77,6 +77,20 @@ async fn no_time_of_a_lease_passes_while_a_full_disk_refuses_renewals() {
     assert!(probed().await == Some(Renewals::Here));
 }
 
+/// The other servers ended the leases of clients that kept asking.
+#[tokio::test]
+async fn other_servers_learn_of_a_refused_renewal() {
+    let (_directory, mut store) = open().await;
+    store.is_shared = Arc::new(|| true);
+    let (_, mut changes) = crate::leases::Leases::open(&store).await.unwrap();
+    store.was_full.store(true, Ordering::Relaxed);
+    probe(store.clone(), crate::feed::Feed::default()).await;
+    Writer::start(store).ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();
+    let first = &changes.next_change().await.unwrap().changes[0];
+    assert_eq!(typed::decode::<i64>(&first.key).unwrap(), crate::leases::NO_LEASE);
+    assert_eq!(first.value, None);
+}
+
 #[tokio::test]
 async fn a_lease_is_renewed_while_other_requests_wait() {
     let (_directory, store, writer) = start().await;
