@@ -9,16 +9,25 @@ use crate::shared::Shared;
 
 impl Node {
     /// Takes the error of a read of this node's files. If one is damaged, the node gets its data
-    /// anew from the others, once they can spare it.
+    /// anew from the others, once they can spare it. If one cannot be read, others lead.
     pub fn look_for_damage(&self, error: &storage::Error) {
         self.shared.look_for_damage(error);
+    }
+
+    /// Has other nodes lead for a while, if they can, and tells all of them why.
+    pub fn report_unfit(&self, what: String) {
+        self.shared.mailbox.put(Event::Unfit(what));
     }
 }
 
 impl Shared {
     pub(crate) fn look_for_damage(&self, error: &storage::Error) {
-        if let storage::Error::Damaged { .. } = error {
-            self.mailbox.put(Event::Damaged(error.to_string()));
+        match error {
+            storage::Error::Damaged { .. } => self.mailbox.put(Event::Damaged(error.to_string())),
+            storage::Error::Io { action: "read" | "open", .. } => {
+                self.mailbox.put(Event::Unfit(error.to_string()));
+            }
+            _ => {}
         }
     }
 }

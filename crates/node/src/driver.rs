@@ -10,6 +10,7 @@
 //! Commits that arrive during a step or a write of the log are sent and written together
 //! afterwards: one message to each node, one write.
 
+mod complaints;
 mod disk_pace;
 mod lag;
 mod members;
@@ -218,7 +219,7 @@ impl Driver {
                 self.made_room_at = now;
                 self.make_room(now);
             }
-            if now >= self.looked_at.after(LOOK_TICKS) {
+            if self.placer.is_urgent(&self.node, now) || now >= self.looked_at.after(LOOK_TICKS) {
                 self.looked_at = now;
                 shared.questions.give_up_lost(now);
                 shared.look_at_locks(&self.node, now);
@@ -344,6 +345,7 @@ impl Driver {
                 self.change_from(&seen, request, answer, now)
             }
             Event::Damaged(what) => self.troubles.add_damage(what, now),
+            Event::Unfit(what) => self.troubles.add_unfit(what, now),
             Event::HandOver { groups } => {
                 let mut actions = Vec::new();
                 let placement = self.shared.placement();

@@ -66,7 +66,7 @@ pub use join::{Caller, Listening, NOT_JOINED, answer_later, found, founds, join}
 pub use link::Link;
 pub use no_link::NoLink;
 pub use placement::{
-    ALL_PROCESSORS, Addresses, BrokenLinks, NodeId, Place, Room, ShardUsage, ShardView,
+    ALL_PROCESSORS, Addresses, BrokenLinks, Complaint, NodeId, Place, Room, ShardUsage, ShardView,
     UNKNOWN_SHARD, Usage, Weakest, names,
 };
 pub use raft::ReadMode;

@@ -44,6 +44,8 @@ pub(crate) enum Event {
     GivenUp(String),
     /// A thread has met a damaged file.
     Damaged(String),
+    /// Something has failed that clients notice while this node leads.
+    Unfit(String),
     /// A question about the replicas.
     Look(Box<dyn FnOnce(&mut cluster::Node) + Send>),
     /// The log was written, or could not be.

@@ -68,6 +68,8 @@ pub struct MemberStatus {
     pub is_full: bool,
     /// The milliseconds of a write to its disk, if most other nodes are much quicker.
     pub slow_disk_ms: Option<u64>,
+    /// What else keeps failing there.
+    pub complaint: Option<placement::Complaint>,
     /// Whether it falls silent again and again, while others do not.
     pub is_unsteady: bool,
     /// Its zone; empty if it has told none.

@@ -11,8 +11,10 @@
 //!   | judges links | unsteady: count | node | … | distance ms | chosen: term, 0 for none | node
 //!   | unheard: count | node | … | newest member | has a broken link
 //!   | begun orders: count | group | its newest replica then | … | released: count | group | …
+//!   | complaint: a text, empty for none | is unfit
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
-//!   usage  left out until the node has measured, as is what follows: crate::usage
+//!   usage  left out until the node has measured, as is what follows: crate::usage;
+//!          all zero if it is full before that, or has a complaint
 //!   flags  a byte each, 1 or 0; nothing means 0
 //!   copies a byte: how many of each shard the node asks for
 //!   settings  a text with a line for each: its name, a space, its value
@@ -67,6 +69,16 @@ pub(crate) struct Facts {
     pub(crate) links: Option<LinkFacts>,
     /// The shards that an operator has just released.
     pub(crate) released: BTreeSet<u64>,
+    pub(crate) complaint: Option<Complaint>,
+}
+
+/// What keeps failing at a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Complaint {
+    /// The error.
+    pub what: String,
+    /// Whether other nodes should lead its shards.
+    pub is_unfit: bool,
 }
 
 /// What a node announces of its links.
@@ -111,7 +123,8 @@ impl Facts {
             put_nodes(&mut out, was);
             put_nodes(&mut out, nodes);
         }
-        if let Some(usage) = &self.usage {
+        let cannot_wait = (self.is_full || self.complaint.is_some()).then(Usage::default);
+        if let Some(usage) = self.usage.as_ref().or(cannot_wait.as_ref()) {
             usage.encode(&mut out);
             out.extend([self.is_damaged.into(), self.hands_over.into(), self.copies]);
             put_bytes(&mut out, self.settings.as_bytes());
@@ -133,6 +146,9 @@ impl Facts {
                 begun.flatten().for_each(|number| put_varint(&mut out, number));
                 put_varint(&mut out, self.released.len() as u64);
                 self.released.iter().for_each(|group| put_varint(&mut out, *group));
+                let complaint = self.complaint.as_ref();
+                put_bytes(&mut out, complaint.map_or("", |it| &it.what).as_bytes());
+                out.push(complaint.is_some_and(|it| it.is_unfit).into());
             }
         }
         Bytes::from(out)
@@ -187,6 +203,9 @@ impl Facts {
             self.plans.entry(group).and_modify(|plan| plan.newest = Some(newest));
         }
         self.released = (0..reader.varint()?).map(|_| reader.varint()).collect::<Result<_, _>>()?;
+        let what = String::from_utf8_lossy(reader.bytes()?).into_owned();
+        let complaint = Complaint { what, is_unfit: reader.u8()? == 1 };
+        self.complaint = Some(complaint).filter(|it| !it.what.is_empty());
         Ok(())
     }
 }
@@ -204,6 +223,13 @@ fn read_nodes(reader: &mut Reader<'_>) -> Result<Vec<NodeId>, Truncated> {
 mod tests {
     use super::*;
     use crate::usage::ShardUsage;
+
+    /// In its first seconds, the leader used up its reserve.
+    #[test]
+    fn a_node_says_that_it_is_full_before_it_has_measured() {
+        let full = Facts { is_full: true, ..Facts::default() };
+        assert!(Facts::decode(&full.encode()).unwrap().is_full);
+    }
 
     #[test]
     fn announcements_survive_the_way_and_no_cut_does() {
@@ -242,6 +268,8 @@ mod tests {
             Some(LinkFacts { unheard: ids([1, 2, 700]), newest: NodeId(900), is_end: true });
         let mut whole = Facts { links, released: [3, 900].into(), ..facts };
         whole.plans.entry(900).and_modify(|plan| plan.newest = Some(ReplicaId(3 << 32 | 2)));
-        assert_eq!(Facts::decode(&[&whole.encode()[..], b"more"].concat()), Some(whole));
+        assert_eq!(Facts::decode(&[&whole.encode()[..], b"more"].concat()), Some(whole.clone()));
+        whole.complaint = Some(Complaint { what: "cannot read".into(), is_unfit: true });
+        assert_eq!(Facts::decode(&whole.encode()), Some(whole));
     }
 }

@@ -39,6 +39,7 @@ mod view;
 pub use addresses::{Addresses, NodeId, Place};
 pub use announced::{ANNOUNCED, decode_addresses, encode_addresses};
 pub use explain::{names, say_needed_zone, say_place};
+pub use facts::Complaint;
 pub use leaders::{Handicap, LAG_MAX};
 pub use links::BrokenLinks;
 pub use losses::{UNKNOWN_SHARD, Weakest};

@@ -94,7 +94,16 @@ pub struct Placer {
     balanced_at: Ticks,
     /// When the regular work is due.
     due_at: Ticks,
+    /// Whether this node was full when the others were last told.
+    was_full: bool,
+    /// Another one has become full since the replicas were last told.
+    is_other_newly_full: bool,
     asked_removed_at: Ticks,
+}
+
+/// Returns true if the disk of a node takes no more commits, or its memory because flushes fail.
+fn is_full(node: &Node) -> bool {
+    node.engine().is_short_of_space() || node.engine().no_room().is_some()
 }
 
 impl Placer {
@@ -113,6 +122,8 @@ impl Placer {
             announced_at: Ticks(0),
             balanced_at: Ticks(0),
             due_at: Ticks(0),
+            was_full: false,
+            is_other_newly_full: false,
             asked_removed_at: Ticks(0),
         }
     }
@@ -125,7 +136,9 @@ impl Placer {
     /// Takes a message of another node for the group [`crate::ANNOUNCED`].
     pub fn hear(&mut self, placement: &mut Placement, from: NodeId, bytes: &[u8], now: Ticks) {
         self.announced.hear(from, bytes);
+        let was_full = placement.is_full(from);
         placement.hear(from, bytes, now);
+        self.is_other_newly_full |= !was_full && placement.is_full(from);
     }
 
     /// Sets the nodes that have fallen silent, which quiet shards learn only later. They are given
@@ -196,6 +209,16 @@ impl Placer {
         now >= self.due_at
     }
 
+    /// Returns true if [`Placer::place`] must not wait, and makes it due: a node has become full.
+    /// Until its leaders know that, their commits use up the reserve that deletes need.
+    pub fn is_urgent(&mut self, node: &Node, now: Ticks) -> bool {
+        let is_urgent = self.is_other_newly_full || !self.was_full && is_full(node);
+        if is_urgent {
+            self.due_at = now;
+        }
+        is_urgent
+    }
+
     /// Has the shards that this node leads be on the nodes where they belong, and gives some to
     /// others that lead fewer. `first` is the configuration of the first shard.
     pub fn place(
@@ -208,7 +231,8 @@ impl Placer {
     ) {
         let pause_ms = (self.own.len() as u64 / SHARDS_PER_MS).min(ANNOUNCE_MS);
         self.due_at = now.after(placement.ticks(pause_ms));
-        placement.set_full(node.engine().is_short_of_space());
+        (self.was_full, self.is_other_newly_full) = (is_full(node), false);
+        placement.set_full(self.was_full);
         let full = placement.layout().nodes.keys().filter(|it| placement.is_full(**it));
         node.set_full_nodes(&Vec::from_iter(full.map(|it| ReplicaId(it.0))));
         // Where each node has each shard, those without a vote stand by.

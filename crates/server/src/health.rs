@@ -205,8 +205,14 @@ impl Health {
         let Look { at, disk, log, space, place, certificates } = self.lock().clone();
         let age = now.saturating_duration_since(at);
         let is_starting = self.is_starting.load(Ordering::Relaxed);
+        let has_leader = *self.has_leader.lock().unwrap_or_else(PoisonError::into_inner);
+        // The check of a leader waits for its commits.
+        let others = has_leader.map_or("", |_| ", here or at most nodes: see `holm cluster`");
         let disk = match age > LOOK_AGE_MAX && !is_starting {
-            true => Finding::Problem(format!("the disk has not answered for {} s", age.as_secs())),
+            true => Finding::Problem(format!(
+                "the disk has not answered for {} s{others}",
+                age.as_secs()
+            )),
             false => disk,
         };
         let draining = self.is_draining().then(|| "the server is being stopped".to_string());
@@ -228,7 +234,6 @@ impl Health {
         if self.is_behind.load(Ordering::Relaxed) {
             checks.push(("users", Finding::Problem(format!("{OUTDATED}: see `holm cluster`"))));
         }
-        let has_leader = *self.has_leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(has_leader) = has_leader {
             let what = "no node leads the cluster, or this one does not reach it";
             checks.push(("leader", Finding::problem((!has_leader).then(|| what.to_string()))));

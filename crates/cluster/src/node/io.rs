@@ -86,6 +86,10 @@ pub enum Output {
 }
 
 impl Output {
+    /// The [`Output::Trouble`] of a follower without room. Load alone can cause it.
+    pub const DROPPED: &str = "the disk is full, or behind with its writes: entries are dropped, \
+        and the leader sends them again";
+
     /// Returns the report of the damage that a read has met, if that is why it has failed.
     pub(crate) fn damage(error: &storage::Error) -> Option<Output> {
         matches!(error, storage::Error::Damaged { .. }).then(|| Output::Damage(error.to_string()))

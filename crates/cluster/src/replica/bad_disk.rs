@@ -103,11 +103,17 @@ impl Replica {
         }
     }
 
-    /// Hands the leadership on, if this disk is full.
-    pub(super) fn leave_if_full(&mut self) {
+    /// Tells the transactions of a leader who has room; returns the heir.
+    pub(super) fn note_room(&self) -> Option<ReplicaId> {
         let heir = self.heir();
         self.note_heir(heir.is_some());
         self.note_full_voters();
+        heir
+    }
+
+    /// Hands the leadership on, if this disk is full.
+    pub(super) fn leave_if_full(&mut self) {
+        let heir = self.note_room();
         if !self.engine.is_short_of_space() && self.engine.no_room().is_none() {
             self.was_full_at = None;
             return;

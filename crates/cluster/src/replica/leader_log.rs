@@ -536,7 +536,9 @@ impl CommitLog for LeaderLog {
     }
 
     fn may_move(&self) -> bool {
-        self.has_heir.load(Ordering::Relaxed) && !self.full_voters.are_needed()
+        // A leader with room stays. One without leaves even so, because its heir takes deletes.
+        let would_leave = self.engine.is_short_of_space() || !self.full_voters.are_needed();
+        self.has_heir.load(Ordering::Relaxed) && would_leave
     }
 
     /// A quiet leader has no other step in which to hand the leadership on.

@@ -457,9 +457,7 @@ impl Replica {
                 if matches!(message.body, Body::Snapshot { .. }) {
                     self.drop_unfinished_snapshot();
                 }
-                let what = "the disk is full, or behind with its writes: entries are dropped, and \
-                            the leader sends them again";
-                out.push(Output::Trouble(what.into()));
+                out.push(Output::Trouble(Output::DROPPED.into()));
             }
             Ok(message) if node_of(message.from) == from => {
                 is_bare = match &message.body {

@@ -103,6 +103,7 @@ impl Driver {
                 is_drained: placement.is_drained(node),
                 is_full: placement.is_full(node),
                 slow_disk_ms: placement.slow_disk_ms(node),
+                complaint: placement.complaint_of(node).cloned(),
                 is_unsteady: placement.is_unsteady(node),
                 zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),

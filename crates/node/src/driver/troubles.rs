@@ -1,8 +1,11 @@
 //! What the disk refuses, delays or has spoiled, and the node goes on with.
 
+use cluster::Output;
+use placement::Complaint;
 use raft::Ticks;
 
 use super::Driver;
+use super::complaints::Complaints;
 use super::disk_pace::DiskPace;
 
 /// Least time between two lines of the log about troubles, most of which repeat.
@@ -11,8 +14,12 @@ const LOG_EVERY_TICKS: u64 = 10_000;
 /// Interval at which a node with a damaged file asks to be taken out.
 const REPORT_EVERY_TICKS: u64 = 2000;
 
+/// What is said of a disk that hangs.
+const HANGS: &str = "a write of the log has not ended for seconds: check the disk";
+
 #[derive(Default)]
 pub(super) struct Troubles {
+    complaints: Complaints,
     log_after: Ticks,
     left_out: u64,
     /// The first damage that a read has met, and when it is reported again.
@@ -27,6 +34,9 @@ pub(super) struct Troubles {
 impl Troubles {
     /// Logs a trouble, unless one was logged just now.
     pub(super) fn log(&mut self, what: &str, now: Ticks) {
+        if what != Output::DROPPED {
+            self.complaints.add_retried(what, now);
+        }
         if now < self.log_after {
             self.left_out += 1;
             return;
@@ -34,6 +44,13 @@ impl Troubles {
         self.log_after = now.after(LOG_EVERY_TICKS);
         let left_out = std::mem::take(&mut self.left_out);
         tracing::warn!(event = "disk_trouble", what, left_out, "it is tried again");
+    }
+
+    /// Has other nodes lead for a while.
+    pub(super) fn add_unfit(&mut self, what: String, now: Ticks) {
+        if self.complaints.add_unfit(what.clone(), now) {
+            tracing::warn!(event = "unfit", what, "other nodes lead for a while, if they can");
+        }
     }
 
     pub(super) fn add_damage(&mut self, what: String, now: Ticks) {
@@ -52,8 +69,6 @@ impl Driver {
     /// Returns what is wrong with the disk, if something is.
     pub(super) fn disk_problem(&self) -> Option<String> {
         let damage = self.troubles.damage.as_ref().map(|(what, _)| what);
-        // The replicas' own thread may have written the tables since.
-        let unflushed = self.troubles.unflushed.as_ref().filter(|_| self.node.wants_flush());
         let heals = |what: &String| {
             // The error's own advice is for a database without other copies.
             let what = what.rsplit_once("; ").map_or(&**what, |(what, _)| what);
@@ -61,8 +76,21 @@ impl Driver {
         };
         // Not if all disks are so slow: no node would be ready.
         let is_stalled = self.troubles.slow_ms.is_some() && self.troubles.pace.hangs;
-        let stalled = || "a write of the log has not ended for seconds: check the disk".into();
-        damage.map(heals).or(unflushed.cloned()).or_else(|| is_stalled.then(stalled))
+        damage.map(heals).or(self.unflushed().or(is_stalled.then_some(HANGS)).map(String::from))
+    }
+
+    fn unflushed(&self) -> Option<&str> {
+        // The replicas' own thread may have written the tables since.
+        self.troubles.unflushed.as_deref().filter(|_| self.node.wants_flush())
+    }
+
+    /// Returns what the others are told, beside that the disk is full, slow or damaged.
+    fn complaint(&self, now: Ticks) -> Option<Complaint> {
+        let Troubles { complaints, pace, slow_ms, .. } = &self.troubles;
+        let hangs = (pace.hangs && slow_ms.is_none()).then_some(HANGS);
+        let what = self.unflushed().or(hangs).or(complaints.stuck(now));
+        let what = what.filter(|_| !self.node.engine().is_short_of_space());
+        complaints.unfit(now).or(what.map(|what| Complaint { what: what.into(), is_unfit: false }))
     }
 
     /// Tells the others how long the disk takes, and logs when it has become the slow one.
@@ -70,6 +98,7 @@ impl Driver {
         let write_ms = self.troubles.pace.look(self.node.engine().is_overfull(), now);
         let mut placement = self.shared.placement();
         placement.set_write_ms(write_ms);
+        placement.set_complaint(self.complaint(now));
         let slow_ms = placement.slow_disk_ms(self.shared.node);
         if std::mem::replace(&mut self.troubles.slow_ms, slow_ms).is_none() && slow_ms.is_some() {
             tracing::warn!(event = "disk_slow", write_ms, "other nodes lead until it is quicker");

@@ -15,7 +15,7 @@ use super::disks::STALLED_MS;
 use super::{Placement, SILENT_MS, sorted};
 use crate::addresses::{Addresses, NodeId};
 use crate::explain::names;
-use crate::facts::Facts;
+use crate::facts::{Complaint, Facts};
 use crate::leaders::Handicap;
 use crate::plan::{BUSY, Candidate, Room};
 use crate::usage::{ShardUsage, Usage};
@@ -121,7 +121,10 @@ impl Placement {
 
     /// Returns true if a node can lead, but much worse than most.
     pub(crate) fn is_slow(&self, node: NodeId) -> bool {
-        self.slow_disk_ms(node).is_some() || self.is_unsteady(node) || self.is_at_broken_link(node)
+        self.slow_disk_ms(node).is_some()
+            || self.is_unsteady(node)
+            || self.is_at_broken_link(node)
+            || self.complaint_of(node).is_some_and(|it| it.is_unfit)
     }
 
     /// Returns true if a node is not even better than no leader.
@@ -170,6 +173,18 @@ impl Placement {
     /// Returns true if a node has said that last.
     pub fn is_full(&self, node: NodeId) -> bool {
         self.facts_of(node).is_some_and(|facts| facts.is_full)
+    }
+
+    /// Sets what keeps failing at this node.
+    pub fn set_complaint(&mut self, complaint: Option<Complaint>) {
+        let is_unfit = |it: &Option<Complaint>| it.as_ref().is_some_and(|it| it.is_unfit);
+        self.is_new |= is_unfit(&self.facts.complaint) != is_unfit(&complaint);
+        self.facts.complaint = complaint;
+    }
+
+    /// Returns what a node has said of that last.
+    pub fn complaint_of(&self, node: NodeId) -> Option<&Complaint> {
+        self.facts_of(node)?.complaint.as_ref()
     }
 
     /// Records that this node has a damaged file. Its copies stay, and so does its vote.

@@ -1,6 +1,6 @@
 //! What `holm cluster` shows: the nodes, how many can be lost, and what to do.
 
-use node::{MemberStatus, NodeId, Status as NodeStatus, UNKNOWN_SHARD, Weakest, names};
+use node::{Complaint, MemberStatus, NodeId, Status as NodeStatus, UNKNOWN_SHARD, Weakest, names};
 use protocol::v1;
 
 /// Describes a standalone server as a cluster of one.
@@ -47,14 +47,9 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         can_lose = former;
     }
     let full = status.members.iter().filter(|it| it.is_full && is_there(it)).map(|it| it.node);
-    advice.extend(full.clone().map(|node| {
-        format!(
-            "the disk of node {node} is full, so it cannot stand in for another: give it space, \
-             delete rows, or replace it"
-        )
-    }));
     // With a disk that hangs, a node gives a new leader no answer.
     let linked = status.members.iter().filter(|it| it.failure.is_none());
+    advice.extend(linked.clone().flat_map(|it| say_failures(it, is_there(it))));
     advice.extend(linked.clone().filter_map(say_slow_disk));
     let unsteady = status.members.iter().filter(|it| it.is_unsteady);
     advice.extend(unsteady.map(|it| format!("node {} {UNSTEADY}", it.node)));
@@ -112,6 +107,29 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
         advice,
         version: status.version,
     }
+}
+
+/// Says that a node has no room, and what else keeps failing there.
+fn say_failures(member: &MemberStatus, is_there: bool) -> Vec<String> {
+    let (node, is_full) = (member.node, member.is_full && is_there);
+    let complaint = match &member.complaint {
+        // Its memory is full, because it cannot write tables.
+        Some(Complaint { what, is_unfit: false }) if is_full => {
+            let said = format!("node {node} takes no more data, so it cannot stand in for another");
+            return vec![format!("{said}: {what}")];
+        }
+        Some(Complaint { what, is_unfit: true }) => Some(format!(
+            "node {node} has failed lately, so others lead its shards if they can: {what}"
+        )),
+        other => other.as_ref().map(|it| format!("node {node} keeps trying: {}", it.what)),
+    };
+    let full = is_full.then(|| {
+        format!(
+            "the disk of node {node} is full, so it cannot stand in for another: give it space, \
+             delete rows, or replace it"
+        )
+    });
+    full.into_iter().chain(complaint).collect()
 }
 
 fn say_slow_disk(member: &MemberStatus) -> Option<String> {
@@ -288,6 +306,7 @@ mod tests {
             is_drained: false,
             is_full: *silent_ms == FULL,
             slow_disk_ms: None,
+            complaint: None,
             is_unsteady: false,
             zone: String::new(),
             behind: 0,
@@ -385,6 +404,19 @@ mod tests {
             let described = describe(&status);
             assert_eq!((described.can_lose, described.advice.len()), (can_lose, 1));
             assert!(described.advice[0].contains(said), "{:?}", described.advice);
+        }
+    }
+
+    /// The cluster was called well, or its disks full.
+    #[test]
+    fn what_keeps_failing_at_a_node_is_said() {
+        for (silent_ms, is_unfit, said) in
+            [(0, false, "keeps trying"), (0, true, "others lead"), (FULL, false, "no more data")]
+        {
+            let mut status = status(&[0, 0, silent_ms], &[true; 3]);
+            status.members[2].complaint = Some(Complaint { what: "no right".into(), is_unfit });
+            let [advice] = &describe(&status).advice[..] else { panic!("{said}") };
+            assert!(advice.contains(said) && advice.ends_with(": no right"), "{advice}");
         }
     }
 

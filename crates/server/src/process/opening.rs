@@ -89,6 +89,7 @@ impl Opening {
              lead: check its disk"
         );
         if is_hopeless {
+            node.report_unfit(format!("it cannot open the database: {error}"));
             let node = node.clone();
             tokio::task::spawn_blocking(move || hand_over(&node));
         }

@@ -189,6 +189,7 @@ impl Replica {
                 return self.lead_frozen(last);
             }
             self.begin_to_lead(last);
+            self.note_room();
             for (id, request) in std::mem::take(&mut self.queue) {
                 self.for_leader(id, request, out);
             }
