@@ -74,7 +74,7 @@ pub(super) struct Segment {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HeaderState {
     /// The segment holds the stream from `base` on; its file was created with `file_bytes` bytes.
-    /// If it was begun early, those before it may not be durable. If it is cached, it may have holes.
+    /// If it was begun early, those before it may not be durable. A cached one may have holes.
     Used { base: Lsn, file_bytes: u64, is_early: bool, is_cached: bool },
     /// The segment was prepared and never used.
     Unused,
