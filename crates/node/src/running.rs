@@ -428,6 +428,15 @@ impl Node {
         if wanted.is_some() && heir.is_full && !self.shared.placement().is_full(status.node) {
             return refused(format!("the disk of node {node} is full: give it space first"));
         }
+        let failure_of = |node| self.shared.placement().failure_of(node).map(String::from);
+        if wanted.is_some()
+            && failure_of(status.node).is_none()
+            && let Some(what) = failure_of(node)
+        {
+            return refused(format!(
+                "node {node} has failed lately ({what}): mend that, then wait or restart it"
+            ));
+        }
         match self.ask(Request::Transfer(ReplicaId(node.0)), HAND_OVER_TIME) {
             Some(Response::Done) => {}
             Some(Response::Refused(why)) => return refused(format!("node {node}: {why}")),

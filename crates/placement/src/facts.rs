@@ -69,6 +69,8 @@ pub(crate) struct Facts {
     pub(crate) links: Option<LinkFacts>,
     /// The shards that an operator has just released.
     pub(crate) released: BTreeSet<u64>,
+    /// Its program has the field below.
+    pub(crate) knows_complaints: bool,
     pub(crate) complaint: Option<Complaint>,
 }
 
@@ -146,9 +148,11 @@ impl Facts {
                 begun.flatten().for_each(|number| put_varint(&mut out, number));
                 put_varint(&mut out, self.released.len() as u64);
                 self.released.iter().for_each(|group| put_varint(&mut out, *group));
-                let complaint = self.complaint.as_ref();
-                put_bytes(&mut out, complaint.map_or("", |it| &it.what).as_bytes());
-                out.push(complaint.is_some_and(|it| it.is_unfit).into());
+                if self.knows_complaints {
+                    let complaint = self.complaint.as_ref();
+                    put_bytes(&mut out, complaint.map_or("", |it| &it.what).as_bytes());
+                    out.push(complaint.is_some_and(|it| it.is_unfit).into());
+                }
             }
         }
         Bytes::from(out)
@@ -206,6 +210,7 @@ impl Facts {
         let what = String::from_utf8_lossy(reader.bytes()?).into_owned();
         let complaint = Complaint { what, is_unfit: reader.u8()? == 1 };
         self.complaint = Some(complaint).filter(|it| !it.what.is_empty());
+        self.knows_complaints = true;
         Ok(())
     }
 }
@@ -269,6 +274,7 @@ mod tests {
         let mut whole = Facts { links, released: [3, 900].into(), ..facts };
         whole.plans.entry(900).and_modify(|plan| plan.newest = Some(ReplicaId(3 << 32 | 2)));
         assert_eq!(Facts::decode(&[&whole.encode()[..], b"more"].concat()), Some(whole.clone()));
+        whole.knows_complaints = true;
         whole.complaint = Some(Complaint { what: "cannot read".into(), is_unfit: true });
         assert_eq!(Facts::decode(&whole.encode()), Some(whole));
     }

@@ -103,6 +103,8 @@ pub struct Placement {
     steps_back_until: Option<Ticks>,
     /// The number of checks that have found this node full while its volume had room.
     wrong_rooms: u8,
+    /// This node is full only because it cannot write tables.
+    has_full_memory: bool,
     is_new: bool,
 }
 
@@ -117,6 +119,7 @@ impl Placement {
                 zone: zone.to_string(),
                 copies: copies as u8,
                 judges_links: true,
+                knows_complaints: true,
                 ..Facts::default()
             },
             held_until: BTreeMap::new(),
@@ -141,6 +144,7 @@ impl Placement {
             is_closed: false,
             steps_back_until: None,
             wrong_rooms: 0,
+            has_full_memory: false,
             is_new: false,
         }
     }

@@ -233,6 +233,7 @@ impl Placer {
         self.due_at = now.after(placement.ticks(pause_ms));
         (self.was_full, self.is_other_newly_full) = (is_full(node), false);
         placement.set_full(self.was_full);
+        placement.set_memory_full(self.was_full && !node.engine().is_short_of_space());
         let full = placement.layout().nodes.keys().filter(|it| placement.is_full(**it));
         node.set_full_nodes(&Vec::from_iter(full.map(|it| ReplicaId(it.0))));
         // Where each node has each shard, those without a vote stand by.
@@ -412,5 +413,41 @@ impl Placer {
             let send = |bytes: &Bytes| Action::Send { to: NodeId(other.0), bytes: bytes.clone() };
             out.extend(shards.iter().chain([&facts]).map(send));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use cluster::ReplicaOptions;
+    use env::SimDisk;
+
+    use super::*;
+
+    /// The news waited for the regular work, at both nodes.
+    #[test]
+    fn a_node_that_has_become_full_is_urgent_once() {
+        let (disk, now) = (SimDisk::new(), Ticks(0));
+        let options = ReplicaOptions::small(ReplicaId(1), &[1, 2], 1);
+        let mut placer = Placer::new(&options.raft);
+        let mut node = Node::open(Arc::new(disk.clone()), "node".as_ref(), options, now).unwrap();
+        let [mut own, mut other] = [1, 2].map(|id| Placement::new(NodeId(id), "", 3, 1));
+        let (config, addresses) = (Config::new(&[1, 2], &[]), Addresses::default());
+        let mut urgent_times = |node: &mut Node, heard: &[u8]| {
+            let mut times = 0;
+            for _ in 0..3 {
+                placer.hear(&mut own, NodeId(2), heard, now);
+                times += usize::from(placer.is_urgent(node, now) && placer.is_due(now));
+                placer.place(node, &mut own, (&config, &addresses), now, &mut Vec::new());
+            }
+            times
+        };
+        assert_eq!(urgent_times(&mut node, &other.encode()), 0);
+        other.set_full(true);
+        assert_eq!(urgent_times(&mut node, &other.encode()), 1);
+        disk.set_capacity_bytes(0);
+        assert!(!node.engine().has_log_room(1, 64 << 20));
+        assert_eq!(urgent_times(&mut node, &other.encode()), 1);
     }
 }

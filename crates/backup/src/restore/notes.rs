@@ -129,8 +129,7 @@ pub(super) async fn release(db: &Database, claims: &[&Claim]) -> Result<()> {
 }
 
 /// Stops the restore that is writing into a keyspace, if there is one. It would not notice that its
-/// rows are deleted, and report success. The note stays, as that of a restore that was interrupted,
-/// unless it is too long for a full disk.
+/// rows are deleted, and report success. The note stays, as that of a restore that was interrupted.
 ///
 /// # Errors
 /// Those of the database, but none if the user has no right to the notes.
@@ -138,7 +137,7 @@ pub async fn stop_restore(db: &Database, keyspace: &str) -> holm_client::Result<
     let stopped = async {
         let Some(notes) = db.find_keyspace(NOTES).await? else { return Ok(()) };
         let mut stopped = Ok(());
-        for way in [Stop::Rewrite, Stop::RewriteBesideDelete, Stop::Delete] {
+        for way in [Stop::Rewrite, Stop::RewriteBesideDelete, Stop::EmptyBesideDelete] {
             stopped = db.transact(async |txn| stop(txn, &notes, keyspace, way).await).await;
             if !stopped.as_ref().is_err_and(holm_client::Error::is_disk_full) {
                 break;
@@ -158,7 +157,8 @@ enum Stop {
     Rewrite,
     /// A full disk takes a short row in a transaction that also deletes.
     RewriteBesideDelete,
-    Delete,
+    /// The keyspace still counts as restored in part, but the restore cannot go on.
+    EmptyBesideDelete,
 }
 
 async fn stop(
@@ -169,14 +169,12 @@ async fn stop(
 ) -> holm_client::Result<()> {
     let note = decode(txn.get(notes, keyspace).await?.as_ref());
     let Some(note) = note.filter(|note| !note.run.is_empty()) else { return Ok(()) };
-    match way {
-        Stop::Rewrite => {}
+    if way != Stop::Rewrite {
         // No keyspace has this name.
-        Stop::RewriteBesideDelete => txn.delete(notes, [0xff])?,
-        Stop::Delete => return txn.delete(notes, keyspace),
+        txn.delete(notes, [0xff])?;
     }
-    let note = serde_json::to_vec(&Note { run: String::new(), ..note });
-    txn.put(notes, keyspace, note.unwrap_or_default())
+    let note = serde_json::to_vec(&Note { run: String::new(), ..note }).ok();
+    txn.put(notes, keyspace, note.filter(|_| way != Stop::EmptyBesideDelete).unwrap_or_default())
 }
 
 /// Returns the keyspaces into which a restore has begun to write, and has not ended.

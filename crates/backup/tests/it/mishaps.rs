@@ -225,9 +225,10 @@ async fn a_restore_can_be_stopped_on_a_full_disk() {
         }
         assert!(db.put(&notes, "k", "{}").await.unwrap_err().is_disk_full());
         holm_backup::stop_restore(&db, "k").await.unwrap();
-        let left = db.get(&notes, "k").await.unwrap();
-        assert_eq!(left.is_some(), stays);
-        assert!(!String::from_utf8_lossy(&left.unwrap_or_default()).contains("going"));
+        let left = db.get(&notes, "k").await.unwrap().unwrap();
+        assert_eq!(!left.is_empty(), stays);
+        assert!(!String::from_utf8_lossy(&left).contains("going"));
+        assert_eq!(holm_backup::half_restored(&db).await.unwrap(), ["k"]);
     }
 }
 

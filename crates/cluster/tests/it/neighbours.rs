@@ -186,6 +186,25 @@ fn a_full_leader_stays_as_long_as_the_others_are_full_too() {
     assert_eq!(nodes.leader(), (leader + 2) % 3);
 }
 
+/// Deletes were refused for good, although the next leader would have taken them.
+#[test]
+fn a_full_leader_promises_an_heir_also_while_the_third_node_is_away() {
+    let mut nodes = Nodes::open(3, |options| options);
+    let leader = nodes.leader();
+    let (full, heir) = ([nodes.nodes[leader].id()], (leader + 1) % 3);
+    nodes.deaf.push(((leader + 2) % 3, FIRST_GROUP));
+    let put = put(&mut nodes, "a", 1, 10_000);
+    nodes.call(FIRST_GROUP, put);
+    nodes.run(5000);
+    nodes.disks[leader].set_capacity_bytes(nodes.disks[leader].allocated_bytes());
+    nodes.nodes[leader].flush(&mut Vec::new()).unwrap();
+    nodes.nodes.iter_mut().for_each(|node| node.set_full_nodes(&full));
+    assert!(nodes.shard(FIRST_GROUP).log().may_move());
+    nodes.run(5000);
+    assert_eq!(nodes.leader(), heir);
+    assert!(!nodes.shard(FIRST_GROUP).log().may_move(), "its refusals are final");
+}
+
 /// Its commits used up the reserves of the others. The next one waited for ever, and with it reads
 /// and deletes.
 #[test]

@@ -69,6 +69,21 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_cannot_read_is_unfit_and_one_that_only_retries_is_not() {
+        let config = raft::Config::new(&[1, 2, 3], &[]);
+        // Beside an older program the leadership would go round.
+        for (older, unfit) in [(0, [false, true, false]), (3, [false; 3])] {
+            let first = first_of(3, |it| {
+                let complaint = crate::Complaint { what: "fails".into(), is_unfit: it.own.0 == 2 };
+                it.set_complaint((it.own.0 > 1).then_some(complaint));
+                it.facts.knows_complaints = it.own.0 != older;
+                it.look_at_nodes(&config, &Default::default(), Ticks(0));
+            });
+            assert_eq!([1, 2, 3].map(|id| first.is_unfit(NodeId(id))), unfit);
+        }
+    }
+
+    #[test]
     fn a_disk_is_slow_only_beside_most_others() {
         assert_eq!(unfit([0, 1, 500]), [3]);
         assert_eq!(unfit([STALLED_MS, 100, 100]), [1]);

@@ -124,7 +124,15 @@ impl Placement {
         self.slow_disk_ms(node).is_some()
             || self.is_unsteady(node)
             || self.is_at_broken_link(node)
-            || self.complaint_of(node).is_some_and(|it| it.is_unfit)
+            || self.failure_of(node).is_some()
+    }
+
+    /// Returns the failure because of which others lead the shards of a node.
+    pub fn failure_of(&self, node: NodeId) -> Option<&str> {
+        let unfit = self.complaint_of(node).filter(|it| it.is_unfit)?;
+        // An older program would give the shards back, again and again.
+        let do_all_know = self.told().all(|(_, it)| it.knows_complaints || it.usage.is_none());
+        do_all_know.then_some(&unfit.what)
     }
 
     /// Returns true if a node is not even better than no leader.
@@ -170,6 +178,11 @@ impl Placement {
         self.is_new |= std::mem::replace(&mut self.facts.is_full, is_full) != is_full;
     }
 
+    /// Sets whether only its memory is full, which says nothing about its volume.
+    pub(crate) fn set_memory_full(&mut self, is_full: bool) {
+        self.has_full_memory = is_full;
+    }
+
     /// Returns true if a node has said that last.
     pub fn is_full(&self, node: NodeId) -> bool {
         self.facts_of(node).is_some_and(|facts| facts.is_full)
@@ -194,7 +207,7 @@ impl Placement {
 
     /// Sets whether the disk of this node has room for more data, as its volume says.
     pub fn set_room(&mut self, room: Room) {
-        let is_wrong = self.facts.is_full && room == Room::Enough;
+        let is_wrong = self.facts.is_full && !self.has_full_memory && room == Room::Enough;
         self.wrong_rooms = self.wrong_rooms.saturating_add(is_wrong.into());
         let has_quota = self.wrong_rooms >= WRONG_ROOMS_MAX;
         self.facts.room = if has_quota { room.max(Room::Scarce) } else { room };
@@ -368,6 +381,18 @@ mod tests {
             (placement.cannot_lead(NodeId(1)), placement.take_news())
         });
         assert_eq!(seen, [(true, true), (true, false), (false, true)]);
+    }
+
+    /// It got no copies until its next start.
+    #[test]
+    fn full_memory_is_not_taken_for_a_quota() {
+        for (has_full_memory, room) in [(true, Room::Enough), (false, Room::Scarce)] {
+            let mut placement = Placement::new(NodeId(1), "", 3, 1);
+            placement.set_full(true);
+            placement.set_memory_full(has_full_memory);
+            (0..WRONG_ROOMS_MAX).for_each(|_| placement.set_room(Room::Enough));
+            assert_eq!(placement.facts.room, room);
+        }
     }
 
     /// An empty node was said to be free to stop, and got a vote a moment later.

@@ -121,7 +121,10 @@ fn say_failures(member: &MemberStatus, is_there: bool) -> Vec<String> {
         Some(Complaint { what, is_unfit: true }) => Some(format!(
             "node {node} has failed lately, so others lead its shards if they can: {what}"
         )),
-        other => other.as_ref().map(|it| format!("node {node} keeps trying: {}", it.what)),
+        Some(Complaint { what, .. }) => {
+            Some(format!("node {node} has had to try again lately: {what}"))
+        }
+        None => None,
     };
     let full = is_full.then(|| {
         format!(
@@ -411,7 +414,7 @@ mod tests {
     #[test]
     fn what_keeps_failing_at_a_node_is_said() {
         for (silent_ms, is_unfit, said) in
-            [(0, false, "keeps trying"), (0, true, "others lead"), (FULL, false, "no more data")]
+            [(0, false, "try again"), (0, true, "others lead"), (FULL, false, "no more data")]
         {
             let mut status = status(&[0, 0, silent_ms], &[true; 3]);
             status.members[2].complaint = Some(Complaint { what: "no right".into(), is_unfit });

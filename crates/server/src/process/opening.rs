@@ -188,6 +188,28 @@ mod tests {
         assert!(same.unwrap().is_some());
     }
 
+    /// `holm cluster` called a cluster well in which no node served.
+    #[tokio::test(start_paused = true)]
+    async fn all_nodes_are_told_why_it_does_not_open_or_cannot_read() {
+        let ((node, shard), mut opening) = (leader(), Opening::default());
+        let until_told = |why: &str| loop {
+            let complaint = node.status().members.pop().and_then(|it| it.complaint);
+            if complaint.is_some_and(|it| it.is_unfit && it.what.ends_with(why)) {
+                break;
+            }
+            std::thread::yield_now();
+        };
+        for _ in 0..ATTEMPTS {
+            let fails = |_| Err(holm::Error::Invalid("no thread".into()));
+            assert!(opening.open(&node, &shard, fails).await.unwrap().is_none());
+            opening.wait().await;
+        }
+        until_told("no thread");
+        let (path, source) = ("db/tables/1.table".into(), io::Error::other("no answer"));
+        node.look_for_damage(&holm::StorageError::Io { path, action: "read", source });
+        until_told("cannot read: no answer");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn attempts_have_pauses_and_another_node_leads_after_some() {
         let (mut opening, start) = (Opening::default(), Instant::now());
