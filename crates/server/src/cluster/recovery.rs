@@ -41,6 +41,9 @@ const UNLINK_TIME: Duration = Duration::from_millis(500);
 /// Pause between two looks whether the shards have leaders.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// What a plan says beside a node at whose address a program is.
+const MAY_LIVE: &str = "If that is the node, DO NOT APPLY this plan";
+
 pub(super) struct Recovery {
     pub(super) node: Arc<Node>,
     pub(super) certs: Option<Arc<NodeCerts>>,
@@ -63,15 +66,9 @@ impl Recovery {
     }
 
     async fn look(&self) -> Result<Plan, Status> {
-        // No reason to refuse: another program may have got the address of a lost node.
-        let describe = |(node, address): (NodeId, String)| match self.node.sign_of_life(node) {
-            Some(what) => (node.0, format!("{what}. If that is the node, DO NOT APPLY this plan")),
-            None => (node.0, address),
-        };
-        let known: BTreeMap<_, _> = self.node.addresses().into_iter().map(describe).collect();
-        let given_up = self.node.given_up_for_good();
+        let (known, given_up) = (self.node.addresses(), self.node.given_up_for_good());
         let nodes: Vec<_> =
-            known.keys().copied().map(NodeId).filter(|it| !given_up.contains(it)).collect();
+            known.iter().map(|(node, _)| *node).filter(|it| !given_up.contains(it)).collect();
         let mut survivors = Vec::new();
         for (node, survey) in self.ask_all(&nodes, &self.request()).await {
             match survey {
@@ -91,6 +88,13 @@ impl Recovery {
                 Err(Absence::Away(_)) => {}
             }
         }
+        // No reason to refuse: another program may have got the address of a lost node. After the
+        // calls, because a program that hangs is only noticed after seconds.
+        let describe = |(node, address): (NodeId, String)| match self.node.sign_of_life(node) {
+            Some(what) => (node.0, format!("{what}. {MAY_LIVE}")),
+            None => (node.0, address),
+        };
+        let known: BTreeMap<_, _> = known.into_iter().map(describe).collect();
         let plan = Plan::new(self.node.database(), self.node.wall_ms(), &known, survivors);
         // Among the survivors, if two parts of the cluster have given each other up.
         let own = plan.lost.keys().copied().filter(|it| it.0 == self.node.id().0);
@@ -134,6 +138,12 @@ impl Recovery {
         let back = self.ask_all(&lost, &self.request()).await;
         if let Some((node, _)) = back.iter().find(|(_, survey)| is_there(survey)) {
             return Err(again(format!("node {node} is back, and may have more")));
+        }
+        let unwarned = plan.lost.iter().filter(|(_, said)| !said.contains(MAY_LIVE));
+        let mut unwarned = unwarned.map(|(node, _)| NodeId(node.0)).filter(|it| lost.contains(it));
+        if let Some((node, what)) = unwarned.find_map(|it| Some((it, self.node.sign_of_life(it)?)))
+        {
+            return Err(again(format!("node {node} may be back: {what}")));
         }
         let is_new = surveys.iter().any(|survey| survey.accepted != plan.id());
         if is_new && plan.loses_more(surveys) {
