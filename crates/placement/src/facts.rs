@@ -13,8 +13,8 @@
 //!   | begun orders: count | group | its newest replica then | … | released: count | group | …
 //!   | complaint: a text, empty for none | is unfit
 //!   plan   | group | reason | voters: count | node | … | next voters: count | node | …
-//!   usage  left out until the node has measured, as is what follows: crate::usage;
-//!          all zero if it is full before that, or has a complaint
+//!   usage  crate::usage; left out with what follows until the node has its settings, and then
+//!          all zero until it has measured
 //!   flags  a byte each, 1 or 0; nothing means 0
 //!   copies a byte: how many of each shard the node asks for
 //!   settings  a text with a line for each: its name, a space, its value
@@ -125,8 +125,7 @@ impl Facts {
             put_nodes(&mut out, was);
             put_nodes(&mut out, nodes);
         }
-        let cannot_wait = (self.is_full || self.complaint.is_some()).then(Usage::default);
-        if let Some(usage) = self.usage.as_ref().or(cannot_wait.as_ref()) {
+        if let Some(usage) = &self.usage {
             usage.encode(&mut out);
             out.extend([self.is_damaged.into(), self.hands_over.into(), self.copies]);
             put_bytes(&mut out, self.settings.as_bytes());
@@ -228,13 +227,6 @@ fn read_nodes(reader: &mut Reader<'_>) -> Result<Vec<NodeId>, Truncated> {
 mod tests {
     use super::*;
     use crate::usage::ShardUsage;
-
-    /// In its first seconds, the leader used up its reserve.
-    #[test]
-    fn a_node_says_that_it_is_full_before_it_has_measured() {
-        let full = Facts { is_full: true, ..Facts::default() };
-        assert!(Facts::decode(&full.encode()).unwrap().is_full);
-    }
 
     #[test]
     fn announcements_survive_the_way_and_no_cut_does() {

@@ -433,6 +433,7 @@ mod tests {
         let mut placer = Placer::new(&options.raft);
         let mut node = Node::open(Arc::new(disk.clone()), "node".as_ref(), options, now).unwrap();
         let [mut own, mut other] = [1, 2].map(|id| Placement::new(NodeId(id), "", 3, 1));
+        other.set_settings(&[]);
         let (config, addresses) = (Config::new(&[1, 2], &[]), Addresses::default());
         let mut urgent_times = |node: &mut Node, heard: &[u8]| {
             let mut times = 0;

@@ -73,6 +73,9 @@ impl Placement {
     pub fn set_settings(&mut self, settings: &[(&str, String)]) {
         let lines = settings.iter().map(|(name, value)| [name, " ", value, "\n"].concat());
         self.facts.settings = lines.collect();
+        // They are announced behind it, as is that the node is full or stops.
+        self.facts.usage.get_or_insert_default();
+        self.is_new = true;
     }
 
     /// Says in which settings the nodes differ, one sentence for each.
@@ -381,6 +384,17 @@ mod tests {
             (placement.cannot_lead(NodeId(1)), placement.take_news())
         });
         assert_eq!(seen, [(true, true), (true, false), (false, true)]);
+    }
+
+    /// For five seconds the others used up its reserve, and gave it shards while it stopped.
+    #[test]
+    fn a_node_tells_of_itself_before_it_has_measured() {
+        let mut placement = Placement::new(NodeId(1), "", 5, 1);
+        placement.set_settings(&[]);
+        placement.set_full(true);
+        placement.set_stopping();
+        let told = Facts::decode(&placement.encode()).unwrap();
+        assert_eq!((told.is_full, told.hands_over, told.copies), (true, true, 5));
     }
 
     /// It got no copies until its next start.
