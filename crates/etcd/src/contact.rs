@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Status};
 
 use crate::feed::Feed;
@@ -36,8 +36,8 @@ const READ_EVERY: Duration = Duration::from_millis(500);
 /// waits as long.
 const LOST_AFTER: Duration = Duration::from_secs(4);
 
-/// A read that takes so long has waited, as for a leader that went silent, and so have renewals.
-const SLOW_AFTER: Duration = Duration::from_millis(500);
+/// A call that takes so long has waited, as for a leader that went silent, and so have renewals.
+pub(crate) const SLOW_AFTER: Duration = Duration::from_millis(500);
 
 /// What a successful read has shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub(crate) struct Period {
     pub(crate) since: Instant,
     /// The start of the last successful read.
     pub(crate) until: Instant,
-    /// The time of all slow reads so far, also in earlier periods.
+    /// The time of all slow or late reads so far, also in earlier periods.
     pub(crate) stalled: Duration,
 }
 
@@ -104,14 +104,15 @@ impl Contact {
             let deadline = Instant::now() + LOST_AFTER;
             let mut success = std::pin::pin!(async {
                 loop {
-                    sleep(READ_EVERY).await;
+                    let due = Instant::now() + READ_EVERY;
+                    sleep_until(due).await;
                     let start = Instant::now();
                     if let Some(renewals) = read().await {
-                        return (start, renewals);
+                        return (start, due, renewals);
                     }
                 }
             });
-            let (until, renewals) = tokio::select! {
+            let (until, due, renewals) = tokio::select! {
                 found = &mut success => found,
                 () = sleep_until(deadline) => {
                     self.is_lost.send_replace(true);
@@ -122,7 +123,7 @@ impl Contact {
             };
             // Also true after the process was frozen.
             let is_late = Instant::now() >= deadline;
-            stalled += Some(until.elapsed()).filter(|took| *took >= SLOW_AFTER).unwrap_or_default();
+            stalled += Some(due.elapsed()).filter(|took| *took >= SLOW_AFTER).unwrap_or_default();
             if is_late || [before, renewals].contains(&Renewals::NotHere) {
                 since = Instant::now();
             }

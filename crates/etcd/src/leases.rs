@@ -10,6 +10,9 @@
 //! time count in which a read has waited for a leader. In several shards, contact says nothing of
 //! those with the rows of a lease, so they are read before its end is asked for.
 //!
+//! Reads go on while disks hang, and the renewals that wait may do so at another server. So in a
+//! cluster, leases end only after a commit beside them has been quick.
+//!
 //! Full disks refuse renewals, and take the ends of leases. The server that was refused deletes the
 //! row of [`NO_LEASE`], upon which each lease has its whole time again at all servers.
 
@@ -22,7 +25,7 @@ use holm_client::{Result, Watch, WatchFrom};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::contact::{Contact, Period};
+use crate::contact::{Contact, Period, SLOW_AFTER};
 use crate::feed::is_over;
 use crate::line::HasShards;
 use crate::login::Caller;
@@ -63,6 +66,10 @@ struct Known {
     until: Instant,
     /// Its rows could not be read when its time was over.
     was_away: bool,
+    /// Nothing could be written then.
+    was_stalled: bool,
+    /// It has got its time again. Otherwise no lease would end on disks that are always slow.
+    was_spared: bool,
 }
 
 /// Reads from the shards that the renewal of a lease needs, and from that of its first key.
@@ -131,7 +138,8 @@ impl Leases {
         match lease {
             Some(lease) => {
                 let until = Instant::now() + time_of(lease);
-                known.insert(id, Known { lease, until, was_away: false });
+                let (was_away, was_stalled, was_spared) = Default::default();
+                known.insert(id, Known { lease, until, was_away, was_stalled, was_spared });
             }
             None if id == NO_LEASE => {
                 let now = Instant::now();
@@ -214,7 +222,10 @@ impl Leases {
         while period.changed().await.is_ok() {
             let newest = *period.borrow_and_update();
             let follows = writer.relay.as_ref().is_some_and(Relay::leads_elsewhere);
-            let due = self.due(newest, if follows { self.patience() } else { Duration::ZERO });
+            let mut due = self.due(newest, if follows { self.patience() } else { Duration::ZERO });
+            if let Some(&(id, _)) = due.first().filter(|_| (store.is_shared)()) {
+                self.spare_stalled(&mut due, store.write_beside(id)).await;
+            }
             let (mut due, mut together) = (due.into_iter(), TOGETHER_MIN);
             while due.len() > 0 {
                 let began = Instant::now();
@@ -228,6 +239,27 @@ impl Leases {
                 *self.ended_late() = None;
             }
         }
+    }
+
+    /// Takes those leases out of `due` whose renewals may wait, as a `write` shows. They have their
+    /// whole time again once one succeeds.
+    async fn spare_stalled(
+        &self,
+        due: &mut Vec<(i64, Lease)>,
+        write: impl Future<Output = Result<()>>,
+    ) {
+        let began = Instant::now();
+        let is_written = matches!(tokio::time::timeout(READ_TIME, write).await, Ok(Ok(())));
+        let (is_slow, mut all) = (began.elapsed() >= SLOW_AFTER, self.lock());
+        due.retain(|(id, lease)| {
+            let Some(known) = all.get_mut(id).filter(|it| it.lease == *lease) else { return false };
+            let was_stalled = std::mem::replace(&mut known.was_stalled, !is_written);
+            let is_spared = is_written && (was_stalled || is_slow && !known.was_spared);
+            if is_spared {
+                (known.until, known.was_spared) = (Instant::now() + time_of(known.lease), true);
+            }
+            is_written && !is_spared
+        });
     }
 
     /// Returns true if a lease that is due could have been renewed, by a `read` of its rows. If
@@ -266,6 +298,8 @@ impl Leases {
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
+
+    use futures_util::FutureExt;
 
     use super::*;
     use crate::contact::Renewals;
@@ -306,6 +340,37 @@ mod tests {
         assert_eq!(leases.left(1, lease), Some(3));
         leases.set(NO_LEASE, None);
         assert_eq!(leases.left(1, lease), Some(10));
+    }
+
+    /// The leader ended them once the disks were back, before the renewals of other servers.
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_has_its_whole_time_again_if_a_write_has_waited() {
+        // The milliseconds of each write, and the seconds that the lease has then if it stays.
+        let cases: [&[(u64, Option<i64>)]; 3] = [
+            &[(10, None)],
+            &[(9000, Some(0)), (9000, Some(0)), (10, Some(10)), (10, None)],
+            &[(700, Some(10)), (700, None)],
+        ];
+        for writes in cases {
+            let (leases, lease) = (Leases::default(), Lease::new(10));
+            leases.set(1, Some(lease));
+            for (ms, left) in writes {
+                tokio::time::sleep(Duration::from_secs(10)).await;
+                let (mut due, write) = (vec![(1, lease)], Duration::from_millis(*ms));
+                leases.spare_stalled(&mut due, tokio::time::sleep(write).map(Ok)).await;
+                assert_eq!(leases.left(1, lease).filter(|_| due.is_empty()), *left, "{writes:?}");
+            }
+        }
+    }
+
+    /// It counted only if it fell into a read.
+    #[tokio::test(start_paused = true)]
+    async fn the_time_does_not_count_in_which_the_process_was_suspended() {
+        let mut period = Contact::start(|| std::future::ready(Some(Renewals::Here))).period();
+        period.changed().await.unwrap();
+        tokio::time::advance(Duration::from_secs(3)).await;
+        period.changed().await.unwrap();
+        assert_eq!(period.borrow().stalled, Duration::from_millis(2500));
     }
 
     #[tokio::test(start_paused = true)]

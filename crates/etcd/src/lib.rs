@@ -118,7 +118,7 @@ pub(crate) mod proto {
 pub const VERSION: &str = "3.5.30";
 
 /// How a node presents itself.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// A number that no other node has, such as its id in the cluster.
     pub id: u64,
@@ -138,6 +138,8 @@ pub struct Server {
     /// Returns its own number in the cluster; 0 while it is in none. `admin` would tell that of the
     /// leader.
     pub node: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Returns its entry in the list of members. A cluster gives it a number, and an address.
+    pub member: Arc<dyn Fn() -> Member + Send + Sync>,
     /// Returns the term of the cluster as it knows it; 0 while it is in none. Clients leave a node
     /// whose term is behind.
     pub term: Arc<dyn Fn() -> u64 + Send + Sync>,

@@ -151,11 +151,12 @@ impl Api {
         let (mut listed, mut pause) = (is_listed.then_some((member.id, 0)), LOOK_EVERY);
         while let Some(server) = &self.server {
             tokio::time::sleep(pause).await;
-            let now @ (id, _) = ((server.node)(), (server.recovery)());
+            let wanted = (server.member)();
+            let now @ (id, _) = (wanted.id, (server.recovery)());
+            if id != 0 && wanted != member {
+                (member, listed) = (wanted, None);
+            }
             if listed.is_none_or(|listed| id != 0 && now != listed) {
-                if id != 0 && id != member.id {
-                    member = Member { id, name: format!("holm-{id}"), ..member };
-                }
                 if self.store.join(&member).await.is_ok() {
                     self.node.store(member.id, Ordering::Relaxed);
                     listed = Some(now);

@@ -216,6 +216,15 @@ impl Store {
         self.db.delete(&self.leases, typed::encode(&NO_LEASE)).await.map(drop)
     }
 
+    /// Commits nothing of meaning where a lease is renewed, and in the first and the last shard
+    /// with leases: a renewal that waits there holds up the others of its server.
+    pub(crate) async fn write_beside(&self, lease: i64) -> Result<()> {
+        let no_lease = |id: i64| [&typed::encode(&id)[..], b"-"].concat();
+        let keys = [i64::MIN, lease, i64::MAX].map(no_lease);
+        let batch = keys.iter().fold(Batch::new(), |batch, key| batch.delete(&self.leases, key));
+        self.db.execute(batch).await.map(drop)
+    }
+
     /// Returns the keys that end with a lease.
     pub(crate) async fn keys_of(&self, at: &Snapshot, lease: i64) -> Result<Vec<Vec<u8>>> {
         let (mut rows, mut keys) = (at.scan(&self.attached, typed::prefix(&lease)), Vec::new());

@@ -206,6 +206,9 @@ impl Config {
             ("durability", format!("{:?}", self.durability).to_lowercase()),
             ("backup", backup.into()),
         ];
+        if self.etcd.is_some() {
+            all.push(("etcd-keep", show(self.etcd_keep)));
+        }
         if !self.backup.is_empty() {
             all.push(("backup-every", show(self.backup_every)));
             all.push(("backup-keep", show(self.backup_keep)));

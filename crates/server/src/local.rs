@@ -119,6 +119,11 @@ impl LocalCalls {
         self.target.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |it| it.node)
     }
 
+    /// Returns the address at which the other nodes reach this one; none while it is in no cluster.
+    pub fn address(&self) -> Option<String> {
+        self.running_node().map(|node| node.address().to_string())
+    }
+
     /// Returns the last plan of a recovery that this node has accepted; 0 if none.
     pub fn last_recovery(&self) -> u64 {
         self.running_node().map_or(0, |node| node.last_recovery())

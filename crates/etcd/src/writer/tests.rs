@@ -92,6 +92,16 @@ async fn other_servers_learn_of_a_refused_renewal() {
 }
 
 #[tokio::test]
+async fn a_write_beside_a_lease_is_taken_for_no_lease() {
+    let (_directory, store) = open().await;
+    let (_, mut changes) = crate::leases::Leases::open(&store).await.unwrap();
+    store.write_beside(7).await.unwrap();
+    let changes = changes.next_change().await.unwrap().changes;
+    let are_leases = changes.iter().map(|it| typed::decode::<i64>(&it.key).is_ok());
+    assert_eq!(Vec::from_iter(are_leases), [false; 3]);
+}
+
+#[tokio::test]
 async fn a_lease_is_renewed_while_other_requests_wait() {
     let (_directory, store, writer) = start().await;
     writer.ask(Caller::Server, Ask::Grant { id: 7, ttl: 60 }).await.unwrap();

@@ -134,18 +134,15 @@ async fn attempt(
         Some(folder) => Some(Arc::new(NodeCerts::open(folder).map_err(|error| error.to_string())?)),
         None => None,
     };
-    let host = config.advertise.as_deref().and_then(|it| it.rsplit_once(':'));
-    let client = match host {
-        Some((host, _)) => format!("{host}:{}", address.port()),
-        None => own::announced(address, listen).to_string(),
+    let (listed, advertise, has_tls) = (calls.clone(), config.advertise.clone(), certs.is_some());
+    let member_now = move || {
+        let seen = own::seen_at(listen, listed.address().as_deref());
+        let (peer, client) = own::addresses(advertise.as_deref(), seen, address);
+        let (id, peer, client) =
+            (listed.node(), etcd::url(peer, has_tls), etcd::url(client, has_tls));
+        Member { id, name: format!("holm-{id}"), peer, client }
     };
-    let id = calls.node();
-    let member = Member {
-        id,
-        name: format!("holm-{id}"),
-        peer: etcd::url(url.trim_start_matches("holm://"), certs.is_some()),
-        client: etcd::url(client, certs.is_some()),
-    };
+    let member = member_now();
     info!(event = "etcd", address = member.client, "clients of etcd can connect");
     let renewing = certs.clone().map(|certs| {
         tokio::spawn(async move {
@@ -167,6 +164,7 @@ async fn attempt(
         admin: admin.clone(),
         waiters: waiters.clone(),
         node: Arc::new(move || own.node()),
+        member: Arc::new(member_now),
         term: Arc::new(move || elected.term()),
         has_shards: Arc::new(move || shards.has_shards()),
         allows_overwrites: Arc::new(move || upgraded.allows_etcd_overwrites()),

@@ -20,6 +20,24 @@ pub(super) fn url(config: &Config, listen: SocketAddr) -> String {
     format!("holm://{}", config.advertise.as_ref().unwrap_or(&own))
 }
 
+/// Returns where a server listens. If that is everywhere, its cluster knows a better address.
+pub(super) fn seen_at(listen: SocketAddr, in_cluster: Option<&str>) -> SocketAddr {
+    let in_cluster = in_cluster.and_then(|address| address.parse().ok());
+    in_cluster.filter(|_| listen.ip().is_unspecified()).unwrap_or(listen)
+}
+
+/// Returns the addresses at which others reach the server, and a further port of it.
+pub(super) fn addresses(
+    advertise: Option<&str>,
+    listen: SocketAddr,
+    port: SocketAddr,
+) -> (String, String) {
+    match advertise.and_then(|it| Some((it, it.rsplit_once(':')?.0))) {
+        Some((server, host)) => (server.into(), format!("{host}:{}", port.port())),
+        None => (announced(listen, listen).to_string(), announced(port, listen).to_string()),
+    }
+}
+
 /// Returns the address at which others reach a further port of the server.
 pub(super) fn announced(port: SocketAddr, listen: SocketAddr) -> SocketAddr {
     let covers_listen = port.ip().is_unspecified() && port.is_ipv4() == listen.is_ipv4();
@@ -152,6 +170,20 @@ mod tests {
         assert!(warning(7 * 86_400 - 5).contains("ends within 7d:"));
         assert!(warning(3601).contains("ends within 2h:"));
         assert!(warning(0).contains("has ended:"));
+    }
+
+    /// All nodes were listed at 127.0.0.1, and each took the others for its former self.
+    #[test]
+    fn a_node_that_listens_everywhere_is_announced_where_its_cluster_reaches_it() {
+        let [listen, port] = ["0.0.0.0:4656", "0.0.0.0:2379"].map(|it| it.parse().unwrap());
+        for (advertise, in_cluster, host) in [
+            (None, None, "127.0.0.1"),
+            (None, Some("192.0.2.7:4656"), "192.0.2.7"),
+            (Some("db1:4656"), Some("db1:4656"), "db1"),
+        ] {
+            let both = addresses(advertise, seen_at(listen, in_cluster), port);
+            assert_eq!(both, (format!("{host}:4656"), format!("{host}:2379")));
+        }
     }
 
     #[test]
