@@ -65,12 +65,30 @@ impl Listening {
         self.advertised.clone().unwrap_or_else(seen)
     }
 
-    /// Returns the address for other nodes, by the way to the first of them that has one.
-    pub fn address_towards<'a>(&self, mut others: impl Iterator<Item = &'a str>) -> Option<String> {
+    /// Returns the address for other nodes, by the ways to them.
+    pub fn address_towards<'a>(&self, others: impl Iterator<Item = &'a str>) -> Option<String> {
         if self.advertised.is_some() || !self.listen.ip().is_unspecified() {
             return Some(self.address(self.listen.ip()));
         }
-        others.find_map(way_to).map(|(own, _)| self.address(own))
+        self.best(others.flat_map(ways_to).map(|(own, _)| own)).map(|own| self.address(own))
+    }
+
+    /// Returns the first of this machine's addresses at which others can connect. One that only it
+    /// can use comes last: its own name may be among theirs, and often stands for such a one.
+    fn best(&self, own: impl Iterator<Item = IpAddr>) -> Option<IpAddr> {
+        let mut local = None;
+        for own in own.filter(|own| self.listens_on_kind(*own)) {
+            if !own.is_loopback() {
+                return Some(own);
+            }
+            local = local.or(Some(own));
+        }
+        local
+    }
+
+    /// Returns false for an address of IPv6, if this node listens only for IPv4.
+    fn listens_on_kind(&self, own: IpAddr) -> bool {
+        self.listen.is_ipv6() || own.to_canonical().is_ipv4()
     }
 
     /// Fails if this node listens where only its own machine can connect, and one of the others is
@@ -80,7 +98,7 @@ impl Listening {
     /// `Refused`, with what to do.
     pub(crate) fn check<'a>(&self, others: impl Iterator<Item = &'a str>) -> Result<()> {
         for other in others {
-            if let Some((here, there)) = way_to(other)
+            if let Some((here, there)) = ways_to(other).next()
                 && self.is_hidden(here, there)
             {
                 return Err(Error::Refused(self.hidden_from(other)));
@@ -121,13 +139,15 @@ impl Listening {
     }
 }
 
-/// Returns the addresses of this machine and of another node on the way between them.
-fn way_to(other: &str) -> Option<(IpAddr, IpAddr)> {
-    // Nothing is sent: the system chooses the way.
-    let socket = UdpSocket::bind("[::]:0").or_else(|_| UdpSocket::bind("0.0.0.0:0")).ok()?;
-    socket.connect(other).ok()?;
-    let (here, there) = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
-    Some((here.ip().to_canonical(), there.ip().to_canonical()))
+/// Returns the addresses of this machine and of another node, on each way between them.
+fn ways_to(other: &str) -> impl Iterator<Item = (IpAddr, IpAddr)> + use<> {
+    other.to_socket_addrs().into_iter().flatten().filter_map(|other| {
+        // Nothing is sent: the system chooses the way.
+        let socket = UdpSocket::bind(if other.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
+        socket.connect(other).ok()?;
+        let (here, there) = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
+        Some((here.ip().to_canonical(), there.ip().to_canonical()))
+    })
 }
 
 /// Turns the database in a directory, or a new one, into the first node of a cluster.
@@ -281,12 +301,15 @@ fn ask_to_join(
         if is_hidden.get() {
             return None;
         }
+        let other_way = || listening.address_towards(std::iter::once(address));
+        let other_way = (!listening.listens_on_kind(own)).then(other_way).flatten();
+        let address = other_way.unwrap_or_else(|| listening.address(own));
         Some(Frame::Hello(Hello {
             version: VERSION,
             database,
             from: None,
             to: None,
-            place: Place { address: listening.address(own), since_ms: clock.wall_ms() },
+            place: Place { address, since_ms: clock.wall_ms() },
             program: env!("CARGO_PKG_VERSION").to_string(),
         }))
     };
@@ -443,6 +466,20 @@ mod tests {
         assert!(!is_own("0.0.0.0:4656", "10.0.0.1", "10.0.0.1:4657"));
         assert!(is_own("127.0.0.2:4656", "127.0.0.1", "127.0.0.2:4656"));
         assert!(is_own("[::]:4656", "10.0.0.1", "10.0.0.1:4656"));
+    }
+
+    /// All nodes were at 127.0.0.1, by their own names, or at addresses where none listened.
+    #[test]
+    fn the_address_of_a_node_is_one_at_which_other_machines_can_connect() {
+        let best = |listen: &str, own: &[&str]| {
+            let listening = Listening { listen: listen.parse().unwrap(), advertised: None };
+            listening.best(own.iter().map(|ip| ip.parse().unwrap())).map(|ip| ip.to_string())
+        };
+        let all = ["::1", "127.0.0.1", "2001:db8::1", "192.0.2.1"];
+        assert_eq!(best("0.0.0.0:1", &all).unwrap(), "192.0.2.1");
+        assert_eq!(best("[::]:1", &all).unwrap(), "2001:db8::1");
+        assert_eq!(best("0.0.0.0:1", &all[..3]).unwrap(), "127.0.0.1");
+        assert_eq!(best("0.0.0.0:1", &all[..1]), None);
     }
 
     #[test]

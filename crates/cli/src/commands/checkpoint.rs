@@ -20,7 +20,8 @@ use crate::table::{bytes, count};
 #[derive(Debug, clap::Args)]
 #[command(args = super::unused(&["keyspace"]))]
 pub(crate) struct Args {
-    /// Where: a directory that is empty or not there. For a server, the whole path on its machine.
+    /// Where: a directory that is empty or not there. For a server, the whole path on its machine;
+    /// in a cluster, on that of the node that leads.
     directory: PathBuf,
 }
 

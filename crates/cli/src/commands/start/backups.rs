@@ -50,9 +50,9 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
     own::start(("backup", "holm-backups"), calls, runtime, move |runtime, calls| {
         runtime.spawn(watch_key(config.clone(), calls.clone()));
         runtime.block_on(async {
-            let failing = Failing::new(calls, "backup");
+            let failing = Failing::new(calls.clone(), "backup");
             loop {
-                match make(&config, listen, &url, &failing).await {
+                match make(&config, &calls, &url, &failing).await {
                     Ok(()) => failing.works(),
                     Err(error) => {
                         let target = &config.backup;
@@ -74,13 +74,13 @@ pub(super) fn check_target(target: &str) -> Result<(), Failure> {
 /// Makes backups as long as this node leads.
 async fn make(
     config: &Config,
-    listen: SocketAddr,
+    calls: &LocalCalls,
     url: &str,
     failing: &Failing,
 ) -> Result<(), String> {
     let options = own::options(config)?;
     let admin = Admin::with(url, &options).map_err(|error| error.to_string())?;
-    if !leads(config, listen, &admin).await.map_err(|error| error.to_string())? {
+    if !leads(calls, &admin).await.map_err(|error| error.to_string())? {
         return Ok(());
     }
     let db = options.open(url).await.map_err(|error| error.to_string())?;
@@ -88,7 +88,7 @@ async fn make(
     let backups = Backups::open_or_create(&config.backup, key).await;
     let backups = backups.map_err(|error| error.to_string())?;
     tokio::select! {
-        made = keep_on(config, listen, &admin, &db, &backups, failing) => {
+        made = keep_on(config, calls, &admin, &db, &backups, failing) => {
             made.map_err(|error| error.to_string())
         }
         never = warn_of_restores(&db) => never,
@@ -135,24 +135,15 @@ async fn warn_of_restores<T>(db: &Database) -> T {
 }
 
 /// Returns true for the leader of a cluster, and for a server by itself. Any node passes the
-/// question on to the leader, so its address tells.
-async fn leads(config: &Config, listen: SocketAddr, admin: &Admin) -> holm_client::Result<bool> {
+/// question on to the leader.
+async fn leads(calls: &LocalCalls, admin: &Admin) -> holm_client::Result<bool> {
     let status = admin.cluster().await?;
-    let leader = status.members.iter().find(|member| member.node == status.leader);
-    let Some(leader) = leader else { return Ok(status.node == 0) };
-    if let Some(own) = &config.advertise {
-        return Ok(leader.address == *own);
-    }
-    let Ok(leader) = leader.address.parse::<SocketAddr>() else { return Ok(false) };
-    // Only an address of this machine can be bound.
-    let is_here = || std::net::UdpSocket::bind((leader.ip(), 0)).is_ok();
-    let is_own = leader.ip() == listen.ip() || listen.ip().is_unspecified() && is_here();
-    Ok(is_own && leader.port() == listen.port())
+    Ok(if status.leader == 0 { status.node == 0 } else { status.leader == calls.node() })
 }
 
 async fn keep_on(
     config: &Config,
-    listen: SocketAddr,
+    calls: &LocalCalls,
     admin: &Admin,
     db: &Database,
     backups: &Backups,
@@ -168,7 +159,7 @@ async fn keep_on(
     let is_deposed = Cell::new(false);
     let no_more = async {
         // A cluster without a leader may get this one again.
-        while leads(config, listen, admin).await.unwrap_or(true) {
+        while leads(calls, admin).await.unwrap_or(true) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         is_deposed.set(true);

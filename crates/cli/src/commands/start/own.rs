@@ -40,7 +40,7 @@ pub(super) fn addresses(
 
 /// Returns the address at which others reach a further port of the server.
 pub(super) fn announced(port: SocketAddr, listen: SocketAddr) -> SocketAddr {
-    let covers_listen = port.ip().is_unspecified() && port.is_ipv4() == listen.is_ipv4();
+    let covers_listen = port.ip().is_unspecified() && (port.is_ipv6() || listen.is_ipv4());
     SocketAddr::new(reachable(if covers_listen { listen.ip() } else { port.ip() }), port.port())
 }
 
@@ -190,6 +190,7 @@ mod tests {
     fn a_port_on_all_addresses_is_announced_at_that_of_the_server() {
         let of = |port: &str| announced(port.parse().unwrap(), ([192, 0, 2, 7], 1).into());
         assert_eq!(of("0.0.0.0:2379").to_string(), "192.0.2.7:2379");
+        assert_eq!(of("[::]:2379").to_string(), "192.0.2.7:2379");
         assert_eq!(of("127.0.0.1:2379").to_string(), "127.0.0.1:2379");
     }
 }
