@@ -60,6 +60,9 @@ const TOGETHER_TIME: Duration = Duration::from_millis(200);
 /// Time within which the rows of a lease are read, if their shards have leaders.
 const READ_TIME: Duration = Duration::from_secs(2);
 
+/// Time after which a write beside leases counts as failed, and not as slow.
+const WRITE_TIME: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Copy)]
 struct Known {
     lease: Lease,
@@ -249,17 +252,17 @@ impl Leases {
         write: impl Future<Output = Result<()>>,
     ) {
         let began = Instant::now();
-        let is_written = matches!(tokio::time::timeout(READ_TIME, write).await, Ok(Ok(())));
-        let (is_slow, mut all) = (began.elapsed() >= SLOW_AFTER, self.lock());
-        due.retain(|(id, lease)| {
-            let Some(known) = all.get_mut(id).filter(|it| it.lease == *lease) else { return false };
+        let is_written = matches!(tokio::time::timeout(WRITE_TIME, write).await, Ok(Ok(())));
+        let (now, mut all) = (Instant::now(), self.lock());
+        let is_slow = now >= began + SLOW_AFTER;
+        // Also those that have become due meanwhile.
+        for known in all.values_mut().filter(|known| known.until <= now + SLOW_AFTER) {
             let was_stalled = std::mem::replace(&mut known.was_stalled, !is_written);
-            let is_spared = is_written && (was_stalled || is_slow && !known.was_spared);
-            if is_spared {
-                (known.until, known.was_spared) = (Instant::now() + time_of(known.lease), true);
+            if is_written && (was_stalled || is_slow && !known.was_spared) {
+                (known.until, known.was_spared) = (now + time_of(known.lease), true);
             }
-            is_written && !is_spared
-        });
+        }
+        due.retain(|(id, _)| is_written && all.get(id).is_some_and(|known| known.until <= now));
     }
 
     /// Returns true if a lease that is due could have been renewed, by a `read` of its rows. If
@@ -346,10 +349,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lease_has_its_whole_time_again_if_a_write_has_waited() {
         // The milliseconds of each write, and the seconds that the lease has then if it stays.
-        let cases: [&[(u64, Option<i64>)]; 3] = [
+        let cases: [&[(u64, Option<i64>)]; 4] = [
             &[(10, None)],
-            &[(9000, Some(0)), (9000, Some(0)), (10, Some(10)), (10, None)],
+            &[(90_000, Some(0)), (90_000, Some(0)), (10, Some(10)), (10, None)],
             &[(700, Some(10)), (700, None)],
+            &[(9000, Some(10)), (9000, None)],
         ];
         for writes in cases {
             let (leases, lease) = (Leases::default(), Lease::new(10));
@@ -361,6 +365,16 @@ mod tests {
                 assert_eq!(leases.left(1, lease).filter(|_| due.is_empty()), *left, "{writes:?}");
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn so_has_one_whose_time_ends_during_that_write() {
+        let (leases, [short, long]) = (Leases::default(), [2, 10].map(Lease::new));
+        leases.set(1, Some(short));
+        leases.set(2, Some(long));
+        let write = tokio::time::sleep(Duration::from_secs(12)).map(Ok);
+        leases.spare_stalled(&mut vec![(1, short)], write).await;
+        assert_eq!(leases.left(2, long), Some(10));
     }
 
     /// It counted only if it fell into a read.

@@ -136,6 +136,8 @@ pub(crate) struct Candidate {
     pub(crate) cores: u64,
     /// None if it has not told.
     pub(crate) processors: Option<u64>,
+    /// It has told its settings, which it does before it has measured.
+    pub(crate) has_told: bool,
 }
 
 impl Candidate {

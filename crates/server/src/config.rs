@@ -203,7 +203,6 @@ impl Config {
             ("shard-calls", self.shard_calls.map_or("off".into(), |calls| calls.to_string())),
             ("reads", reads.into()),
             ("compare", show(self.compare)),
-            ("durability", format!("{:?}", self.durability).to_lowercase()),
             ("backup", backup.into()),
         ];
         if self.etcd.is_some() {

@@ -65,7 +65,7 @@ impl Placement {
     /// each node that answers has told how many it asks for.
     pub fn copies_for(&self, now: usize) -> usize {
         let mut nodes = self.layout.nodes.values().filter(|node| node.is_up);
-        let have_told = nodes.clone().count() > 1 && nodes.all(|node| node.processors.is_some());
+        let have_told = nodes.clone().count() > 1 && nodes.all(|node| node.has_told);
         if have_told { self.layout.copies } else { self.layout.copies.max(now) }
     }
 
@@ -305,7 +305,9 @@ impl Placement {
                     .map_or(Room::Enough, |it| if it.is_full { Room::Full } else { it.room }),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
                 cores: usage.map_or(0, |usage| usage.cores),
-                processors: usage.map(|usage| usage.processors),
+                has_told: usage.is_some(),
+                // Each measure has some cores.
+                processors: usage.filter(|usage| usage.cores > 0).map(|usage| usage.processors),
             };
             (node, candidate)
         });
@@ -395,6 +397,9 @@ mod tests {
         placement.set_stopping();
         let told = Facts::decode(&placement.encode()).unwrap();
         assert_eq!((told.is_full, told.hands_over, told.copies), (true, true, 5));
+        // It would be taken for an empty one, and get shards.
+        placement.look_at_nodes(&Config::new(&[1], &[]), &Addresses::default(), Ticks(1));
+        assert_eq!(placement.layout.nodes[&NodeId(1)].processors, None);
     }
 
     /// It got no copies until its next start.
