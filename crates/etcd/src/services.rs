@@ -156,11 +156,10 @@ impl Api {
             if id != 0 && wanted != member {
                 (member, listed) = (wanted, None);
             }
-            if listed.is_none_or(|listed| id != 0 && now != listed) {
-                if self.store.join(&member).await.is_ok() {
-                    self.node.store(member.id, Ordering::Relaxed);
-                    listed = Some(now);
-                }
+            let is_due = listed.is_none_or(|listed| id != 0 && now != listed);
+            if is_due && self.store.join(&member).await.is_ok() {
+                self.node.store(member.id, Ordering::Relaxed);
+                listed = Some(now);
             }
             if !self.store.is_unmatched() {
                 continue;
