@@ -1,4 +1,4 @@
-//! Replicas that differ, or are damaged. Keys are never logged.
+//! Replicas that differ, are damaged or cannot serve. Keys are never logged.
 
 use cluster::Difference;
 use raft::ReplicaId;

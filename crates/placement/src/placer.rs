@@ -101,11 +101,6 @@ pub struct Placer {
     asked_removed_at: Ticks,
 }
 
-/// Returns true if the disk of a node takes no more commits, or its memory because flushes fail.
-fn is_full(node: &Node) -> bool {
-    node.engine().is_short_of_space() || node.engine().no_room().is_some()
-}
-
 impl Placer {
     /// Returns one that knows no shards yet, for replicas with these options.
     pub fn new(options: &raft::Options) -> Placer {
@@ -212,7 +207,8 @@ impl Placer {
     /// Returns true if [`Placer::place`] must not wait, and makes it due: a node has become full.
     /// Until its leaders know that, their commits use up the reserve that deletes need.
     pub fn is_urgent(&mut self, node: &Node, now: Ticks) -> bool {
-        let is_urgent = self.is_other_newly_full || !self.was_full && is_full(node);
+        let is_urgent =
+            self.is_other_newly_full || !self.was_full && node.engine().is_out_of_room();
         if is_urgent {
             self.due_at = now;
         }
@@ -231,7 +227,7 @@ impl Placer {
     ) {
         let pause_ms = (self.own.len() as u64 / SHARDS_PER_MS).min(ANNOUNCE_MS);
         self.due_at = now.after(placement.ticks(pause_ms));
-        (self.was_full, self.is_other_newly_full) = (is_full(node), false);
+        (self.was_full, self.is_other_newly_full) = (node.engine().is_out_of_room(), false);
         placement.set_full(self.was_full);
         placement.set_memory_full(self.was_full && !node.engine().is_short_of_space());
         let full = placement.layout().nodes.keys().filter(|it| placement.is_full(**it));

@@ -207,7 +207,7 @@ impl Health {
         let is_starting = self.is_starting.load(Ordering::Relaxed);
         let has_leader = *self.has_leader.lock().unwrap_or_else(PoisonError::into_inner);
         // The check of a leader waits for its commits.
-        let others = has_leader.map_or("", |_| ", here or at most nodes: see `holm cluster`");
+        let others = has_leader.map_or("", |_| ", here or at other nodes: see `holm cluster`");
         let disk = match age > LOOK_AGE_MAX && !is_starting {
             true => Finding::Problem(format!(
                 "the disk has not answered for {} s{others}",

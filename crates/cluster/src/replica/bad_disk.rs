@@ -114,7 +114,7 @@ impl Replica {
     /// Hands the leadership on, if this disk is full.
     pub(super) fn leave_if_full(&mut self) {
         let heir = self.note_room();
-        if !self.engine.is_short_of_space() && self.engine.no_room().is_none() {
+        if !self.engine.is_out_of_room() {
             self.was_full_at = None;
             return;
         }

@@ -73,7 +73,7 @@ impl Placement {
     pub fn set_settings(&mut self, settings: &[(&str, String)]) {
         let lines = settings.iter().map(|(name, value)| [name, " ", value, "\n"].concat());
         self.facts.settings = lines.collect();
-        // They are announced behind it, as is that the node is full or stops.
+        // An announcement without a usage ends before the settings and the flags.
         self.facts.usage.get_or_insert_default();
         self.is_new = true;
     }
@@ -198,7 +198,7 @@ impl Placement {
         self.facts.complaint = complaint;
     }
 
-    /// Returns what a node has said of that last.
+    /// Returns what keeps failing at a node, as it has last announced.
     pub fn complaint_of(&self, node: NodeId) -> Option<&Complaint> {
         self.facts_of(node)?.complaint.as_ref()
     }
@@ -306,7 +306,7 @@ impl Placement {
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),
                 cores: usage.map_or(0, |usage| usage.cores),
                 has_told: usage.is_some(),
-                // Each measure has some cores.
+                // A node that has not measured yet announces no cores.
                 processors: usage.filter(|usage| usage.cores > 0).map(|usage| usage.processors),
             };
             (node, candidate)

@@ -111,18 +111,19 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
 
 /// Says that a node has no room, and what else keeps failing there.
 fn say_failures(member: &MemberStatus, is_there: bool) -> Vec<String> {
+    const CHECK: &str = "check its machine and its log";
     let (node, is_full) = (member.node, member.is_full && is_there);
     let complaint = match &member.complaint {
         // Its memory is full, because it cannot write tables.
         Some(Complaint { what, is_unfit: false }) if is_full => {
             let said = format!("node {node} takes no more data, so it cannot stand in for another");
-            return vec![format!("{said}: {what}")];
+            return vec![format!("{said}; {CHECK}: {what}")];
         }
         Some(Complaint { what, is_unfit: true }) => Some(format!(
-            "node {node} has failed lately, so others lead its shards if they can: {what}"
+            "node {node} has failed lately, so others lead its shards if they can; {CHECK}: {what}"
         )),
         Some(Complaint { what, .. }) => {
-            Some(format!("node {node} has had to try again lately: {what}"))
+            Some(format!("node {node} has had to try again lately; {CHECK}: {what}"))
         }
         None => None,
     };
@@ -419,7 +420,7 @@ mod tests {
             let mut status = status(&[0, 0, silent_ms], &[true; 3]);
             status.members[2].complaint = Some(Complaint { what: "no right".into(), is_unfit });
             let [advice] = &describe(&status).advice[..] else { panic!("{said}") };
-            assert!(advice.contains(said) && advice.ends_with(": no right"), "{advice}");
+            assert!(advice.contains(said) && advice.ends_with("its log: no right"), "{advice}");
         }
     }
 

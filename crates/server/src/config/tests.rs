@@ -39,6 +39,17 @@ fn a_flag_beats_a_variable_beats_the_file_beats_the_default() {
     assert_eq!(Config::read(&with_file(&printed).unwrap()).unwrap(), config);
 }
 
+/// A node without that API compacts nothing.
+#[test]
+fn the_past_of_etcd_is_compared_only_among_nodes_that_serve_it() {
+    let told = |text| {
+        let all = Config::read(&with_file(text).unwrap()).unwrap().of_cluster();
+        all.into_iter().find(|(name, _)| *name == "etcd-keep").map(|(_, value)| value)
+    };
+    assert_eq!(told("etcd = \"127.0.0.1:0\"\netcd-keep = \"1h\"").as_deref(), Some("1h"));
+    assert_eq!(told("etcd-keep = \"1h\""), None);
+}
+
 #[test]
 fn splits_can_be_switched_off() {
     let off = with_file("shard-size = \"off\"\nshard-calls = \"off\"").unwrap();

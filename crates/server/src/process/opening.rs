@@ -192,7 +192,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn all_nodes_are_told_why_it_does_not_open_or_cannot_read() {
         let ((node, shard), mut opening) = (leader(), Opening::default());
+        let began = std::time::Instant::now();
         let until_told = |why: &str| loop {
+            // The node has a thread of its own. Only a failure takes so long.
+            assert!(began.elapsed() < Duration::from_secs(60), "{why}: it is never told");
             let complaint = node.status().members.pop().and_then(|it| it.complaint);
             if complaint.is_some_and(|it| it.is_unfit && it.what.ends_with(why)) {
                 break;

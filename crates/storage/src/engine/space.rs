@@ -120,6 +120,11 @@ impl Engine {
         self.reserve.is_given_up() && !self.is_read_only
     }
 
+    /// Returns true if the disk is full, or the memory is because flushes fail.
+    pub fn is_out_of_room(&self) -> bool {
+        self.is_short_of_space() || self.no_room().is_some()
+    }
+
     /// Fails if the disk is full and the transaction makes the database grow by more than the
     /// record of its outcome, or its deletes have to wait for earlier ones.
     ///

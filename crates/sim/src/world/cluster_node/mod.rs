@@ -376,7 +376,7 @@ impl Node for ClusterNode {
         let reached = |replica: &Replica| replica.applied().index.0 + replica.raft().last().index.0;
         let reached: u64 = self.node.replicas().map(|(_, replica)| reached(replica)).sum();
         let engine = self.node.engine();
-        let is_stuck = engine.is_short_of_space() || engine.no_room().is_some();
+        let is_stuck = engine.is_out_of_room();
         if is_stuck && self.looked_at.after(LOOK_MICROS) <= ticks {
             self.looked_at = ticks;
             engine.look_after_disk(&|| ());
