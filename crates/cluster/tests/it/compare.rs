@@ -141,4 +141,11 @@ fn of_two_copies_that_differ_both_stay() {
     assert!(nodes.found.iter().all(|found| found.digests.len() == 2 && found.wrong.is_empty()));
     assert_eq!(nodes.damaged(), []);
     assert_eq!(nodes.reported(), [(FIRST_GROUP, None)]);
+
+    // The next leader knew nothing of it until the next comparison, a day later.
+    let (leader, next) = (nodes.leader(), 1 - nodes.leader());
+    let request = Request::Transfer(ReplicaId(next as u64 + 1));
+    nodes.give([(leader, Input::Request { group: FIRST_GROUP, id: 1000, request })].into());
+    nodes.run(100);
+    assert_eq!((nodes.leader(), nodes.reported()), (next, vec![(FIRST_GROUP, None)]));
 }

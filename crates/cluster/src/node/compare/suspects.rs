@@ -6,7 +6,7 @@
 //! of them there, and no other suspect. And each shard of the node must have a majority without it.
 //! A node that has met a damaged table reports itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{LogIndex, ReplicaId, Role, Term, Ticks};
 
@@ -59,12 +59,15 @@ impl Node {
     }
 
     /// Reports a difference to the leader of the first group, with the node that has the wrong
-    /// replica, if that is known.
+    /// replica, if that is known. The other voters get it, too: one of them leads next.
     pub(super) fn report(&mut self, node: Option<ReplicaId>, group: u64, out: &mut Vec<Output>) {
-        match self.replica(FIRST_GROUP).and_then(Replica::leader) {
-            Some(leader) if leader == self.options.id => self.take_report(node, group, out),
-            Some(to) => out.push(Output::send(TIME, to, encode_differs(node, group))),
-            None => {}
+        let Some(first) = self.replica(FIRST_GROUP) else { return };
+        let voters = first.config().voters.iter().copied();
+        for to in BTreeSet::from_iter(voters.chain(first.leader())) {
+            match to == self.options.id {
+                true => self.take_report(node, group, out),
+                false => out.push(Output::send(TIME, to, encode_differs(node, group))),
+            }
         }
     }
 
@@ -84,7 +87,7 @@ impl Node {
 /// The side of the leader of the first group.
 impl Node {
     /// Returns the groups whose replicas differ, and the node with the wrong one, if it is known.
-    /// Only the leader of the first group has them all.
+    /// Only the leader of the first group answers.
     pub fn differences(&self) -> impl Iterator<Item = (u64, Option<ReplicaId>)> {
         // The next round has either found the difference again by then, or not.
         let kept = self.comparison.every + self.comparison.every / 4;
