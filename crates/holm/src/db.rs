@@ -533,6 +533,8 @@ impl Db {
         let (retained, _) = self.inner.clock.find(shard.visible(), self.inner.options.retention);
         let retained_ms = retained.timestamp.wall_ms();
         let held_back = |hold: &Hold| retained_ms.saturating_sub(hold.from.wall_ms());
+        // Before the damage, which it may become.
+        let doubt = self.inner.scrubber.as_ref().and_then(|scrubber| scrubber.doubt());
         Stats {
             held_back: Duration::from_millis(oldest_hold.as_ref().map_or(0, held_back)),
             oldest_hold,
@@ -541,8 +543,7 @@ impl Db {
             engine: shard.engine().stats(),
             visible: shard.visible(),
             background_error: read(&self.inner.flush_error).or(read(&self.inner.compaction_error)),
-            damage: read(&self.inner.damage)
-                .or_else(|| Some(self.inner.unchecked().first()?.error.clone())),
+            damage: read(&self.inner.damage).or(doubt),
         }
     }
 

@@ -11,6 +11,7 @@ impl Node {
     /// Takes the error of a read of this node's files. If one is damaged, the node gets its data
     /// anew from the others, once they can spare it. If one cannot be read, others lead.
     pub fn look_for_damage(&self, error: &storage::Error) {
+        self.engine.mark_damaged(error);
         self.shared.look_for_damage(error);
     }
 

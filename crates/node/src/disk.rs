@@ -4,7 +4,7 @@
 //! ```text
 //!   holm-log      the log: everything appended since the last write, in one
 //!   holm-flush    memtables to tables, the log's next segment, the file NODE
-//!   holm-compact  tables into fewer tables
+//!   holm-compact  tables into fewer tables; the check of all tables
 //!   holm-snapshots   snapshots for other nodes, digests of rows: from tables, more slowly while
 //!                    clients write
 //!   holm-receive     snapshots of other nodes, to tables
@@ -21,7 +21,7 @@ use std::time::Duration;
 use base::Timestamp;
 use cluster::{ChunkRead, DigestRead, Flush, TableWrite};
 use storage::compaction::Progress;
-use storage::{Compacted, Engine, LogWrite};
+use storage::{Compacted, Engine, LogWrite, Scrubber};
 
 use crate::mailbox::Event;
 use crate::shared::Shared;
@@ -202,7 +202,9 @@ impl DiskThreads {
         threads.threads.push(spawn("holm-receive", Box::new(receive))?);
         let (shared, engine) = (shared.clone(), engine.clone());
         let compact = move || {
+            let scrubber = Scrubber::new(&engine, shared.now().0);
             loop {
+                scrubber.turn(&engine, shared.now().0, |error| shared.look_for_damage(&error));
                 while compact_next(&shared, &engine, &is_over) {}
                 match compactions_due.recv_timeout(COMPACT_EVERY) {
                     Ok(()) | Err(RecvTimeoutError::Timeout) => {}
@@ -310,6 +312,7 @@ fn compact_next(shared: &Shared, engine: &Engine, is_over: &AtomicBool) -> bool 
         Ok(compacted) => compacted == Compacted::Something,
         Err(error) => {
             tracing::warn!(event = "not_compacted", %error, "tables could not be compacted");
+            engine.mark_damaged(&error);
             shared.look_for_damage(&error);
             false
         }

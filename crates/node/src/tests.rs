@@ -8,12 +8,14 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use cluster::Request;
-use env::{Clock, Disk, File, LockGuard, OpenMode, SimDisk, SystemClock};
+use env::{Clock, Disk, File, LockGuard, ManualClock, OpenMode, SimDisk, SystemClock};
 use placement::{ANNOUNCED, encode_addresses};
 use raft::ReplicaId;
 
 use crate::mailbox::Event;
 use crate::*;
+
+mod damage;
 
 const MEMORY_BYTES: usize = 16 << 20;
 
@@ -78,9 +80,28 @@ impl Disk for NodeFileDisk {
     }
 }
 
+/// The system's clock, with time that a test has skipped.
+#[derive(Default)]
+struct SkippingClock(ManualClock);
+
+impl Clock for SkippingClock {
+    fn wall_ms(&self) -> u64 {
+        SystemClock.wall_ms() + self.0.wall_ms()
+    }
+
+    fn passed_ms(&self) -> u64 {
+        SystemClock.passed_ms() + self.0.passed_ms()
+    }
+
+    fn pause(&self, how_long: Duration) {
+        SystemClock.pause(how_long);
+    }
+}
+
 /// A place for a node: its disk, and the port on which it listens.
 struct Bed {
     disk: Arc<NodeFileDisk>,
+    clock: Arc<SkippingClock>,
     listener: TcpListener,
     address: String,
     seeds: Vec<String>,
@@ -90,7 +111,7 @@ impl Bed {
     fn new() -> Bed {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        Bed { disk: Arc::default(), listener, address, seeds: Vec::new() }
+        Bed { disk: Arc::default(), clock: Arc::default(), listener, address, seeds: Vec::new() }
     }
 
     fn listening(&self) -> Listening {
@@ -120,7 +141,7 @@ impl Bed {
     fn start_with(&self, on_leadership: impl Fn(Leadership) + Send + Sync + 'static) -> Arc<Node> {
         let options = Options {
             disk: self.disk.clone(),
-            clock: Arc::new(SystemClock),
+            clock: self.clock.clone(),
             directory: "db".into(),
             listening: self.listening(),
             seeds: self.seeds.clone(),

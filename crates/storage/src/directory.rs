@@ -8,6 +8,7 @@
 //!    wal/0000000007.wal …     the log: crate::wal
 //!    tables/0000000012.table  sorted entries: crate::table
 //!    tables/0000000013.values large values that tables refer to: crate::values
+//!    tables/0000000013.damaged  empty; that file is checked first: crate::Scrubber
 //!    HISTORY                  distinguishes a copy from the original: crate::history
 //!    RESERVE                  space that is released on a full disk: crate::reserve
 //!    RETENTION                how long the past is kept, if that is long: crate::retention

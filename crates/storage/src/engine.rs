@@ -74,6 +74,7 @@ mod read;
 mod recovery;
 mod replaced;
 mod replicated;
+mod scrubber;
 mod snapshot;
 mod sorted;
 mod space;
@@ -112,6 +113,7 @@ pub use read::{ReadPin, Rows, Visit};
 pub use recovery::Recovery;
 pub(crate) use recovery::{each_write, refuse_replicated};
 pub use replicated::LogWrite;
+pub use scrubber::Scrubber;
 pub use snapshot::IncomingSnapshot;
 pub use stats::{EngineStats, LevelStats, ValueStats};
 

@@ -30,7 +30,7 @@ pub use cache::CacheStats;
 pub use engine::{
     BulkTables, BulkWriter, ByHand, Compacted, Engine, EngineOptions, EngineStats,
     IncomingSnapshot, LevelStats, LogWrite, MemoryOptions, Place, ReadPin, Recovery, Rows,
-    ValueStats, Visit,
+    Scrubber, ValueStats, Visit,
 };
 pub use history::mark_filled;
 pub use types::storage::{Error, Result, blames_full_disk};

@@ -76,7 +76,7 @@ impl Node {
             Err(error) if is_flushed && !self.may_erase_later(&error) => self.fail_erasing(&error),
             Err(why) => {
                 self.strays_at = Some(self.again_at());
-                out.extend(Output::damage(&why));
+                out.extend(Output::damage(&self.engine, &why));
                 out.push(Output::Trouble(format!("the data of a former shard has to stay: {why}")));
             }
         }
@@ -112,7 +112,8 @@ impl Node {
     /// Returns true if the node goes on after rows could not be erased or replaced. With a damaged
     /// table it stays until the others can spare it: they may have damage, too.
     pub(super) fn may_erase_later(&self, error: &storage::Error) -> bool {
-        (error.is_disk_full() || Output::damage(error).is_some()) && self.engine.is_certain()
+        (error.is_disk_full() || matches!(error, storage::Error::Damaged { .. }))
+            && self.engine.is_certain()
     }
 
     pub(super) fn again_at(&self) -> Ticks {
@@ -126,7 +127,7 @@ impl Node {
 
     fn put_off(&mut self, group: u64, why: &storage::Error, out: &mut Vec<Output>) {
         self.rests_until = self.now.after(self.options.raft.heartbeat_ticks);
-        if let Some(damage) = Output::damage(why) {
+        if let Some(damage) = Output::damage(&self.engine, why) {
             self.erases_at = self.again_at();
             out.push(damage);
         }

@@ -91,7 +91,9 @@ impl Output {
         and the leader sends them again";
 
     /// Returns the report of the damage that a read has met, if that is why it has failed.
-    pub(crate) fn damage(error: &storage::Error) -> Option<Output> {
+    /// The engine remembers it for its next opening.
+    pub(crate) fn damage(engine: &storage::Engine, error: &storage::Error) -> Option<Output> {
+        engine.mark_damaged(error);
         matches!(error, storage::Error::Damaged { .. }).then(|| Output::Damage(error.to_string()))
     }
 

@@ -190,7 +190,7 @@ impl Node {
     /// Makes the replica ask for another snapshot later.
     fn postpone(&mut self, group: u64, id: u64, why: &storage::Error, out: &mut Vec<Output>) {
         out.push(Output::Trouble(format!("a snapshot of shard {group} has to wait: {why}")));
-        let (damage, again_at) = (Output::damage(why), self.again_at());
+        let (damage, again_at) = (Output::damage(&self.engine, why), self.again_at());
         match self.touch(group) {
             Some(replica) if damage.is_some() => replica.spoil_snapshot_until(id, again_at),
             Some(replica) => replica.spoil_snapshot(id),

@@ -128,7 +128,7 @@ impl Replica {
     pub(super) fn could_not_read(&mut self, error: &storage::Error, out: &mut Vec<Output>) {
         self.has_disk_failed = true;
         self.is_unreadable = self.raft.role() == Role::Leader;
-        out.extend(Output::damage(error));
+        out.extend(Output::damage(&self.engine, error));
     }
 
     /// Hands the leadership to a voter with all the data, if a read has failed.

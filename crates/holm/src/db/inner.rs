@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use storage::Recovery;
+use storage::{Recovery, Scrubber};
 use transaction::{ID_AHEAD_MS_MAX, Shard};
 use types::{Error, Result, TxnId};
 
@@ -19,10 +19,6 @@ use crate::past::Past;
 /// Longest log that is left for the next opening to replay, in bytes: about ten milliseconds'
 /// worth. A longer one is written to tables when the database is closed.
 const LOG_BYTES_AT_CLOSE: u64 = 1 << 20;
-
-/// Time from opening to the first check of tables, in milliseconds: it should not slow down a
-/// start, or run at all in a program that soon ends.
-const SCRUB_AFTER_MS: u64 = 60 * 60 * 1000;
 
 /// Held by handles and transactions: the database is closed when the last one is dropped. The
 /// background holds only [`Inner`] and is ended first, so that no thread keeps the directory open.
@@ -52,10 +48,8 @@ pub(crate) struct Inner {
     /// The number of scans at the last look at what they need.
     pub(super) scans_seen: AtomicU64,
     pub(crate) compact_signals: Vec<Arc<Signal>>,
-    /// How many bytes the check of tables may read now. Grows with time.
-    pub(super) scrub_bytes: AtomicU64,
-    /// When the next check of tables begins, in milliseconds of `Clock::passed_ms`.
-    pub(super) scrub_from_ms: AtomicU64,
+    /// `None` if the engine belongs to a replica: its node checks the tables.
+    pub(super) scrubber: Option<Box<Scrubber>>,
     /// Recent commits, and when each was the newest.
     pub(crate) past: Mutex<Past>,
     /// Held while a keyspace is created.
@@ -73,7 +67,6 @@ pub(crate) struct Inner {
     /// The errors of the last flush and of the last compaction, if they failed.
     pub(super) flush_error: RwLock<Option<String>>,
     pub(super) compaction_error: RwLock<Option<String>>,
-    pub(super) unchecked: Mutex<Vec<super::work::Unchecked>>,
     /// Damage that the background has found.
     pub(super) damage: RwLock<Option<String>>,
     /// True once this opening has given up the versions past the retention.
@@ -108,6 +101,8 @@ impl Inner {
         let names = Names::new();
         Inner {
             excess_runs: recovery.map_or(0, |_| shard.engine().excess_runs()),
+            scrubber: recovery
+                .map(|_| Box::new(Scrubber::new(shard.engine(), environment.clock.passed_ms()))),
             shard,
             options: options.into(),
             owns_engine: recovery.is_some(),
@@ -120,8 +115,6 @@ impl Inner {
             reader_signal: Arc::default(),
             scans_seen: AtomicU64::new(0),
             compact_signals: (0..compactions).map(|_| Arc::default()).collect(),
-            scrub_bytes: AtomicU64::new(0),
-            scrub_from_ms: AtomicU64::new(environment.clock.passed_ms() + SCRUB_AFTER_MS),
             past: Mutex::new(past),
             creating: Mutex::new(()),
             holds: Holds::default(),
@@ -132,7 +125,6 @@ impl Inner {
             unwritten: AtomicBool::new(false),
             flush_error: RwLock::default(),
             compaction_error: RwLock::default(),
-            unchecked: Mutex::default(),
             damage: RwLock::default(),
             has_collected: AtomicBool::new(false),
             compacts_at_close: AtomicBool::new(false),

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError, RwLock};
+use std::sync::{PoisonError, RwLock};
 
 use base::Timestamp;
 use storage::compaction::Progress;
@@ -12,30 +12,8 @@ use transaction::{Error, Result};
 
 use super::Inner;
 
-/// Bytes of tables that may be checked each time compactions are searched for: a few megabytes a
-/// second, a terabyte in some days.
-const SCRUB_BYTES_A_TURN: u64 = 16 << 20;
-
-/// Upper bound for the unused part of that allowance, in bytes: more than the longest table.
-const SCRUB_BYTES_MAX: u64 = 1 << 30;
-
-/// Pause after all tables were checked, in milliseconds: data rots over months, and an idle
-/// database should take no processor time.
-const SCRUB_REST_MS: u64 = 24 * 60 * 60 * 1000;
-
-/// Pause before a file is checked again that could not be read, in milliseconds.
-const SCRUB_AGAIN_MS: u64 = 60_000;
-
 /// Bytes that a closing database may read for compactions, unless it has too many runs.
 const CLOSING_BYTES: u64 = 32 << 20;
-
-/// A file whose check has failed with an error that may pass, such as too many open files. It may
-/// also be a bad sector, so it counts as damaged until a check succeeds.
-pub(super) struct Unchecked {
-    file: u64,
-    failed_ms: u64,
-    pub(super) error: String,
-}
 
 impl Inner {
     /// Writes commits to the disk if no thread waits for them, and prepares the log's next segment.
@@ -198,49 +176,9 @@ impl Inner {
 
     /// Checks tables that were not read for a long time, a little at a time.
     pub(crate) fn scrub_work(&self) {
-        let (now_ms, from_ms) =
-            (self.environment.clock.passed_ms(), self.scrub_from_ms.load(Ordering::Relaxed));
-        // The clock may have been set back.
-        self.scrub_from_ms.store(from_ms.min(now_ms + SCRUB_REST_MS), Ordering::Relaxed);
-        self.scrub_again(now_ms);
-        if now_ms < from_ms {
-            return;
-        }
-        let allowed = self.scrub_bytes.load(Ordering::Relaxed) + SCRUB_BYTES_A_TURN;
-        let left = match self.shard.engine().scrub_next(allowed) {
-            Ok((bytes, true)) => allowed - bytes,
-            Ok((_, false)) => allowed.min(SCRUB_BYTES_MAX),
-            Err(error) => {
-                self.note_unchecked(self.shard.engine().last_scrubbed(), &error.into(), now_ms);
-                0
-            }
-        };
-        self.scrub_bytes.store(left, Ordering::Relaxed);
-        if self.shard.engine().is_scrubbed() {
-            self.scrub_from_ms.store(now_ms + SCRUB_REST_MS, Ordering::Relaxed);
-        }
-    }
-
-    /// Checks a file again whose check has failed a while ago, and forgets that if it passes.
-    fn scrub_again(&self, now_ms: u64) {
-        let is_due = |it: &&Unchecked| now_ms.abs_diff(it.failed_ms) >= SCRUB_AGAIN_MS;
-        let Some(file) = self.unchecked().iter().find(is_due).map(|it| it.file) else { return };
-        match self.shard.engine().scrub(file) {
-            Ok(()) => self.unchecked().retain(|it| it.file != file),
-            Err(error) => self.note_unchecked(file, &error.into(), now_ms),
-        }
-    }
-
-    fn note_unchecked(&self, file: u64, error: &Error, failed_ms: u64) {
-        let mut unchecked = self.unchecked();
-        unchecked.retain(|it| it.file != file);
-        if !self.note_damage(error) {
-            unchecked.push(Unchecked { file, failed_ms, error: error.to_string() });
-        }
-    }
-
-    pub(super) fn unchecked(&self) -> MutexGuard<'_, Vec<Unchecked>> {
-        self.unchecked.lock().unwrap_or_else(PoisonError::into_inner)
+        let Some(scrubber) = &self.scrubber else { return };
+        let now_ms = self.environment.clock.passed_ms();
+        scrubber.turn(self.shard.engine(), now_ms, |error| _ = self.note_damage(&error.into()));
     }
 
     pub(super) fn stop_or_go(&self) -> ControlFlow<()> {
@@ -290,11 +228,12 @@ impl Inner {
 
     /// Records an error for good if it is damage, and returns true then.
     pub(crate) fn note_damage(&self, error: &Error) -> bool {
-        let is_damage = matches!(error.as_storage(), Some(storage::Error::Damaged { .. }));
-        if is_damage {
-            note(&self.damage, Some(error));
-        }
-        is_damage
+        let Some(damage @ storage::Error::Damaged { .. }) = error.as_storage() else {
+            return false;
+        };
+        self.shard.engine().mark_damaged(damage);
+        note(&self.damage, Some(error));
+        true
     }
 }
 
@@ -341,7 +280,7 @@ mod tests {
         let db = Options::new().open_in(environment, "db").unwrap();
         db.put(&db.keyspace("rows").unwrap(), "k", "1").unwrap();
         db.flush().unwrap();
-        clock.advance(super::SCRUB_REST_MS);
+        clock.advance(24 * 3_600_000);
         disk.count_reads(true);
         disk.fail_from(disk.operations(), std::io::ErrorKind::Other);
         for is_failing in [true, true, false] {
@@ -350,8 +289,52 @@ mod tests {
             }
             db.inner().scrub_work();
             assert_eq!(db.stats().damage.is_some(), is_failing);
-            clock.advance(super::SCRUB_AGAIN_MS);
+            clock.advance(60_000);
         }
+    }
+
+    /// A restart made a server seem well for an hour, or for days with much data.
+    #[test]
+    fn damage_is_reported_after_a_restart_until_the_table_is_sound_or_gone() {
+        use env::Disk;
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));
+        let environment = Environment {
+            disk: disk.clone(),
+            clock: clock.clone(),
+            seed: 1,
+            has_background: false,
+        };
+        let open = |options: Options| options.open_in(environment.clone(), "db").unwrap();
+        let folder = std::path::Path::new("db/tables");
+        let marks = || disk.list(folder).unwrap().iter().filter(|it| it.ends_with("ged")).count();
+        let db = open(Options::new());
+        let rows = db.keyspace("rows").unwrap();
+        (0..200).for_each(|key| _ = db.put(&rows, format!("{key}"), [key; 200]).unwrap());
+        db.flush().unwrap();
+        let tables = disk.list(folder).unwrap().into_iter().map(|name| folder.join(name));
+        let bytes = |path: &std::path::PathBuf| disk.read_file(path).unwrap().len() as u64;
+        let table = tables.max_by_key(bytes).unwrap();
+        let flip = || disk.flip_bit(&table, bytes(&table) / 3, 1).unwrap();
+        flip();
+        clock.advance(3_600_000);
+        (0..3).for_each(|_| db.inner().scrub_work());
+        let found = db.stats().damage.unwrap();
+        db.close().unwrap();
+
+        let db = open(Options::new());
+        assert!(db.stats().damage.unwrap().contains("an earlier opening found damage"));
+        db.inner().scrub_work();
+        assert_eq!(db.stats().damage, Some(found));
+        db.close().unwrap();
+
+        flip();
+        for (options, left) in [(Options::new().read_only(), 1), (Options::new(), 0)] {
+            let db = open(options);
+            db.inner().scrub_work();
+            assert_eq!((db.stats().damage, marks()), (None, left));
+        }
+        disk.write_file(&folder.join("0000009999.damaged"), b"").unwrap();
+        assert_eq!((open(Options::new()).stats().damage, marks()), (None, 0));
     }
 
     #[test]

@@ -130,7 +130,7 @@ impl Engine {
 }
 
 /// Returns the numbers of all tables and value files.
-fn file_numbers(version: &Version) -> impl Iterator<Item = u64> {
+pub(super) fn file_numbers(version: &Version) -> impl Iterator<Item = u64> {
     let values = version.values().iter().map(|values| values.meta().number);
     version.tables().map(|table| table.meta.number).chain(values)
 }

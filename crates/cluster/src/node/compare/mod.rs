@@ -380,7 +380,7 @@ impl Node {
             }
             Err(error) => {
                 self.has_disk_failed = true;
-                out.extend(Output::damage(&error));
+                out.extend(Output::damage(&self.engine, &error));
                 out.push(Output::Trouble(format!("shard {} is not compared: {error}", read.group)));
             }
         }

@@ -1,0 +1,51 @@
+//! A node finds damaged tables that nothing reads, and does not forget them.
+
+use base::KeyspaceId;
+use storage::Value;
+
+use super::*;
+
+/// Starts a node with a table, and changes a bit in the middle of that.
+fn with_damaged_table(bed: &Bed) -> Arc<Node> {
+    let node = bed.found();
+    until(&node, |status| status.leader.is_some());
+    node.shared.mailbox.put(Event::Look(Box::new(|node| {
+        let ts = node.replica(cluster::FIRST_GROUP).unwrap().last_timestamp().next();
+        for key in 0..200 {
+            let row = (KeyspaceId(100).encode(&[key]), [key; 200]);
+            node.engine().put_applied(ts, [(&row.0[..], Value::Put(&row.1[..]))].into_iter());
+        }
+        node.seal();
+    })));
+    until(&node, |_| node.verify().unwrap().versions >= 200);
+    let (disk, folder) = (&bed.disk.disk, Path::new("db/tables"));
+    let tables = disk.list(folder).unwrap().into_iter().map(|name| folder.join(name));
+    let tables = tables.map(|path| (disk.read_file(&path).unwrap().len() as u64, path));
+    let (bytes, table) = tables.max().unwrap();
+    disk.flip_bit(&table, bytes / 3, 1).unwrap();
+    node
+}
+
+fn is_damaged(status: &Status) -> bool {
+    status.disk_problem.as_ref().is_some_and(|what| what.contains("gets its data anew"))
+}
+
+/// Only the leader checked its tables, and did not get its data anew when one was damaged.
+#[test]
+fn a_table_that_nothing_reads_is_checked() {
+    let bed = Bed::new();
+    let node = with_damaged_table(&bed);
+    bed.clock.0.advance(3_600_000);
+    until(&node, is_damaged);
+}
+
+/// It passed for sound, so another damaged node erased its data.
+#[test]
+fn a_restart_does_not_forget_damage() {
+    let bed = Bed::new();
+    let node = with_damaged_table(&bed);
+    node.look_for_damage(&node.verify().unwrap_err());
+    drop(node);
+    let again = Bed { disk: bed.disk, ..Bed::new() };
+    until(&again.start(), is_damaged);
+}

@@ -1,0 +1,161 @@
+//! Checks the tables and value files in the background, a little at a time, and remembers damage
+//! across openings.
+//!
+//! A damaged file gets a mark: an empty file beside it, `0000000012.damaged`, for which a full disk
+//! has room, too. A mark is only a hint. The next opening checks that file first, and removes the
+//! mark if the file is sound, or gone. Programs that do not know marks leave them alone.
+
+use std::path::PathBuf;
+
+use env::OpenMode;
+
+use super::Engine;
+use super::verify::file_numbers;
+use crate::Error;
+use crate::directory::{FileName, list_tables};
+use crate::sync::{Mutex, lock};
+
+/// Time from the opening to the first round, in milliseconds: it should not slow down a start, or
+/// run at all in a program that soon ends.
+const FIRST_AFTER_MS: u64 = 60 * 60 * 1000;
+
+/// Bytes that may be checked in a turn: a few megabytes a second, a terabyte in some days.
+const BYTES_A_TURN: u64 = 16 << 20;
+
+/// Upper bound for the unused part of that allowance, in bytes: more than the longest table.
+const BYTES_MAX: u64 = 1 << 30;
+
+/// Pause after all files were checked, in milliseconds: data rots over months, and an idle
+/// database should take no processor time.
+const REST_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Pause before a file is checked again that could not be read, in milliseconds.
+const AGAIN_MS: u64 = 60_000;
+
+const MARK_SUFFIX: &str = ".damaged";
+
+/// The progress of the background check of an engine. Times are those of `Clock::passed_ms`.
+pub struct Scrubber {
+    round: Mutex<Round>,
+    doubts: Mutex<Vec<Doubt>>,
+}
+
+struct Round {
+    /// How many bytes may be read now. Grows with each turn.
+    allowed_bytes: u64,
+    from_ms: u64,
+}
+
+/// A file that counts as damaged until a check succeeds. It has a mark, or its check has failed
+/// with an error that may pass, such as too many open files, or may be a bad sector.
+struct Doubt {
+    file: u64,
+    /// `None` if this opening has not checked it yet.
+    failed_ms: Option<u64>,
+    what: String,
+}
+
+impl Scrubber {
+    /// Begins with the files that earlier openings have marked.
+    pub fn new(engine: &Engine, now_ms: u64) -> Scrubber {
+        let mut doubts = Vec::new();
+        for file in engine.marked_files() {
+            if engine.has_file(file) {
+                let mark = engine.mark_path(file);
+                let what = format!("{}: an earlier opening found damage", mark.display());
+                doubts.push(Doubt { file, failed_ms: None, what });
+            } else {
+                engine.remove_mark(file);
+            }
+        }
+        let round = Round { allowed_bytes: 0, from_ms: now_ms + FIRST_AFTER_MS };
+        Scrubber { round: Mutex::new(round), doubts: Mutex::new(doubts) }
+    }
+
+    /// Checks what is due; call it every few seconds, from one thread. `failed` gets the error of
+    /// each check that fails, and has to remember damage: only other errors are tried again.
+    pub fn turn(&self, engine: &Engine, now_ms: u64, mut failed: impl FnMut(Error)) {
+        let mut fail = |file, error: Error| {
+            engine.mark_damaged(&error);
+            let is_damage = matches!(error, Error::Damaged { .. });
+            let doubt = Doubt { file, failed_ms: Some(now_ms), what: error.to_string() };
+            // First, so that there is no moment in which all seems well.
+            failed(error);
+            let mut doubts = lock(&self.doubts);
+            doubts.retain(|it| it.file != file);
+            doubts.extend((!is_damage).then_some(doubt));
+        };
+        let is_due = |it: &&Doubt| it.failed_ms.is_none_or(|at| now_ms.abs_diff(at) >= AGAIN_MS);
+        let due = lock(&self.doubts).iter().find(is_due).map(|it| it.file);
+        if let Some(file) = due {
+            match engine.scrub(file) {
+                Ok(()) => {
+                    engine.remove_mark(file);
+                    lock(&self.doubts).retain(|it| it.file != file);
+                }
+                Err(error) => fail(file, error),
+            }
+        }
+        let mut round = lock(&self.round);
+        // The clock may have been set back.
+        round.from_ms = round.from_ms.min(now_ms + REST_MS);
+        if now_ms < round.from_ms {
+            return;
+        }
+        let allowed = round.allowed_bytes + BYTES_A_TURN;
+        round.allowed_bytes = match engine.scrub_next(allowed) {
+            Ok((bytes, true)) => allowed - bytes,
+            Ok((_, false)) => allowed.min(BYTES_MAX),
+            Err(error) => {
+                fail(engine.last_scrubbed(), error);
+                0
+            }
+        };
+        if engine.is_scrubbed() {
+            round.from_ms = now_ms + REST_MS;
+        }
+    }
+
+    /// Says why a file counts as damaged until a check succeeds, if one does.
+    pub fn doubt(&self) -> Option<String> {
+        lock(&self.doubts).first().map(|it| it.what.clone())
+    }
+}
+
+impl Engine {
+    /// Has the next opening check a file at once, if an error reports damage in one of the tables
+    /// or value files. If the disk refuses the mark, that opening finds the damage only later.
+    pub fn mark_damaged(&self, error: &Error) {
+        let Error::Damaged { path, .. } = error else { return };
+        let name = path.file_name().and_then(|name| FileName::parse(name.to_str()?));
+        let disk = self.directory.disk();
+        if let Some(FileName::Table(file) | FileName::Values(file)) = name
+            && !self.is_read_only
+            && self.has_file(file)
+            && disk.open(&self.mark_path(file), OpenMode::CreateNew).is_ok()
+        {
+            let _ = disk.sync_dir(&self.directory.tables_path());
+        }
+    }
+
+    fn has_file(&self, file: u64) -> bool {
+        file_numbers(&self.version()).any(|number| number == file)
+    }
+
+    fn marked_files(&self) -> Vec<u64> {
+        let names = list_tables(&**self.directory.disk(), &self.directory.tables_path());
+        let number = |name: &String| name.strip_suffix(MARK_SUFFIX)?.parse().ok();
+        names.unwrap_or_default().iter().filter_map(number).collect()
+    }
+
+    fn remove_mark(&self, file: u64) {
+        if !self.is_read_only {
+            // One that stays costs another check.
+            let _ = self.directory.disk().remove(&self.mark_path(file));
+        }
+    }
+
+    fn mark_path(&self, file: u64) -> PathBuf {
+        self.directory.tables_path().join(format!("{file:010}{MARK_SUFFIX}"))
+    }
+}
