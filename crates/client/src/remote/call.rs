@@ -151,6 +151,7 @@ impl Remote {
     pub(super) fn failed_at(&self, node: &Node, status: &Status) -> Meaning {
         let failed = meaning(status, &node.address);
         if matches!(failed, Meaning::Silent(_)) {
+            node.has_failed();
             self.nodes.turn_to(Whom::Next, node);
         }
         if let (Meaning::Elsewhere(..), Some((_, better))) =

@@ -6,7 +6,7 @@
 //!        ▼         ▼
 //!   commit                                  exactly once, whatever is lost
 //!        │
-//!   call ── failure ── nodes                one call, sent until it is answered
+//!   call ── failure ── choice ── nodes      one call, sent until it is answered
 //!        │
 //!   alive                                   keeps long transactions alive on the server
 //! ```
@@ -19,6 +19,7 @@ pub(crate) mod alive;
 pub(crate) mod batch;
 mod behind;
 mod call;
+mod choice;
 mod commit;
 pub(crate) mod connector;
 mod execute;
@@ -63,10 +64,11 @@ use tonic::{Code, Status};
 use types::{Error, Result, TxnId};
 
 use self::alive::Alive;
+use self::choice::Nodes;
 use self::leader::Heard;
 use self::losses::Losses;
 use self::names::Anchors;
-use self::nodes::{Node, Nodes};
+use self::nodes::Node;
 use self::stream::{Open, Patience};
 use crate::keyspace::Keyspace;
 use crate::options::Options;

@@ -1,4 +1,4 @@
-//! The servers of a database, and the connections to them.
+//! A server of a database, and the connections to it.
 //!
 //! ```text
 //!   holm://a,b        a ── calls ═══ a few connections, each with many calls at once
@@ -11,7 +11,7 @@
 //! connection as a whole.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use protocol::MESSAGE_BYTES_MAX;
@@ -24,7 +24,6 @@ use tonic::transport::{Channel, Endpoint};
 use types::{Error, Result};
 
 use super::connector::Connector;
-use super::failure::Whom;
 use super::http::Checked;
 use crate::options::{Options, PING_EVERY, PING_TIMEOUT};
 
@@ -180,7 +179,7 @@ impl Node {
     }
 
     /// Returns true, once, if greetings were begun again and again for long, and none has ended.
-    fn ignores_greetings(&self) -> bool {
+    pub(super) fn ignores_greetings(&self) -> bool {
         self.greetings().take_if(|(first, last)| *last - *first >= PING_TIMEOUT).is_some()
     }
 
@@ -266,120 +265,6 @@ impl Node {
     }
 }
 
-/// All known servers.
-pub(crate) struct Nodes {
-    state: RwLock<State>,
-    options: Options,
-}
-
-struct State {
-    all: Vec<Arc<Node>>,
-    in_use: usize,
-}
-
-impl Nodes {
-    /// # Errors
-    /// As [`Node::new`].
-    pub(crate) fn new(addresses: &[String], options: Options) -> Result<Nodes> {
-        let (mut of_first, mut all) = (options.clone(), Vec::with_capacity(addresses.len()));
-        let options = Options { local: None, ..options };
-        for address in addresses {
-            all.push(Node::new(address, &of_first)?);
-            of_first.local = None;
-        }
-        let state = State { all, in_use: 0 };
-        Ok(Nodes { state: RwLock::new(state), options })
-    }
-
-    /// Returns true for the first server of the URL: the one that may be in this process.
-    pub(crate) fn is_first(&self, node: &Node) -> bool {
-        self.state.read().unwrap_or_else(PoisonError::into_inner).all[0].address == node.address
-    }
-
-    /// Returns the number of servers.
-    pub(crate) fn len(&self) -> usize {
-        self.state.read().unwrap_or_else(PoisonError::into_inner).all.len()
-    }
-
-    /// Returns the server that calls currently go to.
-    pub(crate) fn in_use(&self) -> Arc<Node> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.all[state.in_use].clone()
-    }
-
-    /// The same for a new call. Callers with short time limits of their own never see a call fail,
-    /// and would stay with a frozen server for good.
-    pub(crate) fn for_call(&self) -> Arc<Node> {
-        let node = self.in_use();
-        if node.is_known.load(Ordering::Acquire) || !node.ignores_greetings() {
-            return node;
-        }
-        self.turn_to(Whom::Next, &node);
-        self.in_use()
-    }
-
-    /// Returns another server than that, and each of them in turn.
-    pub(crate) fn other(&self, turn: usize) -> Option<Arc<Node>> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let after = 1 + turn.checked_rem(state.all.len() - 1)?;
-        Some(state.all[(state.in_use + after) % state.all.len()].clone())
-    }
-
-    /// Returns the server at an address, if it is known.
-    pub(crate) fn at(&self, address: &str) -> Option<Arc<Node>> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.all.iter().find(|node| node.address == address).cloned()
-    }
-
-    /// Adds a server that responds, for when others do not.
-    pub(crate) fn add(&self, node: &Arc<Node>) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        if state.all.iter().all(|known| known.address != node.address) {
-            state.all.push(node.clone());
-        }
-    }
-
-    /// Sends calls to a given server from now on, unless they have moved away from `left` already.
-    pub(crate) fn turn_to_node(&self, node: Arc<Node>, left: &Node) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        if state.all[state.in_use].address != left.address {
-            return;
-        }
-        let known = state.all.iter().position(|known| known.address == node.address);
-        state.in_use = known.unwrap_or_else(|| {
-            state.all.push(node);
-            state.all.len() - 1
-        });
-    }
-
-    /// Sends calls to another server from now on, unless they have moved away from `left` already.
-    pub(crate) fn turn_to(&self, whom: Whom, left: &Node) {
-        if whom == Whom::Same {
-            return;
-        }
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        if state.all[state.in_use].address != left.address {
-            return;
-        }
-        match whom {
-            Whom::Same => {}
-            Whom::Next => state.in_use = (state.in_use + 1) % state.all.len(),
-            Whom::Leader(address) => {
-                let known = state.all.iter().position(|node| node.address == address);
-                state.in_use = match (known, Node::new(&address, &self.options)) {
-                    (Some(known), _) => known,
-                    (None, Ok(leader)) => {
-                        state.all.push(leader);
-                        state.all.len() - 1
-                    }
-                    // The address of the leader is invalid.
-                    (None, Err(_)) => (state.in_use + 1) % state.all.len(),
-                };
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -406,21 +291,5 @@ mod tests {
             assert!(Node::new(address, &Options::new()).is_ok(), "{address}");
         }
         assert!(Node::new("a b:1", &Options::new()).is_err());
-    }
-
-    #[tokio::test]
-    async fn whoever_fails_is_left_once_however_many_notice() {
-        let addresses = ["a:1".to_string(), "b:2".to_string()];
-        let nodes = Nodes::new(&addresses, Options::new()).unwrap();
-        let first = nodes.in_use();
-        nodes.turn_to(Whom::Same, &first);
-        assert_eq!(nodes.in_use().address, "a:1");
-        nodes.turn_to(Whom::Next, &first);
-        nodes.turn_to(Whom::Next, &first);
-        assert_eq!(nodes.in_use().address, "b:2");
-        nodes.turn_to(Whom::Leader("c:3".into()), &nodes.in_use());
-        assert_eq!((nodes.in_use().address.as_str(), nodes.len()), ("c:3", 3));
-        nodes.turn_to(Whom::Leader("a:1".into()), &nodes.in_use());
-        assert_eq!((nodes.in_use().address.as_str(), nodes.len()), ("a:1", 3));
     }
 }

@@ -220,7 +220,7 @@ async fn a_server_that_answers_no_ping_is_left_at_once_and_a_slow_one_is_not() {
 async fn a_caller_with_a_short_time_limit_leaves_a_frozen_server() {
     let ports = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let addresses = ports.each_ref().map(|port| port.local_addr().unwrap().to_string());
-    let nodes = nodes::Nodes::new(&addresses, Options::new()).unwrap();
+    let nodes = Nodes::new(&addresses, Options::new()).unwrap();
     let mut asked = Vec::new();
     for _ in 0..8 {
         let node = nodes.for_call();
