@@ -160,7 +160,14 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         seeks: hello.to.is_none(),
     });
     link.wait_at_most(UNUSED_TIME)?;
-    let link = Receipts::new(link, || shared.now());
+    let caller = shared.callers.add(from, shared.now());
+    // Asked after each read.
+    let read_at = || {
+        let now = shared.now();
+        caller.hear(now);
+        now
+    };
+    let link = Receipts::new(link, read_at);
     let backlog = Backlog::new(link, || shared.now(), || tell_of_backlog(shared, from));
     let mut reader = BufReader::with_capacity(READ_BYTES, backlog);
     let (mut parts, mut arrived) = (Parts::default(), Vec::new());

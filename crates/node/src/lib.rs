@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod backlog;
+mod callers;
 mod commits;
 mod copies;
 mod differences;

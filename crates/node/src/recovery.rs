@@ -81,6 +81,12 @@ impl Node {
         self.shared.peers.is_linked(node)
     }
 
+    /// Returns true if another node has sent to this one in the last seconds, and is still
+    /// connected.
+    pub fn hears(&self, node: NodeId) -> bool {
+        self.shared.callers.is_heard(node, self.shared.now())
+    }
+
     /// Returns the time of its wall clock, in milliseconds since the Unix epoch.
     pub fn wall_ms(&self) -> u64 {
         self.shared.clock.wall_ms()
@@ -138,9 +144,17 @@ pub(crate) fn take(
             for group in plan.decide() {
                 if let Some(forced) = group.forced().filter(|it| it.node == node.id()) {
                     let (shard, term) = (group.number, forced.term.0);
+                    let is_new = node.replica(shard).is_some_and(|it| it.term() < forced.term);
                     node.force(now, shard, forced, out)
                         .map_err(|what| format!("shard {shard}: {what}"))?;
-                    tracing::warn!(event = "shard_recovered", shard, term, "this node leads it");
+                    if is_new {
+                        tracing::warn!(
+                            event = "shard_recovered",
+                            shard,
+                            term,
+                            "this node leads it"
+                        );
+                    }
                 }
             }
             if let Some(replacement) = plan.replacement() {

@@ -428,6 +428,13 @@ impl Node {
         if wanted.is_some() && heir.is_full && !self.shared.placement().is_full(status.node) {
             return refused(format!("the disk of node {node} is full: give it space first"));
         }
+        let is_end = |node| self.shared.placement().is_at_broken_link(node);
+        if wanted.is_some() && is_end(node) && !is_end(status.node) {
+            return refused(format!(
+                "node {node} has a broken link, and would hand the leadership on at once: `holm \
+                 cluster` names the link"
+            ));
+        }
         let failure_of = |node| self.shared.placement().failure_of(node).map(String::from);
         if wanted.is_some()
             && failure_of(status.node).is_none()

@@ -19,6 +19,7 @@ use placement::{Addresses, NodeId, Place, Placement};
 use raft::Ticks;
 use tls::NodeCerts;
 
+use crate::callers::Callers;
 use crate::error::Result;
 use crate::identity::{Identity, Recovery};
 use crate::locks::LockedShards;
@@ -46,6 +47,8 @@ pub(crate) struct Shared {
     placement: Mutex<Placement>,
     /// The connections to other nodes.
     pub(crate) peers: Peers,
+    /// Those from other nodes.
+    pub(crate) callers: Callers,
     pub(crate) round_trips: Mutex<RoundTrips>,
     /// Tells other nodes the time of the cluster, while this one leads the first shard.
     teller: Mutex<Option<Arc<Teller>>>,
@@ -115,6 +118,7 @@ impl Shared {
             identity: Mutex::new(identity),
             placement: Mutex::new(placement),
             peers: Peers::default(),
+            callers: Callers::default(),
             round_trips: Mutex::default(),
             teller: Mutex::default(),
             first_leader: AtomicU64::new(0),

@@ -354,7 +354,10 @@ impl Placer {
     /// Returns the shard that can lose the fewest of these nodes; `None` if there is one shard.
     pub fn weakest(&self, placement: &Placement, nodes: &[NodeId], now: Ticks) -> Option<Weakest> {
         let known = &placement.layout().nodes;
-        let is_up = |node: &NodeId| known.get(node).is_none_or(|known| known.is_up);
+        // The ends of a broken link run, and the leader of a shard knows whether it has them.
+        let ends: Vec<_> = placement.broken_links().ends().collect();
+        let is_up =
+            |node: &NodeId| known.get(node).is_none_or(|it| it.is_up) || ends.contains(node);
         // Few, and it is asked for each copy of each shard.
         let absent: Vec<_> = nodes.iter().copied().filter(|node| !is_up(node)).collect();
         let is_full =

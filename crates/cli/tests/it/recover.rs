@@ -6,7 +6,7 @@ use server::RecoveryPlan;
 use tokio::time::timeout;
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, can_lose, five, lead, node, three, until, wait_for};
+use crate::cluster::{PATIENCE, can_lose, five, lead, node, three, until, until_true, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 
@@ -140,6 +140,27 @@ fn one_of_three_nodes_is_left_and_the_lost_ones_never_serve_again() {
     let whole = until(&bed, &nodes[0], can_lose(1));
     assert_eq!(whole["members"].as_array().unwrap().len(), 3, "{whole}");
     assert_eq!(ok(&["scan"]), "a\t2\nb\t1\nz\t2\n");
+}
+
+/// A node that could not connect to the others gave them up, with the commits that it lacked.
+#[test]
+fn nodes_that_are_heard_and_cannot_be_reached_are_not_given_up() {
+    let bed = Bed::new();
+    let mut nodes = three(&bed);
+    let url = nodes[0].url();
+    let recover = |step| bed.holm(&["--db", &url, "cluster", "recover", step], b"");
+    nodes[1..].iter_mut().for_each(kill);
+    assert!(String::from_utf8_lossy(&recover("plan").out).contains("lost: nodes 2 and 3"));
+    // Port 1 belongs to tcpmux, which is no longer in use.
+    nodes[2] = node(&bed, "n3", &["--advertise", "127.0.0.1:1"]);
+    let refused = || recover("plan").err.contains("node 1: it hears node 3");
+    let saved = bed.read("recovery.plan");
+    until_true("node 3 is heard", refused);
+    std::fs::write(bed.path.join("recovery.plan"), saved).unwrap();
+    let applied = recover("apply");
+    assert!(applied.code == 1 && applied.err.contains("it hears node 3"), "{applied:?}");
+    kill(&mut nodes[2]);
+    assert_eq!([recover("plan").code, recover("apply").code], [0, 0]);
 }
 
 /// It came back as a new node, and erased the only copy of a commit.

@@ -56,7 +56,7 @@ impl Placement {
     }
 
     /// Returns true if a node wants others to lead, because of a broken link.
-    pub(super) fn is_at_broken_link(&self, node: NodeId) -> bool {
+    pub fn is_at_broken_link(&self, node: NodeId) -> bool {
         self.links_of(node).is_some_and(|links| links.is_end)
     }
 

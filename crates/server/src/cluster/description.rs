@@ -42,6 +42,7 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     let whole: Vec<_> = whole.map(|it| it.node).collect();
     let mut can_lose = status.broken_links.can_lose(&whole, votes / 2 + 1);
     let mut advice = advice(status, votes, there, is_there);
+    let all_run = all_run(status, is_there);
     if let Some(former) = can_lose_of_former(status, is_there).filter(|it| *it < can_lose) {
         advice.push("the nodes that vote are changing: wait, before a node stops".into());
         can_lose = former;
@@ -85,6 +86,7 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
                 "shard {shard} is not whole at {nodes} yet: wait until it has the data, before \
                  another node stops"
             )),
+            false if all_run => advice.insert(0, out_of_reach("some of the keys")),
             false if missing.is_empty() => advice.insert(0, without_leader(*shard)),
             false => advice.insert(
                 0,
@@ -197,6 +199,19 @@ pub(crate) fn leader_of(shard: &v1::Shard, members: &[v1::Member]) -> u64 {
     }
 }
 
+/// Returns true if there are broken links, and those nodes that do not answer are their ends.
+fn all_run(status: &NodeStatus, is_there: impl Fn(&MemberStatus) -> bool) -> bool {
+    let ends: Vec<_> = status.broken_links.ends().collect();
+    !ends.is_empty() && status.members.iter().all(|it| is_there(it) || ends.contains(&it.node))
+}
+
+fn out_of_reach(what: &str) -> String {
+    format!(
+        "this node knows no leader of {what}, although all nodes run: mend the links between them, \
+         or ask another node"
+    )
+}
+
 /// Says what to do about a shard whose nodes are not known.
 fn without_leader(shard: u64) -> String {
     let what = match shard {
@@ -216,8 +231,18 @@ fn advice(
     there: usize,
     is_there: impl Fn(&MemberStatus) -> bool,
 ) -> Vec<String> {
+    // It knows only the node that has let it in.
+    if !status.has_data && status.leader.is_none() {
+        return vec![
+            "this node has joined, and no leader has reached it yet: if that lasts, check that \
+             the others can connect to it (firewall, --advertise), and ask one of them"
+                .into(),
+        ];
+    }
     let mut advice = Vec::new();
-    if there < votes / 2 + 1 {
+    if (there < votes / 2 + 1 || status.leader.is_none()) && all_run(status, &is_there) {
+        advice.push(out_of_reach("the cluster"));
+    } else if there < votes / 2 + 1 {
         advice.push(format!(
             "{there} of the {votes} nodes that vote answer, and commits need {}: start the others; \
              if their machines are lost for good, `holm cluster recover plan`",
@@ -250,6 +275,10 @@ fn advice(
                  there to join: after damage or loss it gets them anew once most nodes are there, \
                  and its log says what it waits for; otherwise start it with the right directory"
             ));
+            continue;
+        }
+        // The advice about its link says that it runs.
+        if status.broken_links.ends().any(|end| end == node) {
             continue;
         }
         let has_it = |it: &&MemberStatus| is_there(it) && it.address.as_deref() == Some(address);
@@ -390,6 +419,31 @@ mod tests {
             assert_eq!((described.can_lose, described.advice.len()), (can_lose, 1));
             assert!(described.advice[0].starts_with("node 2 has no working link with node"));
         }
+    }
+
+    /// The advice was to start them again, to remove them, or to recover without them.
+    #[test]
+    fn nodes_that_run_behind_broken_links_are_not_taken_for_lost() {
+        let mut status = status(&[0, 6000, 6000, 0, 0], &[true, true, true, false, false]);
+        let (shard, missing) = (7, vec![NodeId(2), NodeId(3)]);
+        status.weakest =
+            Some(Weakest { shard, can_lose: 0, has_majority: false, missing, stopped: 1 });
+        let mut said = |links: &[[u64; 2]]| {
+            status.broken_links = links.iter().map(|link| link.map(NodeId)).collect();
+            describe(&status).advice.join("\n")
+        };
+        let all = said(&[[1, 2], [1, 3]]);
+        assert!(all.contains("although all nodes run") && all.contains("no working link"), "{all}");
+        assert!(!["recover", "remove", "start"].iter().any(|it| all.contains(it)), "{all}");
+        let one = said(&[[1, 2]]);
+        assert!(one.contains("cluster remove 3") && !one.contains("cluster remove 2"), "{one}");
+    }
+
+    #[test]
+    fn a_new_node_that_no_leader_has_reached_asks_for_its_firewall() {
+        let status = NodeStatus { has_data: false, leader: None, ..status(&[0], &[true]) };
+        let said = describe(&status).advice;
+        assert!(matches!(&said[..], [only] if only.contains("firewall")), "{said:?}");
     }
 
     #[test]

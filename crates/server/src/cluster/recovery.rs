@@ -3,8 +3,9 @@
 //!
 //! ```text
 //!   PlanRecovery   every known node: what have you got? ─► those that answer survive
+//!                  every survivor: do you hear others? ─► then those are not lost
 //!   Recover        every survivor: is all as it was?    ─► accept the plan, one by one
-//!                  the lost nodes: are you really away?
+//!                  the lost nodes: are you really away? Does a survivor hear you?
 //!                  all have accepted                    ─► carry it out
 //!                  the first shard was whole            ─► its leader removes the lost nodes
 //! ```
@@ -98,13 +99,27 @@ impl Recovery {
         let plan = Plan::new(self.node.database(), self.node.wall_ms(), &known, survivors);
         // Among the survivors, if two parts of the cluster have given each other up.
         let own = plan.lost.keys().copied().filter(|it| it.0 == self.node.id().0);
-        match own.chain(plan.survivors.iter().map(|it| it.node)).find(|it| plan.was_given_up(*it)) {
-            Some(node) => Err(refused(format!(
+        let kept: Vec<_> = own.chain(plan.survivors.iter().map(|it| it.node)).collect();
+        if let Some(node) = kept.into_iter().find(|it| plan.was_given_up(*it)) {
+            return Err(refused(format!(
                 "an earlier plan has given node {node} up: stop the nodes that are not to go on, \
                  and ask one of the others"
-            ))),
-            None => Ok(plan),
+            )));
         }
+        self.check_none_is_heard(&plan).await?;
+        Ok(plan)
+    }
+
+    /// Refuses a plan that gives up a node which this one does not reach, and a survivor hears. It
+    /// may be part of a majority that goes on committing.
+    async fn check_none_is_heard(&self, plan: &Plan) -> Result<(), Status> {
+        let lost = plan.lost.keys().map(|node| node.0).collect();
+        let survivors: Vec<_> = plan.survivors.iter().map(|it| NodeId(it.node.0)).collect();
+        let request = RecoverNodeRequest { lost, ..self.request() };
+        for (node, answer) in self.ask_all(&survivors, &request).await {
+            answer.map_err(|what| refused(format!("node {node}: {what}")))?;
+        }
+        Ok(())
     }
 
     /// Applies a plan; returns once each of its shards has a leader.
@@ -145,6 +160,7 @@ impl Recovery {
         {
             return Err(again(format!("node {node} may be back: {what}")));
         }
+        self.check_none_is_heard(&plan).await?;
         let is_new = surveys.iter().any(|survey| survey.accepted != plan.id());
         if is_new && plan.loses_more(surveys) {
             return Err(again("more keys seem lost than the plan says".into()));
@@ -269,6 +285,14 @@ impl Recovery {
     pub(super) async fn step_here(&self, request: &RecoverNodeRequest) -> Result<Survey, Status> {
         if request.database != self.node.database()[..] {
             return Err(Status::not_found("this is a node of another cluster"));
+        }
+        let given_up = self.node.given_up_for_good();
+        let mut lost = request.lost.iter().map(|node| NodeId(*node));
+        if let Some(node) = lost.find(|it| self.node.hears(*it) && !given_up.contains(it)) {
+            return Err(refused(format!(
+                "it hears node {node}, so that one runs and is only out of reach: mend the \
+                 network, or ask another node. Stop node {node} only if its data are to be given up"
+            )));
         }
         let step = match (&*request.plan, request.is_accepted) {
             ("", _) => Step::Look,

@@ -76,7 +76,8 @@ impl Reach {
                     event = "calls_unanswered",
                     address = self.address,
                     "a node does not answer calls that are passed on to it: if `holm cluster` \
-                     finds it well, check whether large packets reach it (MTU)"
+                     finds it well, check whether new connections (firewall) and large packets \
+                     (MTU) reach it"
                 );
             }
             sleep(PAUSE).await;
