@@ -244,6 +244,9 @@ impl Remote {
             // It may lead nothing any more, and not know who does.
             self.shards.forget(|near| near.address == node.address);
         }
+        if matches!(failed, Meaning::Elsewhere(..)) {
+            self.nodes.note_wait(pending.began);
+        }
         pending.note_absence(&failed);
         if matches!(failed, Meaning::Unsent(_)) {
             // Also for the next call, if this one has no time left.

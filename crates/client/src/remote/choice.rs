@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Over the years most learned addresses come to belong to machines that are gone, and each takes
-//! seconds to try. So the servers of the URL are asked again after each of them.
+//! seconds to try. So the servers of the URL are asked again after each of them. Those may be gone,
+//! too: if they have taken seconds, the learned ones get as much time.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -45,6 +46,10 @@ struct State {
     in_use: usize,
     /// The first and the last of the latest failures.
     failures: Option<(Instant, Instant)>,
+    /// When calls have last come back to the servers of the URL.
+    back_at: Option<Instant>,
+    /// Until when further learned servers are asked before that, and how many at most.
+    further: Option<(Instant, usize)>,
 }
 
 impl State {
@@ -73,17 +78,31 @@ impl State {
         self.named
     }
 
-    fn turn_to_next(&mut self, now: Instant) {
+    /// Records the failure of what began at `since`; returns when the latest failures began.
+    fn fail(&mut self, since: Instant, now: Instant) -> Instant {
         let lately = self.failures.filter(|(_, last)| now - *last < CALM_TIME);
-        let first = lately.map_or(now, |(first, _)| first);
+        let first = lately.map_or(since, |(first, _)| first.min(since));
         self.failures = Some((first, now));
+        first
+    }
+
+    fn turn_to_next(&mut self, now: Instant) {
+        let first = self.fail(now, now);
         if self.in_use >= self.named {
             self.all[self.in_use..].rotate_left(1);
-            self.in_use = 0;
+            match &mut self.further {
+                Some((until, left @ 1..)) if now < *until => *left -= 1,
+                _ => (self.in_use, self.back_at) = (0, Some(now)),
+            }
             return;
         }
         let stays = now - first < ELECTION_TIME && self.all[..self.named].iter().any(is_known);
         self.in_use = (self.in_use + 1) % if stays { self.named } else { self.all.len() };
+        if self.in_use == self.named {
+            let spent = now - self.back_at.map_or(first, |at| at.max(first));
+            let until = now + spent.saturating_sub(ELECTION_TIME);
+            self.further = Some((until, self.all.len() - self.named - 1));
+        }
     }
 }
 
@@ -101,7 +120,8 @@ impl Nodes {
             all.push(Node::new(address, &of_first)?);
             of_first.local = None;
         }
-        let state = State { named: all.len(), all, in_use: 0, failures: None };
+        let (named, (failures, back_at, further)) = (all.len(), Default::default());
+        let state = State { all, named, in_use: 0, failures, back_at, further };
         Ok(Nodes { state: RwLock::new(state), options })
     }
 
@@ -158,6 +178,11 @@ impl Nodes {
         if state.all[state.in_use].address == left.address {
             state.in_use = state.learn(node);
         }
+    }
+
+    /// Records that a server has kept a call waiting in vain, which counts as time for an election.
+    pub(crate) fn note_wait(&self, since: Instant) {
+        self.state_mut().fail(since, Instant::now());
     }
 
     /// Sends calls to another server from now on, unless they have moved away from `left` already.
@@ -227,6 +252,32 @@ mod tests {
         assert_eq!(asked(&nodes, 4), "yabx");
         tokio::time::advance(CALM_TIME).await;
         assert_eq!(asked(&nodes, 4), "abab");
+    }
+
+    /// It was asked again, and held the call for three more seconds.
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_has_waited_for_a_leader_gets_no_more_time() {
+        let nodes = after(["z", "b"]);
+        nodes.at("b").unwrap().is_known.store(true, Ordering::Release);
+        let began = Instant::now();
+        tokio::time::advance(3 * ELECTION_TIME).await;
+        nodes.note_wait(began);
+        assert_eq!(asked(&nodes, 1), "z");
+    }
+
+    /// Each learned address that was gone cost the time of all servers of the URL again.
+    #[tokio::test(start_paused = true)]
+    async fn learned_servers_get_as_much_time_as_silent_ones_of_the_url() {
+        for (learned, expected) in
+            [(&["w", "x", "y", "z"][..], "abyxabwzab"), (&["z"], "abzabzabza")]
+        {
+            let (nodes, mut all) = (after(learned), String::new());
+            for _ in 0..10 {
+                tokio::time::advance(3 * ELECTION_TIME).await;
+                all += &asked(&nodes, 1);
+            }
+            assert_eq!(all, expected);
+        }
     }
 
     #[tokio::test]
