@@ -388,6 +388,9 @@ fn a_relative_path_means_nothing_to_a_server() {
     let said = bed.holm(&["checkpoint", "copy"], b"");
     assert!(said.code == 2 && said.err.contains("write the whole path"), "{said:?}");
     assert!(!bed.path.join("copy").exists());
+    let copy = bed.path.join("copy").display().to_string();
+    bed.ok(&["checkpoint", &copy]);
+    assert_eq!(bed.served.as_mut().unwrap().log_to("checkpoint")["directory"], copy);
 }
 
 #[test]

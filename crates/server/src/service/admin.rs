@@ -62,6 +62,7 @@ impl Admin for Service {
     ) -> Answered<Response<v1::CheckpointResponse>> {
         let (request, call) = self.enter(Operation::Checkpoint, Needs::New, request)?;
         let mut call = self.confirmed(call).await?;
+        let directory = request.directory.clone();
         let made = match self.db.is_part() {
             true => {
                 // Goes on to its end, or to a clean failure, if the client leaves.
@@ -74,6 +75,10 @@ impl Admin for Service {
                 self.run_blocking(&mut call, move || db.checkpoint(request.directory)).await
             }
         };
+        if let Ok(made) = &made {
+            let moment = made.timestamp.to_string();
+            tracing::info!(event = "checkpoint", directory, moment, "a copy was made here");
+        }
         self.end_work(
             call,
             made.map(|made| v1::CheckpointResponse {
