@@ -165,11 +165,16 @@ fn say_differences(status: &NodeStatus) -> Vec<String> {
         status.members.len() < 3
             && status.members.iter().all(|it| it.is_voter == (it.node == *node))
     };
+    let damaged = status.differences.iter().filter(|(shard, _)| *shard == node::DAMAGED).count();
     let said = status.differences.iter().map(|(shard, node)| match node {
         Some(node) if *shard == node::DAMAGED && is_only_voter(node) => format!(
             "node {node} has a damaged file, and is the only one that votes: once the other one \
              is 0 behind, stop node {node} and run `holm cluster recover plan`; without another \
              node, restore a backup"
+        ),
+        Some(node) if *shard == node::DAMAGED && damaged > 1 => format!(
+            "node {node} has a damaged file, and is not the only one, so it keeps its data and \
+             does not heal by itself: make a backup"
         ),
         Some(node) if *shard == node::DAMAGED => format!(
             "node {node} has a damaged file: it gets its data anew by itself after some minutes, \
@@ -232,7 +237,8 @@ fn advice(
     is_there: impl Fn(&MemberStatus) -> bool,
 ) -> Vec<String> {
     // It knows only the node that has let it in.
-    if !status.has_data && status.leader.is_none() {
+    let reaches_all = status.members.iter().all(|it| it.failure.is_none());
+    if !status.has_data && status.leader.is_none() && reaches_all {
         return vec![
             "this node has joined, and no leader has reached it yet: if that lasts, check that \
              the others can connect to it (firewall, --advertise), and ask one of them"
@@ -444,6 +450,16 @@ mod tests {
         let status = NodeStatus { has_data: false, leader: None, ..status(&[0], &[true]) };
         let said = describe(&status).advice;
         assert!(matches!(&said[..], [only] if only.contains("firewall")), "{said:?}");
+    }
+
+    #[test]
+    fn two_damaged_nodes_are_promised_no_healing() {
+        let said = |nodes: &[u64]| {
+            let differences = nodes.iter().map(|it| (node::DAMAGED, Some(NodeId(*it)))).collect();
+            describe(&NodeStatus { differences, ..status(&[0; 3], &[true; 3]) }).advice
+        };
+        assert!(matches!(&said(&[2])[..], [only] if only.contains("gets its data anew")));
+        assert_eq!(said(&[2, 3]).iter().filter(|it| it.ends_with("make a backup")).count(), 2);
     }
 
     #[test]
