@@ -29,6 +29,9 @@ use crate::shared::Shared;
 /// Interval of the search for compactions that become due without a flush.
 const COMPACT_EVERY: Duration = Duration::from_secs(5);
 
+/// Least time between two turns of the check of all tables, however often flushes wake the thread.
+const SCRUB_PAUSE_TICKS: u64 = 4000;
+
 /// Interval at which a full disk is checked for space, and the caches are balanced.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -203,11 +206,22 @@ impl DiskThreads {
         let (shared, engine) = (shared.clone(), engine.clone());
         let compact = move || {
             let scrubber = Scrubber::new(&engine, shared.now().0);
-            loop {
-                scrubber.turn(&engine, shared.now().0, |error| shared.look_for_damage(&error));
-                while compact_next(&shared, &engine, &is_over) {}
+            let (mut scrubs_at, mut told) = (shared.now(), None);
+            while !is_over.load(Ordering::Acquire) {
+                if scrubs_at <= shared.now() {
+                    scrubs_at = shared.now().after(SCRUB_PAUSE_TICKS);
+                    scrubber.turn(&engine, shared.now().0, |error| shared.look_for_damage(&error));
+                    if told != scrubber.doubt() {
+                        told = scrubber.doubt();
+                        shared.mailbox.put(Event::Doubted(told.clone()));
+                    }
+                }
+                if compact_next(&shared, &engine, &is_over) {
+                    continue;
+                }
                 match compactions_due.recv_timeout(COMPACT_EVERY) {
-                    Ok(()) | Err(RecvTimeoutError::Timeout) => {}
+                    Ok(()) => compactions_due.try_iter().for_each(drop),
+                    Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
             }

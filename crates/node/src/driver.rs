@@ -345,6 +345,7 @@ impl Driver {
                 self.change_from(&seen, request, answer, now)
             }
             Event::Damaged(what) => self.troubles.add_damage(what, now),
+            Event::Doubted(what) => self.troubles.doubt = what,
             Event::Unfit(what) => self.troubles.add_unfit(what, now),
             Event::HandOver { groups } => {
                 let mut actions = Vec::new();

@@ -44,6 +44,8 @@ pub(crate) enum Event {
     GivenUp(String),
     /// A thread has met a damaged file.
     Damaged(String),
+    /// Why a file counts as damaged until a check succeeds, or that none does any more.
+    Doubted(Option<String>),
     /// Something has failed that clients notice while this node leads.
     Unfit(String),
     /// A question about the replicas.

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -27,6 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 struct NodeFileDisk {
     disk: SimDisk,
     on_write: Mutex<Option<Box<dyn Fn() + Send>>>,
+    /// A file that cannot be opened.
+    unreadable: Mutex<Option<PathBuf>>,
 }
 
 impl NodeFileDisk {
@@ -37,6 +39,9 @@ impl NodeFileDisk {
 
 impl Disk for NodeFileDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
+        if self.unreadable.lock().unwrap().as_deref() == Some(path) {
+            return Err(io::Error::other("bad sector"));
+        }
         self.disk.open(path, mode)
     }
 

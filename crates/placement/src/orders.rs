@@ -80,6 +80,16 @@ impl Placement {
         needs(self.layout(), node, is_there, is_gone)
     }
 
+    /// Returns true if a node that is damaged, or differs, has to keep its data for now: a shard
+    /// needs it, or another node may be unable to read its own.
+    pub(crate) fn needs_suspect(&self, suspect: NodeId) -> bool {
+        let nodes = &self.layout().nodes;
+        let is_up = |node| nodes.get(&node).is_some_and(|it| it.is_up);
+        let has_failed = |node: &NodeId| self.complaint_of(*node).is_some_and(|it| it.is_unfit);
+        self.needs(suspect, is_up, |node| !is_up(node)).is_some()
+            || nodes.keys().filter(|node| **node != suspect).any(has_failed)
+    }
+
     /// Returns true if each shard is known to have a whole copy on a node that answers, and that
     /// `counts`.
     pub fn has_each_shard(&self, counts: impl Fn(NodeId) -> bool) -> bool {

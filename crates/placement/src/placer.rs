@@ -243,10 +243,7 @@ impl Placer {
         let has_changed = self.look_at_voters(node, now);
         self.announced.is_new |= has_changed;
         let requests = placement.next(node, first, &self.all, addresses, now);
-        node.weigh_suspect(|suspect| {
-            let is_up = |node| placement.layout().nodes.get(&node).is_some_and(|it| it.is_up);
-            placement.needs(NodeId(suspect.0), is_up, |node| !is_up(node)).is_some()
-        });
+        node.weigh_suspect(|suspect| placement.needs_suspect(NodeId(suspect.0)));
         let [is_cut_off, gives_up] = self.look_at_time(node, now);
         placement.set_cut_off(is_cut_off);
         let is_new = placement.take_news();

@@ -204,6 +204,8 @@ pub struct Engine {
     replaced: Mutex<Replaced>,
     /// The number of the last file checked in the background.
     scrubbed: AtomicU64,
+    /// The number of a file that a read has failed on since then, or 0.
+    unread: AtomicU64,
     is_closed: AtomicBool,
     is_read_only: bool,
 }

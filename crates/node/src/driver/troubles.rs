@@ -24,6 +24,8 @@ pub(super) struct Troubles {
     left_out: u64,
     /// The first damage that a read has met, and when it is reported again.
     damage: Option<(String, Ticks)>,
+    /// Why a file could not be checked, as long as that lasts.
+    pub(super) doubt: Option<String>,
     /// Why the last flush has failed, if it has.
     pub(super) unflushed: Option<String>,
     pub(super) pace: DiskPace,
@@ -76,7 +78,8 @@ impl Driver {
         };
         // Not if all disks are so slow: no node would be ready.
         let is_stalled = self.troubles.slow_ms.is_some() && self.troubles.pace.hangs;
-        damage.map(heals).or(self.unflushed().or(is_stalled.then_some(HANGS)).map(String::from))
+        let other = self.troubles.doubt.as_deref().or(self.unflushed());
+        damage.map(heals).or(other.or(is_stalled.then_some(HANGS)).map(String::from))
     }
 
     fn unflushed(&self) -> Option<&str> {
@@ -86,7 +89,10 @@ impl Driver {
 
     /// Returns what the others are told, beside that the disk is full, slow or damaged.
     fn complaint(&self, now: Ticks) -> Option<Complaint> {
-        let Troubles { complaints, pace, slow_ms, .. } = &self.troubles;
+        let Troubles { complaints, pace, slow_ms, doubt, .. } = &self.troubles;
+        if let Some(what) = doubt {
+            return Some(Complaint { what: what.clone(), is_unfit: true });
+        }
         let hangs = (pace.hangs && slow_ms.is_none()).then_some(HANGS);
         let what = self.unflushed().or(hangs).or(complaints.stuck(now));
         let what = what.filter(|_| !self.node.engine().is_short_of_space());

@@ -5,8 +5,8 @@ use storage::Value;
 
 use super::*;
 
-/// Starts a node with a table, and changes a bit in the middle of that.
-fn with_damaged_table(bed: &Bed) -> Arc<Node> {
+/// Starts a node with a table.
+fn with_table(bed: &Bed) -> (Arc<Node>, PathBuf) {
     let node = bed.found();
     until(&node, |status| status.leader.is_some());
     node.shared.mailbox.put(Event::Look(Box::new(|node| {
@@ -21,8 +21,13 @@ fn with_damaged_table(bed: &Bed) -> Arc<Node> {
     let (disk, folder) = (&bed.disk.disk, Path::new("db/tables"));
     let tables = disk.list(folder).unwrap().into_iter().map(|name| folder.join(name));
     let tables = tables.map(|path| (disk.read_file(&path).unwrap().len() as u64, path));
-    let (bytes, table) = tables.max().unwrap();
-    disk.flip_bit(&table, bytes / 3, 1).unwrap();
+    (node, tables.max().unwrap().1)
+}
+
+/// The same, with a bit changed in the middle of that.
+fn with_damaged_table(bed: &Bed) -> Arc<Node> {
+    let ((node, table), disk) = (with_table(bed), &bed.disk.disk);
+    disk.flip_bit(&table, disk.read_file(&table).unwrap().len() as u64 / 3, 1).unwrap();
     node
 }
 
@@ -48,4 +53,24 @@ fn a_restart_does_not_forget_damage() {
     drop(node);
     let again = Bed { disk: bed.disk, ..Bed::new() };
     until(&again.start(), is_damaged);
+}
+
+/// The node was ready, and counted as sound after half a minute.
+#[test]
+fn a_table_that_cannot_be_read_is_a_problem_until_it_can() {
+    let bed = Bed::new();
+    let (node, table) = with_table(&bed);
+    *bed.disk.unreadable.lock().unwrap() = Some(table.clone());
+    let is_unread = |status: &Status| status.disk_problem.iter().any(|it| it.contains("sector"));
+    node.look_for_damage(&node.verify().unwrap_err());
+    until(&node, is_unread);
+    let is_marked = || bed.disk.exists(&table.with_extension("damaged")).unwrap();
+    assert!(is_marked());
+    bed.clock.0.advance(40_000);
+    let is_unfit = |it: &MemberStatus| it.complaint.as_ref().is_some_and(|it| it.is_unfit);
+    until(&node, |status| status.members.iter().any(is_unfit));
+    *bed.disk.unreadable.lock().unwrap() = None;
+    bed.clock.0.advance(60_000);
+    until(&node, |status| status.disk_problem.is_none() && !status.members.iter().any(is_unfit));
+    assert!(!is_marked());
 }

@@ -83,6 +83,18 @@ mod tests {
         }
     }
 
+    /// It erased its data, although another node could not read a table.
+    #[test]
+    fn a_damaged_node_is_needed_while_another_one_cannot_read() {
+        let config = raft::Config::new(&[1, 2, 3], &[]);
+        let first = first_of(3, |it| {
+            let complaint = crate::Complaint { what: "fails".into(), is_unfit: it.own.0 == 2 };
+            it.set_complaint(Some(complaint));
+            it.look_at_nodes(&config, &Default::default(), Ticks(0));
+        });
+        assert_eq!([1, 2, 3].map(|id| first.needs_suspect(NodeId(id))), [true, false, true]);
+    }
+
     #[test]
     fn a_disk_is_slow_only_beside_most_others() {
         assert_eq!(unfit([0, 1, 500]), [3]);

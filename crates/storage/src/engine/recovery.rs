@@ -334,6 +334,7 @@ pub(super) fn open(
         flush_error: Mutex::new(None),
         replaced: Mutex::default(),
         scrubbed: AtomicU64::new(0),
+        unread: AtomicU64::new(0),
         is_closed: AtomicBool::new(false),
         is_read_only: false,
         wal,

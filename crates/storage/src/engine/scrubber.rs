@@ -1,9 +1,10 @@
 //! Checks the tables and value files in the background, a little at a time, and remembers damage
 //! across openings.
 //!
-//! A damaged file gets a mark: an empty file beside it, `0000000012.damaged`, for which a full disk
-//! has room, too. A mark is only a hint. The next opening checks that file first, and removes the
-//! mark if the file is sound, or gone. Programs that do not know marks leave them alone.
+//! A file that is damaged or cannot be read gets a mark: an empty file beside it,
+//! `0000000012.damaged`, for which a full disk has room, too. A mark is only a hint. The next
+//! opening checks that file first, and removes the mark if the file is sound, or gone. Programs
+//! that do not know marks leave them alone.
 
 use std::path::PathBuf;
 
@@ -13,7 +14,7 @@ use super::Engine;
 use super::verify::file_numbers;
 use crate::Error;
 use crate::directory::{FileName, list_tables};
-use crate::sync::{Mutex, lock};
+use crate::sync::{Mutex, Ordering, lock};
 
 /// Time from the opening to the first round, in milliseconds: it should not slow down a start, or
 /// run at all in a program that soon ends.
@@ -76,7 +77,7 @@ impl Scrubber {
     /// each check that fails, and has to remember damage: only other errors are tried again.
     pub fn turn(&self, engine: &Engine, now_ms: u64, mut failed: impl FnMut(Error)) {
         let mut fail = |file, error: Error| {
-            engine.mark_damaged(&error);
+            engine.mark(&error);
             let is_damage = matches!(error, Error::Damaged { .. });
             let doubt = Doubt { file, failed_ms: Some(now_ms), what: error.to_string() };
             // First, so that there is no moment in which all seems well.
@@ -85,6 +86,11 @@ impl Scrubber {
             doubts.retain(|it| it.file != file);
             doubts.extend((!is_damage).then_some(doubt));
         };
+        let unread = engine.unread.swap(0, Ordering::Relaxed);
+        if unread != 0 && lock(&self.doubts).iter().all(|it| it.file != unread) {
+            let what = format!("{}: a read has failed", engine.mark_path(unread).display());
+            lock(&self.doubts).push(Doubt { file: unread, failed_ms: None, what });
+        }
         let is_due = |it: &&Doubt| it.failed_ms.is_none_or(|at| now_ms.abs_diff(at) >= AGAIN_MS);
         let due = lock(&self.doubts).iter().find(is_due).map(|it| it.file);
         if let Some(file) = due {
@@ -123,19 +129,31 @@ impl Scrubber {
 }
 
 impl Engine {
-    /// Has the next opening check a file at once, if an error reports damage in one of the tables
-    /// or value files. If the disk refuses the mark, that opening finds the damage only later.
+    /// Has the next opening check a file at once, if an error says that one of the tables or value
+    /// files is damaged or cannot be read. The latter may pass, so this opening checks it, too. If
+    /// the disk refuses the mark, the next one finds the damage only later.
     pub fn mark_damaged(&self, error: &Error) {
-        let Error::Damaged { path, .. } = error else { return };
-        let name = path.file_name().and_then(|name| FileName::parse(name.to_str()?));
+        if let (Some(file), Error::Io { .. }) = (self.mark(error), error) {
+            self.unread.store(file, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the number of the file, if the error is of that kind.
+    fn mark(&self, error: &Error) -> Option<u64> {
+        let (Error::Damaged { path, .. } | Error::Io { path, action: "read" | "open", .. }) = error
+        else {
+            return None;
+        };
+        let name = FileName::parse(path.file_name()?.to_str()?)?;
+        let (FileName::Table(file) | FileName::Values(file)) = name else { return None };
+        if !self.has_file(file) {
+            return None;
+        }
         let disk = self.directory.disk();
-        if let Some(FileName::Table(file) | FileName::Values(file)) = name
-            && !self.is_read_only
-            && self.has_file(file)
-            && disk.open(&self.mark_path(file), OpenMode::CreateNew).is_ok()
-        {
+        if !self.is_read_only && disk.open(&self.mark_path(file), OpenMode::CreateNew).is_ok() {
             let _ = disk.sync_dir(&self.directory.tables_path());
         }
+        Some(file)
     }
 
     fn has_file(&self, file: u64) -> bool {
