@@ -237,16 +237,18 @@ fn advice(
     is_there: impl Fn(&MemberStatus) -> bool,
 ) -> Vec<String> {
     // It knows only the node that has let it in.
-    let reaches_all = status.members.iter().all(|it| it.failure.is_none());
-    if !status.has_data && status.leader.is_none() && reaches_all {
+    let is_new = !status.has_data && status.leader.is_none();
+    let mut advice = Vec::new();
+    if is_new && status.members.iter().all(|it| it.failure.is_none()) {
         return vec![
             "this node has joined, and no leader has reached it yet: if that lasts, check that \
              the others can connect to it (firewall, --advertise), and ask one of them"
                 .into(),
         ];
-    }
-    let mut advice = Vec::new();
-    if (there < votes / 2 + 1 || status.leader.is_none()) && all_run(status, &is_there) {
+    } else if is_new {
+        advice
+            .push("this node has no data yet, and may not know all nodes: ask another one".into());
+    } else if (there < votes / 2 + 1 || status.leader.is_none()) && all_run(status, &is_there) {
         advice.push(out_of_reach("the cluster"));
     } else if there < votes / 2 + 1 {
         advice.push(format!(
@@ -301,6 +303,9 @@ fn advice(
              start a new node with --join, and then run `holm cluster remove {node}`; if it runs, \
              check its network"
         ));
+    }
+    if is_new {
+        return advice;
     }
     let drained = status.members.iter().find(|member| member.is_drained && !member.is_voter);
     let drained =
@@ -447,9 +452,13 @@ mod tests {
 
     #[test]
     fn a_new_node_that_no_leader_has_reached_asks_for_its_firewall() {
-        let status = NodeStatus { has_data: false, leader: None, ..status(&[0], &[true]) };
+        let mut status = NodeStatus { has_data: false, leader: None, ..status(&[0], &[true]) };
         let said = describe(&status).advice;
         assert!(matches!(&said[..], [only] if only.contains("firewall")), "{said:?}");
+        // The cluster is down.
+        (status.members[0].failure, status.members[0].silent_ms) = (Some("refused".into()), 6000);
+        let said = describe(&status).advice;
+        assert!(matches!(&said[..], [_, last] if last.contains("start it again")), "{said:?}");
     }
 
     #[test]
