@@ -277,7 +277,17 @@ impl Progress {
     /// Returns the error of an attempt without an answer: if that had little time left, what a
     /// server has said before tells more.
     pub(crate) fn unanswered(&mut self, error: Error) -> Error {
-        self.said.take().filter(|_| self.is_short).unwrap_or(error)
+        if self.is_short {
+            return self.said.clone().unwrap_or(error);
+        }
+        // The silence of another server does not outdate it.
+        self.said = self.said.take().filter(|said| {
+            matches!((said, &error), (
+                Error::Unreachable { address: one, .. },
+                Error::Unreachable { address: other, .. },
+            ) if one != other)
+        });
+        error
     }
 
     /// Decides how to continue after a failed attempt, given the time left. `random` spreads the
@@ -455,6 +465,24 @@ mod tests {
             let Next::End(error) = progress.after(silent, Duration::ZERO, 0) else { panic!() };
             assert_eq!(matches!(error, Error::GivenUp), is_short, "{error}");
             assert!(progress.is_in_doubt && progress.is_late);
+            let again = progress.unanswered(Error::Finished);
+            assert_eq!(matches!(again, Error::GivenUp), is_short, "the next server gets no time");
+        }
+    }
+
+    /// The node that was left of three was said to be paused.
+    #[test]
+    fn what_a_server_has_said_lasts_until_that_one_is_silent() {
+        let at = |address: &str, what: &str| Error::Unreachable {
+            address: address.into(),
+            what: what.into(),
+        };
+        for (silent, expected) in [("b:1", "a:1: no leader"), ("a:1", "a:1: cut short")] {
+            let mut progress = Progress::default();
+            progress.after(Meaning::Elsewhere(at("a:1", "no leader"), None), LONG, 0);
+            progress.after(Meaning::silent(silent, LONG), LONG, 0);
+            progress.is_short = true;
+            assert_eq!(progress.unanswered(at("a:1", "cut short")).to_string(), expected);
         }
     }
 
