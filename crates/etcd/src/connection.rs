@@ -38,6 +38,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a connection of HTTP/1 may be idle.
 const IDLE: Duration = Duration::from_secs(600);
 
+/// Keep-alive probes of TCP. They begin after as long as they take: a minute in all.
+const PROBES: u32 = 3;
+const PROBE_EVERY: Duration = Duration::from_secs(10);
+
 /// The beginning of HTTP/2, which no request of HTTP/1 has.
 const HTTP2: &[u8] = b"PRI";
 
@@ -102,7 +106,9 @@ async fn welcome(stream: TcpStream, api: Api, tls: Option<Tls>) {
     let _ = stream.set_nodelay(true);
     // HTTP/1 has no pings, and nothing is sent for a quiet watch whose client has vanished.
     let _ = sockopt::set_socket_keepalive(&stream, true);
-    let _ = sockopt::set_tcp_keepidle(&stream, IDLE);
+    let _ = sockopt::set_tcp_keepidle(&stream, PROBES * PROBE_EVERY);
+    let _ = sockopt::set_tcp_keepintvl(&stream, PROBE_EVERY);
+    let _ = sockopt::set_tcp_keepcnt(&stream, PROBES);
     let Some(Tls { certs, requires_client_certs }) = tls else {
         let Ok(Ok(is_http2)) = timeout(PATIENCE, speaks_http2(&stream)).await else { return };
         return match is_http2 {

@@ -52,7 +52,7 @@ use self::sink::{Bulk, Distinct, Sink};
 use self::source::Source;
 use self::stop::{Stop, bad_line};
 use super::Context;
-use crate::exit::{Failure, Result, say};
+use crate::exit::{Code, Failure, Result, say};
 use crate::file_format::{FileFormat, is_standard};
 use crate::form::shown;
 use crate::paths;
@@ -396,7 +396,8 @@ impl Import<'_> {
                     true => Durability::Buffered,
                     false => Durability::Sync,
                 };
-                batch.commit(durability, |txn| self.notes.write(txn, &self.note))?;
+                let done = batch.commit(durability, |txn| self.notes.write(txn, &self.note));
+                done.map_err(|it| after_failed_commit(it, &self.notes, self.committed))?;
                 self.committed = self.note.records;
                 Ok(())
             }
@@ -409,7 +410,8 @@ impl Import<'_> {
         let read = self.note.records - already;
         let stay = match self.sink {
             Sink::Batches(mut batch, keys) => {
-                batch.commit(Durability::Sync, |txn| self.notes.remove(txn))?;
+                let done = batch.commit(Durability::Sync, |txn| self.notes.remove(txn));
+                done.map_err(|it| after_failed_commit(it, &self.notes, self.committed))?;
                 self.notes.check_nothing_is_lost()?;
                 keys.finish().unwrap_or(read)
             }
@@ -434,4 +436,16 @@ impl Import<'_> {
         let (has_records, is_assumed) = (self.note.records > 0, self.is_assumed);
         Stop { kept, can_continue: kept > 0 && self.notes.are_kept(), has_records, is_assumed }
     }
+}
+
+/// Says how an import goes on that has lost its server.
+fn after_failed_commit(failure: Failure, notes: &Notes, committed: u64) -> Failure {
+    if !failure.is_code(Code::NotConnected) || committed == 0 {
+        return failure;
+    }
+    let next = if notes.are_kept() { "go on with --continue" } else { "run it again" };
+    failure.and(&format!(
+        "; the import has ended after at least {}: {next}",
+        count(committed, "record")
+    ))
 }

@@ -93,3 +93,21 @@ fn a_directory_that_is_there_is_not_taken_for_a_test_by_any_path() {
     }
     assert_eq!(bed.ok(&["get", "a"]).trim(), "1");
 }
+
+#[test]
+fn an_import_that_loses_its_server_says_how_to_go_on() {
+    let bed = Bed::new();
+    let mut served = crate::served::Served::start(&bed, &[]);
+    let lines: String =
+        (0..20_000).map(|n| format!("{{\"key\":\"{n}\",\"value\":\"1\"}}\n")).collect();
+    let mut import = bed.start(&["--db", &served.url(), "import", "-"]);
+    import.stdin.as_mut().unwrap().write_all(lines.as_bytes()).unwrap();
+    // The first batch is acknowledged once a later one is there.
+    let is_there = || bed.holm(&["--db", &served.url(), "get", "5000"], b"").code == 0;
+    crate::cluster::until_true("some batches are imported", is_there);
+    served.signal("-KILL");
+    served.wait();
+    let ended = import.wait_with_output().unwrap();
+    let said = String::from_utf8(ended.stderr).unwrap();
+    assert!(ended.status.code() == Some(7) && said.contains("go on with --continue"), "{said}");
+}

@@ -3,6 +3,7 @@
 mod changes;
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -27,6 +28,12 @@ use crate::turn::LOST_LEASE;
 /// How long to wait for a connection, and for each answer.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 const ANSWER_TIME: Duration = Duration::from_secs(60);
+
+/// Keep-alive probes of TCP, which find a source that has vanished: etcd limits pings.
+const PROBES: u32 = 3;
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+
+const NOT_ENDED: &str = "the import has not ended: run it again";
 
 /// Rows of the first answer, and bytes that later ones should have.
 const ROWS_FIRST: i64 = 200;
@@ -63,6 +70,7 @@ struct Etcd<'r> {
     remote: &'r Remote,
     channel: Channel,
     token: Mutex<Token>,
+    has_answered: AtomicBool,
 }
 
 type Token = Option<MetadataValue<Ascii>>;
@@ -76,6 +84,9 @@ impl Etcd<'_> {
         let mut endpoint = endpoint
             .map_err(|error| about(error.to_string()))?
             .connect_timeout(CONNECT_TIME)
+            .tcp_keepalive(Some(PROBE_EVERY))
+            .tcp_keepalive_interval(Some(PROBE_EVERY))
+            .tcp_keepalive_retries(Some(PROBES))
             .initial_connection_window_size(WINDOW_BYTES);
         if let Some(authority) = &remote.authority {
             let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authority));
@@ -90,7 +101,7 @@ impl Etcd<'_> {
             let advice = "is it running, with this address for clients?";
             about(format!("no connection: {}", explain(&error, advice)))
         })?;
-        let etcd = Etcd { remote, channel, token: Mutex::default() };
+        let etcd = Etcd { remote, channel, token: Mutex::default(), has_answered: false.into() };
         *etcd.token.lock().await = etcd.log_in().await?;
         Ok(etcd)
     }
@@ -131,6 +142,7 @@ impl Etcd<'_> {
         // Only a failure of the connection has a cause.
         if let Some(cause) = std::error::Error::source(status) {
             let advice = match (&self.remote.authority, &self.remote.identity) {
+                _ if self.has_answered.load(Ordering::Relaxed) => NOT_ENDED,
                 (None, _) => "if it has TLS, set ETCDCTL_CACERT",
                 (_, None) => "if it asks for a certificate, set ETCDCTL_CERT and ETCDCTL_KEY",
                 _ => "see that it runs, and takes the certificate in ETCDCTL_CERT",
@@ -151,8 +163,9 @@ impl Etcd<'_> {
         &self,
         asked: impl Future<Output = std::result::Result<A, Status>>,
     ) -> Result<A> {
-        let late = || Status::unavailable(format!("no answer for {ANSWER_TIME:?}"));
+        let late = || Status::unavailable(format!("no answer for {ANSWER_TIME:?}; {NOT_ENDED}"));
         let answer = timeout(ANSWER_TIME, asked).await.unwrap_or_else(|_| Err(late()));
+        self.has_answered.fetch_or(answer.is_ok(), Ordering::Relaxed);
         answer.map_err(|status| self.failed(&status))
     }
 
