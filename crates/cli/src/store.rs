@@ -329,11 +329,12 @@ impl Store {
         }
     }
 
-    /// Copies the database to a directory on the machine where it is.
-    pub(crate) fn checkpoint(&self, directory: &Path) -> Result<Checkpoint> {
+    /// Copies the database to a directory on the machine where it is. Also returns true if it is
+    /// known to have damage.
+    pub(crate) fn checkpoint(&self, directory: &Path) -> Result<(Checkpoint, bool)> {
         match self {
-            Store::Directory(db) => db.checkpoint(directory),
-            Store::Server(server) => server.wait(server.admin.checkpoint(directory)),
+            Store::Directory(db) => Ok((db.checkpoint(directory)?, db.stats().damage.is_some())),
+            Store::Server(server) => server.wait(server.admin.checkpoint_with_doubt(directory)),
         }
     }
 

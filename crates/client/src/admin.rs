@@ -211,7 +211,15 @@ impl Admin {
     /// # Errors
     /// An error if the directory is not empty; disk errors of the server; network errors.
     pub async fn checkpoint(&self, directory: impl AsRef<Path>) -> Result<Checkpoint> {
-        let directory = directory.as_ref();
+        Ok(self.checkpoint_with_doubt(directory.as_ref()).await?.0)
+    }
+
+    /// As [`Admin::checkpoint`]. Also returns true if the server knows of damage in the files that
+    /// it has copied.
+    ///
+    /// # Errors
+    /// As [`Admin::checkpoint`].
+    pub async fn checkpoint_with_doubt(&self, directory: &Path) -> Result<(Checkpoint, bool)> {
         // The path is sent as text, so other bytes would name another directory on the server.
         let Some(text) = directory.to_str() else {
             let what = format!("{directory:?} is not UTF-8: name another directory");
@@ -220,12 +228,9 @@ impl Admin {
         let request = v1::CheckpointRequest { directory: text.to_string() };
         let made =
             self.answer(|| async { self.server().await.checkpoint(request.clone()).await }).await?;
-        Ok(Checkpoint {
-            timestamp: Timestamp::from_raw(made.ts),
-            tables: made.tables,
-            value_files: made.value_files,
-            bytes: made.bytes,
-        })
+        let v1::CheckpointResponse { ts, tables, value_files, bytes, may_be_damaged } = made;
+        let timestamp = Timestamp::from_raw(ts);
+        Ok((Checkpoint { timestamp, tables, value_files, bytes }, may_be_damaged))
     }
 
     /// Makes a call that must not take place twice.

@@ -27,8 +27,8 @@ impl Node {
     /// whose nodes answers keeps it, unless the caller `gives_shards_up`: they may be restarting.
     ///
     /// # Errors
-    /// `Refused` if there is no such node, or a shard would have no majority without it;
-    /// `Unsettled` if this node does not lead.
+    /// `Refused` if there is no such node, or a shard would have no majority or only damaged copies
+    /// without it; `Unsettled` if this node does not lead.
     pub fn remove(&self, node: NodeId, gives_shards_up: bool, at_most: Duration) -> Result<()> {
         self.await_answers();
         self.remove_now(node, gives_shards_up, at_most)
@@ -60,6 +60,9 @@ impl Node {
             is_gone() || may_leave || is_one_of_two(&status)
         });
         let status = self.status();
+        if !gives_shards_up && without(&status, node).is_ok() && !is_gone() {
+            self.check_sound_copies_stay(&status, node)?;
+        }
         let stands_by = is_one_of_two(&status);
         if stands_by {
             if status.leader == Some(node) {
@@ -95,6 +98,18 @@ impl Node {
         };
         let removed = self.change_members(node, at_most, checked, is_decided);
         removed.map_err(|error| if stands_by { half_way(node, error) } else { error })
+    }
+
+    fn check_sound_copies_stay(&self, status: &Status, node: NodeId) -> Result<()> {
+        let voters = status.members.iter().filter(|it| it.is_voter).map(|it| it.node);
+        let shard = self.shared.placement().left_damaged(node, &Vec::from_iter(voters));
+        shard.map_or(Ok(()), |shard| {
+            Err(Error::Refused(format!(
+                "node {node} cannot leave now: all other nodes with shard {shard} have damaged \
+                 files. Start it if it is away, and do what `holm cluster` says. If it is lost \
+                 for good, `holm cluster remove {node} --lose-shards` gives the damaged rows up"
+            )))
+        })
     }
 
     /// Waits until each member has answered anew, or counts as silent. One that has just died

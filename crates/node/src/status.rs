@@ -72,6 +72,8 @@ pub struct MemberStatus {
     pub complaint: Option<placement::Complaint>,
     /// Whether it falls silent again and again, while others do not.
     pub is_unsteady: bool,
+    /// Whether it has said that it has a damaged file.
+    pub is_damaged: bool,
     /// Its zone; empty if it has told none.
     pub zone: String,
     /// Number of log entries that it has not confirmed.

@@ -77,6 +77,9 @@ fn reason(layout: &Layout, group: u64, shard: &Placed) -> String {
         if let Some((node, _)) = others.find(|(_, it)| !it.is_up) {
             return format!("node {node} gets no vote while it does not answer: start it again");
         }
+        if let Some(node) = shard.voters.iter().find(|it| !layout.nodes.contains_key(it)) {
+            return format!("node {node} has left the cluster: another one gets its copy");
+        }
         if shard.voters.len() < layout.nodes.len() {
             return "it has the same voters as the first shard: `holm cluster` says why".into();
         }
@@ -264,6 +267,8 @@ mod tests {
         let (place, load) = ("is on nodes 1, 2 and 3, and node 2 leads it", "node 4 has 0");
         check(3, |_, _| {}, &[place, "each node has it"]);
         check(4, |_, _| {}, &[place, "it stays there until", load]);
+        let removed = |layout: &mut Layout, _: &mut Placed| _ = layout.nodes.remove(&NodeId(3));
+        check(4, removed, &[place, "node 3 has left the cluster"]);
         let silent = |layout: &mut Layout, id| {
             layout.nodes.entry(NodeId(id)).and_modify(|node| node.is_up = false);
         };

@@ -635,11 +635,33 @@ mod tests {
         assert_eq!(plan(&mut placement, &first), None, "it had to leave");
     }
 
-    /// A damaged node erases its files only if this holds without it.
+    /// The first shard did not count, so a cluster with no other one always had enough copies.
+    #[test]
+    fn the_copies_of_the_first_shard_count_too() {
+        let first = [3, 4, 5].map(NodeId);
+        let copies = |change| five_nodes(change).fewest_copies(&first, |it| it.0 < 5);
+        assert_eq!([copies(|_| {}), copies(|it| node(it, 4).is_damaged = true)], [2, 1]);
+    }
+
+    #[test]
+    fn a_shard_is_named_that_would_keep_only_damaged_copies() {
+        let mut placement = five_nodes(|it| node(it, 1).is_damaged = true);
+        let left = |placement: &Placement, node, first: &[u64]| {
+            placement.left_damaged(NodeId(node), &Vec::from_iter(first.iter().copied().map(NodeId)))
+        };
+        assert_eq!(
+            [left(&placement, 3, &[1, 4, 5]), left(&placement, 4, &[1])],
+            [None, Some(cluster::FIRST_GROUP)]
+        );
+        node(&mut placement.layout, 2).is_damaged = true;
+        assert_eq!([2, 3, 4].map(|it| left(&placement, it, &[3, 4, 5])), [None, Some(7), None]);
+    }
+
+    /// A damaged node erases its files only if there are two such copies without it.
     #[test]
     fn only_a_whole_copy_on_a_sound_node_that_answers_keeps_a_shard() {
         // Node 3 has the only copy that may count.
-        let is_kept = |change| five_nodes(change).has_each_shard(|node| node.0 > 2);
+        let is_kept = |change| five_nodes(change).fewest_copies(&[NodeId(4)], |it| it.0 > 2) == 1;
         assert!(is_kept(|_| {}));
         assert!(is_kept(|it| node(it, 3).is_drained = true));
         assert!(!is_kept(|it| node(it, 3).is_up = false));

@@ -90,17 +90,35 @@ impl Placement {
             || nodes.keys().filter(|node| **node != suspect).any(has_failed)
     }
 
-    /// Returns true if each shard is known to have a whole copy on a node that answers, and that
-    /// `counts`.
-    pub fn has_each_shard(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+    /// Returns the least number of whole copies that a shard is known to have on sound nodes that
+    /// answer, and that `count`. `first` are the nodes with all data of the first shard.
+    pub fn fewest_copies(&self, first: &[NodeId], counts: impl Fn(NodeId) -> bool) -> usize {
         let layout = self.layout();
-        let is_there = |node: &NodeId| {
-            layout.nodes.get(node).is_some_and(|it| it.is_up && !it.is_damaged) && counts(*node)
+        let is_there = |node: &&NodeId| {
+            layout.nodes.get(node).is_some_and(|it| it.is_up && !it.is_damaged) && counts(**node)
         };
-        let is_kept = |shard: &Placed| {
-            shard.voters.iter().any(|it| is_there(it) && !shard.missing.contains(it))
+        let kept = |shard: &Placed| {
+            shard.voters.iter().filter(is_there).filter(|it| !shard.missing.contains(it)).count()
         };
-        !layout.has_gap && layout.shards.values().all(is_kept)
+        let of_first = if layout.has_gap { 0 } else { first.iter().filter(is_there).count() };
+        layout.shards.values().map(kept).fold(of_first, usize::min)
+    }
+
+    /// Returns true if a node has said that it has a damaged file.
+    pub fn is_damaged(&self, node: NodeId) -> bool {
+        self.layout().nodes.get(&node).is_some_and(|it| it.is_damaged)
+    }
+
+    /// Returns a shard whose other copies would all be on damaged nodes without this one. `first`
+    /// are the voters of the first shard.
+    pub fn left_damaged(&self, node: NodeId, first: &[NodeId]) -> Option<u64> {
+        let is_spoiled = |voters: &[NodeId], missing: &[NodeId]| {
+            let left = voters.iter().filter(|it| **it != node && !missing.contains(it));
+            left.clone().next().is_some() && left.clone().all(|it| self.is_damaged(*it))
+        };
+        let mut shards = self.layout().shards.iter().filter(|(_, it)| it.voters.contains(&node));
+        let other = shards.find(|(_, it)| is_spoiled(&it.voters, &it.missing));
+        is_spoiled(first, &[]).then_some(cluster::FIRST_GROUP).or(other.map(|(group, _)| *group))
     }
 
     /// Returns true if all shards are known, and all their voters have the data.

@@ -232,6 +232,8 @@ impl Placer {
         placement.set_memory_full(self.was_full && !node.engine().is_short_of_space());
         let full = placement.layout().nodes.keys().filter(|it| placement.is_full(**it));
         node.set_full_nodes(&Vec::from_iter(full.map(|it| ReplicaId(it.0))));
+        let damaged = placement.layout().nodes.keys().filter(|it| placement.is_damaged(**it));
+        node.set_damaged_nodes(&Vec::from_iter(damaged.map(|it| ReplicaId(it.0))));
         // Where each node has each shard, those without a vote stand by.
         let is_due = now >= self.asked_removed_at.after(placement.ticks(ASK_REMOVED_MS));
         if is_due && !placement.layout().is_everywhere() {

@@ -7,7 +7,7 @@ use serde_json::json;
 use server::paths::{given, refuse_address};
 
 use super::Context;
-use crate::exit::{Failure, Result};
+use crate::exit::{Failure, Result, say};
 use crate::form::{json_of_path, shown};
 use crate::store::Store;
 use crate::table::{bytes, count};
@@ -46,7 +46,13 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     // After a long copy, its moment is too old to ask.
     let before = db.half_restored(db.now()?);
-    let checkpoint = db.checkpoint(&directory)?;
+    let (checkpoint, may_be_damaged) = db.checkpoint(&directory)?;
+    if may_be_damaged {
+        say(
+            "the database has a damaged file, and so may this copy: run `holm verify` on it. In a \
+             cluster, have a sound node lead, and make another",
+        );
+    }
     let in_part =
         BTreeSet::from_iter(before.into_iter().chain(db.half_restored(checkpoint.timestamp)));
     in_part.iter().for_each(|name| super::restore::warn_of_part(name, "checkpoint"));

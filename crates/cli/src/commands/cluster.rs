@@ -50,7 +50,8 @@ enum Change {
     Remove {
         /// Its number.
         node: u64,
-        /// Also if it has shards none of whose nodes answers: their keys are lost.
+        /// Also if it has shards none of whose nodes answers, or whose other copies are damaged:
+        /// keys are lost.
         #[arg(long)]
         lose_shards: bool,
     },
@@ -143,7 +144,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
                     true => admin.remove_node_and_lose_shards(node).await?,
                     false => admin.remove_node(node).await?,
                 }
-                done(context, &format!("node {node} is out: its directory can be removed"))
+                let what = "keep its directory, and stop no other node, until `holm cluster` finds \
+                            nothing to do";
+                done(context, &format!("node {node} is out: {what}"))
             }
             Some(Change::Transactions) => {
                 transactions::list(context, admin.transactions().await?, &admin.deadlocks().await?)

@@ -1,11 +1,14 @@
 //! What the nodes of a cluster say of themselves and of the others, when something is wrong.
 
+use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::bed::Bed;
-use crate::cluster::{can_lose, five, lead, node, spoil_tables, three, until, wait_for};
+use crate::cluster::{
+    can_lose, five, lead, node, spoil_tables, three, until, until_true, wait_for,
+};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 use crate::sharded::split;
@@ -201,4 +204,39 @@ fn a_node_stays_if_damage_keeps_it_from_erasing_a_shard() {
     until(&bed, &nodes[0], |it| {
         it["members"][2]["node"] == 3 && it["members"][2]["is_there"] == true
     });
+}
+
+/// The second node erased its files, or was removed, and the damaged rows were nowhere else.
+#[test]
+fn the_only_sound_copy_is_neither_removed_nor_erased() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "n1", "put", "old", "1"]);
+    let first = node(&bed, "n1", &[]);
+    let mut second = node(&bed, "n2", &["--join", &first.address]);
+    assert_eq!(bed.ok(&["--db", &second.url(), "get", "old"]), "1\n");
+    let has_data =
+        |it: &Value| it["members"][1]["behind"] == 0 && it["members"][1]["is_there"] == true;
+    until(&bed, &first, has_data);
+    spoil_tables(&bed, "n1", &first);
+    let ask = |arguments: &[&str]| bed.holm(&[&["--db", &first.url()], arguments].concat(), b"");
+    let copies = std::cell::Cell::new(0);
+    until_true("a checkpoint warns", || {
+        let copy = bed.path.join(format!("copy{}", copies.replace(copies.get() + 1)));
+        ask(&["checkpoint", copy.to_str().unwrap()]).err.contains("has a damaged file")
+    });
+    let said = ask(&["cluster", "remove", "2"]);
+    assert!(said.code == 1 && said.err.contains("have damaged files"), "{said:?}");
+
+    second.signal("-KILL");
+    second.wait();
+    bed.write("n2/MANIFEST", "?");
+    let listen = ["--listen", &second.address, "--admin", "127.0.0.1:0"];
+    let mut again = bed.start(&[&["--db", "n2", "start"], &listen[..]].concat());
+    let log = BufReader::new(again.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let is_end = |line: &String| line.contains("two sound copies") || line.contains("\"started\"");
+    let end = { log }.find(is_end);
+    again.kill().unwrap();
+    again.wait().unwrap();
+    assert_eq!(bed.read("n2/MANIFEST"), b"?", "{end:?}");
+    assert!(end.is_some_and(|line| line.contains("two sound copies")));
 }

@@ -114,6 +114,7 @@ impl Node {
         let mut replica = opened?;
         replica.set_time(self.now, self.wall_ms);
         replica.set_full_nodes(self.full_nodes.clone());
+        replica.set_damaged_nodes(self.damaged_nodes.clone());
         replica.set_waker(self.agenda.waker(group, &self.waker));
         self.clock.iter().for_each(|clock| replica.set_clock(clock.clone()));
         Ok(replica)

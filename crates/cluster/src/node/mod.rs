@@ -141,6 +141,7 @@ pub struct Node {
     support: Arc<Support>,
     /// The nodes whose disks are known to be full.
     full_nodes: Arc<[ReplicaId]>,
+    damaged_nodes: Arc<[ReplicaId]>,
     opened_at: Ticks,
     now: Ticks,
     wall_ms: u64,
@@ -496,6 +497,16 @@ impl Node {
             self.full_nodes = nodes.into();
             for (_, replica) in self.replicas.iter_mut() {
                 replica.set_full_nodes(self.full_nodes.clone());
+            }
+        }
+    }
+
+    /// Sets the nodes that have damaged files. A leader that cannot read prefers other heirs.
+    pub fn set_damaged_nodes(&mut self, nodes: &[ReplicaId]) {
+        if *self.damaged_nodes != *nodes {
+            self.damaged_nodes = nodes.into();
+            for (_, replica) in self.replicas.iter_mut() {
+                replica.set_damaged_nodes(self.damaged_nodes.clone());
             }
         }
     }

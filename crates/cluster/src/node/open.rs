@@ -95,6 +95,7 @@ impl Node {
             clock: None,
             support: Arc::new(Support::new(options.seed, options.raft.election_timeout_ticks, now)),
             full_nodes: Arc::default(),
+            damaged_nodes: Arc::default(),
             opened_at: now,
             now,
             wall_ms: 0,

@@ -138,7 +138,9 @@ impl Replica {
         }
         let is_ready =
             |other: &Other| !other.gets_snapshot && other.matched >= self.raft.base().index;
-        if let Some(heir) = self.heir_among(is_ready) {
+        let is_sound = |it: &Other| is_ready(it) && !self.damaged_nodes.contains(&node_of(it.id));
+        // The damage of another one may be in other rows.
+        if let Some(heir) = self.heir_among(is_sound).or_else(|| self.heir_among(is_ready)) {
             self.was_unreadable_at = Some(self.now);
             self.raft_step(raft::Input::Transfer(heir));
         }
@@ -180,6 +182,10 @@ impl Replica {
     pub(crate) fn set_full_nodes(&mut self, nodes: Arc<[ReplicaId]>) {
         self.full_nodes = nodes;
         self.note_full_voters();
+    }
+
+    pub(crate) fn set_damaged_nodes(&mut self, nodes: Arc<[ReplicaId]>) {
+        self.damaged_nodes = nodes;
     }
 
     /// Returns the voter with the longest log of those that answer and have space.

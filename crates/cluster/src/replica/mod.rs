@@ -170,6 +170,7 @@ pub struct Replica {
     was_full_at: Option<Ticks>,
     /// The nodes whose disks are known to be full.
     full_nodes: Arc<[ReplicaId]>,
+    damaged_nodes: Arc<[ReplicaId]>,
     /// A read of this leader has failed, and when it last handed the leadership on for that.
     is_unreadable: bool,
     was_unreadable_at: Option<Ticks>,
@@ -298,6 +299,7 @@ impl Replica {
             slow_since: None,
             was_full_at: None,
             full_nodes: Arc::default(),
+            damaged_nodes: Arc::default(),
             is_unreadable: false,
             was_unreadable_at: None,
             members_version: 1,

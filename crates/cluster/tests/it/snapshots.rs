@@ -346,6 +346,28 @@ fn a_leader_that_cannot_read_a_snapshot_has_another_one_send_it() {
     assert_eq!([leader, LATE[0], LATE[1]].map(applied), [applied(heir); 3]);
 }
 
+/// The leadership went back and forth between two damaged nodes.
+#[test]
+fn a_leader_that_cannot_read_prefers_a_sound_heir() {
+    for next in [1, 2] {
+        let mut group = Group::new(7);
+        let leader = group.elect();
+        (0..10).for_each(|_| group.commit(leader));
+        let (disk, sound) = (&group.disks[leader], (leader + next) % 3);
+        for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with("node/tables")) {
+            disk.flip_bit(path, 9, 0).unwrap();
+        }
+        let damaged = (0..3).filter(|at| *at != sound).map(|at| ReplicaId(REPLICAS[at]));
+        group.nodes[leader].set_damaged_nodes(&Vec::from_iter(damaged));
+        group.late_are_away = false;
+        for _ in 0..200 {
+            group.pass(100);
+            while group.step() || (0..REPLICAS.len()).any(|at| group.read(at)) {}
+        }
+        assert_eq!(group.elect(), sound);
+    }
+}
+
 /// If one of two receivers needed a newer snapshot, that replaced the one that the other was still
 /// waiting for, which then got nothing more.
 #[test]

@@ -325,6 +325,9 @@ mod tests {
         assert!(db.stats().damage.unwrap().contains("an earlier opening found damage"));
         db.inner().scrub_work();
         assert_eq!(db.stats().damage, Some(found));
+        db.checkpoint("copy").unwrap();
+        let copy = Options::new().open_in(environment.clone(), "copy").unwrap();
+        assert!(copy.stats().damage.is_some(), "a checkpoint has the same files");
         db.close().unwrap();
 
         flip();

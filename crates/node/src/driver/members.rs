@@ -15,6 +15,10 @@ use crate::wire::Frame;
 /// room before.
 const FULL_TIMEOUTS: u64 = 40;
 
+/// Copies that each shard needs elsewhere before a damaged node erases its own. A single one may
+/// have damage that no read has met yet.
+const COPIES_TO_ERASE: usize = 2;
+
 /// Since when a condition, such as a full disk, has held for each node.
 #[derive(Default)]
 pub(super) struct Lasting(BTreeMap<NodeId, Ticks>);
@@ -63,11 +67,10 @@ impl Driver {
             };
             return answer(later(&what, ask));
         }
-        let addresses = self.shared.addresses();
-        let is_other = |node| addresses.of(node).is_none_or(|it| it.address != place.address);
-        if has_files && !self.shared.placement().has_each_shard(is_other) {
-            let what = "no node that answers has a copy of some shard, so the damaged files may be \
-                        all that is left of it: start the other nodes, or move this directory away";
+        if has_files && self.copies_beside(&place) < COPIES_TO_ERASE {
+            let what = "some shard does not have two sound copies on nodes that answer, so the \
+                        damaged files may be all that is left of some rows: start the other \
+                        nodes or add one, or move this directory away";
             return answer(later(what, None));
         }
         let config = self.replica().raft().current_config().1.clone();
@@ -94,6 +97,16 @@ impl Driver {
         // On its way before the entry with the new member, which is still in `out`.
         self.tell_addresses();
         self.joining.push(Joining { node, answer });
+    }
+
+    /// Returns the least number of sound copies that a shard has at other addresses than this.
+    fn copies_beside(&self, place: &Place) -> usize {
+        let addresses = self.shared.addresses();
+        let is_other = |node| addresses.of(node).is_none_or(|it| it.address != place.address);
+        let whole =
+            self.replica().raft().others().filter(|it| !it.gets_snapshot && it.matched.0 > 0);
+        let first = whole.map(|it| it.id).chain([self.node.id()]).map(|id| NodeId(id.0));
+        self.shared.placement().fewest_copies(&Vec::from_iter(first), is_other)
     }
 
     /// Tells the addresses of all nodes to those that vote, if something has changed. One of them

@@ -105,6 +105,7 @@ impl Driver {
                 slow_disk_ms: placement.slow_disk_ms(node),
                 complaint: placement.complaint_of(node).cloned(),
                 is_unsteady: placement.is_unsteady(node),
+                is_damaged: placement.is_damaged(node),
                 zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),

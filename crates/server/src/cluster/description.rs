@@ -158,28 +158,41 @@ fn can_lose_of_former(
     (!former.is_empty()).then(|| status.broken_links.can_lose(&there, former.len() / 2 + 1))
 }
 
+/// Says what becomes of a node with a damaged file.
+fn say_damage(status: &NodeStatus, node: NodeId, are_several: bool) -> String {
+    let what = match () {
+        () if status.leader.is_none() => format!(
+            ": a recovery could make it the only node that votes, so stop node {node} first if \
+             the other remaining nodes have all shards"
+        ),
+        () if are_several => ", and is not the only one, so it does not heal by itself: have a \
+             sound node lead, if there is one (`holm cluster lead`), and make a backup; then \
+             replace one of the damaged ones with a new node"
+            .into(),
+        () if status.members.iter().all(|it| it.is_voter == (it.node == node)) => format!(
+            ", and is the only one that votes: once another one is 0 behind, stop node {node} and \
+             run `holm cluster recover plan`; without another node, restore a backup"
+        ),
+        () if status.members.len() < 3 => ": it gets its data anew once two other nodes have \
+             them, so add one with `holm start --join`"
+            .into(),
+        () => ": it gets its data anew by itself after some minutes, if all other nodes are there \
+               and can spare it"
+            .into(),
+    };
+    format!("node {node} has a damaged file{what}")
+}
+
 /// Says what becomes of nodes that are damaged, or differ from others.
 fn say_differences(status: &NodeStatus) -> Vec<String> {
-    // With a third node the others get votes.
-    let is_only_voter = |node: &NodeId| {
-        status.members.len() < 3
-            && status.members.iter().all(|it| it.is_voter == (it.node == *node))
-    };
-    let damaged = status.differences.iter().filter(|(shard, _)| *shard == node::DAMAGED).count();
-    let said = status.differences.iter().map(|(shard, node)| match node {
-        Some(node) if *shard == node::DAMAGED && is_only_voter(node) => format!(
-            "node {node} has a damaged file, and is the only one that votes: once the other one \
-             is 0 behind, stop node {node} and run `holm cluster recover plan`; without another \
-             node, restore a backup"
-        ),
-        Some(node) if *shard == node::DAMAGED && damaged > 1 => format!(
-            "node {node} has a damaged file, and is not the only one, so it keeps its data and \
-             does not heal by itself: make a backup"
-        ),
-        Some(node) if *shard == node::DAMAGED => format!(
-            "node {node} has a damaged file: it gets its data anew by itself after some minutes, \
-             if all other nodes are there and can spare it"
-        ),
+    let (damaged, others): (Vec<_>, Vec<_>) =
+        status.differences.iter().partition(|(shard, _)| *shard == node::DAMAGED);
+    // Only a leader has the reports.
+    let told = status.members.iter().filter(|it| it.is_damaged && status.leader.is_none());
+    let damaged = damaged.iter().filter_map(|(_, node)| *node).chain(told.map(|it| it.node));
+    let are_several = damaged.clone().count() > 1;
+    let damaged = damaged.map(|node| say_damage(status, node, are_several));
+    let said = others.iter().map(|(shard, node)| match node {
         Some(node) => format!(
             "node {node} has other data in shard {shard} than most: it gets them anew by itself, \
              once all other nodes are there"
@@ -189,7 +202,7 @@ fn say_differences(status: &NodeStatus) -> Vec<String> {
              copy of each directory before a node is removed"
         ),
     });
-    said.collect()
+    said.chain(damaged).collect()
 }
 
 /// Returns the node that leads a shard, or 0. A node that has failed does not say that it no longer
@@ -352,6 +365,7 @@ mod tests {
             slow_disk_ms: None,
             complaint: None,
             is_unsteady: false,
+            is_damaged: false,
             zone: String::new(),
             behind: 0,
             has_answered: true,
@@ -468,7 +482,21 @@ mod tests {
             describe(&NodeStatus { differences, ..status(&[0; 3], &[true; 3]) }).advice
         };
         assert!(matches!(&said(&[2])[..], [only] if only.contains("gets its data anew")));
-        assert_eq!(said(&[2, 3]).iter().filter(|it| it.ends_with("make a backup")).count(), 2);
+        assert_eq!(said(&[2, 3]).iter().filter(|it| it.contains("make a backup")).count(), 2);
+    }
+
+    #[test]
+    fn a_damaged_node_that_others_cannot_replace_is_told_the_way_out() {
+        let said = |node, votes: &[bool]| {
+            let differences = vec![(node::DAMAGED, Some(NodeId(node)))];
+            let status = NodeStatus { differences, ..status(&vec![0; votes.len()], votes) };
+            describe(&status).advice.pop().unwrap()
+        };
+        assert!(said(1, &[true, false, false]).contains("stop node 1 and run"));
+        assert!(said(2, &[true, false]).contains("add one"));
+        let mut stopped = NodeStatus { leader: None, ..status(&[0, 6000, 6000], &[true; 3]) };
+        stopped.members[0].is_damaged = true;
+        assert!(describe(&stopped).advice.pop().unwrap().contains("so stop node 1 first"));
     }
 
     #[test]

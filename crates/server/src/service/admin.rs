@@ -1,6 +1,6 @@
 //! The gRPC service for administration.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use base::{KeyspaceId, Timestamp, quantity};
@@ -75,6 +75,8 @@ impl Admin for Service {
                 self.run_blocking(&mut call, move || db.checkpoint(request.directory)).await
             }
         };
+        // A copy of several shards is made of rows that were read.
+        let may_be_damaged = !self.db.is_part() && self.knows_damage();
         if let Ok(made) = &made {
             let moment = made.timestamp.to_string();
             tracing::info!(event = "checkpoint", directory, moment, "a copy was made here");
@@ -86,6 +88,7 @@ impl Admin for Service {
                 tables: made.tables,
                 value_files: made.value_files,
                 bytes: made.bytes,
+                may_be_damaged,
             }),
         )
     }
@@ -128,6 +131,15 @@ impl Service {
         match answer {
             Err(_) if self.db.has_moved() => call.end_elsewhere(&self.db),
             answer => call.end(answer),
+        }
+    }
+
+    fn knows_damage(&self) -> bool {
+        match self.host.node.get().and_then(Weak::upgrade) {
+            Some(node) => {
+                node.status().members.iter().any(|it| it.node == node.id() && it.is_damaged)
+            }
+            None => self.db.stats().damage.is_some(),
         }
     }
 

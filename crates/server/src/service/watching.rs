@@ -122,6 +122,7 @@ impl Service {
         };
         let progress_every = progress_every.max(EAGER_PROGRESS_EVERY);
         let feed = self.open_feed(request, merged.unwrap_or(1), progress_every, reached, place);
+        self.host.look_for_damage(&feed);
         feed.map_err(|error| status_in_stream(&self.db, &error))
     }
 
@@ -343,6 +344,9 @@ impl Stream for Changes {
             return Poll::Ready(Some(Ok(feed.tell(feed.told, Vec::new()))));
         }
         let next = feed.poll_change(cx);
+        if let Poll::Ready(failed @ Err(_)) = &next {
+            feed.host.upgrade().inspect(|host| host.look_for_damage(failed));
+        }
         // What was read from the history may be of the next leader, without its promises.
         let has_moved = || feed.source.db.has_moved();
         let next = next.map(|next| if has_moved() { Err(Error::Finished) } else { next });

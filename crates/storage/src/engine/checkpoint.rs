@@ -21,9 +21,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Gap;
-use env::Disk;
+use env::{Disk, OpenMode};
 
 use super::Engine;
+use super::scrubber::{mark_name, marked_files};
 use crate::directory::{self, DatabaseId, TABLES_FOLDER, WAL_FOLDER, link_or_copy};
 use crate::history::{HISTORY_NAME, History};
 use crate::manifest::{Manifest, ManifestState};
@@ -108,6 +109,10 @@ fn write_checkpoint(
         // First, because a copy that fails leaves a part.
         made.push(to.clone());
         link_or_copy(&**disk, &source.tables_path().join(file.name()), &to)?;
+    }
+    for mark in marked_files(source).into_iter().map(|file| tables.join(mark_name(file))) {
+        made.push(mark.clone());
+        disk.open(&mark, OpenMode::CreateNew).map_err(Error::io(&mark, "create"))?;
     }
     disk.sync_dir(&tables).map_err(Error::io(&tables, "sync"))?;
     made.push(wal.join(wal::segment_name(1)));

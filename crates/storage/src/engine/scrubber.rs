@@ -13,7 +13,7 @@ use env::OpenMode;
 use super::Engine;
 use super::verify::file_numbers;
 use crate::Error;
-use crate::directory::{FileName, list_tables};
+use crate::directory::{Directory, FileName, list_tables};
 use crate::sync::{Mutex, Ordering, lock};
 
 /// Time from the opening to the first round, in milliseconds: it should not slow down a start, or
@@ -60,7 +60,7 @@ impl Scrubber {
     /// Begins with the files that earlier openings have marked.
     pub fn new(engine: &Engine, now_ms: u64) -> Scrubber {
         let mut doubts = Vec::new();
-        for file in engine.marked_files() {
+        for file in marked_files(&engine.directory) {
             if engine.has_file(file) {
                 let mark = engine.mark_path(file);
                 let what = format!("{}: an earlier opening found damage", mark.display());
@@ -160,12 +160,6 @@ impl Engine {
         file_numbers(&self.version()).any(|number| number == file)
     }
 
-    fn marked_files(&self) -> Vec<u64> {
-        let names = list_tables(&**self.directory.disk(), &self.directory.tables_path());
-        let number = |name: &String| name.strip_suffix(MARK_SUFFIX)?.parse().ok();
-        names.unwrap_or_default().iter().filter_map(number).collect()
-    }
-
     fn remove_mark(&self, file: u64) {
         if !self.is_read_only {
             // One that stays costs another check.
@@ -174,6 +168,16 @@ impl Engine {
     }
 
     fn mark_path(&self, file: u64) -> PathBuf {
-        self.directory.tables_path().join(format!("{file:010}{MARK_SUFFIX}"))
+        self.directory.tables_path().join(mark_name(file))
     }
+}
+
+pub(super) fn marked_files(directory: &Directory) -> Vec<u64> {
+    let names = list_tables(&**directory.disk(), &directory.tables_path());
+    let number = |name: &String| name.strip_suffix(MARK_SUFFIX)?.parse().ok();
+    names.unwrap_or_default().iter().filter_map(number).collect()
+}
+
+pub(super) fn mark_name(file: u64) -> String {
+    format!("{file:010}{MARK_SUFFIX}")
 }

@@ -174,7 +174,7 @@ impl Node {
         // The successor would get its data from that one, which could end it as well.
         !self.damaged().any(|other| other != node && config.contains(other))
             && !config.is_joint()
-            && (config.voters.len() > 2 || !config.is_voter(node))
+            && config.voters.iter().filter(|it| **it != node).count() >= 2
             && others.all(|other| self.is_there(first, &other) && other.matched >= needed)
     }
 }
