@@ -371,9 +371,7 @@ impl Driver {
                 self.outgoing.hurry();
             }
             Event::GivenUp(what) => self.is_over = Some(what),
-            Event::Join { place, version, has_files, answer } => {
-                self.join(place, version, has_files, answer, now)
-            }
+            Event::Join { hello, answer } => self.join(*hello, answer, now),
         }
     }
 

@@ -117,9 +117,7 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         }
         let (answers, answered) = channel();
         let join = Event::Join {
-            has_files: hello.database.is_some(),
-            place: hello.place,
-            version: hello.version,
+            hello: Box::new(hello),
             answer: Box::new(move |frame| {
                 // It is not needed if the waiting thread has gone.
                 let _ = answers.send(frame);

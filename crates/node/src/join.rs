@@ -220,11 +220,14 @@ pub fn join(
         let asked = ask.take();
         let found: Vec<_> = seeds.iter().map(addresses_of).collect();
         for address in asked.iter().chain(found.iter().flatten()) {
-            match ask_to_join(address, earlier, certs, clock, listening) {
+            match ask_to_join(address, earlier, had_data, certs, clock, listening) {
                 Ok(Frame::Joined { database, .. }) if earlier.is_some_and(|it| it != database) => {
                     failures.push(format!("{address}: {OTHER_DATABASE}"));
                 }
-                // Its files may have commits that the cluster has lost.
+                Ok(Frame::GivenUp { what, .. }) if had_data.is_some() => {
+                    return Err(Error::Left(what));
+                }
+                // An older program lets it in.
                 Ok(Frame::Joined { node: new, recovery: Some(recovery), .. })
                     if had_data.is_some_and(|node| recovery.lost.contains(&node)) =>
                 {
@@ -287,6 +290,7 @@ pub fn join(
 fn ask_to_join(
     address: &str,
     database: Option<[u8; 16]>,
+    was: Option<NodeId>,
     certs: Option<&NodeCerts>,
     clock: &dyn Clock,
     listening: &Listening,
@@ -311,6 +315,7 @@ fn ask_to_join(
             to: None,
             place: Place { address, since_ms: clock.wall_ms() },
             program: env!("CARGO_PKG_VERSION").to_string(),
+            was,
         }))
     };
     match introduce(address, certs, hello) {

@@ -5,7 +5,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use cluster::{Request, Response};
-use placement::NodeId;
+use placement::{LAG_MAX, NodeId};
 use raft::ReplicaId;
 
 use crate::error::{Error, Result};
@@ -101,8 +101,12 @@ impl Node {
     }
 
     fn check_sound_copies_stay(&self, status: &Status, node: NodeId) -> Result<()> {
-        let voters = status.members.iter().filter(|it| it.is_voter).map(|it| it.node);
-        let shard = self.shared.placement().left_damaged(node, &Vec::from_iter(voters));
+        let has_first = |it: &&MemberStatus| {
+            it.is_voter
+                || !it.gets_snapshot && (it.node == node || it.answers() && it.behind <= LAG_MAX)
+        };
+        let first = status.members.iter().filter(has_first).map(|it| it.node);
+        let shard = self.shared.placement().left_damaged(node, &Vec::from_iter(first));
         shard.map_or(Ok(()), |shard| {
             Err(Error::Refused(format!(
                 "node {node} cannot leave now: all other nodes with shard {shard} have damaged \

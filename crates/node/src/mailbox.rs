@@ -8,11 +8,11 @@ use std::thread::Thread;
 use bytes::Bytes;
 use cluster::recovery::Survey;
 use cluster::{Chunk, ChunkRead, Digest, DigestRead, Request, Response, TableWrite};
-use placement::{NodeId, Place};
+use placement::NodeId;
 use raft::ReplicaId;
 
 use crate::recovery::Step;
-use crate::wire::Frame;
+use crate::wire::{Frame, Hello};
 
 /// Room that an empty list keeps: a burst may have needed much more.
 const KEPT_EVENTS: usize = 1024;
@@ -37,7 +37,7 @@ pub(crate) enum Event {
     /// Other nodes should lead these groups.
     HandOver { groups: Vec<u64> },
     /// A new node wants to join.
-    Join { place: Place, version: u64, has_files: bool, answer: Answer<Frame> },
+    Join { hello: Box<Hello>, answer: Answer<Frame> },
     /// A step of the recovery of shards that have lost most of their nodes.
     Recover { step: Step, answer: Answer<Result<Survey, String>> },
     /// The cluster was recovered without this node.

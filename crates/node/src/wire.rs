@@ -9,7 +9,8 @@
 //!
 //!   frame     | length: u32 | crc32c: u32 | kind: u8 | body     the length: that of kind and body
 //!   Hello     version, database, from, to, address, since, program        numbers: varints
-//!             `from` 0: it wants to join; `to` 0: any node; texts: length, bytes
+//!             `from` 0: it wants to join; `to` 0: any node; texts: length, bytes;
+//!             then the number that it had, if it joins again
 //!   Welcome   node, addresses, version; then 1 if it sends a byte now and then, as a receipt
 //!   Joined    node, database, voters, addresses; after a recovery: plan, nodes given up
 //!   Later     text, address to ask instead, or nothing
@@ -70,13 +71,16 @@ pub(crate) struct Hello {
     pub(crate) place: Place,
     /// The version of its program, for people.
     pub(crate) program: String,
+    /// The number under which it has got its files, if it joins again. Older programs omit it.
+    pub(crate) was: Option<NodeId>,
 }
 
 impl Hello {
     /// Returns the introduction of a member of a cluster.
     pub(crate) fn of(database: [u8; 16], from: NodeId, to: Option<NodeId>, place: Place) -> Hello {
         let program = env!("CARGO_PKG_VERSION").to_string();
-        Hello { version: VERSION, database: Some(database), from: Some(from), to, place, program }
+        let (database, from) = (Some(database), Some(from));
+        Hello { version: VERSION, database, from, to, place, program, was: None }
     }
 }
 
@@ -140,6 +144,7 @@ impl Frame {
                 put_bytes(out, hello.place.address.as_bytes());
                 put_varint(out, hello.place.since_ms);
                 put_bytes(out, hello.program.as_bytes());
+                hello.was.iter().for_each(|node| put_varint(out, node.0));
             }
             Frame::Welcome { node, addresses, version, sends_receipts } => {
                 out.push(2);
@@ -208,6 +213,7 @@ impl Frame {
                 to: node(reader.varint()?),
                 place: Place { address: text(reader.bytes()?), since_ms: reader.varint()? },
                 program: text(reader.bytes()?),
+                was: reader.varint().ok().and_then(node),
             }),
             2 => {
                 let node = NodeId(reader.varint()?);
@@ -331,12 +337,14 @@ mod tests {
         addresses.learn(NodeId(1), place.clone());
         let program = "0.1.0".to_string();
         let (from, to) = (Some(NodeId(3)), None);
-        let hello = Hello { version: 1, database: Some([7; 16]), from, to, place, program };
+        let hello =
+            Hello { version: 1, database: Some([7; 16]), from, to, place, program, was: None };
         let (node, database) = (NodeId(4), [1; 16]);
         let recovery =
             Some(Recovery { plan: 1 << 60, lost: vec![NodeId(2), NodeId(3)], for_good: vec![] });
         vec![
             Frame::Hello(hello.clone()),
+            Frame::Hello(Hello { from: None, was: Some(node), ..hello.clone() }),
             Frame::Hello(Hello { database: None, from: None, to: Some(node), ..hello }),
             Frame::Welcome {
                 node,

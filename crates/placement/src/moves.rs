@@ -650,9 +650,10 @@ mod tests {
             placement.left_damaged(NodeId(node), &Vec::from_iter(first.iter().copied().map(NodeId)))
         };
         assert_eq!(
-            [left(&placement, 3, &[1, 4, 5]), left(&placement, 4, &[1])],
+            [left(&placement, 3, &[1, 4, 5]), left(&placement, 4, &[1, 4])],
             [None, Some(cluster::FIRST_GROUP)]
         );
+        assert_eq!(left(&placement, 4, &[1]), None, "it has no copy");
         node(&mut placement.layout, 2).is_damaged = true;
         assert_eq!([2, 3, 4].map(|it| left(&placement, it, &[3, 4, 5])), [None, Some(7), None]);
     }

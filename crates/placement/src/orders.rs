@@ -110,14 +110,15 @@ impl Placement {
     }
 
     /// Returns a shard whose other copies would all be on damaged nodes without this one. `first`
-    /// are the voters of the first shard.
+    /// are the nodes that have the first shard.
     pub fn left_damaged(&self, node: NodeId, first: &[NodeId]) -> Option<u64> {
         let is_spoiled = |voters: &[NodeId], missing: &[NodeId]| {
             let left = voters.iter().filter(|it| **it != node && !missing.contains(it));
-            left.clone().next().is_some() && left.clone().all(|it| self.is_damaged(*it))
+            voters.contains(&node)
+                && left.clone().next().is_some()
+                && left.clone().all(|it| self.is_damaged(*it))
         };
-        let mut shards = self.layout().shards.iter().filter(|(_, it)| it.voters.contains(&node));
-        let other = shards.find(|(_, it)| is_spoiled(&it.voters, &it.missing));
+        let other = self.layout().shards.iter().find(|(_, it)| is_spoiled(&it.voters, &it.missing));
         is_spoiled(first, &[]).then_some(cluster::FIRST_GROUP).or(other.map(|(group, _)| *group))
     }
 

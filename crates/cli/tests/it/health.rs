@@ -210,13 +210,7 @@ fn a_node_stays_if_damage_keeps_it_from_erasing_a_shard() {
 #[test]
 fn the_only_sound_copy_is_neither_removed_nor_erased() {
     let bed = Bed::new();
-    bed.ok(&["--db", "n1", "put", "old", "1"]);
-    let first = node(&bed, "n1", &[]);
-    let mut second = node(&bed, "n2", &["--join", &first.address]);
-    assert_eq!(bed.ok(&["--db", &second.url(), "get", "old"]), "1\n");
-    let has_data =
-        |it: &Value| it["members"][1]["behind"] == 0 && it["members"][1]["is_there"] == true;
-    until(&bed, &first, has_data);
+    let (first, second) = pair(&bed);
     spoil_tables(&bed, "n1", &first);
     let ask = |arguments: &[&str]| bed.holm(&[&["--db", &first.url()], arguments].concat(), b"");
     let copies = std::cell::Cell::new(0);
@@ -227,10 +221,34 @@ fn the_only_sound_copy_is_neither_removed_nor_erased() {
     let said = ask(&["cluster", "remove", "2"]);
     assert!(said.code == 1 && said.err.contains("have damaged files"), "{said:?}");
 
+    let address = second.address.clone();
+    check_waits_with_its_files(&bed, second, &address);
+}
+
+/// It counted its own former copy as the second one.
+#[test]
+fn a_damaged_node_at_another_address_keeps_its_files_beside_a_single_copy() {
+    let bed = Bed::new();
+    let (_first, second) = pair(&bed);
+    check_waits_with_its_files(&bed, second, &bed.address());
+}
+
+fn pair(bed: &Bed) -> (Served, Served) {
+    bed.ok(&["--db", "n1", "put", "old", "1"]);
+    let first = node(bed, "n1", &[]);
+    let second = node(bed, "n2", &["--join", &first.address]);
+    let has_data =
+        |it: &Value| it["behind"] == 0 && it["is_there"] == true && it["gets_data"] == false;
+    until(bed, &first, |status| has_data(&status["members"][1]));
+    (first, second)
+}
+
+/// Restarts the second node with a damaged manifest.
+fn check_waits_with_its_files(bed: &Bed, mut second: Served, listen: &str) {
     second.signal("-KILL");
     second.wait();
     bed.write("n2/MANIFEST", "?");
-    let listen = ["--listen", &second.address, "--admin", "127.0.0.1:0"];
+    let listen = ["--listen", listen, "--admin", "127.0.0.1:0"];
     let mut again = bed.start(&[&["--db", "n2", "start"], &listen[..]].concat());
     let log = BufReader::new(again.stderr.take().unwrap()).lines().map_while(Result::ok);
     let is_end = |line: &String| line.contains("two sound copies") || line.contains("\"started\"");

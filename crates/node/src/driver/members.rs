@@ -9,7 +9,7 @@ use raft::{Config, LEARNERS_MAX, ReplicaId, Role, Ticks};
 
 use super::{Driver, Joining, LOOK_TICKS};
 use crate::mailbox::Answer;
-use crate::wire::Frame;
+use crate::wire::{Frame, Hello};
 
 /// Election timeouts after which a node whose disk is full gives its vote away. A flush may make
 /// room before.
@@ -36,15 +36,9 @@ impl Lasting {
 }
 
 impl Driver {
-    /// Adds a node that wants to join as a learner. If it `has_files`, it erases them then.
-    pub(super) fn join(
-        &mut self,
-        place: Place,
-        version: u64,
-        has_files: bool,
-        answer: Answer<Frame>,
-        now: Ticks,
-    ) {
+    /// Adds a node that wants to join as a learner. If it has files, it erases them then.
+    pub(super) fn join(&mut self, hello: Hello, answer: Answer<Frame>, now: Ticks) {
+        let Hello { place, version, database, was, .. } = hello;
         let needed = self.replica().version();
         if version < needed {
             return answer(Frame::Refused(format!(
@@ -67,10 +61,17 @@ impl Driver {
             };
             return answer(later(&what, ask));
         }
-        if has_files && self.copies_beside(&place) < COPIES_TO_ERASE {
+        if was.zip(self.shared.recovery()).is_some_and(|(node, last)| last.lost.contains(&node)) {
+            let what = "this node was given up in a recovery, and its damaged files may have \
+                        commits that the cluster lacks: move its directory away and start it with \
+                        --join";
+            return answer(Frame::GivenUp { what: what.into(), by: self.shared.node });
+        }
+        if database.is_some() && self.copies_beside(&place, was) < COPIES_TO_ERASE {
             let what = "some shard does not have two sound copies on nodes that answer, so the \
                         damaged files may be all that is left of some rows: start the other \
-                        nodes or add one, or move this directory away";
+                        nodes; or move this directory away, keep it until `holm cluster` finds \
+                        nothing to do, and start this node with --join";
             return answer(later(what, None));
         }
         let config = self.replica().raft().current_config().1.clone();
@@ -99,10 +100,13 @@ impl Driver {
         self.joining.push(Joining { node, answer });
     }
 
-    /// Returns the least number of sound copies that a shard has at other addresses than this.
-    fn copies_beside(&self, place: &Place) -> usize {
+    /// Returns the least number of sound copies that a shard has beside those of a node that joins
+    /// again. Its former number may still count as there.
+    fn copies_beside(&self, place: &Place, was: Option<NodeId>) -> usize {
         let addresses = self.shared.addresses();
-        let is_other = |node| addresses.of(node).is_none_or(|it| it.address != place.address);
+        let is_other = |node| {
+            Some(node) != was && addresses.of(node).is_none_or(|it| it.address != place.address)
+        };
         let whole =
             self.replica().raft().others().filter(|it| !it.gets_snapshot && it.matched.0 > 0);
         let first = whole.map(|it| it.id).chain([self.node.id()]).map(|id| NodeId(id.0));

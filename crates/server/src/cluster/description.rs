@@ -187,8 +187,11 @@ fn say_damage(status: &NodeStatus, node: NodeId, are_several: bool) -> String {
 fn say_differences(status: &NodeStatus) -> Vec<String> {
     let (damaged, others): (Vec<_>, Vec<_>) =
         status.differences.iter().partition(|(shard, _)| *shard == node::DAMAGED);
-    // Only a leader has the reports.
-    let told = status.members.iter().filter(|it| it.is_damaged && status.leader.is_none());
+    // Only a leader has the reports. An election needs no advice.
+    let (there, away): (Vec<_>, Vec<_>) =
+        status.members.iter().filter(|it| it.is_voter).partition(|it| it.answers());
+    let is_stopped = status.leader.is_none() && there.len() <= away.len();
+    let told = status.members.iter().filter(|it| is_stopped && it.is_damaged && it.answers());
     let damaged = damaged.iter().filter_map(|(_, node)| *node).chain(told.map(|it| it.node));
     let are_several = damaged.clone().count() > 1;
     let damaged = damaged.map(|node| say_damage(status, node, are_several));
@@ -293,8 +296,9 @@ fn advice(
         if member.failure.as_ref().is_some_and(|it| it.waits_to_join()) {
             advice.push(format!(
                 "node {node} at {address} does not answer, and a program without its data waits \
-                 there to join: after damage or loss it gets them anew once most nodes are there, \
-                 and its log says what it waits for; otherwise start it with the right directory"
+                 there to join: after damage or loss it gets them anew if the others have enough \
+                 sound copies, and its log says what it waits for and what to do; otherwise start \
+                 it with the right directory"
             ));
             continue;
         }
@@ -497,6 +501,8 @@ mod tests {
         let mut stopped = NodeStatus { leader: None, ..status(&[0, 6000, 6000], &[true; 3]) };
         stopped.members[0].is_damaged = true;
         assert!(describe(&stopped).advice.pop().unwrap().contains("so stop node 1 first"));
+        (stopped.members[0].is_damaged, stopped.members[1].is_damaged) = (false, true);
+        assert!(!describe(&stopped).advice.join("").contains("damaged"), "it is away");
     }
 
     #[test]
