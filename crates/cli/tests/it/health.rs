@@ -233,6 +233,22 @@ fn a_damaged_node_at_another_address_keeps_its_files_beside_a_single_copy() {
     check_waits_with_its_files(&bed, second, &bed.address());
 }
 
+/// Both had lost their power, and the first one back counted the other's copy.
+#[test]
+fn a_damaged_node_does_not_count_one_that_has_just_ended() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    let url = nodes[0].url();
+    bed.ok(&["--db", &url, "put", "a", "1"]);
+    let shard = split(&bed, &nodes[0], "m");
+    put_on(&bed, &nodes[0], shard, [2, 4, 5]);
+    lead(&bed, &nodes[0], "1");
+    nodes[3].signal("-KILL");
+    let second = nodes.remove(1);
+    let address = second.address.clone();
+    check_waits_with_its_files(&bed, second, &address);
+}
+
 fn pair(bed: &Bed) -> (Served, Served) {
     bed.ok(&["--db", "n1", "put", "old", "1"]);
     let first = node(bed, "n1", &[]);

@@ -1,6 +1,6 @@
 //! The members of the cluster: nodes that join, and which of them vote in the first shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::members::{Member, next_members};
 use cluster::{FEW_LEARNERS, FIRST_GROUP, MANY_LEARNERS, Output, Request, Response};
@@ -18,6 +18,9 @@ const FULL_TIMEOUTS: u64 = 40;
 /// Copies that each shard needs elsewhere before a damaged node erases its own. A single one may
 /// have damage that no read has met yet.
 const COPIES_TO_ERASE: usize = 2;
+
+/// Time after which the others have to answer anew, while such a node goes on asking.
+const ASKED_TICKS: u64 = 5000;
 
 /// Since when a condition, such as a full disk, has held for each node.
 #[derive(Default)]
@@ -67,7 +70,7 @@ impl Driver {
                         --join";
             return answer(Frame::GivenUp { what: what.into(), by: self.shared.node });
         }
-        if database.is_some() && self.copies_beside(&place, was) < COPIES_TO_ERASE {
+        if database.is_some() && self.copies_beside(&place, was, now) < COPIES_TO_ERASE {
             let what = "some shard does not have two sound copies on nodes that answer, so the \
                         damaged files may be all that is left of some rows: start the other \
                         nodes; or move this directory away, keep it until `holm cluster` finds \
@@ -101,14 +104,20 @@ impl Driver {
     }
 
     /// Returns the least number of sound copies that a shard has beside those of a node that joins
-    /// again. Its former number may still count as there.
-    fn copies_beside(&self, place: &Place, was: Option<NodeId>) -> usize {
-        let addresses = self.shared.addresses();
-        let is_other = |node| {
-            Some(node) != was && addresses.of(node).is_none_or(|it| it.address != place.address)
+    /// again. Only nodes count that have answered since it first asked: one that has just ended,
+    /// perhaps with damage of the same cause, still seems to be there.
+    fn copies_beside(&mut self, place: &Place, was: Option<NodeId>, now: Ticks) -> usize {
+        self.asked_to_erase.retain(|_, at| at.after(ASKED_TICKS) > now);
+        let since = *self.asked_to_erase.entry(place.address.clone()).or_insert(now);
+        let (addresses, raft) = (self.shared.addresses(), self.replica().raft());
+        let alive = raft.others().filter(|it| it.alive_at.is_some_and(|at| at > since));
+        let alive: BTreeSet<_> = alive.map(|it| it.id).chain([self.node.id()]).collect();
+        let is_other = |node: NodeId| {
+            alive.contains(&ReplicaId(node.0))
+                && Some(node) != was
+                && addresses.of(node).is_none_or(|it| it.address != place.address)
         };
-        let whole =
-            self.replica().raft().others().filter(|it| !it.gets_snapshot && it.matched.0 > 0);
+        let whole = raft.others().filter(|it| !it.gets_snapshot && it.matched.0 > 0);
         let first = whole.map(|it| it.id).chain([self.node.id()]).map(|id| NodeId(id.0));
         self.shared.placement().fewest_copies(&Vec::from_iter(first), is_other)
     }
