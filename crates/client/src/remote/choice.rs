@@ -74,7 +74,7 @@ impl State {
         }
         let kept = (self.named + LEARNED_MAX).max(self.in_use + 1).min(self.all.len());
         let old = self.all.split_off(kept);
-        self.all.extend(old.into_iter().filter(|node| is_known(node)));
+        self.all.extend(old.into_iter().filter(is_known));
         self.named
     }
 

@@ -336,7 +336,7 @@ mod tests {
             db.inner().scrub_work();
             assert_eq!((db.stats().damage, marks()), (None, left));
         }
-        disk.write_file(&folder.join("0000009999.damaged"), b"").unwrap();
+        disk.write_file(folder.join("0000009999.damaged"), b"").unwrap();
         assert_eq!((open(Options::new()).stats().damage, marks()), (None, 0));
     }
 
