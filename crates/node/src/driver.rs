@@ -19,7 +19,7 @@ mod quiet;
 mod telling;
 mod troubles;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -75,8 +75,7 @@ pub(crate) struct Driver {
     answers: HashMap<u64, Answer<Response>>,
     requests: u64,
     joining: Vec<Joining>,
-    /// When damaged nodes have begun to ask to join again, by address.
-    asked_to_erase: BTreeMap<String, Ticks>,
+    asked_to_erase: members::Asked,
     /// The members whose addresses newer nodes have, and those whose disks are full.
     taken: members::Lasting,
     full: members::Lasting,
@@ -148,7 +147,7 @@ impl Driver {
             answers: HashMap::new(),
             requests: 0,
             joining: Vec::new(),
-            asked_to_erase: BTreeMap::new(),
+            asked_to_erase: members::Asked::default(),
             taken: members::Lasting::default(),
             full: members::Lasting::default(),
             told: None,

@@ -19,8 +19,25 @@ const FULL_TIMEOUTS: u64 = 40;
 /// have damage that no read has met yet.
 const COPIES_TO_ERASE: usize = 2;
 
-/// Time after which the others have to answer anew, while such a node goes on asking.
-const ASKED_TICKS: u64 = 5000;
+/// Age past which the answer of another node does not count for that.
+const ANSWER_TICKS: u64 = 5000;
+
+/// Longest pause between two requests of such a node: it also waits for nodes that hang.
+const ASKED_TICKS: u64 = 120_000;
+
+/// When damaged nodes have first and last asked to join again, by address.
+#[derive(Default)]
+pub(super) struct Asked(BTreeMap<String, (Ticks, Ticks)>);
+
+impl Asked {
+    /// Records a request; returns the time after which other nodes must have answered.
+    fn note(&mut self, address: &str, now: Ticks) -> Ticks {
+        self.0.retain(|_, (_, last)| last.after(ASKED_TICKS) > now);
+        let (first, last) = self.0.entry(address.into()).or_insert((now, now));
+        *last = now;
+        Ticks(first.0.max(now.0.saturating_sub(ANSWER_TICKS)))
+    }
+}
 
 /// Since when a condition, such as a full disk, has held for each node.
 #[derive(Default)]
@@ -97,6 +114,7 @@ impl Driver {
             return answer(later("another node is joining, or leaving", None));
         }
         tracing::info!(event = "node_joins", node = node.0, address = place.address);
+        self.asked_to_erase.0.remove(&place.address);
         self.shared.claim(node, place);
         // On its way before the entry with the new member, which is still in `out`.
         self.tell_addresses();
@@ -107,8 +125,7 @@ impl Driver {
     /// again. Only nodes count that have answered since it first asked: one that has just ended,
     /// perhaps with damage of the same cause, still seems to be there.
     fn copies_beside(&mut self, place: &Place, was: Option<NodeId>, now: Ticks) -> usize {
-        self.asked_to_erase.retain(|_, at| at.after(ASKED_TICKS) > now);
-        let since = *self.asked_to_erase.entry(place.address.clone()).or_insert(now);
+        let since = self.asked_to_erase.note(&place.address, now);
         let (addresses, raft) = (self.shared.addresses(), self.replica().raft());
         let alive = raft.others().filter(|it| it.alive_at.is_some_and(|at| at > since));
         let alive: BTreeSet<_> = alive.map(|it| it.id).chain([self.node.id()]).collect();
@@ -288,5 +305,14 @@ mod tests {
         assert_eq!(look(&[4, 5], 600), [true, false]);
         assert_eq!(look(&[5], 1099), [false, true]);
         assert_eq!(look(&[4, 5], 1100), [false, true]);
+    }
+
+    /// Beside a node that hung, each request counted as the first, and no answer was new enough.
+    #[test]
+    fn a_node_that_asks_seldom_is_remembered() {
+        let mut asked = Asked::default();
+        let since = [20, 21, 31, 41, 300].map(|second| asked.note("a", Ticks(second * 1000)).0);
+        assert_eq!(since, [20_000, 20_000, 26_000, 36_000, 300_000]);
+        assert_eq!(asked.note("b", Ticks(301_000)), Ticks(301_000));
     }
 }
