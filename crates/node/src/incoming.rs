@@ -159,7 +159,7 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
     });
     link.wait_at_most(UNUSED_TIME)?;
     let caller = shared.callers.add(from, shared.now());
-    // Asked after each read.
+    // `Receipts` asks for the time after each read.
     let read_at = || {
         let now = shared.now();
         caller.hear(now);

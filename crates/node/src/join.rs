@@ -227,7 +227,7 @@ pub fn join(
                 Ok(Frame::GivenUp { what, .. }) if had_data.is_some() => {
                     return Err(Error::Left(what));
                 }
-                // An older program lets it in.
+                // A leader with an older program lets such a node in.
                 Ok(Frame::Joined { node: new, recovery: Some(recovery), .. })
                     if had_data.is_some_and(|node| recovery.lost.contains(&node)) =>
                 {

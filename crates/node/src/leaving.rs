@@ -100,6 +100,7 @@ impl Node {
         removed.map_err(|error| if stands_by { half_way(node, error) } else { error })
     }
 
+    /// Refuses the removal of a node that would leave a shard with damaged copies only.
     fn check_sound_copies_stay(&self, status: &Status, node: NodeId) -> Result<()> {
         let has_first = |it: &&MemberStatus| {
             it.is_voter

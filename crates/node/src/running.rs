@@ -431,8 +431,8 @@ impl Node {
         let is_end = |node| self.shared.placement().is_at_broken_link(node);
         if wanted.is_some() && is_end(node) && !is_end(status.node) {
             return refused(format!(
-                "node {node} has a broken link, and would hand the leadership on at once: `holm \
-                 cluster` names the link"
+                "node {node} has a broken link, and would hand the leadership on at once: mend \
+                 the link that `holm cluster` names, or choose another node"
             ));
         }
         let failure_of = |node| self.shared.placement().failure_of(node).map(String::from);

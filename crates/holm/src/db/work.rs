@@ -249,6 +249,10 @@ mod tests {
 
     use crate::{Environment, Error, Options};
 
+    fn environment(disk: &Arc<SimDisk>, clock: &Arc<ManualClock>) -> Environment {
+        Environment { disk: disk.clone(), clock: clock.clone(), seed: 1, has_background: false }
+    }
+
     #[test]
     fn the_first_compaction_of_an_opening_keeps_only_the_retention() {
         let clock = Arc::new(ManualClock::new(1_000_000));
@@ -271,12 +275,7 @@ mod tests {
     #[test]
     fn a_check_of_a_table_that_fails_is_reported_only_until_it_succeeds() {
         let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));
-        let environment = Environment {
-            disk: disk.clone(),
-            clock: clock.clone(),
-            seed: 1,
-            has_background: false,
-        };
+        let environment = environment(&disk, &clock);
         let db = Options::new().open_in(environment, "db").unwrap();
         db.put(&db.keyspace("rows").unwrap(), "k", "1").unwrap();
         db.flush().unwrap();
@@ -298,12 +297,7 @@ mod tests {
     fn damage_is_reported_after_a_restart_until_the_table_is_sound_or_gone() {
         use env::Disk;
         let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));
-        let environment = Environment {
-            disk: disk.clone(),
-            clock: clock.clone(),
-            seed: 1,
-            has_background: false,
-        };
+        let environment = environment(&disk, &clock);
         let open = |options: Options| options.open_in(environment.clone(), "db").unwrap();
         let folder = std::path::Path::new("db/tables");
         let marks = || disk.list(folder).unwrap().iter().filter(|it| it.ends_with("ged")).count();

@@ -19,10 +19,11 @@ const FULL_TIMEOUTS: u64 = 40;
 /// have damage that no read has met yet.
 const COPIES_TO_ERASE: usize = 2;
 
-/// Age past which the answer of another node does not count for that.
+/// Such a copy counts only if its node has answered within this time.
 const ANSWER_TICKS: u64 = 5000;
 
-/// Longest pause between two requests of such a node: it also waits for nodes that hang.
+/// How long the request of a damaged node is remembered. The next one comes late if that node also
+/// asks others that hang.
 const ASKED_TICKS: u64 = 120_000;
 
 /// When damaged nodes have first and last asked to join again, by address.
