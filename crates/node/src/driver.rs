@@ -358,7 +358,9 @@ impl Driver {
             }
             Event::Recover { step, answer } => {
                 self.step(now);
-                let taken = recovery::take(step, &mut self.node, &self.shared, now, &mut self.out);
+                let (is_damaged, out) = (self.troubles.may_lack_rows(), &mut self.out);
+                let taken =
+                    recovery::take(step, &mut self.node, &self.shared, is_damaged, now, out);
                 let recovery = self.shared.recovery();
                 self.given_up = recovery.map(|recovery| recovery.lost).unwrap_or_default();
                 // Before the answer: from then on they must not be told the time, either.

@@ -99,11 +99,12 @@ impl Node {
     }
 }
 
-/// Takes a step, on the replica's thread.
+/// Takes a step, on the replica's thread. `is_damaged` is true if a file is, or cannot be read.
 pub(crate) fn take(
     step: Step,
     node: &mut cluster::Node,
     shared: &Shared,
+    is_damaged: bool,
     now: Ticks,
     out: &mut Vec<Output>,
 ) -> std::result::Result<Survey, String> {
@@ -112,7 +113,10 @@ pub(crate) fn take(
         let Recovery { plan, lost, for_good } = shared.recovery().unwrap_or_default();
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| ReplicaId(node.0)).collect();
         let survey = node.survey(now, plan, ids(&lost)).map_err(|error| error.to_string());
-        survey.map(|survey| Survey { for_good: ids(&for_good), ..survey })
+        survey.map(|mut survey| {
+            survey.copies.values_mut().for_each(|copy| copy.is_damaged = is_damaged);
+            Survey { for_good: ids(&for_good), ..survey }
+        })
     };
     match step {
         Step::Look => {}

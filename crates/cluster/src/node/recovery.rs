@@ -17,7 +17,8 @@ use crate::state::{Outcome, parts_of, state_key};
 
 impl Node {
     /// Describes the node for a plan. `accepted` is the plan that it has accepted last, or 0, and
-    /// `refuses` the nodes that it has given up with it. The caller adds [`Survey::for_good`].
+    /// `refuses` the nodes that it has given up with it. The caller adds [`Survey::for_good`], and
+    /// whether the copies are damaged.
     ///
     /// # Errors
     /// Those of the disk.

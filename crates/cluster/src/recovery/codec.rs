@@ -11,8 +11,9 @@
 //!   survey   | node | accepted | refuses: count | node | … | time | copies: count | copy | …
 //!            | gone: count | group | replica | … | names: count | keyspace | name | …
 //!            | keyspaces: count | keyspace | …
-//!   copy     | group | replica | flags: 1 has data, 2 is led | keys | keys left | epoch | term
-//!            | last: term, index | complete until | unfinished | with data: raft's configuration
+//!   copy     | group | replica | flags: 1 has data, 2 is led, 4 is damaged | keys | keys left
+//!            | epoch | term | last: term, index | complete until | unfinished
+//!            | with data: raft's configuration
 //!   keys     | start | 0, or 1 and the end |          numbers: varints; texts: length, bytes
 //! ```
 //!
@@ -40,6 +41,7 @@ const LINE_BYTES: usize = 48;
 
 const HAS_DATA: u8 = 1;
 const IS_LED: u8 = 2;
+const IS_DAMAGED: u8 = 4;
 
 impl Survey {
     /// Encodes the survey for another node.
@@ -117,7 +119,8 @@ impl Copy {
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.replica.0);
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        out.push(flag(self.has_data, HAS_DATA) | flag(self.is_led, IS_LED));
+        let flags = flag(self.has_data, HAS_DATA) | flag(self.is_led, IS_LED);
+        out.push(flags | flag(self.is_damaged, IS_DAMAGED));
         for keys in [&self.keys, &self.keys_left] {
             put_bytes(out, &keys.start);
             out.push(u8::from(keys.end.is_some()));
@@ -158,6 +161,7 @@ impl Copy {
             replica,
             has_data,
             is_led,
+            is_damaged: flags & IS_DAMAGED != 0,
             keys,
             keys_left,
             epoch,
@@ -202,7 +206,11 @@ impl Plan {
 
     /// Returns the number by which nodes remember the plan. It is never 0.
     pub fn id(&self) -> u64 {
-        let bytes = self.encode();
+        // An older program drops the flags of damage, and has to come to the same number.
+        let mut plan = self.clone();
+        let copies = plan.survivors.iter_mut().flat_map(|survey| survey.copies.values_mut());
+        copies.for_each(|copy| copy.is_damaged = false);
+        let bytes = plan.encode();
         u64::from(checksum::of(&[&bytes])) << 32 | self.made_ms & 0xffff_ffff | 1
     }
 

@@ -8,7 +8,7 @@ use base::{KeyRange, KeyspaceId, Timestamp, key, text};
 use bytes::Bytes;
 use raft::ReplicaId;
 
-use super::{Copy, Fate, Group, Plan, Replacement};
+use super::{Copy, Fate, Forced, Group, Plan, Replacement};
 use crate::options::FIRST_GROUP;
 
 /// Maximum number of characters of a key that are shown.
@@ -91,6 +91,7 @@ impl Plan {
                         utc(until.wall_ms())
                     ),
                 });
+                said.extend(self.show_damage(*number, forced));
                 said.extend(copy.and_then(|copy| say_unfinished(copy.unfinished)));
                 if copy.is_some_and(|copy| !copy.keys_left.covers(&copy.keys)) {
                     said.push("  it was being split: the new shard may need a second plan".into());
@@ -129,6 +130,35 @@ impl Plan {
             }
         }
         said
+    }
+
+    /// Says what a group has beside the copy that leads it, if that may lack rows.
+    fn show_damage(&self, number: u64, forced: &Forced) -> Option<String> {
+        let node = forced.node;
+        self.copies(number).find(|(of, copy)| *of == node && copy.is_damaged)?;
+        let rest = match self.sound_learner(number, forced) {
+            Some((other, copy)) => format!(
+                "Node {other} has a sound copy up to {}, and takes over once it has caught up",
+                utc(copy.complete_until.wall_ms())
+            ),
+            None => "No sound copy is left: rows that it cannot read are only in a backup".into(),
+        };
+        Some(format!("  node {node} has a DAMAGED file. {rest}"))
+    }
+
+    /// Returns the newest copy without damage that goes on in a forced group, and its node.
+    fn sound_learner(&self, number: u64, forced: &Forced) -> Option<(ReplicaId, &Copy)> {
+        let learns = |copy: &Copy| copy.has_data && forced.config.learners.contains(&copy.replica);
+        let sound = self.copies(number).filter(|(_, copy)| learns(copy) && !copy.is_damaged);
+        sound.max_by_key(|(_, copy)| copy.last)
+    }
+
+    /// Returns true if a damaged copy is to lead a group in which a sound one lacks entries.
+    fn has_damaged_leader_ahead(&self, group: &Group) -> bool {
+        let Some(forced) = group.forced() else { return false };
+        let leader = self.copies(group.number).find(|(node, _)| *node == forced.node);
+        let both = leader.zip(self.sound_learner(group.number, forced));
+        both.is_some_and(|((_, leader), (_, sound))| leader.is_damaged && sound.last < leader.last)
     }
 
     fn show_older_copies(&self, group: &Group) -> Vec<String> {
@@ -195,6 +225,13 @@ impl Plan {
                  other node, the copy can be started, recovered alone, and exported.",
                 names(&older)
             ));
+        }
+        if groups.iter().any(|group| self.has_damaged_leader_ahead(group)) {
+            add(
+                "A sound copy that is far behind cannot catch up with a damaged one. If one stays\n\
+                 behind, stopping the damaged node and a new plan give up the later commits\n\
+                 in place of the damaged rows. Copy the directories first.",
+            );
         }
         if self.ends_another() {
             add("Nodes refuse others since an earlier plan that was not carried out. Applying\n\

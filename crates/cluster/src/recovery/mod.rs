@@ -76,6 +76,9 @@ pub struct Copy {
     pub has_data: bool,
     /// True if it leads, or hears from a leader.
     pub is_led: bool,
+    /// True if its node knows of a file that is damaged or cannot be read. Only people are told: no
+    /// decision depends on it, because older programs do not see it and must decide alike.
+    pub is_damaged: bool,
     /// The keys of the group.
     pub keys: KeyRange,
     /// The keys that are left to the group after all splits in the log.

@@ -42,6 +42,7 @@ fn survey(line: &str) -> Survey {
             replica: node,
             has_data: !rest.contains(&"blank"),
             is_led: rest.contains(&"led"),
+            is_damaged: rest.contains(&"damaged"),
             keys_left: keys.clone(),
             keys,
             epoch: epoch.map_or(1, |epoch| epoch.parse().unwrap()),
@@ -104,6 +105,26 @@ fn only_what_cannot_elect_a_leader_is_forced_and_the_newest_log_wins() {
     // 4 has an unfinished change to 4 and two lost nodes, and the others can go on without it.
     let nodes = ["1: 2 = 1/2/3 at 7.40", "2: 2 = 1/2/3 at 7.40", "4: 2 = 4/5/6 at 7.41"];
     check(&[3, 5, 6], &nodes, "2: whole");
+}
+
+#[test]
+fn damage_is_named_and_decides_nothing() {
+    let five = |one: &str, two: &str| {
+        let nodes = [(1, one), (2, two)].map(|(node, at)| format!("{node}: 2 = 1/2/3/4/5 at {at}"));
+        plan(&[3, 4, 5], &[&nodes[0], &nodes[1]])
+    };
+    let (sound, damaged) = (five("7.41", "7.41"), five("7.41 damaged", "7.41"));
+    assert_eq!((damaged.decide(), damaged.id()), (sound.decide(), sound.id()));
+    assert_eq!(Plan::parse(&damaged.to_text()), Ok(damaged.clone()));
+    let says = |plan: &Plan| {
+        let parts = ["node 1 has a DAMAGED", "Node 2 has a sound", "No sound copy", "far behind"];
+        parts.map(|part| plan.explain().contains(part))
+    };
+    assert_eq!(says(&damaged), [true, true, false, false]);
+    assert_eq!(says(&five("7.41 damaged", "7.40")), [true, true, false, true]);
+    assert_eq!(says(&five("7.41 damaged", "7.40 damaged")), [true, false, true, false]);
+    assert_eq!(says(&five("7.41 damaged", "0.0 blank")), [true, false, true, false]);
+    assert_eq!(says(&five("7.41", "7.40 damaged")), [false; 4]);
 }
 
 /// Each node decides on the thread of its replicas, which must not stand still for long.

@@ -54,6 +54,7 @@ impl Replica {
             replica: self.id,
             has_data,
             is_led: self.is_led(),
+            is_damaged: false,
             keys: if_there(self.state.keys.clone()),
             keys_left: if_there(keys),
             epoch,

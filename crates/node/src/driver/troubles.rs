@@ -55,6 +55,11 @@ impl Troubles {
         }
     }
 
+    /// Returns true if a file is damaged, or counts as that until a check succeeds.
+    pub(super) fn may_lack_rows(&self) -> bool {
+        self.damage.is_some() || self.doubt.is_some()
+    }
+
     pub(super) fn add_damage(&mut self, what: String, now: Ticks) {
         if self.damage.is_none() {
             tracing::error!(
