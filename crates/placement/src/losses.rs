@@ -18,12 +18,12 @@ pub const UNKNOWN_SHARD: u64 = 0;
 pub struct Weakest {
     /// Its number, or [`UNKNOWN_SHARD`].
     pub shard: u64,
-    /// How many nodes, whichever they are, can fail before it stops.
+    /// How many nodes, whichever they are, can fail before it stops or has no sound copy.
     pub can_lose: usize,
     /// False if it has stopped already.
     pub has_majority: bool,
-    /// The nodes that should have it, and lack data, room or a link, or do not answer. Empty
-    /// without a majority if it is not known which nodes those are.
+    /// The nodes that should have it, and lack data, room or a link, are damaged, or do not answer.
+    /// Empty without a majority if it is not known which nodes those are.
     pub missing: Vec<NodeId>,
     /// Number of shards that have stopped, with this one.
     pub stopped: usize,
@@ -101,9 +101,12 @@ pub(crate) fn weakest(
             stopped += 1;
             return Weakest::unled(view.group, stopped);
         }
-        let is_weak = |node| is_full(node) || layout.broken.between(node, &ready) > 0;
+        let is_damaged = |node| layout.nodes.get(&node).is_some_and(|it| it.is_damaged);
+        let is_weak =
+            |node| is_full(node) || is_damaged(node) || layout.broken.between(node, &ready) > 0;
         let with_room = Vec::from_iter(ready.iter().copied().filter(|node| !is_full(*node)));
-        let can_lose = layout.broken.can_lose(&with_room, majority);
+        let sound = ready.iter().filter(|node| !is_damaged(**node)).count();
+        let can_lose = layout.broken.can_lose(&with_room, majority).min(sound.saturating_sub(1));
         let has_majority = ready.len() >= majority || view.voters.is_empty();
         let is_missing = |it: &&(NodeId, bool)| !is_ready(it) || has_majority && is_weak(it.0);
         let missing = voters.iter().filter(is_missing).map(|(node, _)| *node);

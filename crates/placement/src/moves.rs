@@ -14,6 +14,7 @@
 //! until it is [released](release), so that the load does not move the shard again; after a restart
 //! of all nodes it may.
 
+mod damage;
 pub(crate) mod disks;
 mod distance;
 mod links;
@@ -243,14 +244,14 @@ impl Placement {
             let next = if is_everywhere {
                 let [voters, learners] =
                     self.layout.like_first([&voters, &learners], &sorted(&config.voters));
-                next_members(replica, &voters, &learners, now)
+                self.next_members(replica, &voters, &learners, now)
             } else {
                 // A learner may be that of an order which is about to be repeated.
                 if is_due && self.catches_up_until.is_none() {
                     self.decide(group, config, &balance, &mut waiting, now);
                 }
                 let plan = self.facts.plans.get(&group);
-                plan.and_then(|plan| next_members(replica, &plan.nodes, &[], now))
+                plan.and_then(|plan| self.next_members(replica, &plan.nodes, &[], now))
             };
             let Some([voters, learners]) = next else { continue };
             let is_up =
@@ -276,6 +277,46 @@ impl Placement {
             }
         }
         requests
+    }
+
+    /// Returns the next voters and learners of a group on its way to other nodes; `None` if it is
+    /// there, or has to wait. A replica that lacks more than [`LAG_MAX`] entries learns before it
+    /// votes.
+    fn next_members(
+        &self,
+        replica: &Replica,
+        wanted: &[NodeId],
+        standing_by: &[NodeId],
+        now: Ticks,
+    ) -> Option<[Vec<ReplicaId>; 2]> {
+        let config = replica.raft().current_config().1;
+        let (voters, mut learners) = (sorted(&config.voters), sorted(&config.learners));
+        if voters == wanted && learners == standing_by {
+            return None;
+        }
+        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| ReplicaId(node.0)).collect();
+        let known = [&voters[..], &learners].concat();
+        let new = wanted.iter().chain(standing_by).filter(|node| !known.contains(node));
+        let new: Vec<_> = new.copied().collect();
+        if !new.is_empty() {
+            learners.extend(new);
+            return Some([ids(&voters), ids(&learners)]);
+        }
+        let enough = replica.raft().caught_up_at(LAG_MAX, now);
+        let has_data = |node: &NodeId| {
+            let is_it = |id: ReplicaId| node_of(id).0 == node.0;
+            let mut others = replica.raft().others();
+            voters.contains(node)
+                || is_it(replica.id())
+                || others.any(|it| is_it(it.id) && it.matched >= enough && !it.gets_snapshot)
+        };
+        if wanted.iter().all(has_data) {
+            return Some([ids(wanted), ids(standing_by)]);
+        }
+        // The others may never get the data from a damaged leader. With a vote, its heir can lead.
+        let heir = self.heir(replica, wanted.iter().copied().filter(has_data))?;
+        learners.retain(|node| *node != heir);
+        Some([ids(&[self.own, heir]), ids(&learners)])
     }
 
     /// Returns true if a group can make these nodes its voters, by their answers since some time.
@@ -481,39 +522,6 @@ fn sorted(ids: &[ReplicaId]) -> Vec<NodeId> {
     let mut nodes: Vec<_> = ids.iter().map(|id| NodeId(node_of(*id).0)).collect();
     nodes.sort_unstable();
     nodes
-}
-
-/// Returns the next voters and learners of a group on its way to other nodes; `None` if it is
-/// there, or has to wait. A replica that lacks more than [`LAG_MAX`] entries learns before it
-/// votes.
-fn next_members(
-    replica: &Replica,
-    wanted: &[NodeId],
-    standing_by: &[NodeId],
-    now: Ticks,
-) -> Option<[Vec<ReplicaId>; 2]> {
-    let config = replica.raft().current_config().1;
-    let (voters, mut learners) = (sorted(&config.voters), sorted(&config.learners));
-    if voters == wanted && learners == standing_by {
-        return None;
-    }
-    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| ReplicaId(node.0)).collect();
-    let known = [&voters[..], &learners].concat();
-    let new = wanted.iter().chain(standing_by).filter(|node| !known.contains(node));
-    let new: Vec<_> = new.copied().collect();
-    if !new.is_empty() {
-        learners.extend(new);
-        return Some([ids(&voters), ids(&learners)]);
-    }
-    let enough = replica.raft().caught_up_at(LAG_MAX, now);
-    let has_data = |node: &NodeId| {
-        let is_it = |id: ReplicaId| node_of(id).0 == node.0;
-        let mut others = replica.raft().others();
-        voters.contains(node)
-            || is_it(replica.id())
-            || others.any(|it| is_it(it.id) && it.matched >= enough && !it.gets_snapshot)
-    };
-    wanted.iter().all(has_data).then(|| [ids(wanted), ids(standing_by)])
 }
 
 #[cfg(test)]

@@ -211,6 +211,8 @@ fn a_node_stays_if_damage_keeps_it_from_erasing_a_shard() {
 fn the_only_sound_copy_is_neither_removed_nor_erased() {
     let bed = Bed::new();
     let (first, second) = pair(&bed);
+    // Or it would get the vote.
+    bed.ok(&["--db", &first.url(), "cluster", "drain", "2"]);
     spoil_tables(&bed, "n1", &first);
     let ask = |arguments: &[&str]| bed.holm(&[&["--db", &first.url()], arguments].concat(), b"");
     let copies = std::cell::Cell::new(0);
@@ -223,6 +225,19 @@ fn the_only_sound_copy_is_neither_removed_nor_erased() {
 
     let address = second.address.clone();
     check_waits_with_its_files(&bed, second, &address);
+}
+
+/// Calls failed until an operator stopped it, and ran a recovery.
+#[test]
+fn the_damaged_voter_of_two_nodes_passes_its_vote_on() {
+    let bed = Bed::new();
+    let (first, second) = pair(&bed);
+    bed.ok(&["--db", &first.url(), "cluster", "split", "m"]);
+    spoil_tables(&bed, "n1", &first);
+    until(&bed, &second, |it| it["leader"] == 2 && it["members"][0]["votes"] == false);
+    until_true("the row is read", || {
+        bed.holm(&["--db", &first.url(), "get", "old"], b"").out.starts_with(b"1")
+    });
 }
 
 /// It counted its own former copy as the second one.

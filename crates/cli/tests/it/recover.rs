@@ -6,7 +6,9 @@ use server::RecoveryPlan;
 use tokio::time::timeout;
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, can_lose, five, lead, node, three, until, until_true, wait_for};
+use crate::cluster::{
+    PATIENCE, can_lose, five, lead, node, spoil_tables, three, until, until_true, wait_for,
+};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 
@@ -200,6 +202,32 @@ fn a_damaged_node_that_is_given_up_keeps_its_files() {
     let log = String::from_utf8(ended.stderr).unwrap();
     assert!(ended.status.code() == Some(8) && log.contains("was given up"), "{log}");
     assert_eq!(std::fs::read(&manifest).unwrap(), damaged);
+}
+
+/// It stayed the only voter, and new nodes never got the rows that the sound one had.
+#[test]
+fn a_sound_node_takes_over_from_a_damaged_one_that_a_plan_has_chosen() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "n1", "put", "a", "1"]);
+    bed.ok(&["--db", "n1", "put", "z", "1"]);
+    let five = ["--replicas", "5"];
+    let mut nodes = vec![node(&bed, "n1", &five)];
+    let (url, first) = (nodes[0].url(), nodes[0].address.clone());
+    let join = |name| node(&bed, name, &[&five[..], &["--join", &first]].concat());
+    nodes.extend(["n2", "n3", "n4", "n5"].map(join));
+    until(&bed, &nodes[0], can_lose(2));
+    let ok = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
+    ok(&["cluster", "split", "m"]);
+    until(&bed, &nodes[0], can_lose(2));
+    spoil_tables(&bed, "n1", &nodes[0]);
+    // With logs of the same length, the node with the lower number is chosen.
+    nodes[2..].iter_mut().for_each(kill);
+    ok(&["cluster", "recover", "plan"]);
+    ok(&["cluster", "recover", "apply"]);
+    until(&bed, &nodes[1], |it| it["leader"] == 2 && it["members"][0]["votes"] == false);
+    let new = ["n6", "n7"].map(join);
+    until(&bed, &nodes[1], can_lose(1));
+    assert_eq!(bed.ok(&["--db", &new[0].url(), "scan"]), "a\t1\nz\t1\n");
 }
 
 /// Both sides then took writes.

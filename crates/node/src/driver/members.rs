@@ -242,10 +242,9 @@ impl Driver {
         let wanted = self.shared.placement().copies_for(config.voters.len());
         let next = next_members(config, &others, wanted);
         let next = next.or_else(|| {
-            self.shared
-                .placement()
-                .vote_in_zones(config, &ready)
-                .map(|[voters, spares]| (voters, spares))
+            let placement = self.shared.placement();
+            let next = placement.pass_vote_on(self.replica(), &ready);
+            next.or_else(|| placement.vote_in_zones(config, &ready)).map(Into::into)
         });
         let since = Ticks(now.0.saturating_sub(LOOK_TICKS));
         let next = next.filter(|it| self.shared.placement().may_vote(self.replica(), &it.0, since));

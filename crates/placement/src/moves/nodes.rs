@@ -203,7 +203,8 @@ impl Placement {
         self.facts_of(node)?.complaint.as_ref()
     }
 
-    /// Records that this node has a damaged file. Its copies stay, and so does its vote.
+    /// Records that this node has a damaged file. Its copies stay, and so does a vote
+    /// beside others.
     pub fn set_damaged(&mut self) {
         self.facts.is_damaged = true;
     }

@@ -41,6 +41,9 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     let whole = counted.clone().filter(|it| !it.gets_snapshot && !it.is_full && !it.is_stalled());
     let whole: Vec<_> = whole.map(|it| it.node).collect();
     let mut can_lose = status.broken_links.can_lose(&whole, votes / 2 + 1);
+    // A damaged node votes, but one sound copy has to be left.
+    let is_sound = |it: &&MemberStatus| !it.is_damaged && !it.gets_snapshot;
+    can_lose = can_lose.min(counted.clone().filter(is_sound).count().saturating_sub(1));
     let mut advice = advice(status, votes, there, is_there);
     let all_run = all_run(status, is_there);
     if let Some(former) = can_lose_of_former(status, is_there).filter(|it| *it < can_lose) {
@@ -58,8 +61,9 @@ pub(super) fn describe(status: &NodeStatus) -> v1::MembersResponse {
     // To wait would not help these.
     let stalled = linked.filter(|it| it.is_stalled()).map(|it| it.node);
     let away = status.members.iter().filter(|it| !is_there(it)).map(|it| it.node);
-    let faulty: Vec<_> =
-        full.chain(stalled).chain(away).chain(status.broken_links.ends()).collect();
+    let damaged = status.members.iter().filter(|it| it.is_damaged && !it.gets_snapshot);
+    let faulty = full.chain(stalled).chain(away).chain(damaged.map(|it| it.node));
+    let faulty: Vec<_> = faulty.chain(status.broken_links.ends()).collect();
     let lacking = counted.filter(|it| !whole.contains(&it.node));
     advice.extend(lacking.filter(|it| !faulty.contains(&it.node)).map(
         |MemberStatus { node, .. }| {
@@ -161,17 +165,17 @@ fn can_lose_of_former(
 /// Says what becomes of a node with a damaged file.
 fn say_damage(status: &NodeStatus, node: NodeId, are_several: bool) -> String {
     let what = match () {
-        () if status.leader.is_none() => format!(
-            ": a recovery could make it the only node that votes, so stop node {node} first if \
-             the other remaining nodes have all shards"
-        ),
+        () if status.leader.is_none() => {
+            ": leave it running. A plan for a recovery says which shards have no sound copy".into()
+        }
         () if are_several => ", and is not the only one, so it does not heal by itself: have a \
              sound node lead, if there is one (`holm cluster lead`), and make a backup; then \
              replace one of the damaged ones with a new node"
             .into(),
         () if status.members.iter().all(|it| it.is_voter == (it.node == node)) => format!(
-            ", and is the only one that votes: once another one is 0 behind, stop node {node} and \
-             run `holm cluster recover plan`; without another node, restore a backup"
+            ", and is the only one that votes: a sound node takes the vote once it has caught up. \
+             If it stays behind, stopping node {node} and `holm cluster recover plan` give up what \
+             it lacks; without another node, restore a backup"
         ),
         () if status.members.len() < 3 => ": it gets its data anew once two other nodes have \
              them, so add one with `holm start --join`"
@@ -489,6 +493,17 @@ mod tests {
         assert_eq!(said(&[2, 3]).iter().filter(|it| it.contains("make a backup")).count(), 2);
     }
 
+    /// The loss of the third node would have lost rows.
+    #[test]
+    fn the_last_sound_node_cannot_be_lost() {
+        let mut status = status(&[0; 3], &[true; 3]);
+        let can_lose = [0, 1, 2].map(|at| {
+            status.members[at].is_damaged = true;
+            describe(&status).can_lose
+        });
+        assert_eq!(can_lose, [1, 0, 0]);
+    }
+
     #[test]
     fn a_damaged_node_that_others_cannot_replace_is_told_the_way_out() {
         let said = |node, votes: &[bool]| {
@@ -496,11 +511,11 @@ mod tests {
             let status = NodeStatus { differences, ..status(&vec![0; votes.len()], votes) };
             describe(&status).advice.pop().unwrap()
         };
-        assert!(said(1, &[true, false, false]).contains("stop node 1 and run"));
+        assert!(said(1, &[true, false, false]).contains("stopping node 1 and"));
         assert!(said(2, &[true, false]).contains("add one"));
         let mut stopped = NodeStatus { leader: None, ..status(&[0, 6000, 6000], &[true; 3]) };
         stopped.members[0].is_damaged = true;
-        assert!(describe(&stopped).advice.pop().unwrap().contains("so stop node 1 first"));
+        assert!(describe(&stopped).advice.pop().unwrap().contains("leave it running"));
         (stopped.members[0].is_damaged, stopped.members[1].is_damaged) = (false, true);
         assert!(!describe(&stopped).advice.join("").contains("damaged"), "it is away");
     }
