@@ -6,7 +6,7 @@
 //!                 ▲
 //!   faults: kill, suspend, drain and stop, erase a node; cut or delay connections by source and
 //!           target; fill or slow down a disk, set a clock, split, merge or move a shard;
-//!           replace a leader behind its back
+//!           replace a leader behind its back; damage files
 //! ```
 //!
 //! The verdict does not depend on time: a history is strictly serializable or not, and after the
@@ -14,6 +14,7 @@
 
 mod broken_link;
 mod clients;
+mod damage;
 mod etcd;
 pub(crate) mod faults;
 mod fill;
@@ -91,6 +92,10 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["fill", "slow"])]
     broken_link: bool,
 
+    /// In each round, files of one node or of two are damaged beside the other faults.
+    #[arg(long, conflicts_with_all = ["fill", "slow", "broken_link", "from"])]
+    damage: bool,
+
     /// In place of faults for some time: fill the cluster with at least so much data, as 10GiB,
     /// replace two nodes meanwhile, and read everything back.
     #[arg(long, value_name = "SIZE", value_parser = quantity::memory)]
@@ -108,7 +113,8 @@ fn odd(text: &str) -> std::result::Result<u32, String> {
 /// Faults in a round. Then the cluster has to become whole, and the histories are checked.
 const FAULTS_PER_ROUND: u32 = 8;
 
-/// The kinds of faults in which the other nodes have to commit without one, or one link.
+/// The kinds of faults in which the other nodes have to commit without one, or one link. With
+/// a damaged node, too few may be left for that.
 const NEED_ALL_LINKS: [u64; 4] = [6, 17, 18, 19];
 
 /// Maximum time between two faults, in milliseconds.
@@ -147,16 +153,19 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     }
     let counts = runtime.block_on(test(&args, &directory)).inspect_err(failed)?;
     let seconds = began.elapsed().as_secs();
-    let Counts { rounds, faults, committed, across, aborted, unknown, watched, .. } = counts;
+    let Counts { rounds, faults, committed, across, aborted, unknown, watched, damaged, .. } =
+        counts;
     if context.output.is_json() {
         context.output.json(&json!({
             "rounds": rounds, "faults": faults, "committed": committed, "aborted": aborted,
             "across_shards": across, "unknown": unknown, "watched": watched, "seconds": seconds,
+            "damaged_nodes": damaged,
         }))?;
     } else {
         context.output.line(&pairs([
             ("rounds", grouped(rounds)),
             ("faults", grouped(faults)),
+            ("damaged nodes", grouped(damaged)),
             ("committed", grouped(committed)),
             ("  across shards", grouped(across)),
             ("aborted", grouped(aborted)),
@@ -227,8 +236,14 @@ async fn test(args: &Args, directory: &Path) -> Result<Counts> {
     } else if args.from.is_some() {
         cluster.upgrade(&db, &mut counts).await?;
     }
+    if args.damage {
+        cluster.write_kept_rows(&db).await?;
+    }
     while counts.rounds == 0 || Instant::now() < until {
         cluster.round(args, &db, &mut counts).await?;
+    }
+    if args.damage && counts.damaged == 0 {
+        return Err(Failure::new("no table had the rows to damage, so nothing was tested"));
     }
     match counts.has_written {
         true => Ok(counts),
@@ -340,7 +355,13 @@ impl Cluster {
             true => Some(self.begin_broken_link(&mut workload).await?),
             false => None,
         };
-        let left_out = if args.broken_link { &NEED_ALL_LINKS[..] } else { &[] };
+        let mut damage = None;
+        if args.damage {
+            let (begun, nodes) =
+                self.begin_damage(db, args.seed.wrapping_add(counts.rounds)).await?;
+            (damage, counts.damaged) = (Some(begun), counts.damaged + nodes);
+        }
+        let left_out = if args.broken_link || args.damage { &NEED_ALL_LINKS[..] } else { &[] };
         for _ in 0..FAULTS_PER_ROUND {
             self.fault(counts.rounds, &mut workload, left_out).await?;
             self.heal_nodes();
@@ -353,6 +374,9 @@ impl Cluster {
         }
         if let Some(large) = large {
             self.end_hardship(&mut workload, large).await?;
+        }
+        if let Some(damage) = damage {
+            self.end_damage(db, damage).await?;
         }
         self.whole().await?;
         workload.end(counts).await?;

@@ -30,6 +30,8 @@ const TRANSACTIONS_MAX: u64 = 2000;
 pub(super) struct Counts {
     pub(super) rounds: u64,
     pub(super) faults: u64,
+    /// Nodes whose files were damaged, counted in each round.
+    pub(super) damaged: u64,
     pub(super) committed: u64,
     /// Those of them that used both keyspaces, while these were known to be in different shards.
     pub(super) across: u64,
