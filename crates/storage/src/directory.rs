@@ -9,6 +9,7 @@
 //!    tables/0000000012.table  sorted entries: crate::table
 //!    tables/0000000013.values large values that tables refer to: crate::values
 //!    tables/0000000013.damaged  empty; that file is checked first: crate::Scrubber
+//!    tables/12-99.checked       empty; how far its round has come
 //!    HISTORY                  distinguishes a copy from the original: crate::history
 //!    RESERVE                  space that is released on a full disk: crate::reserve
 //!    RETENTION                how long the past is kept, if that is long: crate::retention

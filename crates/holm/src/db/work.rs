@@ -292,6 +292,37 @@ mod tests {
         }
     }
 
+    /// Each opening began with the oldest table, so the newer ones of much data were never checked.
+    /// And while tables were written, the check never came back to the old ones.
+    #[test]
+    fn a_round_of_checks_goes_on_after_restarts_and_ends_beside_new_tables() {
+        use env::Disk;
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));
+        let open = || Options::new().open_in(environment(&disk, &clock), "db").unwrap();
+        let files = |suffix| {
+            let names = disk.list(std::path::Path::new("db/tables")).unwrap();
+            let mut names = Vec::from_iter(names.into_iter().filter(|it| it.ends_with(suffix)));
+            names.sort();
+            names
+        };
+        let add_table = |db: &crate::Db| {
+            db.put(&db.keyspace("rows").unwrap(), "k", "1").unwrap();
+            db.flush().unwrap();
+        };
+        (0..2).for_each(|_| add_table(&open()));
+        let number = |name: &String| name.trim_end_matches(".table").parse::<u64>().unwrap();
+        let tables = Vec::from_iter(files(".table").iter().map(number));
+        let until = tables[1..].last().unwrap();
+        for table in &tables {
+            let db = open();
+            clock.advance(3_600_000);
+            db.inner().scrub_work();
+            let expected = (table < until).then(|| format!("{table}-{until}.checked"));
+            assert_eq!(files(".checked"), Vec::from_iter(expected), "{tables:?}");
+            add_table(&db);
+        }
+    }
+
     /// A restart made a server seem well for an hour, or for days with much data.
     #[test]
     fn damage_is_reported_after_a_restart_until_the_table_is_sound_or_gone() {

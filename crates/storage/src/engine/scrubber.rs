@@ -1,10 +1,15 @@
 //! Checks the tables and value files in the background, a little at a time, and remembers damage
-//! across openings.
+//! and its progress across openings.
 //!
 //! A file that is damaged or cannot be read gets a mark: an empty file beside it,
 //! `0000000012.damaged`, for which a full disk has room, too. A mark is only a hint. The next
 //! opening checks that file first, and removes the mark if the file is sound, or gone. Programs
 //! that do not know marks leave them alone.
+//!
+//! A round goes through the files that were there at its beginning, by their numbers. Later ones
+//! wait for the next round, or a busy database would never come back to its oldest files. A round
+//! can take days, so the next opening goes on with it: the name of another empty file,
+//! `12-99.checked`, has the number that was checked last, and the one at which the round ends.
 
 use std::path::PathBuf;
 
@@ -34,6 +39,7 @@ const REST_MS: u64 = 24 * 60 * 60 * 1000;
 const AGAIN_MS: u64 = 60_000;
 
 const MARK_SUFFIX: &str = ".damaged";
+const PROGRESS_SUFFIX: &str = ".checked";
 
 /// The progress of the background check of an engine. Times are those of `Clock::passed_ms`.
 pub struct Scrubber {
@@ -45,6 +51,27 @@ struct Round {
     /// How many bytes may be read now. Grows with each turn.
     allowed_bytes: u64,
     from_ms: u64,
+    /// The number of its last file, once it has begun.
+    until: Option<u64>,
+    /// What the file with the progress says, if there is one.
+    saved: Option<Progress>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Progress {
+    last: u64,
+    until: u64,
+}
+
+impl Progress {
+    fn name(self) -> String {
+        format!("{}-{}{PROGRESS_SUFFIX}", self.last, self.until)
+    }
+
+    fn parse(name: &str) -> Option<Progress> {
+        let (last, until) = name.strip_suffix(PROGRESS_SUFFIX)?.split_once('-')?;
+        Some(Progress { last: last.parse().ok()?, until: until.parse().ok()? })
+    }
 }
 
 /// A file that counts as damaged until a check succeeds. It has a mark, or its check has failed
@@ -57,10 +84,10 @@ struct Doubt {
 }
 
 impl Scrubber {
-    /// Begins with the files that earlier openings have marked.
+    /// Begins with the files that earlier openings have marked, and with the round that they left.
     pub fn new(engine: &Engine, now_ms: u64) -> Scrubber {
-        let mut doubts = Vec::new();
-        for file in marked_files(&engine.directory) {
+        let (mut doubts, names) = (Vec::new(), names_in(&engine.directory));
+        for file in names.iter().filter_map(|name| marked_file(name)) {
             if engine.has_file(file) {
                 let mark = engine.mark_path(file);
                 let what = format!("{}: an earlier opening found damage", mark.display());
@@ -69,7 +96,12 @@ impl Scrubber {
                 engine.remove_mark(file);
             }
         }
-        let round = Round { allowed_bytes: 0, from_ms: now_ms + FIRST_AFTER_MS };
+        let mut found = names.iter().filter_map(|name| Progress::parse(name));
+        let saved = found.next();
+        found.for_each(|other| _ = engine.save_progress(Some(other), None));
+        engine.scrubbed.store(saved.map_or(0, |it| it.last), Ordering::Relaxed);
+        let (from_ms, until) = (now_ms + FIRST_AFTER_MS, saved.map(|it| it.until));
+        let round = Round { allowed_bytes: 0, from_ms, until, saved };
         Scrubber { round: Mutex::new(round), doubts: Mutex::new(doubts) }
     }
 
@@ -108,6 +140,8 @@ impl Scrubber {
         if now_ms < round.from_ms {
             return;
         }
+        let newest = || file_numbers(&engine.version()).max().unwrap_or(0);
+        let until = *round.until.get_or_insert_with(newest);
         let allowed = round.allowed_bytes + BYTES_A_TURN;
         round.allowed_bytes = match engine.scrub_next(allowed) {
             Ok((bytes, true)) => allowed - bytes,
@@ -117,9 +151,14 @@ impl Scrubber {
                 0
             }
         };
-        if engine.is_scrubbed() {
-            round.from_ms = now_ms + REST_MS;
+        let last = engine.last_scrubbed();
+        let goes_on = file_numbers(&engine.version()).any(|file| last < file && file <= until);
+        if !goes_on {
+            (round.from_ms, round.until) = (now_ms + REST_MS, None);
+            engine.scrubbed.store(0, Ordering::Relaxed);
         }
+        round.saved =
+            engine.save_progress(round.saved, goes_on.then_some(Progress { last, until }));
     }
 
     /// Says why a file counts as damaged until a check succeeds, if one does.
@@ -156,6 +195,19 @@ impl Engine {
         Some(file)
     }
 
+    /// Changes the file with the progress, and returns what that says then. It is not synced, and
+    /// errors are ignored: they only cost checks of the same files.
+    fn save_progress(&self, saved: Option<Progress>, wanted: Option<Progress>) -> Option<Progress> {
+        if self.is_read_only || saved == wanted {
+            return saved;
+        }
+        let (disk, folder) = (self.directory.disk(), self.directory.tables_path());
+        if let Some(old) = saved {
+            let _ = disk.remove(&folder.join(old.name()));
+        }
+        wanted.filter(|new| disk.open(&folder.join(new.name()), OpenMode::CreateNew).is_ok())
+    }
+
     fn has_file(&self, file: u64) -> bool {
         file_numbers(&self.version()).any(|number| number == file)
     }
@@ -173,9 +225,15 @@ impl Engine {
 }
 
 pub(super) fn marked_files(directory: &Directory) -> Vec<u64> {
-    let names = list_tables(&**directory.disk(), &directory.tables_path());
-    let number = |name: &String| name.strip_suffix(MARK_SUFFIX)?.parse().ok();
-    names.unwrap_or_default().iter().filter_map(number).collect()
+    names_in(directory).iter().filter_map(|name| marked_file(name)).collect()
+}
+
+fn marked_file(name: &str) -> Option<u64> {
+    name.strip_suffix(MARK_SUFFIX)?.parse().ok()
+}
+
+fn names_in(directory: &Directory) -> Vec<String> {
+    list_tables(&**directory.disk(), &directory.tables_path()).unwrap_or_default()
 }
 
 pub(super) fn mark_name(file: u64) -> String {

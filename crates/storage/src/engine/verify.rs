@@ -99,12 +99,6 @@ impl Engine {
         self.scrubbed.load(Ordering::Relaxed)
     }
 
-    /// Returns true if [`Engine::scrub_next`] has checked all files and would begin again.
-    pub fn is_scrubbed(&self) -> bool {
-        let last = self.scrubbed.load(Ordering::Relaxed);
-        file_numbers(&self.view.load().version).all(|number| number <= last)
-    }
-
     /// Checks the log from where it is needed. Records beyond the durable position are ignored,
     /// because they may be incomplete.
     fn verify_log(&self, verified: &mut Verified) -> Result<()> {
