@@ -113,9 +113,11 @@ fn odd(text: &str) -> std::result::Result<u32, String> {
 /// Faults in a round. Then the cluster has to become whole, and the histories are checked.
 const FAULTS_PER_ROUND: u32 = 8;
 
-/// The kinds of faults in which the other nodes have to commit without one, or one link. With
-/// a damaged node, too few may be left for that.
+/// The kinds of faults in which the other nodes have to commit without one, or one link.
 const NEED_ALL_LINKS: [u64; 4] = [6, 17, 18, 19];
+
+/// The same and a full disk, for which too few nodes may be left while one gets its data anew.
+const NEED_ALL_NODES: [u64; 5] = [6, 11, 17, 18, 19];
 
 /// Maximum time between two faults, in milliseconds.
 const PAUSE_MS_MAX: u64 = 600;
@@ -361,7 +363,11 @@ impl Cluster {
                 self.begin_damage(db, args.seed.wrapping_add(counts.rounds)).await?;
             (damage, counts.damaged) = (Some(begun), counts.damaged + nodes);
         }
-        let left_out = if args.broken_link || args.damage { &NEED_ALL_LINKS[..] } else { &[] };
+        let left_out: &[u64] = match () {
+            () if args.damage => &NEED_ALL_NODES,
+            () if args.broken_link => &NEED_ALL_LINKS,
+            () => &[],
+        };
         for _ in 0..FAULTS_PER_ROUND {
             self.fault(counts.rounds, &mut workload, left_out).await?;
             self.heal_nodes();

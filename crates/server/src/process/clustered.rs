@@ -190,7 +190,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             let mut seeds = self.config.join.clone();
             if let Some(identity) = Identity::read(self.disk(), &self.config.db)? {
                 let others = identity.addresses.iter().filter(|(node, _)| *node != identity.node);
-                seeds.extend(others.map(|(_, place)| place.address.clone()));
+                let others = others.map(|(_, place)| place.address.clone());
+                seeds.extend(others.filter(|it| !self.config.join.contains(it)));
             }
             if seeds.is_empty() {
                 return Err(std::io::Error::other(what).into());
