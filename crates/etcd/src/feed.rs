@@ -116,21 +116,27 @@ impl Commit {
 
     /// Returns the row that a key had before; `None` if there was none, or it is not kept. The feed
     /// counts it, because the commit may be one of those that it keeps.
+    ///
+    /// # Errors
+    /// If the row is kept, and cannot be read.
     pub(crate) async fn previous<'e>(
         &self,
         store: &Store,
         feed: &Feed,
         event: &'e Event,
-    ) -> Option<&'e KeyValue> {
+    ) -> Result<Option<&'e KeyValue>> {
         let find = || async {
             let is_full = self.previous_bytes.load(Ordering::Relaxed) >= PREVIOUS_BYTES_MAX;
             if event.row.version == 1 || is_full {
-                return None;
+                return Ok(None);
             }
             let record = loop {
                 match store.previous(self.ts, &event.row.key).await {
                     Err(error) if !is_over(&error) => tokio::time::sleep(AGAIN_AFTER).await,
-                    found => break found.ok().flatten()?,
+                    Ok(Some(record)) => break record,
+                    // `Invalid` is for a row that was written past this API.
+                    Ok(None) | Err(Error::TooOld { .. } | Error::Invalid(_)) => return Ok(None),
+                    Err(error) => return Err(error),
                 }
             };
             let row = record.into_key_value(event.row.key.clone());
@@ -141,9 +147,9 @@ impl Commit {
                 warn!(event = "etcd_previous_left_out", bytes = before + bytes, "{what}");
             }
             feed.count(self, bytes);
-            Some(row)
+            Ok(Some(row))
         };
-        event.previous.get_or_init(find).await.as_ref()
+        event.previous.get_or_try_init(find).await.map(Option::as_ref)
     }
 }
 
@@ -522,7 +528,7 @@ mod tests {
         assert_eq!(commits.len(), 40);
         for commit in &commits {
             let previous = commit.previous(&store, &feed, &commit.events[0]).await.unwrap();
-            assert_eq!(previous.value.len(), VALUE_BYTES);
+            assert_eq!(previous.unwrap().value.len(), VALUE_BYTES);
         }
         let commits = kept();
         let events = commits.iter().flat_map(|commit| commit.events.iter());
@@ -548,7 +554,7 @@ mod tests {
         let commit = store.commit(deleted, &mut Ahead::at(1)).await.unwrap().unwrap();
         let mut found = Vec::new();
         for event in commit.events.iter() {
-            found.push(commit.previous(&store, &feed, event).await.is_some());
+            found.push(commit.previous(&store, &feed, event).await.unwrap().is_some());
         }
         assert_eq!(found, [true, true, true, true, false, false]);
     }

@@ -100,6 +100,15 @@ pub(crate) fn failed(error: &Error) -> Status {
     }
 }
 
+/// The same for a watch. Clients repeat one that is unavailable and say nothing, which helps after
+/// damage only if other nodes have copies.
+pub(crate) fn failed_stream(error: &Error, has_copies: bool) -> Status {
+    match error.is_damage() && !has_copies {
+        true => Status::data_loss(format!("etcdserver: {error}")),
+        false => failed(error),
+    }
+}
+
 /// Returns true if load, or a node or disk that has failed, explains an error.
 fn is_of_an_outage(error: &Error) -> bool {
     error.is_retryable()

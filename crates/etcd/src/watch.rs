@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use holm_client::Error;
 use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
@@ -41,6 +42,7 @@ use crate::login::Caller;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::refusal::failed_stream;
 use crate::row::Head;
 use crate::services::Api;
 use crate::span::Span;
@@ -77,7 +79,7 @@ type Sender = mpsc::Sender<Result<Answer, Status>>;
 /// not read.
 const CATCHING_UP_MAX: usize = 16;
 
-/// The client does not listen any more.
+/// The client does not listen any more, or its stream was ended.
 struct Gone;
 
 /// The answers of a stream, which several tasks send.
@@ -147,7 +149,13 @@ impl Watcher {
         find_previous(api, &[&*self], commits).await;
         let mut short = Gathered::default();
         for commit in commits {
-            let numbers = self.take_events(api, commit).await;
+            let numbers = match self.take_events(api, commit).await {
+                Ok(numbers) => numbers,
+                Err(error) => {
+                    self.send_gathered(api, out, short).await?;
+                    return Err(end_stream(api, out, &error).await);
+                }
+            };
             if !short.add(commit, &numbers, self.wants_previous) {
                 self.send_gathered(api, out, std::mem::take(&mut short)).await?;
                 self.send_events(api, out, commit, &numbers).await?;
@@ -158,23 +166,25 @@ impl Watcher {
 
     /// Sends what a transaction has changed.
     async fn tell(&mut self, api: &Api, out: &Out, commit: &Arc<Commit>) -> Result<(), Gone> {
-        let numbers = self.take_events(api, commit).await;
-        self.send_events(api, out, commit, &numbers).await
+        match self.take_events(api, commit).await {
+            Ok(numbers) => self.send_events(api, out, commit, &numbers).await,
+            Err(error) => Err(end_stream(api, out, &error).await),
+        }
     }
 
     /// Moves past a transaction, and returns the numbers of the events that have to be sent.
-    async fn take_events(&mut self, api: &Api, commit: &Commit) -> Vec<u32> {
+    async fn take_events(&mut self, api: &Api, commit: &Commit) -> Result<Vec<u32>, Error> {
         let event = |number: &u32| &commit.events[*number as usize];
         let within = commit.events.within(&self.span).iter().map(|number| *number as u32);
         let mut numbers: Vec<_> = within.filter(|number| self.wants(event(number))).collect();
         numbers.sort_unstable();
         if self.wants_previous {
             for number in &numbers {
-                commit.previous(&api.store, &api.feed, event(number)).await;
+                commit.previous(&api.store, &api.feed, event(number)).await?;
             }
         }
         self.next = self.next.max(commit.last + 1);
-        numbers
+        Ok(numbers)
     }
 
     async fn send_gathered(&self, api: &Api, out: &Out, short: Gathered) -> Result<(), Gone> {
@@ -229,6 +239,12 @@ fn portion_after(api: &Api, revision: i64) -> Option<Vec<Arc<Commit>>> {
     });
     commits.truncate(fit.count().max(1));
     Some(commits)
+}
+
+/// Ends the stream of a client with a failure of the database.
+async fn end_stream(api: &Api, out: &Out, error: &Error) -> Gone {
+    let _ = out.sender.send(Err(failed_stream(error, (api.store.is_shared)()))).await;
+    Gone
 }
 
 /// Reads the previous rows that some watches want, many at once: at a node that does not lead, each

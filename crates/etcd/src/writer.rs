@@ -290,7 +290,7 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         };
         let replies = match replies {
             // One of them may be the reason: the others must not suffer.
-            Err(Error::TooLarge { .. } | Error::Invalid(_)) if some > 1 => {
+            Err(error) if some > 1 && may_be_of_one(&error) => {
                 most = some / 2;
                 continue;
             }
@@ -315,6 +315,11 @@ async fn work(store: Store, kind: Queue, mut line: Line, mut queue: mpsc::Receiv
         let has_read_much = known.scanned > DELETED_MAX || known.is_full();
         most = next_most(most, some - prepared, waiting.len(), has_read_much);
     }
+}
+
+/// Returns true if nothing was written, and the requests might succeed without one of them.
+fn may_be_of_one(error: &Error) -> bool {
+    matches!(error, Error::TooLarge { .. } | Error::Invalid(_)) || error.is_damage()
 }
 
 /// Returns how many requests the next transaction takes, after one that has answered some.

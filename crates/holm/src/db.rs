@@ -496,6 +496,13 @@ impl Db {
         Ok(self.inner.shard.engine().verify()?)
     }
 
+    /// Takes the error of a call. If it is damage, [`Stats::damage`] has that from then on, also
+    /// after a restart.
+    #[doc(hidden)]
+    pub fn note_damage(&self, error: &Error) {
+        self.inner.note_damage(error);
+    }
+
     /// Does the work of the background threads, for a database opened without them.
     pub fn maintain(&self) {
         self.inner.end_lifetimes();

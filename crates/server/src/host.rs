@@ -239,12 +239,13 @@ impl Host {
         Ok(message)
     }
 
-    /// Lets the node know if a call has failed because one of its files is damaged.
+    /// Lets the node, or the database of a single server, know if a call has failed because one of
+    /// its files is damaged.
     pub(crate) fn look_for_damage<T>(&self, answer: &Result<T, Error>) {
-        if let Some(error) = answer.as_ref().err().and_then(Error::as_storage)
-            && let Some(node) = self.node.get().and_then(Weak::upgrade)
-        {
-            node.look_for_damage(error);
+        let Err(error @ Error::Storage(of_storage)) = answer else { return };
+        match self.node.get() {
+            Some(node) => _ = node.upgrade().inspect(|node| node.look_for_damage(of_storage)),
+            None => self.services().iter().for_each(|service| service.db.note_damage(error)),
         }
     }
 

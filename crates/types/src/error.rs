@@ -296,6 +296,11 @@ impl Error {
         }
     }
 
+    /// Returns true if the cause is a damaged file, here or on a server.
+    pub fn is_damage(&self) -> bool {
+        matches!(self.as_storage(), Some(crate::storage::Error::Damaged { .. }))
+    }
+
     /// Returns the storage failure, if this is one.
     pub fn as_storage(&self) -> Option<&crate::storage::Error> {
         match self {

@@ -3,12 +3,11 @@
 use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
-use holm_client::{Batch, Database, WatchFrom};
 use serde_json::Value;
 
 use crate::bed::Bed;
 use crate::cluster::{
-    PATIENCE, can_lose, five, lead, node, spoil_tables, three, until, until_true, wait_for,
+    can_lose, five, lead, node, spoil_tables, three, until, until_true, wait_for,
 };
 use crate::moves::{put_on, shards};
 use crate::served::Served;
@@ -226,43 +225,6 @@ fn the_only_sound_copy_is_neither_removed_nor_erased() {
 
     let address = second.address.clone();
     check_waits_with_its_files(&bed, second, &address);
-}
-
-/// The watch failed again and again, and the node passed for sound.
-#[test]
-fn a_watch_that_meets_damage_reports_it() {
-    let bed = Bed::new();
-    let [first, ..] = &mut three(&bed);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let db = Database::open(&first.url()).await.unwrap();
-        let rows = db.keyspace("rows").await.unwrap();
-        let before = db.put(&rows, "before", "").await.unwrap();
-        let mut random = env::SeededRandom::new(1);
-        let mut value = || Vec::from_iter((0..400).map(|_| random.below(256) as u8));
-        let values = Vec::from_iter((0..200).map(|_| value()));
-        let batch =
-            (0..).zip(&values).fold(Batch::new(), |it, (n, value)| it.put(&rows, [n], value));
-        db.execute(batch).await.unwrap();
-        let sought = &values[100][200..216];
-        // Only the leader of the first shard writes its tables, and reads them for the watch.
-        let (table, at) = wait_for(|| {
-            lead(&bed, first, "1");
-            bed.holm(&["--db", &first.url(), "compact"], b"");
-            let mut tables = std::fs::read_dir(bed.path.join("n1/tables")).unwrap().flatten();
-            let found = tables.find_map(|table| {
-                let bytes = std::fs::read(table.path()).ok()?;
-                Some((table.path(), bytes.windows(16).position(|it| it == sought)?))
-            });
-            found.ok_or(Value::Null)
-        });
-        let table = std::fs::File::options().write(true).open(table).unwrap();
-        std::os::unix::fs::FileExt::write_all_at(&table, b"spoiled", at as u64).unwrap();
-        let told =
-            async { db.watch(&rows, .., WatchFrom::After(before)).await?.next_change().await };
-        let _ = tokio::time::timeout(PATIENCE, told).await;
-    });
-    first.log_to("file_damaged");
 }
 
 /// Calls failed until an operator stopped it, and ran a recovery.

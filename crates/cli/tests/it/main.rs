@@ -15,6 +15,7 @@ mod clocks;
 mod cluster;
 mod copies;
 mod crash;
+mod damaged_rows;
 mod draining;
 mod etcd;
 mod exit_codes;

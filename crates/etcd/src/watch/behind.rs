@@ -11,10 +11,9 @@ use holm_client::{Error, WatchFrom};
 use tokio::time::{Instant, timeout_at};
 
 use super::answer::PIECE_BYTES;
-use super::{Caught, Gone, Out, PREVIOUS_AT_ONCE, Watcher, weight};
+use super::{Caught, Gone, Out, PREVIOUS_AT_ONCE, Watcher, end_stream, weight};
 use crate::ahead::Ahead;
 use crate::feed::{Commit, is_over};
-use crate::refusal::failed;
 use crate::services::Api;
 use crate::store::before;
 
@@ -67,7 +66,7 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
             }
             // Trying again would keep the client waiting for ever.
             Err(error) if is_over(&error) => {
-                let _ = out.sender.send(Err(failed(&error))).await;
+                end_stream(api, out, &error).await;
                 return None;
             }
             Err(_) => tokio::time::sleep(AGAIN_AFTER).await,

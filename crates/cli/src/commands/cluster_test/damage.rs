@@ -15,8 +15,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use env::SeededRandom;
-use holm::StorageError;
-use holm_client::{Admin, Batch, ClusterStatus, Database, Error, Keyspace};
+use holm_client::{Admin, Batch, ClusterStatus, Database, Keyspace};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -193,12 +192,7 @@ impl Cluster {
         }
         // Only then do the sound nodes have all commits.
         self.until("sound nodes lead all shards", async |cluster| {
-            let admin = cluster.admin(sound[0])?;
-            let (status, shards) = (admin.cluster().await?, admin.shards().await?);
-            if kept.contains(&status.leader) {
-                let heir = status.members.iter().find(|it| it.votes && !kept.contains(&it.node));
-                admin.lead(heir.map(|it| it.node)).await?;
-            }
+            let shards = cluster.admin(sound[0])?.shards().await?;
             Ok(shards.iter().all(|it| it.leader > 0 && !kept.contains(&it.leader)).then_some(()))
         })
         .await?;
@@ -209,7 +203,7 @@ impl Cluster {
     /// Has a node read all its files. Returns false if they are sound, or it does not answer.
     async fn is_damaged(&self, at: usize) -> bool {
         let verified = async { self.admin(at)?.verify().await };
-        verified.await.is_err_and(|error| is_damage(&error))
+        verified.await.is_err_and(|error| error.is_damage())
     }
 
     fn admin(&self, at: usize) -> holm_client::Result<Admin> {
@@ -248,10 +242,6 @@ impl Cluster {
     }
 }
 
-fn is_damage(error: &Error) -> bool {
-    matches!(error, Error::Storage(error) if matches!(**error, StorageError::Damaged { .. }))
-}
-
 fn says_damage(status: &ClusterStatus) -> bool {
     status.advice.iter().any(|it| it.contains("has a damaged file"))
 }
@@ -288,7 +278,7 @@ async fn read_rows(
         match db.get(&kept, key(row)).await {
             Ok(Some(found)) if found == value(row) => {}
             Ok(_) => return Err(Failure::new(format!("row {row} is not as it was written"))),
-            Err(error) if is_damage(&error) || error.is_retryable() => {}
+            Err(error) if error.is_damage() || error.is_retryable() => {}
             Err(error) => return Err(error.into()),
         }
     }

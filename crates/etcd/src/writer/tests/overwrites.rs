@@ -44,7 +44,7 @@ async fn events(store: &Store, span: &Span) -> Vec<(bool, KeyValue, Option<KeyVa
     while let Some(changes) = watch.next_change_until(until).await.unwrap() {
         let commit = store.commit(changes, &mut ahead).await.unwrap().unwrap();
         for event in commit.events.iter() {
-            let previous = commit.previous(store, &Feed::default(), event).await.cloned();
+            let previous = commit.previous(store, &Feed::default(), event).await.unwrap().cloned();
             all.push((event.is_delete, event.row.clone(), previous));
         }
     }
