@@ -435,6 +435,13 @@ impl Node {
                  the link that `holm cluster` names, or choose another node"
             ));
         }
+        let is_damaged = |node| self.shared.placement().is_damaged(node);
+        if wanted.is_some() && is_damaged(node) && !is_damaged(status.node) {
+            return refused(format!(
+                "node {node} has a damaged file, and would hand the leadership on at once: choose \
+                 another node"
+            ));
+        }
         let failure_of = |node| self.shared.placement().failure_of(node).map(String::from);
         if wanted.is_some()
             && failure_of(status.node).is_none()

@@ -74,6 +74,8 @@ pub struct MemberStatus {
     pub is_unsteady: bool,
     /// Whether it has said that it has a damaged file.
     pub is_damaged: bool,
+    /// If so, a shard other than the first in which it has the only vote.
+    pub damaged_alone_in: Option<u64>,
     /// Its zone; empty if it has told none.
     pub zone: String,
     /// Number of log entries that it has not confirmed.

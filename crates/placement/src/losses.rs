@@ -101,12 +101,16 @@ pub(crate) fn weakest(
             stopped += 1;
             return Weakest::unled(view.group, stopped);
         }
-        let is_damaged = |node| layout.nodes.get(&node).is_some_and(|it| it.is_damaged);
-        let is_weak =
-            |node| is_full(node) || is_damaged(node) || layout.broken.between(node, &ready) > 0;
         let with_room = Vec::from_iter(ready.iter().copied().filter(|node| !is_full(*node)));
+        let spare_votes = layout.broken.can_lose(&with_room, majority);
+        let is_damaged = |node| layout.nodes.get(&node).is_some_and(|it| it.is_damaged);
         let sound = ready.iter().filter(|node| !is_damaged(**node)).count();
-        let can_lose = layout.broken.can_lose(&with_room, majority).min(sound.saturating_sub(1));
+        let can_lose = spare_votes.min(sound.saturating_sub(1));
+        let is_weak = |node| {
+            is_full(node)
+                || can_lose < spare_votes && is_damaged(node)
+                || layout.broken.between(node, &ready) > 0
+        };
         let has_majority = ready.len() >= majority || view.voters.is_empty();
         let is_missing = |it: &&(NodeId, bool)| !is_ready(it) || has_majority && is_weak(it.0);
         let missing = voters.iter().filter(is_missing).map(|(node, _)| *node);
@@ -163,6 +167,7 @@ pub(crate) fn needs(
 
 #[cfg(test)]
 mod tests {
+    use crate::plan::Candidate;
     use base::KeyRange;
     use bytes::Bytes;
 
@@ -267,6 +272,20 @@ mod tests {
             (found.can_lose, found.stopped)
         };
         assert_eq!([0, 1, 3].map(check), [(1, 0), (0, 0), (0, 0)]);
+    }
+
+    #[test]
+    fn one_sound_copy_has_to_be_left() {
+        let check = |voters: u64, damaged: u64| {
+            let voters = Vec::from_iter((1..=voters).map(|node| (NodeId(node), true)));
+            let all = [ShardView { voters, ..view(7, "", None, true) }];
+            let node = |id| (NodeId(id), Candidate { is_damaged: true, ..Candidate::default() });
+            let layout = Layout { nodes: (1..=damaged).map(node).collect(), ..Layout::default() };
+            let found = weakest(&all, &Unled::default(), &layout, |_| true, |_| false).unwrap();
+            (found.can_lose, found.missing.len())
+        };
+        assert_eq!([check(3, 1), check(3, 2), check(5, 2)], [(1, 0), (0, 2), (2, 0)]);
+        assert_eq!(check(1, 1), (0, 0), "what it lacks is more copies");
     }
 
     #[test]

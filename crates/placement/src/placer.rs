@@ -269,7 +269,7 @@ impl Placer {
         };
         let is_better = |to: &NodeId| handicap(*to) < handicap(own) && !placement.is_full(*to);
         if let Some(first) = node.replica(FIRST_GROUP).filter(|it| it.is_ready())
-            && (is_slow || is_far)
+            && (is_slow || is_far || placement.is_damaged(own))
             && let Some(to) =
                 heirs(first, self.ready(now)).filter(is_better).min_by_key(|to| handicap(*to))
         {

@@ -84,6 +84,7 @@ mod verify;
 mod versions;
 mod view;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -206,6 +207,8 @@ pub struct Engine {
     scrubbed: AtomicU64,
     /// The number of a file that a read has failed on since then, or 0.
     unread: AtomicU64,
+    /// The tables and value files that were found damaged; `None` stands for any other file.
+    damaged: Mutex<BTreeSet<Option<u64>>>,
     is_closed: AtomicBool,
     is_read_only: bool,
 }

@@ -50,7 +50,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     if may_be_damaged {
         say(
             "the database has a damaged file, and so may this copy: run `holm verify` on it. In a \
-             cluster, have a sound node lead, and make another",
+             cluster, make another once a sound node leads",
         );
     }
     let in_part =

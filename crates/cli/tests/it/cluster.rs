@@ -407,6 +407,9 @@ fn a_damaged_node_says_so_and_leads_no_shards_until_it_is_replaced() {
     let unwell = first.log_to("unwell");
     assert!(unwell["problem"].as_str().unwrap().contains("damaged"), "{unwell}");
     assert_eq!(first.page("/readyz").0, 503);
+    // With the first shard, it kept the API of etcd from starting at all nodes.
+    until(&bed, &first, |status| status["leader"].as_u64() > Some(1));
+    until_true("it is refused", || try_to_lead(&bed, &first, "1").err.contains("a damaged file"));
     assert!(first.page("/metrics").1.contains("\nholm_disk_problem 1\n"));
     wait_for(|| match crate::moves::shards(&bed, &first) {
         all if all.len() == 5 && all.iter().all(|(_, leader, _)| *leader > 1) => Ok(()),

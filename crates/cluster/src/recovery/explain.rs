@@ -137,13 +137,15 @@ impl Plan {
         let node = forced.node;
         self.copies(number).find(|(of, copy)| *of == node && copy.is_damaged)?;
         let rest = match self.sound_learner(number, forced) {
-            Some((other, copy)) => format!(
-                "Node {other} has a sound copy up to {}, and takes over once it has caught up",
-                utc(copy.complete_until.wall_ms())
-            ),
+            Some((other, copy)) => {
+                format!(
+                    "Node {other} has a sound copy up to {}",
+                    utc(copy.complete_until.wall_ms())
+                )
+            }
             None => "No sound copy is left: rows that it cannot read are only in a backup".into(),
         };
-        Some(format!("  node {node} has a DAMAGED file. {rest}"))
+        Some(format!("  node {node} has a DAMAGED or unreadable file. {rest}"))
     }
 
     /// Returns the newest copy without damage that goes on in a forced group, and its node.

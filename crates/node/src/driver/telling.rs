@@ -106,6 +106,7 @@ impl Driver {
                 complaint: placement.complaint_of(node).cloned(),
                 is_unsteady: placement.is_unsteady(node),
                 is_damaged: placement.is_damaged(node),
+                damaged_alone_in: placement.left_to_damaged(node),
                 zone: placement.zone_of(node).to_string(),
                 behind: other.map_or(0, |other| last.0.saturating_sub(other.matched.0)),
                 has_answered: is_here || other.is_some_and(|other| other.has_answered),

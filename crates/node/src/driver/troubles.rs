@@ -62,6 +62,8 @@ impl Troubles {
 
     pub(super) fn add_damage(&mut self, what: String, now: Ticks) {
         if self.damage.is_none() {
+            // The error's own advice is for a database without other copies.
+            let what = what.rsplit_once("; ").map_or(&*what, |(what, _)| what).to_string();
             tracing::error!(
                 event = "file_damaged",
                 what,
@@ -77,8 +79,6 @@ impl Driver {
     pub(super) fn disk_problem(&self) -> Option<String> {
         let damage = self.troubles.damage.as_ref().map(|(what, _)| what);
         let heals = |what: &String| {
-            // The error's own advice is for a database without other copies.
-            let what = what.rsplit_once("; ").map_or(&**what, |(what, _)| what);
             format!("{what}; this node gets its data anew by itself: see `holm cluster`")
         };
         // Not if all disks are so slow: no node would be ready.
@@ -122,8 +122,13 @@ impl Driver {
             && *due <= now
         {
             *due = now.after(REPORT_EVERY_TICKS);
-            self.node.report_damage(now, what, &mut self.out);
-            self.shared.placement().set_damaged();
+            let is_damaged = self.node.engine().has_damage();
+            self.shared.placement().set_damaged(is_damaged);
+            if is_damaged {
+                return self.node.report_damage(now, what, &mut self.out);
+            }
+            tracing::info!(event = "damage_gone", "the damaged files are no longer needed");
+            self.troubles.damage = None;
         }
     }
 }

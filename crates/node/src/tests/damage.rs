@@ -1,6 +1,6 @@
 //! A node finds damaged tables that nothing reads, and does not forget them.
 
-use base::KeyspaceId;
+use base::{KeyRange, KeyspaceId, Timestamp};
 use storage::Value;
 
 use super::*;
@@ -42,6 +42,25 @@ fn a_table_that_nothing_reads_is_checked() {
     let node = with_damaged_table(&bed);
     bed.clock.0.advance(3_600_000);
     until(&node, is_damaged);
+}
+
+/// After its shard had left, it kept another damaged node from healing.
+#[test]
+fn a_node_is_sound_again_once_the_damaged_table_is_gone() {
+    let bed = Bed::new();
+    let node = with_damaged_table(&bed);
+    node.look_for_damage(&node.verify().unwrap_err());
+    until(&node, |status| is_damaged(status) && status.members[0].is_damaged);
+    node.shared.mailbox.put(Event::Look(Box::new(|node| {
+        let rows = [KeyspaceId(100).range(&KeyRange::all())];
+        let nothing = node.engine().begin_snapshot().unwrap();
+        nothing.install(&rows, Timestamp::from_raw(1), Timestamp::ZERO).unwrap();
+    })));
+    until(&node, |_| node.verify().is_ok());
+    bed.clock.0.advance(2000);
+    until(&node, |status| status.disk_problem.is_none() && !status.members[0].is_damaged);
+    let names = bed.disk.list(Path::new("db/tables")).unwrap();
+    assert!(!names.iter().any(|name| name.ends_with(".damaged")), "{names:?}");
 }
 
 /// It passed for sound, so another damaged node erased its data.

@@ -20,6 +20,12 @@ impl Placement {
         Some([vec![heir], learners])
     }
 
+    /// Returns a shard other than the first in which only this node votes, if it is damaged.
+    pub fn left_to_damaged(&self, node: NodeId) -> Option<u64> {
+        let mut shards = self.is_damaged(node).then(|| self.layout.shards.iter())?;
+        shards.find(|(_, shard)| shard.voters == [node]).map(|(group, _)| *group)
+    }
+
     /// Returns the learner that is to vote, among those that are `ready`.
     pub(super) fn heir(
         &self,

@@ -203,10 +203,9 @@ impl Placement {
         self.facts_of(node)?.complaint.as_ref()
     }
 
-    /// Records that this node has a damaged file. Its copies stay, and so does a vote
-    /// beside others.
-    pub fn set_damaged(&mut self) {
-        self.facts.is_damaged = true;
+    /// Sets whether this node has a damaged file. Its copies stay, and so does a vote beside others.
+    pub fn set_damaged(&mut self, is_damaged: bool) {
+        self.is_new |= std::mem::replace(&mut self.facts.is_damaged, is_damaged) != is_damaged;
     }
 
     /// Sets whether the disk of this node has room for more data, as its volume says.

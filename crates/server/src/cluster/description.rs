@@ -164,18 +164,21 @@ fn can_lose_of_former(
 
 /// Says what becomes of a node with a damaged file.
 fn say_damage(status: &NodeStatus, node: NodeId, are_several: bool) -> String {
+    let is_alone = status.members.iter().all(|it| it.is_voter == (it.node == node));
+    let shard = status.members.iter().find(|it| it.node == node).and_then(|it| it.damaged_alone_in);
+    let alone_in = is_alone.then_some(node::FIRST_SHARD).or(shard);
     let what = match () {
         () if status.leader.is_none() => {
             ": leave it running. A plan for a recovery says which shards have no sound copy".into()
         }
-        () if are_several => ", and is not the only one, so it does not heal by itself: have a \
-             sound node lead, if there is one (`holm cluster lead`), and make a backup; then \
-             replace one of the damaged ones with a new node"
+        () if are_several => ", and is not the only one, so it does not heal by itself: once \
+             a sound node leads, if there is one, make a backup; then replace one of the damaged ones with a new node"
             .into(),
-        () if status.members.iter().all(|it| it.is_voter == (it.node == node)) => format!(
-            ", and is the only one that votes: a sound node takes the vote once it has caught up. \
-             If it stays behind, stopping node {node} and `holm cluster recover plan` give up what \
-             it lacks; without another node, restore a backup"
+        () if let Some(shard) = alone_in => format!(
+            ", and the only vote in shard {shard}, so keep its directory: a sound node takes over \
+             once it has caught up, unless it is drained or full. If none does, stopping node \
+             {node} and `holm cluster recover plan` give up what the others lack; without another \
+             copy, restore a backup"
         ),
         () if status.members.len() < 3 => ": it gets its data anew once two other nodes have \
              them, so add one with `holm start --join`"
@@ -374,6 +377,7 @@ mod tests {
             complaint: None,
             is_unsteady: false,
             is_damaged: false,
+            damaged_alone_in: None,
             zone: String::new(),
             behind: 0,
             has_answered: true,
@@ -513,6 +517,10 @@ mod tests {
         };
         assert!(said(1, &[true, false, false]).contains("stopping node 1 and"));
         assert!(said(2, &[true, false]).contains("add one"));
+        let differences = vec![(node::DAMAGED, Some(NodeId(1)))];
+        let mut passed_on = NodeStatus { differences, ..status(&[0, 0], &[false, true]) };
+        passed_on.members[0].damaged_alone_in = Some(3);
+        assert!(describe(&passed_on).advice.pop().unwrap().contains("only vote in shard 3"));
         let mut stopped = NodeStatus { leader: None, ..status(&[0, 6000, 6000], &[true; 3]) };
         stopped.members[0].is_damaged = true;
         assert!(describe(&stopped).advice.pop().unwrap().contains("leave it running"));

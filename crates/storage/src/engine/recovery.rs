@@ -335,6 +335,7 @@ pub(super) fn open(
         replaced: Mutex::default(),
         scrubbed: AtomicU64::new(0),
         unread: AtomicU64::new(0),
+        damaged: Mutex::default(),
         is_closed: AtomicBool::new(false),
         is_read_only: false,
         wal,

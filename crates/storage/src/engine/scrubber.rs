@@ -177,8 +177,25 @@ impl Engine {
         }
     }
 
+    /// Returns true if a file is still in use that this opening has found damaged. A table is
+    /// removed without a read when all its keys are erased or replaced.
+    pub fn has_damage(&self) -> bool {
+        let mut damaged = lock(&self.damaged);
+        let is_gone = |file: &Option<u64>| file.is_some_and(|file| !self.has_file(file));
+        damaged.extract_if(.., is_gone).flatten().for_each(|file| self.remove_mark(file));
+        !damaged.is_empty()
+    }
+
     /// Returns the number of the file, if the error is of that kind.
     fn mark(&self, error: &Error) -> Option<u64> {
+        let file = self.write_mark(error);
+        if matches!(error, Error::Damaged { .. }) {
+            lock(&self.damaged).insert(file);
+        }
+        file
+    }
+
+    fn write_mark(&self, error: &Error) -> Option<u64> {
         let (Error::Damaged { path, .. } | Error::Io { path, action: "read" | "open", .. }) = error
         else {
             return None;
