@@ -288,14 +288,20 @@ impl Cluster {
     async fn erase(&mut self, at: usize, at_most: Duration) -> Result {
         let began = Instant::now();
         let number = self.number_of(at, began + at_most, |_| true).await?;
+        self.start_empty(at)?;
+        // Until then, the copies of the old one may still count.
+        self.number_of(at, began + at_most, |new| new != number).await?;
+        self.whole_within(at_most).await
+    }
+
+    /// Kills a node, removes its data, and starts a new one in its place.
+    fn start_empty(&mut self, at: usize) -> Result {
         self.nodes[at].kill();
         let old = self.directory_of(at);
         std::fs::remove_dir_all(&old).map_err(Failure::io(&old, "remove"))?;
         self.directories[at] += 1;
         self.nodes[at] = self.start(at)?;
-        // Until then, the copies of the old one may still count.
-        self.number_of(at, began + at_most, |new| new != number).await?;
-        self.whole_within(at_most).await
+        Ok(())
     }
 
     /// Waits until all other nodes know one member at the address of a node, and its number is

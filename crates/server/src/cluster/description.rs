@@ -166,13 +166,21 @@ fn can_lose_of_former(
 fn say_damage(status: &NodeStatus, node: NodeId, are_several: bool) -> String {
     let is_alone = status.members.iter().all(|it| it.is_voter == (it.node == node));
     let shard = status.members.iter().find(|it| it.node == node).and_then(|it| it.damaged_alone_in);
+    let stopped =
+        status.weakest.as_ref().filter(|it| !it.has_majority && it.missing.contains(&node));
     let alone_in = is_alone.then_some(node::FIRST_SHARD).or(shard);
     let what = match () {
         () if status.leader.is_none() => {
             ": leave it running. A plan for a recovery says which shards have no sound copy".into()
         }
-        () if are_several => ", and is not the only one, so it does not heal by itself: once \
-             a sound node leads, if there is one, make a backup; then replace one of the damaged ones with a new node"
+        () if let Some(Weakest { shard, .. }) = stopped => format!(
+            ", which may keep it from catching up in shard {shard}: start the other nodes of that \
+             shard. If they are lost for good, stop node {node} as well, keep its directory, and \
+             run `holm cluster recover plan`"
+        ),
+        () if are_several => ", and is not the only one, so it does not heal by itself: once a \
+             sound node leads, if there is one, make a backup. Then start a new node, and take a \
+             damaged one out with `holm cluster remove`, which refuses one that is still needed"
             .into(),
         () if let Some(shard) = alone_in => format!(
             ", and the only vote in shard {shard}, so keep its directory: a sound node takes over \
@@ -519,6 +527,10 @@ mod tests {
         assert!(said(2, &[true, false]).contains("add one"));
         let differences = vec![(node::DAMAGED, Some(NodeId(1)))];
         let mut passed_on = NodeStatus { differences, ..status(&[0, 0], &[false, true]) };
+        let missing = vec![NodeId(1)];
+        let weakest = Weakest { shard: 5, can_lose: 0, has_majority: false, missing, stopped: 1 };
+        let behind = NodeStatus { weakest: Some(weakest), ..passed_on.clone() };
+        assert!(describe(&behind).advice.pop().unwrap().contains("catching up in shard 5"));
         passed_on.members[0].damaged_alone_in = Some(3);
         assert!(describe(&passed_on).advice.pop().unwrap().contains("only vote in shard 3"));
         let mut stopped = NodeStatus { leader: None, ..status(&[0, 6000, 6000], &[true; 3]) };

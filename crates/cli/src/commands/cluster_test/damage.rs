@@ -10,6 +10,7 @@
 //! clients must notice nothing. A read of those rows may fail, but never be wrong, and after the
 //! round all of them are back.
 
+use std::cell::Cell;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -190,14 +191,26 @@ impl Cluster {
         if kept.len() < 2 {
             return Ok(());
         }
-        // Only then do the sound nodes have all commits.
         self.until("sound nodes lead all shards", async |cluster| {
             let shards = cluster.admin(sound[0])?.shards().await?;
             Ok(shards.iter().all(|it| it.leader > 0 && !kept.contains(&it.leader)).then_some(()))
         })
         .await?;
-        tracing_line(&format!("node {} is replaced", pair[0].0 + 1));
-        self.erase(pair[0].0, WHOLE_TIME).await
+        let turn = Cell::new(0);
+        let removed = self.until("a damaged node can be removed", async |cluster| {
+            let admin = cluster.admin(sound[0])?;
+            // One call may have taken place, though it has failed.
+            let members = admin.cluster().await?.members;
+            let gone = pair.iter().find(|(_, node)| members.iter().all(|it| it.node != *node));
+            let (at, node) = *gone.unwrap_or(&pair[turn.replace(1 - turn.get())]);
+            if gone.is_none() {
+                admin.remove_node(node).await?;
+            }
+            Ok(Some(at))
+        });
+        let at = removed.await?;
+        tracing_line(&format!("node {} is replaced", at + 1));
+        self.start_empty(at)
     }
 
     /// Has a node read all its files. Returns false if they are sound, or it does not answer.
