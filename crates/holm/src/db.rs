@@ -496,8 +496,8 @@ impl Db {
         Ok(self.inner.shard.engine().verify()?)
     }
 
-    /// Takes the error of a call. If it is damage, [`Stats::damage`] has that from then on, also
-    /// after a restart.
+    /// Takes the error of a call. If it is damage, [`Stats::damage`] has that for as long as the
+    /// file is in use, also after a restart.
     #[doc(hidden)]
     pub fn note_damage(&self, error: &Error) {
         self.inner.note_damage(error);
@@ -550,7 +550,7 @@ impl Db {
             engine: shard.engine().stats(),
             visible: shard.visible(),
             background_error: read(&self.inner.flush_error).or(read(&self.inner.compaction_error)),
-            damage: read(&self.inner.damage).or(doubt),
+            damage: read(&self.inner.damage).filter(|_| shard.engine().has_damage()).or(doubt),
         }
     }
 

@@ -326,10 +326,11 @@ impl Node {
     pub fn rows_in(&self, keys: &KeyRange) -> Result<Vec<(Bytes, Bytes)>> {
         let mut rows = Vec::new();
         let pin = self.engine.pin_newest(|| Timestamp::MAX);
-        pin.rows(keys.clone(), Direction::Forward).visit(|key, _, value| {
+        let read = pin.rows(keys.clone(), Direction::Forward).visit(|key, _, value| {
             rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             Visit::Next
-        })?;
+        });
+        read.inspect_err(|error| self.look_for_damage(error))?;
         Ok(rows)
     }
 

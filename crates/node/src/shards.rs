@@ -159,6 +159,16 @@ impl Node {
     /// The same.
     pub fn choose_leader(&self, wanted: Option<NodeId>) -> Result<()> {
         let status = self.status();
+        let mut voters = status.members.iter().filter(|it| it.is_voter);
+        if wanted.is_none()
+            && status.leader == Some(status.node)
+            && voters.clone().count() > 1
+            && voters.all(|it| it.is_damaged != (it.node == status.node))
+        {
+            let what = "all other nodes that vote have damaged files, and would hand the \
+                        leadership back at once: do what `holm cluster` says";
+            return Err(Error::Refused(what.into()));
+        }
         if let Some(node) = wanted.filter(|_| status.leader == Some(status.node)) {
             self.shared.placement().choose(node, status.term + u64::from(node != status.node));
         }

@@ -226,7 +226,7 @@ impl Inner {
         done
     }
 
-    /// Records an error for good if it is damage, and returns true then.
+    /// Records an error if it is damage, and returns true then.
     pub(crate) fn note_damage(&self, error: &Error) -> bool {
         let Some(damage @ storage::Error::Damaged { .. }) = error.as_storage() else {
             return false;

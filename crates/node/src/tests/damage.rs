@@ -44,23 +44,58 @@ fn a_table_that_nothing_reads_is_checked() {
     until(&node, is_damaged);
 }
 
-/// After its shard had left, it kept another damaged node from healing.
-#[test]
-fn a_node_is_sound_again_once_the_damaged_table_is_gone() {
-    let bed = Bed::new();
-    let node = with_damaged_table(&bed);
-    node.look_for_damage(&node.verify().unwrap_err());
-    until(&node, |status| is_damaged(status) && status.members[0].is_damaged);
+/// Has a node find its damaged table, and erases the rows of that.
+fn find_and_erase(node: &Arc<Node>) {
+    let read = || node.rows_in(&KeyspaceId(100).range(&KeyRange::all()));
+    read().unwrap_err();
+    until(node, |status| is_damaged(status) && status.members[0].is_damaged);
     node.shared.mailbox.put(Event::Look(Box::new(|node| {
         let rows = [KeyspaceId(100).range(&KeyRange::all())];
         let nothing = node.engine().begin_snapshot().unwrap();
         nothing.install(&rows, Timestamp::from_raw(1), Timestamp::ZERO).unwrap();
     })));
-    until(&node, |_| node.verify().is_ok());
-    bed.clock.0.advance(2000);
-    until(&node, |status| status.disk_problem.is_none() && !status.members[0].is_damaged);
+    until(node, |_| read().is_ok());
+}
+
+fn marks(bed: &Bed) -> Vec<String> {
     let names = bed.disk.list(Path::new("db/tables")).unwrap();
-    assert!(!names.iter().any(|name| name.ends_with(".damaged")), "{names:?}");
+    names.into_iter().filter(|name| name.ends_with(".damaged")).collect()
+}
+
+/// After its shard had left, it kept another damaged node from healing.
+#[test]
+fn a_node_is_sound_again_once_the_damaged_table_is_gone() {
+    let bed = Bed::new();
+    let node = with_damaged_table(&bed);
+    find_and_erase(&node);
+    until(&node, |status| {
+        bed.clock.0.advance(500);
+        status.disk_problem.is_none() && !status.members[0].is_damaged
+    });
+    assert_eq!(marks(&bed), [""; 0]);
+}
+
+#[test]
+fn it_is_not_while_another_table_has_damage_that_no_read_has_met() {
+    let bed = Bed::new();
+    let (node, disk) = (with_damaged_table(&bed), &bed.disk.disk);
+    let tables = || disk.list(Path::new("db/tables")).unwrap();
+    let before = tables();
+    node.shared.mailbox.put(Event::Look(Box::new(|node| {
+        let mut rows = node.engine().begin_snapshot().unwrap();
+        let (key, ts) = (KeyspaceId(200).encode(b"k"), Timestamp::from_raw(1));
+        rows.add(&key, ts, Value::Put(b"1")).unwrap();
+        rows.install(&[KeyspaceId(200).range(&KeyRange::all())], ts, Timestamp::ZERO).unwrap();
+    })));
+    until(&node, |_| node.rows_in(&KeyspaceId(200).range(&KeyRange::all())).unwrap().len() == 1);
+    let second = tables().into_iter().find(|name| !before.contains(name)).unwrap();
+    disk.flip_bit(Path::new("db/tables").join(&second), 10, 1).unwrap();
+    find_and_erase(&node);
+    until(&node, |status| {
+        assert!(is_damaged(status));
+        bed.clock.0.advance(500);
+        marks(&bed).contains(&second.replace(".table", ".damaged"))
+    });
 }
 
 /// It passed for sound, so another damaged node erased its data.

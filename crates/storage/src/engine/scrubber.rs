@@ -10,6 +10,9 @@
 //! wait for the next round, or a busy database would never come back to its oldest files. A round
 //! can take days, so the next opening goes on with it: the name of another empty file,
 //! `12-99.checked`, has the number that was checked last, and the one at which the round ends.
+//!
+//! A damaged file is removed without a read when all its keys are erased or replaced. Damage seldom
+//! comes alone, so a new round begins then, and the engine counts as damaged until that has ended.
 
 use std::path::PathBuf;
 
@@ -53,6 +56,8 @@ struct Round {
     from_ms: u64,
     /// The number of its last file, once it has begun.
     until: Option<u64>,
+    /// It was begun because all damaged files were gone.
+    clears_damage: bool,
     /// What the file with the progress says, if there is one.
     saved: Option<Progress>,
 }
@@ -101,7 +106,7 @@ impl Scrubber {
         found.for_each(|other| _ = engine.save_progress(Some(other), None));
         engine.scrubbed.store(saved.map_or(0, |it| it.last), Ordering::Relaxed);
         let (from_ms, until) = (now_ms + FIRST_AFTER_MS, saved.map(|it| it.until));
-        let round = Round { allowed_bytes: 0, from_ms, until, saved };
+        let round = Round { allowed_bytes: 0, from_ms, until, clears_damage: false, saved };
         Scrubber { round: Mutex::new(round), doubts: Mutex::new(doubts) }
     }
 
@@ -135,35 +140,56 @@ impl Scrubber {
             }
         }
         let mut round = lock(&self.round);
-        // The clock may have been set back.
-        round.from_ms = round.from_ms.min(now_ms + REST_MS);
-        if now_ms < round.from_ms {
-            return;
-        }
-        let newest = || file_numbers(&engine.version()).max().unwrap_or(0);
-        let until = *round.until.get_or_insert_with(newest);
-        let allowed = round.allowed_bytes + BYTES_A_TURN;
-        round.allowed_bytes = match engine.scrub_next(allowed) {
-            Ok((bytes, true)) => allowed - bytes,
-            Ok((_, false)) => allowed.min(BYTES_MAX),
-            Err(error) => {
-                fail(engine.last_scrubbed(), error);
-                0
-            }
-        };
-        let last = engine.last_scrubbed();
-        let goes_on = file_numbers(&engine.version()).any(|file| last < file && file <= until);
-        if !goes_on {
-            (round.from_ms, round.until) = (now_ms + REST_MS, None);
+        if !round.clears_damage && engine.is_all_damage_gone() {
+            (round.from_ms, round.until, round.clears_damage) = (now_ms, None, true);
             engine.scrubbed.store(0, Ordering::Relaxed);
         }
-        round.saved =
-            engine.save_progress(round.saved, goes_on.then_some(Progress { last, until }));
+        // The clock may have been set back.
+        round.from_ms = round.from_ms.min(now_ms + REST_MS);
+        if now_ms >= round.from_ms {
+            round.go_on(engine, now_ms, fail);
+        }
     }
 
     /// Says why a file counts as damaged until a check succeeds, if one does.
     pub fn doubt(&self) -> Option<String> {
         lock(&self.doubts).first().map(|it| it.what.clone())
+    }
+}
+
+impl Round {
+    /// Checks the next file. To clear damage it checks as many as the allowance lets it.
+    fn go_on(&mut self, engine: &Engine, now_ms: u64, mut fail: impl FnMut(u64, Error)) {
+        let newest = || file_numbers(&engine.version()).max().unwrap_or(0);
+        let until = *self.until.get_or_insert_with(newest);
+        self.allowed_bytes = (self.allowed_bytes + BYTES_A_TURN).min(BYTES_MAX);
+        let progress = loop {
+            let checked = engine.scrub_next(self.allowed_bytes);
+            let is_checked = matches!(checked, Ok((_, true)));
+            let last = engine.last_scrubbed();
+            match checked {
+                Ok((bytes, true)) => self.allowed_bytes -= bytes,
+                Ok((_, false)) => {}
+                Err(error) => {
+                    fail(last, error);
+                    self.allowed_bytes = 0;
+                }
+            }
+            if !file_numbers(&engine.version()).any(|file| last < file && file <= until) {
+                break None;
+            }
+            if !(is_checked && self.clears_damage) {
+                break Some(Progress { last, until });
+            }
+        };
+        if progress.is_none() {
+            (self.from_ms, self.until) = (now_ms + REST_MS, None);
+            engine.scrubbed.store(0, Ordering::Relaxed);
+            if std::mem::take(&mut self.clears_damage) {
+                engine.forget_gone_damage();
+            }
+        }
+        self.saved = engine.save_progress(self.saved, progress);
     }
 }
 
@@ -177,13 +203,21 @@ impl Engine {
         }
     }
 
-    /// Returns true if a file is still in use that this opening has found damaged. A table is
-    /// removed without a read when all its keys are erased or replaced.
+    /// Returns true if this opening has found damage, unless those files are gone and a
+    /// [`Scrubber`] has checked all others since.
     pub fn has_damage(&self) -> bool {
-        let mut damaged = lock(&self.damaged);
+        !lock(&self.damaged).is_empty()
+    }
+
+    fn is_all_damage_gone(&self) -> bool {
+        let damaged = lock(&self.damaged);
+        !damaged.is_empty() && damaged.iter().all(|file| file.is_some_and(|it| !self.has_file(it)))
+    }
+
+    fn forget_gone_damage(&self) {
         let is_gone = |file: &Option<u64>| file.is_some_and(|file| !self.has_file(file));
-        damaged.extract_if(.., is_gone).flatten().for_each(|file| self.remove_mark(file));
-        !damaged.is_empty()
+        let gone = Vec::from_iter(lock(&self.damaged).extract_if(.., is_gone).flatten());
+        gone.into_iter().for_each(|file| self.remove_mark(file));
     }
 
     /// Returns the number of the file, if the error is of that kind.
