@@ -47,6 +47,9 @@ const PREVIOUS_BYTES_MAX: usize = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
+/// Reads of a damaged row in a cluster, with that pause: a handover takes a second or two.
+const DAMAGED_ATTEMPTS: u32 = 25;
+
 /// Time for which the feed goes on without listeners, for clients that take one lock after the
 /// other.
 const UNHEARD_MAX: Duration = Duration::from_secs(10);
@@ -130,9 +133,14 @@ impl Commit {
             if event.row.version == 1 || is_full {
                 return Ok(None);
             }
+            let mut damages = 0;
             let record = loop {
                 match store.previous(self.ts, &event.row.key).await {
-                    Err(error) if !is_over(&error) => tokio::time::sleep(AGAIN_AFTER).await,
+                    Err(error)
+                        if !is_over(&error) || may_be_mended(store, &error, &mut damages) =>
+                    {
+                        tokio::time::sleep(AGAIN_AFTER).await
+                    }
                     Ok(Some(record)) => break record,
                     // `Invalid` is for a row that was written past this API.
                     Ok(None) | Err(Error::TooOld { .. } | Error::Invalid(_)) => return Ok(None),
@@ -390,6 +398,13 @@ impl Feed {
 /// Returns true if a watch does not go on after an error.
 pub(crate) fn is_over(error: &Error) -> bool {
     !matches!(error, Error::Unreachable { .. } | Error::Busy { .. } | Error::Server { .. })
+}
+
+/// Returns true if a read has met damage, and another node may soon lead that has none. Counts the
+/// attempts.
+pub(crate) fn may_be_mended(store: &Store, error: &Error, attempts: &mut u32) -> bool {
+    *attempts += u32::from(error.is_damage());
+    error.is_damage() && (store.is_shared)() && *attempts <= DAMAGED_ATTEMPTS
 }
 
 #[cfg(test)]

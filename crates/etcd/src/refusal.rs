@@ -100,10 +100,10 @@ pub(crate) fn failed(error: &Error) -> Status {
     }
 }
 
-/// The same for a watch. Clients repeat one that is unavailable and say nothing, which helps after
-/// damage only if other nodes have copies.
-pub(crate) fn failed_stream(error: &Error, has_copies: bool) -> Status {
-    match error.is_damage() && !has_copies {
+/// The same for a watch. Clients repeat one that is unavailable, and say nothing: after damage,
+/// they would do so for ever.
+pub(crate) fn failed_stream(error: &Error) -> Status {
+    match error.is_damage() {
         true => Status::data_loss(format!("etcdserver: {error}")),
         false => failed(error),
     }

@@ -153,7 +153,7 @@ impl Watcher {
                 Ok(numbers) => numbers,
                 Err(error) => {
                     self.send_gathered(api, out, short).await?;
-                    return Err(end_stream(api, out, &error).await);
+                    return Err(end_stream(out, &error).await);
                 }
             };
             if !short.add(commit, &numbers, self.wants_previous) {
@@ -168,7 +168,7 @@ impl Watcher {
     async fn tell(&mut self, api: &Api, out: &Out, commit: &Arc<Commit>) -> Result<(), Gone> {
         match self.take_events(api, commit).await {
             Ok(numbers) => self.send_events(api, out, commit, &numbers).await,
-            Err(error) => Err(end_stream(api, out, &error).await),
+            Err(error) => Err(end_stream(out, &error).await),
         }
     }
 
@@ -242,8 +242,8 @@ fn portion_after(api: &Api, revision: i64) -> Option<Vec<Arc<Commit>>> {
 }
 
 /// Ends the stream of a client with a failure of the database.
-async fn end_stream(api: &Api, out: &Out, error: &Error) -> Gone {
-    let _ = out.sender.send(Err(failed_stream(error, (api.store.is_shared)()))).await;
+async fn end_stream(out: &Out, error: &Error) -> Gone {
+    let _ = out.sender.send(Err(failed_stream(error))).await;
     Gone
 }
 
@@ -262,8 +262,11 @@ async fn find_previous(api: &Api, watchers: &[&Watcher], commits: &[Arc<Commit>]
         }
         for number in wanted {
             finding.push(commit.previous(&api.store, &api.feed, &events[number]));
-            if finding.len() == PREVIOUS_AT_ONCE {
-                join_all(std::mem::take(&mut finding)).await;
+            // The watch that needs such a row gets the error when it asks again.
+            if finding.len() == PREVIOUS_AT_ONCE
+                && join_all(std::mem::take(&mut finding)).await.iter().any(Result::is_err)
+            {
+                return;
             }
         }
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::answer::PIECE_BYTES;
 use super::{Caught, Gone, Out, PREVIOUS_AT_ONCE, Watcher, end_stream, weight};
 use crate::ahead::Ahead;
-use crate::feed::{Commit, is_over};
+use crate::feed::{Commit, is_over, may_be_mended};
 use crate::services::Api;
 use crate::store::before;
 
@@ -47,7 +47,7 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
     // Before its turn, so that what others read until then is kept.
     let mut ahead = api.store.replayed.ahead(watcher.next);
     let _place = out.catching_up.acquire().await.ok()?;
-    let mut refusals = 0;
+    let (mut refusals, mut damages) = (0, 0);
     while !out.sender.is_closed() {
         let replayed = match replay(api, out, &mut watcher, &mut ahead).await {
             Err(Error::TooOld { .. }) => tell_oldest(api, out, &mut watcher).await,
@@ -64,9 +64,12 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
                 refusals += 1;
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
+            Err(error) if may_be_mended(&api.store, &error, &mut damages) => {
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
             // Trying again would keep the client waiting for ever.
             Err(error) if is_over(&error) => {
-                end_stream(api, out, &error).await;
+                end_stream(out, &error).await;
                 return None;
             }
             Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
