@@ -23,7 +23,7 @@ use holm::{
 use holm_client::ServerStatus;
 use transaction::check::{check_key_bytes, check_range};
 
-use crate::exit::Failure;
+use crate::exit::{Failure, say};
 
 pub(crate) use batch::Batch;
 pub(crate) use waiting::{Waiting, runtime};
@@ -183,10 +183,15 @@ impl Store {
         }
     }
 
-    /// Returns the keyspaces that were only restored in part at a moment, as far as that is known.
+    /// Returns the keyspaces that were only restored in part at a moment. Warns if that cannot be
+    /// read.
     pub(crate) fn half_restored(&self, moment: Timestamp) -> Vec<String> {
-        let db = self.clone().asynchronous().ok();
-        db.and_then(|db| db.wait(holm_backup::in_part_at(&db, moment)).ok()).unwrap_or_default()
+        let db = self.clone().asynchronous().map_err(holm_backup::Error::from);
+        let read = db.and_then(|db| db.wait(holm_backup::in_part_at(&db, moment)));
+        read.unwrap_or_else(|why| {
+            say(&format!("it is unknown whether a keyspace is only restored in part: {why}"));
+            Vec::new()
+        })
     }
 
     /// Stops a restore into a keyspace. None runs in a directory that this program has open.

@@ -75,7 +75,7 @@ impl Db {
                 if let ([b'k', key @ ..], Ok(until)) = (first, row.value()[..].try_into())
                     && self.lifetime_rows().is_none()
                     && let by_time = row_by_time(u64::from_be_bytes(until), key)
-                    && snapshot.get(&lost, by_time).is_ok_and(|row| row.is_some())
+                    && snapshot.get(&lost, by_time)?.is_some()
                 {
                     name = key::LIFETIMES.into();
                 }

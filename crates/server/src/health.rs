@@ -14,7 +14,7 @@
 //! | `starting` | the directory is being opened, or the node waits to join a cluster | yes | no |
 //! | `draining` | a shutdown has begun | yes | no |
 //! | `leader` | the cluster has no leader, or this node does not know it | yes | no |
-//! | `users` | the node is behind the cluster, and refuses users | yes | no |
+//! | `users` | the node is behind or cannot read the users, and refuses them | yes | no |
 //! | `space` | little disk space is free (a warning) | yes | yes |
 //! | `place` | the directory was moved or replaced (a warning) | yes | yes |
 //! | `certificates` | one ends within a month (a warning) | yes | until its own has ended |

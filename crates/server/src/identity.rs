@@ -109,6 +109,21 @@ impl Users {
         self.are_unknown.store(false, Ordering::Release);
     }
 
+    /// Takes what a node has read of its own copy; `None` if it has none yet. After a failed read
+    /// it is as with a copy that is behind: users may have been added, or have lost rights.
+    pub(crate) fn learn_of_node<E>(
+        &self,
+        read: Result<Option<Accounts>, E>,
+        is_behind: bool,
+    ) -> Result<(), E> {
+        match &read {
+            Ok(Some(accounts)) => self.learn(accounts),
+            _ => self.wait_for_data(),
+        }
+        self.set_behind(is_behind || read.is_err());
+        read.map(drop)
+    }
+
     /// Records that the node waits for its data. The users that it knows stay.
     pub(crate) fn wait_for_data(&self) {
         self.are_unknown.store(true, Ordering::Release);
@@ -118,7 +133,9 @@ impl Users {
     /// the other nodes check what it forwards.
     pub(crate) fn check_are_known(&self) -> Result<(), Status> {
         match self.are_unknown.load(Ordering::Acquire) && !self.are_there() {
-            true => Err(no_leader("this node has no data yet: ask another one".into())),
+            true => Err(no_leader(
+                "this node has no data yet, or cannot read them: ask another one".into(),
+            )),
             false => Ok(()),
         }
     }

@@ -60,6 +60,9 @@ pub enum StartError {
         /// The error of the system.
         cause: io::Error,
     },
+    /// The users cannot be read, so every caller could do everything.
+    #[error("cannot read the users: {0}")]
+    Users(holm::Error),
     /// The reflection service could not be built.
     #[error("cannot describe the server's methods: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
@@ -74,8 +77,9 @@ impl Server {
     /// handle is drained or dropped.
     ///
     /// # Errors
-    /// `Listen` if the address is in use or does not belong to this machine.
+    /// `Listen` if the address is in use or does not belong to this machine; `Users`.
     pub async fn start(db: Db, options: ServerOptions) -> Result<Running, StartError> {
+        options.users.learn_from(&db).map_err(StartError::Users)?;
         let fail = |cause| StartError::Listen { address: options.address, cause };
         let listener = TcpListener::bind(options.address).await.map_err(fail)?;
         Server::start_on(listener, db, options, Arc::new(Health::new())).await

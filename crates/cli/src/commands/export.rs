@@ -71,8 +71,13 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let keyspace = context.target.keyspace_to_read(&db)?;
     let rows = keyspace.iter().flat_map(|keyspace| snapshot.rows(keyspace, &span));
     if args.skip_lost {
-        gaps(&db.shards().unwrap_or_default())
-            .for_each(|gap| say(&format!("lost, and in no export: the keys {gap}")));
+        match db.shards() {
+            Ok(shards) => {
+                gaps(&shards)
+                    .for_each(|gap| say(&format!("lost, and in no export: the keys {gap}")));
+            }
+            Err(why) => say(&format!("it is unknown which keys are lost: {why}")),
+        }
     } else if db.half_restored(snapshot.timestamp()).contains(&context.target.keyspace) {
         super::restore::warn_of_part(&context.target.keyspace, "export");
     }

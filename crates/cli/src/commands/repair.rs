@@ -50,6 +50,9 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let told = show(&mut context.output, &plan, args.yes, &directory);
     named.map_err(|failure| failure.at("to end the repair, run this again"))?;
     told.and_then(|()| context.output.flush())?;
+    if args.yes && may_lose(&plan) {
+        say("users and their rights may be among the losses: check them with `holm user`");
+    }
     match plan.is_needed() && !args.yes {
         true => Err(Failure::with_code(
             Code::Damaged,

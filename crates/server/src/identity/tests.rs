@@ -342,3 +342,17 @@ fn a_node_that_is_behind_serves_only_other_nodes() {
     users.set_behind(false);
     watch.check().unwrap();
 }
+
+/// With a damaged table, it let a removed user read and write.
+#[test]
+fn a_node_that_cannot_read_the_users_does_not_go_by_what_it_knew() {
+    let users = Users::default();
+    let look = |read: Result<Option<Accounts>, ()>| {
+        let _ = users.learn_of_node(read, false);
+        (users.check_are_known().is_ok(), users.are_outdated())
+    };
+    assert_eq!(look(Ok(Some(Accounts::new()))), (true, false));
+    assert_eq!(look(Err(())), (false, false), "the first user may have been added");
+    let some = || Ok(Some(accounts(&[grant(Right::Read, "k", "")])));
+    assert_eq!([look(some()), look(Err(())), look(some())].map(|it| it.1), [false, true, false]);
+}

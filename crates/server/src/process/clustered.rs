@@ -314,17 +314,14 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let learn = move |node: &Node| {
             // Before the accounts are read, so that those are at least as new.
             let status = node.status();
-            match status.has_data {
-                true => users.learn(&accounts_in(node.rows_in(&account_keys())?)),
-                false => users.wait_for_data(),
-            }
-            users.set_behind(status.is_behind);
+            let rows = status.has_data.then(|| node.rows_in(&account_keys())).transpose();
+            let learnt = users.learn_of_node(rows.map(|it| it.map(accounts_in)), status.is_behind);
             health.set_behind(users.are_outdated());
-            node::Result::Ok(())
+            learnt
         };
         let first = learn.clone();
         run_blocking(move || first(&reading)).await??;
-        // What was known before holds while the disk does not answer.
+        // The node has reported a failed read.
         let look = move |node: &Node| _ = learn(node);
         tokio::spawn(keep_looking(Arc::downgrade(node), LOOK_EVERY, look));
         Ok(())
