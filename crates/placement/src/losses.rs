@@ -167,13 +167,12 @@ pub(crate) fn needs(
 
 #[cfg(test)]
 mod tests {
-    use crate::plan::Candidate;
     use base::KeyRange;
     use bytes::Bytes;
 
     use super::*;
     use crate::links::tests::broken;
-    use crate::plan::{Placed, Plan, Reason};
+    use crate::plan::{Candidate, Placed, Plan, Reason};
 
     fn view(group: u64, start: &'static str, end: Option<&'static str>, votes: bool) -> ShardView {
         ShardView {

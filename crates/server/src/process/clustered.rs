@@ -321,7 +321,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         };
         let first = learn.clone();
         run_blocking(move || first(&reading)).await??;
-        // The node has reported a failed read.
+        // After a failed read, the node has reported it, and the users count as outdated.
         let look = move |node: &Node| _ = learn(node);
         tokio::spawn(keep_looking(Arc::downgrade(node), LOOK_EVERY, look));
         Ok(())
