@@ -1,7 +1,7 @@
 //! A damaged node that is the only voter of a group, as in a cluster of two or after a recovery.
 //!
-//! No other node can lead, and new ones cannot get the damaged rows from it. So a sound learner that
-//! has caught up gets a vote. The damaged copy stays, because that one may have damage, too.
+//! No other node can lead, and new ones cannot get the damaged rows from it. So a sound learner
+//! that has caught up gets a vote. The damaged copy stays, because that one may have damage, too.
 
 use cluster::{Replica, node_of};
 use raft::{Config, ReplicaId};
@@ -32,7 +32,7 @@ impl Placement {
         leader: &Replica,
         ready: impl Iterator<Item = NodeId>,
     ) -> Option<NodeId> {
-        // A change is in force once it is begun. With one that needs a snapshot, it would never end.
+        // A change is in force once it is begun. With one that needs a snapshot, it may never end.
         let has_data = |node: &NodeId| {
             leader.raft().others().any(|it| node_of(it.id).0 == node.0 && it.matched.0 > 0)
         };

@@ -203,7 +203,7 @@ impl Placement {
         self.facts_of(node)?.complaint.as_ref()
     }
 
-    /// Sets whether this node has a damaged file. Its copies stay, and so does a vote beside others.
+    /// Sets whether this node has a damaged file. Its copies stay.
     pub fn set_damaged(&mut self, is_damaged: bool) {
         self.is_new |= std::mem::replace(&mut self.facts.is_damaged, is_damaged) != is_damaged;
     }

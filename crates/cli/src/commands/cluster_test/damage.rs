@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a table of one node       the node gets its data anew by itself
-//!   tables of two nodes       neither erases its files. Then the test replaces one, as the manual says
+//!   tables of two nodes       neither erases its files. Then the test replaces one
 //!   the manifest of a node    it does not open, and joins anew
 //! ```
 //!
@@ -68,7 +68,7 @@ impl Cluster {
         self.whole().await
     }
 
-    /// Damages files in one of three ways, by the number `kind`. Returns that, and in how many nodes.
+    /// Damages files in one of three ways, by the number `kind`. Also returns in how many nodes.
     pub(super) async fn begin_damage(&mut self, db: &Database, kind: u64) -> Result<(Damage, u64)> {
         let (kept, seed) = (db.keyspace(KEYSPACE).await?, self.random.next_u64());
         let mut damaged = Vec::new();
@@ -116,7 +116,7 @@ impl Cluster {
         let mut nodes = Vec::from_iter(0..self.nodes.len());
         nodes.rotate_left(self.random.below(self.nodes.len() as u64) as usize);
         for at in &nodes {
-            // Only the leader writes its tables when it is told to. A node without a vote is refused.
+            // Only the leader writes its tables on demand. A node without a vote is refused.
             let (admin, status) = (self.admin(*at)?, self.admin(*at)?.cluster().await?);
             if admin.lead(self.member_at(&status, *at)).await.is_ok() {
                 let _ = admin.flush().await;
