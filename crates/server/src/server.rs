@@ -50,22 +50,25 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Why a server cannot start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// The server cannot listen on the address.
-    #[error(
-        "cannot listen on {address}: {cause}; choose another address, or port 0 for a free one"
-    )]
+    /// The server cannot listen on the address, or must not because it cannot read the users.
+    #[error("cannot listen on {address}: {cause}{}", advice(cause))]
     Listen {
         /// The configured address.
         address: SocketAddr,
-        /// The error of the system.
+        /// The error of the system; of the kind `InvalidData` if it is about the users.
         cause: io::Error,
     },
-    /// The users cannot be read, so every caller could do everything.
-    #[error("cannot read the users: {0}")]
-    Users(holm::Error),
     /// The reflection service could not be built.
     #[error("cannot describe the server's methods: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
+}
+
+fn advice(cause: &io::Error) -> &'static str {
+    match cause.kind() {
+        // The error of the database has its own.
+        io::ErrorKind::InvalidData => "",
+        _ => "; choose another address, or port 0 for a free one",
+    }
 }
 
 /// Starts servers.
@@ -77,10 +80,14 @@ impl Server {
     /// handle is drained or dropped.
     ///
     /// # Errors
-    /// `Listen` if the address is in use or does not belong to this machine; `Users`.
+    /// `Listen` if the address is in use or does not belong to this machine, and if the users
+    /// cannot be read.
     pub async fn start(db: Db, options: ServerOptions) -> Result<Running, StartError> {
-        options.users.learn_from(&db).map_err(StartError::Users)?;
         let fail = |cause| StartError::Listen { address: options.address, cause };
+        options.users.learn_from(&db).map_err(|error| {
+            let what = format!("the users cannot be read, so everyone would be let in: {error}");
+            fail(io::Error::new(io::ErrorKind::InvalidData, what))
+        })?;
         let listener = TcpListener::bind(options.address).await.map_err(fail)?;
         Server::start_on(listener, db, options, Arc::new(Health::new())).await
     }

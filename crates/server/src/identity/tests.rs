@@ -356,3 +356,30 @@ fn a_node_that_cannot_read_the_users_does_not_go_by_what_it_knew() {
     let some = || Ok(Some(accounts(&[grant(Right::Read, "k", "")])));
     assert_eq!([look(some()), look(Err(())), look(some())].map(|it| it.1), [false, true, false]);
 }
+
+/// It started, and let everyone in.
+#[tokio::test]
+async fn a_server_that_cannot_read_the_users_does_not_start() {
+    let (disk, clock) = (Arc::new(env::SimDisk::new()), Arc::new(env::ManualClock::new(1000)));
+    let environment =
+        holm::Environment { disk: disk.clone(), clock, seed: 1, has_background: false };
+    let db = holm::Options::new().open_in(environment, "db").unwrap();
+    let add = |all: &mut Accounts| {
+        *all = accounts(&[]);
+        Ok(())
+    };
+    db.change_accounts(add).unwrap();
+    db.flush().unwrap();
+    disk.count_reads(true);
+    disk.fail_from(disk.operations(), std::io::ErrorKind::Other);
+    let options = crate::ServerOptions::new().address(([127, 0, 0, 1], 0).into());
+    // Released programs may match all variants, so there must be no further one.
+    let said = match crate::Server::start(db, options).await {
+        Err(error @ crate::StartError::Listen { .. }) => error.to_string(),
+        Ok(_) | Err(crate::StartError::Reflection(_)) => String::new(),
+    };
+    assert!(
+        said.contains("the users cannot be read") && !said.contains("another address"),
+        "{said}"
+    );
+}
