@@ -61,6 +61,7 @@ pub use cluster::FIRST_GROUP as FIRST_SHARD;
 pub use cluster::recovery::{FIRST_REPLACEMENT, Plan as RecoveryPlan, Survey};
 pub use cluster::{Awaited, DAMAGED, RowCopy};
 pub use commits::{CommitMode, WideCommit, WideOutcome};
+pub use differences::without_advice;
 pub use error::{Error, Result};
 pub use identity::{Identity, Recovery};
 pub use join::{Caller, Listening, NOT_JOINED, answer_later, found, founds, join};

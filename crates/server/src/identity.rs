@@ -134,7 +134,7 @@ impl Users {
     pub(crate) fn check_are_known(&self) -> Result<(), Status> {
         match self.are_unknown.load(Ordering::Acquire) && !self.are_there() {
             true => Err(no_leader(
-                "this node has no data yet, or cannot read them: ask another one".into(),
+                "this node has no data yet, or cannot read the users: ask another one".into(),
             )),
             false => Ok(()),
         }

@@ -7,6 +7,7 @@ use raft::Ticks;
 use super::Driver;
 use super::complaints::Complaints;
 use super::disk_pace::DiskPace;
+use crate::differences::without_advice;
 
 /// Least time between two lines of the log about troubles, most of which repeat.
 const LOG_EVERY_TICKS: u64 = 10_000;
@@ -62,8 +63,7 @@ impl Troubles {
 
     pub(super) fn add_damage(&mut self, what: String, now: Ticks) {
         if self.damage.is_none() {
-            // The error's own advice is for a database without other copies.
-            let what = what.rsplit_once("; ").map_or(&*what, |(what, _)| what).to_string();
+            let what = without_advice(&what).to_string();
             tracing::error!(
                 event = "file_damaged",
                 what,

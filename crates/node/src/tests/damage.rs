@@ -32,7 +32,10 @@ fn with_damaged_table(bed: &Bed) -> Arc<Node> {
 }
 
 fn is_damaged(status: &Status) -> bool {
-    status.disk_problem.as_ref().is_some_and(|what| what.contains("gets its data anew"))
+    status
+        .disk_problem
+        .as_ref()
+        .is_some_and(|what| what.contains("gets its data anew") && !what.contains("holm repair"))
 }
 
 /// Only the leader checked its tables, and did not get its data anew when one was damaged.

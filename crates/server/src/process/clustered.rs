@@ -196,8 +196,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             if seeds.is_empty() {
                 return Err(std::io::Error::other(what).into());
             }
-            // The error's own advice is for a database without other copies.
-            let what = what.split_once("; restore a copy").map_or(&*what, |(what, _)| what);
+            let what = node::without_advice(&what);
             tracing::error!(event = "node_damaged", what, "the node joins anew, without its data");
             if self.join(seeds, CanFound::No).await?.is_none() {
                 return Ok(());

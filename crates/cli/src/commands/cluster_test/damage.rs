@@ -6,9 +6,8 @@
 //!   the manifest of a node    it does not open, and joins anew
 //! ```
 //!
-//! Only blocks of some rows are damaged that are written once. The lists are in others, so their
-//! clients must notice nothing. A read of those rows may fail, but never be wrong, and after the
-//! round all of them are back.
+//! The damaged rows are in a keyspace of their own, so the clients of the lists must notice
+//! nothing. A read of such a row may fail, but never be wrong. After the round, all are back.
 
 use std::cell::Cell;
 use std::os::unix::fs::FileExt;
@@ -172,7 +171,7 @@ impl Cluster {
         .await
     }
 
-    /// Does what the manual says for two damaged nodes. A move or a snapshot may have mended one.
+    /// Removes one of two damaged nodes and starts a new one, unless a move has mended one.
     async fn replace_one_of(&mut self, pair: [(usize, u64); 2]) -> Result {
         let is_sound = |at: &usize| pair.iter().all(|(damaged, _)| damaged != at);
         let sound = Vec::from_iter((0..self.nodes.len()).filter(is_sound));
