@@ -18,6 +18,7 @@ mod damage;
 mod etcd;
 pub(crate) mod faults;
 mod fill;
+mod full_disks;
 mod hardships;
 mod lasting;
 mod line;
@@ -116,8 +117,8 @@ const FAULTS_PER_ROUND: u32 = 8;
 /// The kinds of faults in which the other nodes have to commit without one, or one link.
 const NEED_ALL_LINKS: [u64; 4] = [6, 17, 18, 19];
 
-/// The same and a full disk, for which too few nodes may be left while one gets its data anew.
-const NEED_ALL_NODES: [u64; 5] = [6, 11, 17, 18, 19];
+/// The same and full disks, for which too few nodes may be left while one gets its data anew.
+const NEED_ALL_NODES: [u64; 6] = [6, 11, 17, 18, 19, 21];
 
 /// Maximum time between two faults, in milliseconds.
 const PAUSE_MS_MAX: u64 = 600;
@@ -161,7 +162,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         context.output.json(&json!({
             "rounds": rounds, "faults": faults, "committed": committed, "aborted": aborted,
             "across_shards": across, "unknown": unknown, "watched": watched, "seconds": seconds,
-            "damaged_nodes": damaged,
+            "damaged_nodes": damaged, "refused_for_space": counts.refused,
         }))?;
     } else {
         context.output.line(&pairs([
@@ -171,6 +172,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             ("committed", grouped(committed)),
             ("  across shards", grouped(across)),
             ("aborted", grouped(aborted)),
+            ("  for a full disk", grouped(counts.refused)),
             ("outcome unknown", grouped(unknown)),
             ("told by watches", grouped(watched)),
             ("strictly serializable", "yes".to_string()),
@@ -356,7 +358,7 @@ impl Cluster {
             self.split(counts.rounds, &workload.border).await?;
         }
         let large = match args.slow {
-            true => Some(self.begin_hardship(db, counts.rounds, args.seed).await?),
+            true => Some(self.begin_hardship(db, &workload, counts.rounds, args.seed).await?),
             false => None,
         };
         let broken = match args.broken_link {
@@ -417,7 +419,7 @@ impl Cluster {
     async fn fault(&mut self, round: u64, workload: &mut Workload, left_out: &[u64]) -> Result {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         let lasting = Duration::from_millis(self.random.below(FAULT_MS_MAX));
-        let kinds = Vec::from_iter((0..=20).filter(|kind| !left_out.contains(kind)));
+        let kinds = Vec::from_iter((0..=21).filter(|kind| !left_out.contains(kind)));
         let kind = kinds[self.random.below(kinds.len() as u64) as usize];
         tracing_line(&format!("fault {kind} of node {} for {lasting:?}", at + 1));
         match kind {
@@ -462,10 +464,14 @@ impl Cluster {
             17 | 18 => self.replace_leader(workload, lasting).await?,
             19 => self.break_link(workload, lasting).await?,
             20 => self.hang_connections(workload).await?,
+            11 => {
+                self.fill_disk(at, &workload.space);
+                sleep(lasting).await;
+            }
+            21 => self.fill_most_disks(workload, at, lasting).await?,
             _ => {
                 let fault = match kind {
                     10 => format!("slow {}", self.random.below(300)),
-                    11 => "full".to_string(),
                     // Up to ten years in either direction.
                     _ => format!(
                         "clock {}",

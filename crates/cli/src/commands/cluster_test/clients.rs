@@ -14,6 +14,7 @@ use holm_sim::history::{Op, Outcome, Recorder};
 use tokio::task::JoinHandle;
 
 use super::etcd::{self, Addresses};
+use super::full_disks::Space;
 use super::native;
 use super::watches::Watcher;
 use crate::exit::{Failure, Result};
@@ -36,6 +37,8 @@ pub(super) struct Counts {
     /// Those of them that used both keyspaces, while these were known to be in different shards.
     pub(super) across: u64,
     pub(super) aborted: u64,
+    /// Commits that were refused because disks were full.
+    pub(super) refused: u64,
     pub(super) unknown: u64,
     /// Commits that watches have told of.
     pub(super) watched: u64,
@@ -57,6 +60,7 @@ pub(super) struct Session {
     pub(super) recorder: Arc<Recorder>,
     /// Has the history of the registers.
     pub(super) registers: Arc<Recorder>,
+    pub(super) space: Arc<Space>,
 }
 
 /// What a client does next.
@@ -133,6 +137,7 @@ pub(super) struct Workload {
     tasks: Vec<JoinHandle<holm_client::Result<()>>>,
     watchers: Vec<Watcher>,
     pub(super) border: Arc<Border>,
+    pub(super) space: Arc<Space>,
 }
 
 impl Workload {
@@ -183,6 +188,7 @@ impl Workload {
             tasks: Vec::new(),
             watchers: Vec::new(),
             border: Arc::default(),
+            space: Arc::default(),
         }
     }
 
@@ -195,6 +201,7 @@ impl Workload {
             random,
             recorder: self.recorder.clone(),
             registers: self.registers.clone(),
+            space: self.space.clone(),
         }
     }
 
@@ -252,6 +259,7 @@ impl Workload {
             }
         }
         counts.rounds += 1;
+        counts.refused += self.space.refused();
         counts.across += self.border.crossed.load(Ordering::Relaxed);
         let check = Check::at(Level::StrictSerializable);
         for report in [

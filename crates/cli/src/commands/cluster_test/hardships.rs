@@ -1,6 +1,7 @@
 //! What lasts for a round, beside its faults: slow disks, or long, thin or lossy lines, at one
 //! node or at all. Before it ends, the cluster has to acknowledge a write.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use env::SeededRandom;
@@ -10,6 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::clients::{Workload, any_key, keyspaces};
+use super::full_disks::Space;
 use super::lasting::write;
 use super::line::Line;
 use super::native::outcome;
@@ -60,6 +62,7 @@ impl Cluster {
     pub(super) async fn begin_hardship(
         &mut self,
         db: &Database,
+        workload: &Workload,
         round: u64,
         seed: u64,
     ) -> Result<LargeCommits> {
@@ -67,7 +70,8 @@ impl Cluster {
         let hardship = Hardship::draw(seed.wrapping_add(round), self.nodes.len(), &mut self.random);
         self.set_hardship(hardship);
         let (goes_on, ended) = oneshot::channel();
-        let task = tokio::spawn(commit_large(db.clone(), large, round, ended));
+        let task =
+            tokio::spawn(commit_large(db.clone(), large, round, workload.space.clone(), ended));
         Ok(LargeCommits { goes_on, task })
     }
 
@@ -115,6 +119,7 @@ async fn commit_large(
     db: Database,
     keyspaces: [Keyspace; 2],
     round: u64,
+    space: Arc<Space>,
     mut ended: oneshot::Receiver<()>,
 ) -> Result {
     let mut random = SeededRandom::new(round);
@@ -133,7 +138,7 @@ async fn commit_large(
                     }
                 }
             }
-            Err(error) => _ = outcome(Err(error))?,
+            Err(error) => _ = outcome(Err(error), &space)?,
         }
         if timeout(LARGE_PAUSE, &mut ended).await.is_ok() {
             break;

@@ -8,6 +8,7 @@ use holm_client::{Answer, Batch, Database, Keyspace, Result, Transaction};
 use holm_sim::history::{Op, Outcome, TransactionId};
 
 use super::clients::{Border, Next, Session, any_key, decode, element, encode};
+use super::full_disks::Space;
 
 /// A client.
 pub(super) struct Lists {
@@ -61,7 +62,7 @@ impl Lists {
 
     /// Each kind of call has its own way to an answer, and to the leader's right to give it.
     pub(super) async fn read(&mut self, key: &str) -> Result<()> {
-        let Session { number, random, recorder, .. } = &mut self.session;
+        let Session { number, random, recorder, space, .. } = &mut self.session;
         let lists = &self.keyspaces[random.below(2) as usize];
         let batch = match random.below(4) {
             0 => Some(Batch::new().get(lists, key)),
@@ -84,7 +85,7 @@ impl Lists {
         let read = value.map(|value| {
             recorder.op(id, Op::read_list(name(lists, key), decode(value.as_deref())));
         });
-        recorder.end(id, outcome(read)?);
+        recorder.end(id, outcome(read, space)?);
         Ok(())
     }
 
@@ -100,7 +101,7 @@ impl Lists {
                 registers.op(id, Op::read(key, decode(value.as_deref()).pop()));
             }),
         };
-        registers.end(id, outcome(ended)?);
+        registers.end(id, outcome(ended, &self.session.space)?);
         Ok(())
     }
 
@@ -120,7 +121,7 @@ impl Lists {
                 Err(error)
             }
         };
-        let outcome = outcome(ended.map(|ts| {
+        let ended = ended.map(|ts| {
             if steps.iter().any(|step| step.appends) {
                 recorder.commit_ts(id, ts.raw());
             }
@@ -128,7 +129,8 @@ impl Lists {
             if uses_both && self.border.is_split.load(Ordering::Relaxed) {
                 self.border.crossed.fetch_add(1, Ordering::Relaxed);
             }
-        }))?;
+        });
+        let outcome = outcome(ended, &self.session.space)?;
         recorder.end(id, outcome);
         Ok(outcome)
     }
@@ -168,10 +170,10 @@ fn name(lists: &Keyspace, key: &str) -> String {
 
 /// # Errors
 /// One that no fault explains.
-pub(super) fn outcome(ended: Result<()>) -> Result<Outcome> {
+pub(super) fn outcome(ended: Result<()>, space: &Space) -> Result<Outcome> {
     match ended {
         Ok(()) => Ok(Outcome::Committed),
-        Err(error) if error.is_retryable() => Ok(Outcome::Aborted),
+        Err(error) if error.is_retryable() || space.explains(&error) => Ok(Outcome::Aborted),
         // The node that drove the commit has failed, and the others have given it up.
         Err(Error::GivenUp) => Ok(Outcome::Aborted),
         Err(Error::OutcomeUnknown { .. }) => Ok(Outcome::Unknown),
