@@ -33,12 +33,6 @@ impl Shared {
     }
 }
 
-/// Returns the text of an error of damage without its advice, which is for a database that has no
-/// other copies.
-pub fn without_advice(damage: &str) -> &str {
-    damage.split_once("; restore a copy").map_or(damage, |(what, _)| what)
-}
-
 /// Logs which nodes have a wrong replica, or that it is unknown which one is right.
 pub(crate) fn log(found: &Difference) {
     let Difference { group: shard, digests, wrong, .. } = found;

@@ -240,12 +240,15 @@ impl Host {
     }
 
     /// Lets the node, or the database of a single server, know if a call has failed because one of
-    /// its files is damaged.
-    pub(crate) fn look_for_damage<T>(&self, answer: &Result<T, Error>) {
-        let Err(error @ Error::Storage(of_storage)) = answer else { return };
-        match self.node.get() {
-            Some(node) => _ = node.upgrade().inspect(|node| node.look_for_damage(of_storage)),
-            None => self.services().iter().for_each(|service| service.db.note_damage(error)),
+    /// its files is damaged. The error of a node gets the advice for a cluster.
+    pub(crate) fn look_for_damage<T>(&self, answer: &mut Result<T, Error>) {
+        let Err(error @ Error::Storage(of_storage)) = &*answer else { return };
+        let Some(node) = self.node.get() else {
+            return self.services().iter().for_each(|service| service.db.note_damage(error));
+        };
+        node.upgrade().inspect(|node| node.look_for_damage(of_storage));
+        if let Some(damage) = of_storage.as_damage_of_a_node() {
+            *answer = Err(damage.into());
         }
     }
 

@@ -33,6 +33,6 @@ pub use engine::{
     Scrubber, ValueStats, Visit,
 };
 pub use history::mark_filled;
-pub use types::storage::{Error, Result, blames_full_disk};
+pub use types::storage::{Error, Result, blames_full_disk, without_advice};
 pub use types::{Checkpoint, Direction, Value, Verified};
 pub use value::Stored;

@@ -41,11 +41,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// Bytes that were once durable are wrong.
-    #[error(
-        "{}: damaged at offset {offset}: {what}; restore a copy, or see what `holm repair` could \
-         save",
-        path.display()
-    )]
+    #[error("{}: damaged at offset {offset}: {what}{}", path.display(), advice_beside(what))]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -114,6 +110,23 @@ fn where_open(owner: &str) -> String {
     }
 }
 
+/// What to do about damage in a database that has no other copies.
+const RESTORE_OR_REPAIR: &str = "; restore a copy, or see what `holm repair` could save";
+
+/// The same for the clients of a node. It is a part of `what`, so that it gets to them.
+const ASK_THE_CLUSTER: &str =
+    "; this is a file of one node: try again, and see what `holm cluster` advises";
+
+fn advice_beside(what: &str) -> &'static str {
+    if what.ends_with(ASK_THE_CLUSTER) { "" } else { RESTORE_OR_REPAIR }
+}
+
+/// Returns the text of an error of damage without its advice.
+pub fn without_advice(damage: &str) -> &str {
+    let cut = |text, advice| str::split_once(text, advice).map_or(text, |(what, _)| what);
+    [RESTORE_OR_REPAIR, ASK_THE_CLUSTER].into_iter().fold(damage, cut)
+}
+
 /// Every message caused by a full disk contains this, the wording of [`Error::DiskFull`].
 const DISK_IS_FULL: &str = "the disk is full";
 
@@ -132,6 +145,13 @@ impl Error {
             Error::Io { source, .. } => is_full(source),
             other => blames_full_disk(&other.to_string()),
         }
+    }
+
+    /// Returns this error with the advice for a node of a cluster, if it is one of damage.
+    pub fn as_damage_of_a_node(&self) -> Option<Error> {
+        let Error::Damaged { path, offset, what } = self else { return None };
+        let what = format!("{}{ASK_THE_CLUSTER}", without_advice(what));
+        Some(Error::Damaged { path: path.clone(), offset: *offset, what })
     }
 
     /// Wraps an I/O error with its file and the attempted action.
@@ -156,6 +176,18 @@ fn is_full(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn damage_has_the_advice_for_a_database_or_that_for_a_node() {
+        let alone = Error::Damaged { path: "t".into(), offset: 7, what: "a checksum".into() };
+        // An error may pass through two calls of a node.
+        let of_a_node = alone.as_damage_of_a_node().unwrap().as_damage_of_a_node().unwrap();
+        let found = "t: damaged at offset 7: a checksum";
+        for (error, advice) in [(alone, RESTORE_OR_REPAIR), (of_a_node, ASK_THE_CLUSTER)] {
+            assert_eq!(error.to_string(), format!("{found}{advice}"));
+            assert_eq!(without_advice(&error.to_string()), found);
+        }
+    }
 
     #[test]
     fn a_full_disk_is_known_as_the_cause_of_what_follows() {

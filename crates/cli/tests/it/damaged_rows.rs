@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use holm_client::{Batch, Database, WatchFrom};
+use holm_client::{Admin, Batch, Database, WatchFrom};
 use serde_json::{Value, json};
 
 use crate::bed::Bed;
@@ -55,6 +55,28 @@ fn a_watch_that_meets_damage_reports_it() {
         let _ = tokio::time::timeout(PATIENCE, told).await;
     });
     first.log_to("file_damaged");
+}
+
+/// They were told to restore a copy or to repair, with two sound nodes beside it.
+#[test]
+fn clients_of_a_damaged_node_are_sent_to_the_cluster() {
+    let bed = Bed::new();
+    let [first, ..] = &mut three(&bed);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let db = Database::open(&first.url()).await.unwrap();
+        let rows = db.keyspace("rows").await.unwrap();
+        let batch = (0..200).fold(Batch::new(), |it, n| it.put(&rows, [n], noise(n.into(), 400)));
+        db.execute(batch).await.unwrap();
+        until_true("a table has the row", || {
+            lead(&bed, first, "1");
+            spoil(&bed, "n1", first, &noise(100, 400))
+        });
+        let error = Admin::new(&first.url()).unwrap().verify().await.unwrap_err();
+        let text = error.to_string();
+        assert!(error.is_damage() && text.ends_with("`holm cluster` advises"), "{text}");
+        assert!(!text.contains("repair"), "{text}");
+    });
 }
 
 /// Starts a single server; returns it and the address of its API of etcd.

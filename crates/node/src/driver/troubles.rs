@@ -7,7 +7,6 @@ use raft::Ticks;
 use super::Driver;
 use super::complaints::Complaints;
 use super::disk_pace::DiskPace;
-use crate::differences::without_advice;
 
 /// Least time between two lines of the log about troubles, most of which repeat.
 const LOG_EVERY_TICKS: u64 = 10_000;
@@ -63,7 +62,7 @@ impl Troubles {
 
     pub(super) fn add_damage(&mut self, what: String, now: Ticks) {
         if self.damage.is_none() {
-            let what = without_advice(&what).to_string();
+            let what = storage::without_advice(&what).to_string();
             tracing::error!(
                 event = "file_damaged",
                 what,

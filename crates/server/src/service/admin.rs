@@ -154,8 +154,8 @@ impl Service {
         let (db, host) = (self.db.clone(), Arc::downgrade(&self.host));
         let read = move || {
             let _turn = turn;
-            let done = work(&db);
-            host.upgrade().inspect(|host| host.look_for_damage(&done));
+            let mut done = work(&db);
+            host.upgrade().inspect(|host| host.look_for_damage(&mut done));
             done
         };
         self.run_blocking(call, read).await

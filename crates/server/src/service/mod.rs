@@ -179,8 +179,8 @@ impl Service {
 
     /// Ends a call with its answer. If another node may lead the database by now, whose state may
     /// be newer, the client is told to ask there instead.
-    async fn end<M>(&self, call: Call, answer: Result<M>) -> Answered<Response<M>> {
-        self.host.look_for_damage(&answer);
+    async fn end<M>(&self, call: Call, mut answer: Result<M>) -> Answered<Response<M>> {
+        self.host.look_for_damage(&mut answer);
         // A committed write, or a read at a timestamp, stays true on any leader. But after the
         // leadership has ended, the rows may be erased here. This is also the only guard against a
         // shard that a split or a merge has ended while the gateway still knew it.

@@ -319,8 +319,8 @@ impl Stream for Rows {
             rows.call.iter_mut().for_each(|call| call.code = Some(refusal.code()));
             return Poll::Ready(Some(Err(refusal)));
         }
-        let batch = rows.next_batch();
-        rows.host.upgrade().inspect(|host| host.look_for_damage(&batch));
+        let mut batch = rows.next_batch();
+        rows.host.upgrade().inspect(|host| host.look_for_damage(&mut batch));
         if rows.plan.left > 0
             && let View::Own(_) = rows.view
             && let Ok(snapshot) = rows.db.at(rows.read_ts)

@@ -121,8 +121,8 @@ impl Service {
             (None, ms) => Duration::from_millis(ms.into()),
         };
         let progress_every = progress_every.max(EAGER_PROGRESS_EVERY);
-        let feed = self.open_feed(request, merged.unwrap_or(1), progress_every, reached, place);
-        self.host.look_for_damage(&feed);
+        let mut feed = self.open_feed(request, merged.unwrap_or(1), progress_every, reached, place);
+        self.host.look_for_damage(&mut feed);
         feed.map_err(|error| status_in_stream(&self.db, &error))
     }
 
@@ -343,8 +343,8 @@ impl Stream for Changes {
             feed.has_begun = true;
             return Poll::Ready(Some(Ok(feed.tell(feed.told, Vec::new()))));
         }
-        let next = feed.poll_change(cx);
-        if let Poll::Ready(failed @ Err(_)) = &next {
+        let mut next = feed.poll_change(cx);
+        if let Poll::Ready(failed @ Err(_)) = &mut next {
             feed.host.upgrade().inspect(|host| host.look_for_damage(failed));
         }
         // What was read from the history may be of the next leader, without its promises.
