@@ -1,8 +1,9 @@
 //! Disks that are full: that of one node, or of so many that no majority has room.
 //!
 //! One is enough for a refusal if another node fails before the cluster knows that there is space
-//! again. So from the first full disk to the end of its round, a commit may get `DiskFull`. It
-//! counts as aborted: the checkers find it if one of its writes is ever read.
+//! again. So from the first full disk to the end of its round, a commit may get `DiskFull`, or
+//! `MemoryFull` where flushes have failed. It counts as aborted: the checkers find it if one of its
+//! writes is ever read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -33,8 +34,11 @@ pub(super) struct Space {
 impl Space {
     /// Returns true, and counts it, if an error is a refusal that a fault of this round explains.
     pub(super) fn explains(&self, error: &Error) -> bool {
-        let is_explained = self.has_lacked.load(Ordering::Relaxed)
-            && matches!(error.as_storage(), Some(StorageError::DiskFull { .. }));
+        let is_refusal = match error {
+            Error::MemoryFull { .. } => error.is_disk_full(),
+            _ => matches!(error.as_storage(), Some(StorageError::DiskFull { .. })),
+        };
+        let is_explained = is_refusal && self.has_lacked.load(Ordering::Relaxed);
         self.refused.fetch_add(is_explained.into(), Ordering::Relaxed);
         is_explained
     }
@@ -97,6 +101,9 @@ mod tests {
         // These do not say that nothing was written.
         assert_eq!(ended(StorageError::Unconfirmed { path: "wal".into() }), None);
         assert_eq!(ended(StorageError::LogFailed { cause: full().to_string() }), None);
-        assert_eq!(space.refused(), 1);
+        let memory = |cause| outcome(Err(Error::MemoryFull { used: 1, budget: 2, cause }), &space);
+        assert_eq!(memory(full().to_string()).ok(), Some(Outcome::Aborted));
+        assert_eq!(memory("the disk is gone".into()).ok(), None);
+        assert_eq!(space.refused(), 2);
     }
 }
