@@ -73,9 +73,8 @@ fn a_node_is_sound_again_once_the_damaged_table_is_gone() {
     find_and_erase(&node);
     until(&node, |status| {
         bed.clock.0.advance(500);
-        status.disk_problem.is_none() && !status.members[0].is_damaged
+        status.disk_problem.is_none() && !status.members[0].is_damaged && marks(&bed).is_empty()
     });
-    assert_eq!(marks(&bed), [""; 0]);
 }
 
 #[test]

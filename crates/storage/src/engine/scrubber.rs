@@ -220,30 +220,23 @@ impl Engine {
         gone.into_iter().for_each(|file| self.remove_mark(file));
     }
 
-    /// Returns the number of the file, if the error is of that kind.
+    /// Returns the number of the file, if the error is of that kind and the file is in use. A
+    /// reader may still have one that was removed: that is damage which is gone.
     fn mark(&self, error: &Error) -> Option<u64> {
-        let file = self.write_mark(error);
+        let file = failed_file(error);
+        let in_use = file.filter(|file| self.has_file(*file));
+        in_use.inspect(|file| self.write_mark(*file));
         if matches!(error, Error::Damaged { .. }) {
             lock(&self.damaged).insert(file);
         }
-        file
+        in_use
     }
 
-    fn write_mark(&self, error: &Error) -> Option<u64> {
-        let (Error::Damaged { path, .. } | Error::Io { path, action: "read" | "open", .. }) = error
-        else {
-            return None;
-        };
-        let name = FileName::parse(path.file_name()?.to_str()?)?;
-        let (FileName::Table(file) | FileName::Values(file)) = name else { return None };
-        if !self.has_file(file) {
-            return None;
-        }
+    fn write_mark(&self, file: u64) {
         let disk = self.directory.disk();
         if !self.is_read_only && disk.open(&self.mark_path(file), OpenMode::CreateNew).is_ok() {
             let _ = disk.sync_dir(&self.directory.tables_path());
         }
-        Some(file)
     }
 
     /// Changes the file with the progress, and returns what that says then. It is not synced, and
@@ -275,6 +268,18 @@ impl Engine {
     }
 }
 
+/// Returns the number of the table or value file that is damaged or cannot be read, if any.
+fn failed_file(error: &Error) -> Option<u64> {
+    let (Error::Damaged { path, .. } | Error::Io { path, action: "read" | "open", .. }) = error
+    else {
+        return None;
+    };
+    match FileName::parse(path.file_name()?.to_str()?)? {
+        FileName::Table(file) | FileName::Values(file) => Some(file),
+        _ => None,
+    }
+}
+
 pub(super) fn marked_files(directory: &Directory) -> Vec<u64> {
     names_in(directory).iter().filter_map(|name| marked_file(name)).collect()
 }
@@ -289,4 +294,31 @@ fn names_in(directory: &Directory) -> Vec<String> {
 
 pub(super) fn mark_name(file: u64) -> String {
     format!("{file:010}{MARK_SUFFIX}")
+}
+
+#[cfg(test)]
+mod tests {
+    use base::{KeyRange, Timestamp};
+    use env::SimDisk;
+
+    use super::*;
+    use crate::engine::replicated::tests::{open, put};
+
+    /// The engine counted as damaged until its next opening.
+    #[test]
+    fn damage_ends_although_a_read_has_met_it_after_its_table_was_removed() {
+        let (engine, _) = open(&SimDisk::new());
+        let (scrubber, ts) = (Scrubber::new(&engine, 0), Timestamp::from_raw(3));
+        put(&engine, "a", 3);
+        engine.seal_applied(ts, engine.log_next());
+        engine.flush_next(Timestamp::MAX).unwrap();
+        let table = file_numbers(&engine.version()).next().unwrap();
+        let path = engine.directory.tables_path().join(format!("{table:010}.table"));
+        let nothing = engine.begin_snapshot().unwrap();
+        nothing.install(&[KeyRange::new("a", "b")], ts, Timestamp::ZERO).unwrap();
+        engine.mark_damaged(&Error::Damaged { path, offset: 0, what: "a checksum".into() });
+        assert!(engine.has_damage() && marked_files(&engine.directory).is_empty());
+        scrubber.turn(&engine, 1, |error| panic!("{error}"));
+        assert!(!engine.has_damage());
+    }
 }
