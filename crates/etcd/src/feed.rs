@@ -18,7 +18,7 @@ mod oldest;
 mod quiet;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -109,9 +109,15 @@ pub(crate) struct Commit {
     pub(crate) bytes: usize,
     /// Bytes of the previous rows that were read.
     previous_bytes: AtomicUsize,
+    /// Reads of those that have met damage. Streams read one after the other, so they share a wait.
+    damages: AtomicU32,
 }
 
 impl Commit {
+    fn new(events: Events, last: i64, ts: Timestamp, bytes: usize) -> Commit {
+        Commit { events, last, ts, bytes, previous_bytes: 0.into(), damages: 0.into() }
+    }
+
     /// Returns the memory that it takes, with the previous rows that were read.
     pub(crate) fn held_bytes(&self) -> usize {
         self.bytes + self.previous_bytes.load(Ordering::Relaxed)
@@ -133,11 +139,10 @@ impl Commit {
             if event.row.version == 1 || is_full {
                 return Ok(None);
             }
-            let mut damages = 0;
             let record = loop {
                 match store.previous(self.ts, &event.row.key).await {
                     Err(error)
-                        if !is_over(&error) || may_be_mended(store, &error, &mut damages) =>
+                        if !is_over(&error) || may_be_mended(store, &error, &self.damages) =>
                     {
                         tokio::time::sleep(AGAIN_AFTER).await
                     }
@@ -402,9 +407,10 @@ pub(crate) fn is_over(error: &Error) -> bool {
 
 /// Returns true if a read has met damage, and another node may soon lead that has none. Counts the
 /// attempts.
-pub(crate) fn may_be_mended(store: &Store, error: &Error, attempts: &mut u32) -> bool {
-    *attempts += u32::from(error.is_damage());
-    error.is_damage() && (store.is_shared)() && *attempts <= DAMAGED_ATTEMPTS
+pub(crate) fn may_be_mended(store: &Store, error: &Error, attempts: &AtomicU32) -> bool {
+    error.is_damage()
+        && (store.is_shared)()
+        && attempts.fetch_add(1, Ordering::Relaxed) < DAMAGED_ATTEMPTS
 }
 
 #[cfg(test)]
@@ -424,7 +430,7 @@ mod tests {
         let _interest = feed.interests.add(&Span::new(b"x", b""), &wake);
         let woken = [2, 3].map(|last| {
             let (events, ts) = (Events::new(vec![Event::put("other")]), Timestamp::ZERO);
-            feed.add(Commit { events, last, ts, bytes: BYTES_MAX / 5, previous_bytes: 0.into() });
+            feed.add(Commit::new(events, last, ts, BYTES_MAX / 5));
             wake.notified().now_or_never().is_some()
         });
         assert_eq!(woken, [false, true]);
@@ -456,6 +462,43 @@ mod tests {
             tokio::time::sleep(2 * UNHEARD_MAX).await;
             assert!(feed.after(unheard).is_none(), "the changes are still kept");
             tokio::time::resume();
+        }
+    }
+
+    /// Each waited by itself, in turn: the last of a hundred streams for a quarter of an hour.
+    #[tokio::test]
+    async fn streams_share_the_wait_for_a_sound_leader() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = holm::Options::new().open(directory.path()).unwrap();
+        let mut store = Store::open(db.clone().into()).await.unwrap();
+        let (writer, feed) = (Writer::start(store.clone()), Feed::default());
+        tokio::spawn(feed.clone().follow(store.clone()));
+        let put = async |value| {
+            let put = PutRequest { key: b"k".into(), value, ..PutRequest::default() };
+            writer.ask(Caller::Server, Ask::Put(put)).await.unwrap();
+        };
+        let mut random = env::SeededRandom::new(1);
+        let noise = Vec::from_iter((0..20_000).map(|_| random.below(256) as u8));
+        put(noise.clone()).await;
+        let _listener = feed.listen().await;
+        feed.is_awake.subscribe().wait_for(|is_awake| *is_awake).await.unwrap();
+        put(Vec::new()).await;
+        feed.news().wait_for(|last| *last == 3).await.unwrap();
+        db.flush().unwrap();
+        for file in std::fs::read_dir(directory.path().join("tables")).unwrap().flatten() {
+            let bytes = std::fs::read(file.path()).unwrap();
+            if let Some(at) = bytes.windows(16).position(|it| it == &noise[10_000..][..16]) {
+                let file = std::fs::File::options().write(true).open(file.path()).unwrap();
+                std::os::unix::fs::FileExt::write_all_at(&file, &[!bytes[at]], at as u64).unwrap();
+            }
+        }
+        store.is_shared = Arc::new(|| true);
+        tokio::time::pause();
+        let (commit, began) = (&feed.after(2).unwrap()[0], tokio::time::Instant::now());
+        let event = Event::put("k");
+        for _stream in 0..10 {
+            assert!(commit.previous(&store, &feed, &event).await.unwrap_err().is_damage());
+            assert_eq!(began.elapsed().as_secs(), 5);
         }
     }
 

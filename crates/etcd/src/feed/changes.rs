@@ -65,13 +65,7 @@ impl Store {
         let events = Events::new(events);
         let last = events.last().map(|event| event.row.mod_revision);
         ahead.next = last.map_or(ahead.next, |last| last + 1);
-        Ok(last.map(|last| Commit {
-            events,
-            last,
-            ts: changes.ts,
-            bytes,
-            previous_bytes: 0.into(),
-        }))
+        Ok(last.map(|last| Commit::new(events, last, changes.ts, bytes)))
     }
 }
 

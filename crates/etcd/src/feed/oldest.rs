@@ -65,6 +65,6 @@ impl Store {
             }
         }
         let events = Events::new(events);
-        Ok(Some(Commit { events, last: revision, ts, bytes: 0, previous_bytes: 0.into() }))
+        Ok(Some(Commit::new(events, revision, ts, 0)))
     }
 }

@@ -96,8 +96,7 @@ mod tests {
         for last in 1..3000 {
             let count = if last == 1500 { EVENTS_MAX } else { 1 + last as usize % 2 };
             let events = Events::new((0..count).map(|_| Event::put(&key(random))).collect());
-            let (ts, previous_bytes) = (base::Timestamp::ZERO, Default::default());
-            commits.push_back((Arc::new(Commit { events, last, ts, bytes: 0, previous_bytes }), 0));
+            commits.push_back((Arc::new(Commit::new(events, last, base::Timestamp::ZERO, 0)), 0));
             if commits.len() > 1000 {
                 commits.pop_front();
                 blocks.drop_oldest();

@@ -47,7 +47,7 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
     // Before its turn, so that what others read until then is kept.
     let mut ahead = api.store.replayed.ahead(watcher.next);
     let _place = out.catching_up.acquire().await.ok()?;
-    let (mut refusals, mut damages) = (0, 0);
+    let (mut refusals, damages) = (0, 0.into());
     while !out.sender.is_closed() {
         let replayed = match replay(api, out, &mut watcher, &mut ahead).await {
             Err(Error::TooOld { .. }) => tell_oldest(api, out, &mut watcher).await,
@@ -64,7 +64,7 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
                 refusals += 1;
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
-            Err(error) if may_be_mended(&api.store, &error, &mut damages) => {
+            Err(error) if may_be_mended(&api.store, &error, &damages) => {
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
             // Trying again would keep the client waiting for ever.
