@@ -363,6 +363,7 @@ impl Leader {
             return Err(no_leader(self.refusal(None)));
         }
         let is_stream = STREAMS.iter().any(|method| request.uri().path().ends_with(method));
+        let is_greeting = request.uri().path().ends_with("/Hello");
         let mut channel = {
             let connections = self.connections();
             if is_stream { connections.streams.clone() } else { connections.channel.clone() }
@@ -375,7 +376,11 @@ impl Leader {
             Ok(()) => channel.call(request).await,
             Err(error) => Err(error),
         };
-        let mut answer = answered.map_err(|error| self.failed(&error))?;
+        let mut answer = answered.map_err(|error| match self.failed(&error) {
+            // It changes nothing. A client takes a server that drops greetings for another service.
+            failed if is_greeting => no_leader(failed.message().into()),
+            failed => failed,
+        })?;
         answer.headers_mut().insert(LEADER, self.header.clone());
         Ok(answer)
     }
@@ -475,6 +480,27 @@ mod tests {
                 it.is_some_and(|status| status.message() == protocol::OTHER_DATABASE)
             };
             assert_eq!([alone, small, whole].map(is_refused), [database != own; 3]);
+        }
+    }
+
+    /// Behind a proxy whose node had failed, a new client gave up after a second, and said that the
+    /// server does not speak Holm's protocol.
+    #[tokio::test]
+    async fn a_greeting_whose_connection_breaks_is_told_to_look_for_the_leader() {
+        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = proxy.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            while let Ok((connection, _)) = proxy.accept().await {
+                let _ = connection.readable().await;
+            }
+        });
+        for (method, may_be_repeated) in [("Hello", true), ("Commit", false)] {
+            let leader = Leader::new(&address, [0; 16], None, &Arc::default()).unwrap();
+            let asked = http::Request::post(format!("/holm.v1.Database/{method}"));
+            let failed = leader.answer(asked.body(Body::empty()).unwrap()).await.unwrap_err();
+            assert!(failed.message().contains("broke"), "{failed:?}");
+            let kind = protocol::error::kind_of(&failed);
+            assert_eq!(matches!(kind, Some(v1::error::Kind::NotLeader(_))), may_be_repeated);
         }
     }
 
