@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use holm_client::{Admin, Batch, Database, WatchFrom};
+use holm_client::{Batch, Database, Keyspace, Timestamp, WatchFrom};
 use serde_json::{Value, json};
 
 use crate::bed::Bed;
@@ -25,57 +26,63 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
 fn spoil(bed: &Bed, directory: &str, served: &Served, value: &[u8]) -> bool {
     bed.holm(&["--db", &served.url(), "compact"], b"");
     let sought = &value[value.len() / 2..][..16];
-    let mut files = std::fs::read_dir(bed.path.join(directory).join("tables")).unwrap().flatten();
-    let found = files.find_map(|file| {
+    let files = std::fs::read_dir(bed.path.join(directory).join("tables")).unwrap().flatten();
+    // In each, because one may be there only for a reader.
+    let found = files.filter_map(|file| {
         let at = std::fs::read(file.path()).ok()?.windows(16).position(|it| it == sought)?;
         File::options().write(true).open(file.path()).ok()?.write_all_at(b"?!", at as u64).ok()
     });
-    found.is_some()
+    found.count() > 0
+}
+
+/// Commits rows, and damages one at the first node. Also returns a time before them.
+async fn spoil_first(bed: &Bed, first: &Served) -> (Database, Keyspace, Timestamp) {
+    let db = Database::open(&first.url()).await.unwrap();
+    let rows = db.keyspace("rows").await.unwrap();
+    let before = db.put(&rows, "before", "").await.unwrap();
+    let batch = (0..200).fold(Batch::new(), |it, n| it.put(&rows, [n], noise(n.into(), 400)));
+    db.execute(batch).await.unwrap();
+    // Only the leader writes its tables on demand.
+    until_true("a table has the row", || {
+        lead(bed, first, "1");
+        spoil(bed, "n1", first, &noise(100, 400))
+    });
+    (db, rows, before)
+}
+
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
 /// The watch failed again and again, and the node passed for sound.
 #[test]
 fn a_watch_that_meets_damage_reports_it() {
-    let bed = Bed::new();
-    let [first, ..] = &mut three(&bed);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let db = Database::open(&first.url()).await.unwrap();
-        let rows = db.keyspace("rows").await.unwrap();
-        let before = db.put(&rows, "before", "").await.unwrap();
-        let batch = (0..200).fold(Batch::new(), |it, n| it.put(&rows, [n], noise(n.into(), 400)));
-        db.execute(batch).await.unwrap();
-        // Only the leader writes its tables, and reads them for the watch.
-        until_true("a table has the row", || {
-            lead(&bed, first, "1");
-            spoil(&bed, "n1", first, &noise(100, 400))
-        });
+    let (bed, runtime) = (Bed::new(), runtime());
+    let [first, ..] = &three(&bed);
+    let (db, rows, before) = runtime.block_on(spoil_first(&bed, first));
+    until_true("the damage is known", || {
+        // Only the leader reads for the watch. Once the damage is known, this is refused.
+        bed.holm(&["--db", &first.url(), "cluster", "lead", "1"], b"");
         let told =
             async { db.watch(&rows, .., WatchFrom::After(before)).await?.next_change().await };
-        let _ = tokio::time::timeout(PATIENCE, told).await;
+        let _ = runtime.block_on(async { tokio::time::timeout(PATIENCE, told).await });
+        let status = bed.holm(&["--db", &first.url(), "cluster"], b"");
+        String::from_utf8_lossy(&status.out).contains("node 1 has a damaged file")
     });
-    first.log_to("file_damaged");
 }
 
 /// They were told to restore a copy or to repair, with two sound nodes beside it.
 #[test]
 fn clients_of_a_damaged_node_are_sent_to_the_cluster() {
     let bed = Bed::new();
-    let [first, ..] = &mut three(&bed);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let db = Database::open(&first.url()).await.unwrap();
-        let rows = db.keyspace("rows").await.unwrap();
-        let batch = (0..200).fold(Batch::new(), |it, n| it.put(&rows, [n], noise(n.into(), 400)));
-        db.execute(batch).await.unwrap();
-        until_true("a table has the row", || {
-            lead(&bed, first, "1");
-            spoil(&bed, "n1", first, &noise(100, 400))
-        });
-        let error = Admin::new(&first.url()).unwrap().verify().await.unwrap_err();
-        let text = error.to_string();
-        assert!(error.is_damage() && text.ends_with("`holm cluster` advises"), "{text}");
-        assert!(!text.contains("repair"), "{text}");
+    let [first, ..] = &three(&bed);
+    runtime().block_on(spoil_first(&bed, first));
+    wait_for(|| match bed.holm(&["--db", &first.url(), "verify"], b"") {
+        said if said.err.contains("damaged at offset") => {
+            assert!(said.err.contains("`holm cluster` advises") && !said.err.contains("repair"));
+            Ok(())
+        }
+        said => Err(said.err.into()),
     });
 }
 
@@ -126,19 +133,19 @@ fn requests_of_etcd_succeed_beside_one_whose_key_is_damaged() {
     assert!(spoil(&bed, "db", &served, &noise(1, 20_000)));
     // At once, so that they share transactions.
     let revoke = |lease: u64| post(&address, "lease/revoke", &json!({"ID": lease}));
-    let is_done = std::sync::atomic::AtomicBool::new(false);
     let answers = std::thread::scope(|scope| {
+        // It is dropped after a panic, too.
+        let goes_on = Arc::new(());
         for _ in 0..4 {
-            scope.spawn(|| {
-                while !is_done.load(std::sync::atomic::Ordering::Relaxed) {
+            let goes_on = Arc::downgrade(&goes_on);
+            scope.spawn(move || {
+                while goes_on.strong_count() > 0 {
                     revoke(1);
                 }
             });
         }
         let puts = (0..200).map(|_| post(&address, "kv/put", &json!({"key": "YQ=="})));
-        let answers = Vec::from_iter(puts.chain((2..=8).map(revoke)));
-        is_done.store(true, std::sync::atomic::Ordering::Relaxed);
-        answers
+        Vec::from_iter(puts.chain((2..=8).map(revoke)))
     });
     assert_eq!(answers.iter().find(|it| it["header"].is_null()), None);
     assert!(revoke(1).to_string().contains("damaged"));

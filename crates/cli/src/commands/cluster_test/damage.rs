@@ -152,7 +152,7 @@ impl Cluster {
         let status = self.admin(0)?.cluster().await?;
         let pair = nodes.map(|at| (at, self.member_at(&status, at).unwrap_or(0)));
         let (one, other) = tokio::join!(self.is_damaged(nodes[0]), self.is_damaged(nodes[1]));
-        if !(one && other) {
+        if !(one? && other?) {
             return Ok(None);
         }
         self.until("the cluster names both damaged nodes", async |cluster| {
@@ -177,7 +177,7 @@ impl Cluster {
         let sound = Vec::from_iter((0..self.nodes.len()).filter(is_sound));
         let (mut kept, mut erased) = (Vec::new(), None);
         for (at, node) in pair {
-            let is_damaged = self.is_damaged(at).await;
+            let is_damaged = self.is_damaged(at).await?;
             match self.number_of(at, Instant::now() + WHOLE_TIME, |_| true).await? == node {
                 true => kept.extend(is_damaged.then_some(node)),
                 false => erased = Some(node),
@@ -212,10 +212,15 @@ impl Cluster {
         self.start_empty(at)
     }
 
-    /// Has a node read all its files. Returns false if they are sound, or it does not answer.
-    async fn is_damaged(&self, at: usize) -> bool {
-        let verified = async { self.admin(at)?.verify().await };
-        verified.await.is_err_and(|error| error.is_damage())
+    /// Has a node read all its files. Returns false if they are sound.
+    async fn is_damaged(&self, at: usize) -> Result<bool> {
+        self.until("a node verifies its files", async |cluster| {
+            match cluster.admin(at)?.verify().await {
+                Err(error) if error.is_damage() => Ok(Some(true)),
+                verified => verified.map(|_| Some(false)),
+            }
+        })
+        .await
     }
 
     fn admin(&self, at: usize) -> holm_client::Result<Admin> {

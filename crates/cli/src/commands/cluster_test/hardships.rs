@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use env::SeededRandom;
 use holm_client::{Batch, Database, Keyspace};
+use holm_sim::history::Outcome;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -114,7 +115,7 @@ impl Cluster {
 }
 
 /// # Errors
-/// If an acknowledged commit is not read back.
+/// If an acknowledged commit is not read back, or a refused one is.
 async fn commit_large(
     db: Database,
     keyspaces: [Keyspace; 2],
@@ -129,16 +130,13 @@ async fn commit_large(
         let value: Vec<_> =
             (0..LARGE_BYTES / 8).flat_map(|_| random.next_u64().to_le_bytes()).collect();
         let batch = keyspaces.iter().fold(Batch::new(), |it, to| it.put(to, &key, value.clone()));
-        match db.execute(batch).await {
-            Ok(_) => {
-                for keyspace in &keyspaces {
-                    if db.get(keyspace, &key).await?.as_deref() != Some(&value) {
-                        let what = format!("{}/{key} is not as it was written", keyspace.name());
-                        return Err(Failure::new(what));
-                    }
-                }
+        let told = outcome(db.execute(batch).await.map(drop), &space)?;
+        let expected = (told == Outcome::Committed).then_some(&value[..]);
+        for keyspace in keyspaces.iter().filter(|_| told != Outcome::Unknown) {
+            if db.get(keyspace, &key).await?.as_deref() != expected {
+                let what = format!("{}/{key} is wrong after {told:?}", keyspace.name());
+                return Err(Failure::new(what));
             }
-            Err(error) => _ = outcome(Err(error), &space)?,
         }
         if timeout(LARGE_PAUSE, &mut ended).await.is_ok() {
             break;
