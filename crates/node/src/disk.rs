@@ -204,9 +204,12 @@ impl DiskThreads {
         };
         threads.threads.push(spawn("holm-receive", Box::new(receive))?);
         let (shared, engine) = (shared.clone(), engine.clone());
+        let scrubber = Scrubber::new(&engine, shared.now().0);
+        // Before the node tells of itself: it must not pass for sound while a mark is checked.
+        let mut told = scrubber.doubt();
+        shared.mailbox.put(Event::Doubted(told.clone()));
         let compact = move || {
-            let scrubber = Scrubber::new(&engine, shared.now().0);
-            let (mut scrubs_at, mut told) = (shared.now(), None);
+            let mut scrubs_at = shared.now();
             while !is_over.load(Ordering::Acquire) {
                 if scrubs_at <= shared.now() {
                     scrubs_at = shared.now().after(SCRUB_PAUSE_TICKS);
@@ -325,7 +328,9 @@ fn compact_next(shared: &Shared, engine: &Engine, is_over: &AtomicBool) -> bool 
     match engine.compact_next(shared.clock.wall_ms(), pace) {
         Ok(compacted) => compacted == Compacted::Something,
         Err(error) => {
-            tracing::warn!(event = "not_compacted", %error, "tables could not be compacted");
+            let what = error.to_string();
+            let what = storage::without_advice(&what);
+            tracing::warn!(event = "not_compacted", error = what, "tables could not be compacted");
             engine.mark_damaged(&error);
             shared.look_for_damage(&error);
             false

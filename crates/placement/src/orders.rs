@@ -81,11 +81,14 @@ impl Placement {
     }
 
     /// Returns true if a node that is damaged, or differs, has to keep its data for now: a shard
-    /// needs it, or another node may be unable to read its own.
+    /// needs it, or another node may be unable to read its own. A leader that has just started has
+    /// not got the reports of all damaged nodes yet, but what they have announced.
     pub(crate) fn needs_suspect(&self, suspect: NodeId) -> bool {
         let nodes = &self.layout().nodes;
         let is_up = |node| nodes.get(&node).is_some_and(|it| it.is_up);
-        let has_failed = |node: &NodeId| self.complaint_of(*node).is_some_and(|it| it.is_unfit);
+        let has_failed = |node: &NodeId| {
+            self.is_damaged(*node) || self.complaint_of(*node).is_some_and(|it| it.is_unfit)
+        };
         self.needs(suspect, is_up, |node| !is_up(node)).is_some()
             || nodes.keys().filter(|node| **node != suspect).any(has_failed)
     }

@@ -36,6 +36,7 @@ pub(super) struct Troubles {
 impl Troubles {
     /// Logs a trouble, unless one was logged just now.
     pub(super) fn log(&mut self, what: &str, now: Ticks) {
+        let what = storage::without_advice(what);
         if what != Output::DROPPED {
             self.complaints.add_retried(what, now);
         }

@@ -83,16 +83,20 @@ mod tests {
         }
     }
 
-    /// It erased its data, although another node could not read a table.
+    /// It erased its data, although another node could not read a table. And it ended beside a
+    /// damaged one, after that and the leader had restarted.
     #[test]
     fn a_damaged_node_is_needed_while_another_one_cannot_read() {
         let config = raft::Config::new(&[1, 2, 3], &[]);
-        let first = first_of(3, |it| {
-            let complaint = crate::Complaint { what: "fails".into(), is_unfit: it.own.0 == 2 };
-            it.set_complaint(Some(complaint));
-            it.look_at_nodes(&config, &Default::default(), Ticks(0));
-        });
-        assert_eq!([1, 2, 3].map(|id| first.needs_suspect(NodeId(id))), [true, false, true]);
+        for is_damage in [false, true] {
+            let first = first_of(3, |it| {
+                let is_unfit = it.own.0 == 2 && !is_damage;
+                it.set_complaint(Some(crate::Complaint { what: "fails".into(), is_unfit }));
+                it.set_damaged(it.own.0 == 2 && is_damage);
+                it.look_at_nodes(&config, &Default::default(), Ticks(0));
+            });
+            assert_eq!([1, 2, 3].map(|id| first.needs_suspect(NodeId(id))), [true, false, true]);
+        }
     }
 
     #[test]
