@@ -10,6 +10,9 @@ use holm_sim::history::{Op, Outcome, TransactionId};
 use super::clients::{Border, Next, Session, any_key, decode, element, encode};
 use super::full_disks::Space;
 
+/// Number of attempts at an append that take no locks.
+const UNLOCKED_APPENDS: u64 = 3;
+
 /// A client.
 pub(super) struct Lists {
     session: Session,
@@ -55,8 +58,10 @@ impl Lists {
         self.run(n, &steps).await.map(|_| ())
     }
 
+    /// Later attempts lock the lists: at a far node, each would lose against the other clients.
     pub(super) async fn append(&mut self, n: u64, key: &str) -> Result<bool> {
-        let step = |keyspace| Step { keyspace, key: key.into(), locks: false, appends: true };
+        let locks = n >= UNLOCKED_APPENDS;
+        let step = |keyspace| Step { keyspace, key: key.into(), locks, appends: true };
         Ok(self.run(n, &[step(0), step(1)]).await? == Outcome::Committed)
     }
 
