@@ -93,14 +93,20 @@ async fn a_full_disk_takes_a_compaction_between_puts_that_it_refuses() {
     put().await.unwrap();
     put().await.unwrap();
     disk.set_capacity_bytes(disk.allocated_bytes());
-    while put().await.is_ok() {}
-    let held = store.kept_from().await.unwrap();
-    let compacted = writer.ask(Caller::Server, Ask::Compact(3));
-    let (before, compacted, after) = tokio::join!(put(), compacted, put());
-    assert!(before.is_err() && after.is_err());
-    compacted.unwrap();
+    let (held, mut revision) = (store.kept_from().await.unwrap(), 3);
+    // The background may free some space after a refusal. Then a put takes the next revision.
+    loop {
+        while put().await.is_ok() {}
+        let compacted = writer.ask(Caller::Server, Ask::Compact(revision));
+        let (before, compacted, after) = tokio::join!(put(), compacted, put());
+        compacted.unwrap();
+        if before.is_err() && after.is_err() {
+            break;
+        }
+        revision += 1;
+    }
     // The rows of old revisions may have to wait.
-    _ = store.forget_before(3).await;
+    _ = store.forget_before(revision).await;
     assert!(store.kept_from().await.unwrap() > held);
 }
 
