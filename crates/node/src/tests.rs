@@ -483,6 +483,15 @@ fn a_damaged_node_joins_no_other_database() {
     assert_eq!(stranger.status().members.len(), 1);
 }
 
+/// In its first moments it refused commits in several shards, and advised to upgrade all nodes.
+#[test]
+fn a_new_cluster_begins_with_the_newest_version() {
+    let bed = Bed::new();
+    let node = bed.found();
+    until(&node, |status| status.version > 0);
+    assert_eq!(node.status().version, cluster::VERSION);
+}
+
 #[test]
 fn a_node_starts_on_a_full_disk() {
     let bed = Bed::new();

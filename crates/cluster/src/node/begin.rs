@@ -28,7 +28,7 @@ use super::open::{new_state, read_states};
 use crate::error::Error;
 use crate::options::{FIRST_GROUP, ReplicaOptions};
 use crate::state::{FIRST_TERM, ReplicaState, state_key};
-use crate::version::GAPS;
+use crate::version::VERSION;
 
 impl Node {
     /// Turns the database of a single node into the first replica of a group, which is a quorum
@@ -64,12 +64,14 @@ impl Node {
                 Ok(_) => Timestamp::ZERO,
                 Err(too_old) => too_old.floor,
             },
+            // Its only member understands it. On the way there, calls would be told to upgrade.
+            version: VERSION,
             ..ReplicaState::new(config, key::all_data())
         };
         // Other nodes do not get the history of this directory, so the group has to know it.
         let gap = engine.history().last_gap();
         if gap.until > state.gc_ts {
-            (state.gap, state.version) = (gap, GAPS);
+            state.gap = gap;
         }
         engine.seal(last);
         write_state(&engine, FIRST_GROUP, &state)?;
