@@ -18,14 +18,15 @@ mod oldest;
 mod quiet;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use base::Timestamp;
 use futures_util::FutureExt;
 use holm_client::{Error, Result, WatchFrom};
 use tokio::sync::{Notify, OnceCell, watch};
+use tokio::time::Instant;
 use tracing::warn;
 
 pub(crate) use self::events::Events;
@@ -47,8 +48,8 @@ const PREVIOUS_BYTES_MAX: usize = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 /// The pause after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// Reads of a damaged row in a cluster, with that pause: a handover takes a second or two.
-const DAMAGED_ATTEMPTS: u32 = 25;
+/// Time for which a damaged row is read again in a cluster: a handover takes a second or two.
+const DAMAGED_TIME: Duration = Duration::from_secs(5);
 
 /// Time for which the feed goes on without listeners, for clients that take one lock after the
 /// other.
@@ -109,13 +110,13 @@ pub(crate) struct Commit {
     pub(crate) bytes: usize,
     /// Bytes of the previous rows that were read.
     previous_bytes: AtomicUsize,
-    /// Reads of those that have met damage. Streams read one after the other, so they share a wait.
-    damages: AtomicU32,
+    /// When a read of one has first met damage. Streams read a row in turn, so they share a wait.
+    damaged_at: OnceLock<Instant>,
 }
 
 impl Commit {
     fn new(events: Events, last: i64, ts: Timestamp, bytes: usize) -> Commit {
-        Commit { events, last, ts, bytes, previous_bytes: 0.into(), damages: 0.into() }
+        Commit { events, last, ts, bytes, previous_bytes: 0.into(), damaged_at: OnceLock::new() }
     }
 
     /// Returns the memory that it takes, with the previous rows that were read.
@@ -142,7 +143,7 @@ impl Commit {
             let record = loop {
                 match store.previous(self.ts, &event.row.key).await {
                     Err(error)
-                        if !is_over(&error) || may_be_mended(store, &error, &self.damages) =>
+                        if !is_over(&error) || may_be_mended(store, &error, &self.damaged_at) =>
                     {
                         tokio::time::sleep(AGAIN_AFTER).await
                     }
@@ -405,12 +406,12 @@ pub(crate) fn is_over(error: &Error) -> bool {
     !matches!(error, Error::Unreachable { .. } | Error::Busy { .. } | Error::Server { .. })
 }
 
-/// Returns true if a read has met damage, and another node may soon lead that has none. Counts the
-/// attempts.
-pub(crate) fn may_be_mended(store: &Store, error: &Error, attempts: &AtomicU32) -> bool {
+/// Returns true if a read has met damage, and another node may soon lead that has none. Notes the
+/// time of the first such read.
+pub(crate) fn may_be_mended(store: &Store, error: &Error, first: &OnceLock<Instant>) -> bool {
     error.is_damage()
         && (store.is_shared)()
-        && attempts.fetch_add(1, Ordering::Relaxed) < DAMAGED_ATTEMPTS
+        && first.get_or_init(Instant::now).elapsed() < DAMAGED_TIME
 }
 
 #[cfg(test)]
@@ -494,10 +495,12 @@ mod tests {
         }
         store.is_shared = Arc::new(|| true);
         tokio::time::pause();
-        let (commit, began) = (&feed.after(2).unwrap()[0], tokio::time::Instant::now());
-        let event = Event::put("k");
+        let (commit, began) = (&feed.after(2).unwrap()[0], Instant::now());
+        let events = [(); 30].map(|()| Event::put("k"));
         for _stream in 0..10 {
-            assert!(commit.previous(&store, &feed, &event).await.unwrap_err().is_damage());
+            let reads = events.iter().map(|event| commit.previous(&store, &feed, event));
+            let reads = futures_util::future::join_all(reads).await;
+            assert!(reads.into_iter().all(|read| read.unwrap_err().is_damage()));
             assert_eq!(began.elapsed().as_secs(), 5);
         }
     }

@@ -4,7 +4,7 @@
 //! limited number of places, and a watch whose client is slow gives its place up if none is free.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use holm_client::{Error, WatchFrom};
@@ -47,7 +47,7 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
     // Before its turn, so that what others read until then is kept.
     let mut ahead = api.store.replayed.ahead(watcher.next);
     let _place = out.catching_up.acquire().await.ok()?;
-    let (mut refusals, damages) = (0, 0.into());
+    let (mut refusals, mut damaged_at) = (0, OnceLock::new());
     while !out.sender.is_closed() {
         let replayed = match replay(api, out, &mut watcher, &mut ahead).await {
             Err(Error::TooOld { .. }) => tell_oldest(api, out, &mut watcher).await,
@@ -56,7 +56,7 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
         match replayed {
             Ok(Replayed::All) => return Some(Ok(watcher)),
             // It goes on behind what was sent.
-            Ok(Replayed::Part) => {}
+            Ok(Replayed::Part) => damaged_at = OnceLock::new(),
             Ok(Replayed::ClientGone) => return None,
             Ok(Replayed::Compacted) | Err(Error::TooOld { .. }) => return Some(Err(watcher.id)),
             // The server has a limited number of watches, and after a restart all catch up at once.
@@ -64,7 +64,7 @@ pub(super) async fn catch_up(api: &Api, out: &Out, mut watcher: Watcher) -> Opti
                 refusals += 1;
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
-            Err(error) if may_be_mended(&api.store, &error, &damages) => {
+            Err(error) if may_be_mended(&api.store, &error, &damaged_at) => {
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
             // Trying again would keep the client waiting for ever.
