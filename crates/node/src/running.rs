@@ -237,8 +237,8 @@ impl Node {
             let ended = catch_unwind(AssertUnwindSafe(|| driver.run()));
             if let Some(failed) = ended.unwrap_or_else(panicked) {
                 let Failed { what, cause } = failed;
-                let is_damaged = cause == Cause::Damage;
-                tracing::error!(event = "replica_failed", what, is_damaged);
+                let (told, is_damaged) = (storage::without_advice(&what), cause == Cause::Damage);
+                tracing::error!(event = "replica_failed", what = told, is_damaged);
                 on_leadership(Leadership::Failed { what, cause });
             }
         };

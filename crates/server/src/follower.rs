@@ -52,7 +52,7 @@ impl Admin for Follower {
         });
         match verifying.await.map_err(|failed| Status::internal(failed.to_string()))? {
             Ok(verified) => Ok(Response::new(to_verified(&verified))),
-            Err(error) => Err(to_status(&error.into())),
+            Err(error) => Err(to_status(&error.as_damage_of_a_node().unwrap_or(error).into())),
         }
     }
 

@@ -12,7 +12,7 @@ use holm_client::{Batch, Database, Keyspace, Timestamp, WatchFrom};
 use serde_json::{Value, json};
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, lead, node, three, until_true, wait_for};
+use crate::cluster::{PATIENCE, lead, node, three, until, until_true, wait_for};
 use crate::etcd::post;
 use crate::served::Served;
 
@@ -77,13 +77,16 @@ fn clients_of_a_damaged_node_are_sent_to_the_cluster() {
     let bed = Bed::new();
     let [first, ..] = &three(&bed);
     runtime().block_on(spoil_first(&bed, first));
-    wait_for(|| match bed.holm(&["--db", &first.url(), "verify"], b"") {
-        said if said.err.contains("damaged at offset") => {
-            assert!(said.err.contains("`holm cluster` advises") && !said.err.contains("repair"));
-            Ok(())
-        }
-        said => Err(said.err.into()),
-    });
+    let verify = || {
+        let told = wait_for(|| match bed.holm(&["--db", &first.url(), "verify"], b"").err {
+            told if told.contains("damaged at offset") => Ok(told),
+            told => Err(told.into()),
+        });
+        assert!(told.contains("`holm cluster` advises") && !told.contains("repair"), "{told}");
+    };
+    verify();
+    until(&bed, first, |status| status["leader"].as_u64() > Some(1));
+    verify();
 }
 
 /// Starts a single server; returns it and the address of its API of etcd.

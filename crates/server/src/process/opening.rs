@@ -80,10 +80,11 @@ impl Opening {
             *self = Opening::default();
             return Ok(None);
         }
-        let is_hopeless = self.fail();
+        let (is_hopeless, error) = (self.fail(), error.to_string());
+        let error = node::without_advice(&error);
         tracing::error!(
             event = "not_opened",
-            %error,
+            error,
             attempts = self.failures,
             "this node leads and cannot open the database; it tries again, then lets another node \
              lead: check its disk"
