@@ -104,6 +104,7 @@ async fn a_full_disk_takes_a_compaction_between_puts_that_it_refuses() {
             break;
         }
         revision += 1;
+        assert!(revision < 6, "a full disk takes the puts beside a compaction");
     }
     // The rows of old revisions may have to wait.
     _ = store.forget_before(revision).await;
