@@ -81,8 +81,8 @@ impl Placement {
     }
 
     /// Returns true if a node that is damaged, or differs, has to keep its data for now: a shard
-    /// needs it, or another node may be unable to read its own. A leader that has just started has
-    /// not got the reports of all damaged nodes yet, but what they have announced.
+    /// needs it, or another node may be unable to read its own. Announced damage counts here, too,
+    /// because a leader that has just started has not got all reports yet.
     pub(crate) fn needs_suspect(&self, suspect: NodeId) -> bool {
         let nodes = &self.layout().nodes;
         let is_up = |node| nodes.get(&node).is_some_and(|it| it.is_up);

@@ -64,7 +64,7 @@ impl Node {
                 Ok(_) => Timestamp::ZERO,
                 Err(too_old) => too_old.floor,
             },
-            // Its only member understands it. On the way there, calls would be told to upgrade.
+            // Its only member understands that. With a lower one, the first calls could be refused.
             version: VERSION,
             ..ReplicaState::new(config, key::all_data())
         };

@@ -83,8 +83,7 @@ mod tests {
         }
     }
 
-    /// It erased its data, although another node could not read a table. And it ended beside a
-    /// damaged one, after that and the leader had restarted.
+    /// It erased its data, although another node could not read a table, or was damaged, too.
     #[test]
     fn a_damaged_node_is_needed_while_another_one_cannot_read() {
         let config = raft::Config::new(&[1, 2, 3], &[]);

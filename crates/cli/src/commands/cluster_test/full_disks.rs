@@ -1,9 +1,9 @@
 //! Disks that are full: that of one node, or of so many that no majority has room.
 //!
-//! One is enough for a refusal if another node fails before the cluster knows that there is space
-//! again. So from the first full disk to the end of its round, a commit may get `DiskFull`, or
-//! `MemoryFull` where flushes have failed. It counts as aborted: the checkers find it if one of its
-//! writes is ever read.
+//! A node counts as full for a moment after it has space again. If another one fails then, no
+//! majority has room either. So from the first full disk to the end of its round, a commit may get
+//! `DiskFull`, or `MemoryFull` where flushes have failed. It counts as aborted, so the test fails
+//! if one of its writes is ever read.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
