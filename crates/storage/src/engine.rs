@@ -25,6 +25,7 @@
 //! | the memtable becomes tables | [`flush`] |
 //! | tables become fewer tables | [`compact`] |
 //! | the same for all of them, on request | [`by_hand`] |
+//! | pauses of merges that do not fit | [`merge_pauses`] |
 //! | sorted input becomes tables at once | [`bulk`] |
 //! | a copy while it runs | [`checkpoint`] |
 //! | opening, also after a crash | [`recovery`] |
@@ -68,6 +69,7 @@ mod gaps;
 mod hidden;
 mod measure;
 mod memory;
+mod merge_pauses;
 mod past;
 mod pressure;
 mod read;
@@ -190,6 +192,7 @@ pub struct Engine {
     /// Held while waiting for that: a thread that flushes on and on lets a committer have its turn.
     flushes_next: Mutex<()>,
     compacting: Mutex<Compactions>,
+    merge_pauses: Mutex<merge_pauses::MergePauses>,
     /// Stops compactions and prevents new ones while a snapshot is installed.
     holds_compactions: AtomicBool,
     compaction_ended: Condvar,

@@ -215,6 +215,12 @@ impl Reserve {
         self.disk.free_bytes(&self.folder).ok().flatten()
     }
 
+    /// Returns the bytes that a merge can write, with those of the reserve, as far as the disk says.
+    pub(crate) fn room_bytes(&self) -> u64 {
+        let state = lock(&self.state);
+        self.free_bytes().unwrap_or(0).saturating_add(state.file.bytes())
+    }
+
     /// Returns true if the longest table can be written again, and the manifest with it.
     pub(crate) fn has_room_for_table(&self) -> bool {
         self.has_room(self.longest_table_bytes.load(Ordering::Relaxed) / 4 * 5)

@@ -118,6 +118,29 @@ fn rows_are_freed_without_room_for_a_merge() {
     check_half(14, 4, 1000, true);
 }
 
+/// It was written again every five seconds, each time until the disk was full.
+#[test]
+fn a_merge_without_room_is_tried_ever_more_rarely_and_at_once_with_more_room() {
+    let full = filled(14 << 20, 4 << 20, 1000);
+    full.pass_retention();
+    let wait = |turns| {
+        for _ in 0..turns {
+            full.clock.advance(5000);
+            full.db.maintain();
+        }
+    };
+    full.disk.record_trace(true);
+    wait(720);
+    let is_new_table = |line: &&String| line.contains("create") && line.contains(".table");
+    let tables = full.disk.trace().iter().filter(is_new_table).count();
+    // An attempt begins some three.
+    assert!((6..60).contains(&tables), "{tables} tables in an hour");
+    assert!(full.db.stats().background_error.unwrap().contains("full"));
+    full.disk.set_capacity_bytes(64 << 20);
+    wait(1);
+    assert_eq!((full.db.stats().background_error, full.db.stats().engine.debt_bytes), (None, 0));
+}
+
 /// Their tombstones took all the room that was left.
 #[test]
 fn short_rows_are_freed_in_several_goes() {

@@ -19,6 +19,7 @@ use base::{KeyspaceId, Timestamp};
 
 use super::Engine;
 use super::by_hand::Settled;
+use super::merge_pauses::Attempt;
 use crate::compaction::{
     self, Choice, END_OF_TIME_MS, Failed, InProgress, Plan, Progress, READERS_PERCENT, Reason,
     Scope, Shape, Sweeps,
@@ -252,10 +253,17 @@ impl Engine {
         let done = match &choice {
             Choice::Move(plan) => self.name_compacted(plan, plan.edit(true)),
             Choice::Drop(plan) => self.name_compacted(plan, giving_up(watermark, plan.edit(false))),
-            _ if plan.reason == Reason::Sweep => {
-                self.with_all_space(|| self.merge(plan, &version, watermark, &mut pace))
+            _ => {
+                // A compaction by hand never waits.
+                let attempt = by_hand.is_none().then(|| Attempt::new(plan, watermark, now_ms));
+                self.unless_paused(attempt, || {
+                    let merge = || self.merge(plan, &version, watermark, &mut pace);
+                    match plan.reason {
+                        Reason::Sweep => self.with_all_space(merge),
+                        _ => self.with_reserve(merge),
+                    }
+                })
             }
-            _ => self.with_reserve(|| self.merge(plan, &version, watermark, &mut pace)),
         };
         drop(version);
         if let Err(Error::Damaged { path, .. }) = &done
@@ -269,6 +277,23 @@ impl Engine {
             compactions.has_sweep_failed = plan.reason == Reason::Sweep;
         }
         self.end_compaction(plan);
+        done
+    }
+
+    /// Runs a merge, or fails at once if the same one has found no room a short while ago.
+    fn unless_paused(
+        &self,
+        attempt: Option<Attempt>,
+        merge: impl FnOnce() -> Result<Compacted>,
+    ) -> Result<Compacted> {
+        let Some(attempt) = attempt else { return merge() };
+        if lock(&self.merge_pauses).waits(&attempt, || self.reserve.room_bytes()) {
+            return Err(Error::DiskFull { path: self.directory.tables_path() });
+        }
+        let done = merge();
+        if done.as_ref().is_err_and(Error::is_disk_full) {
+            lock(&self.merge_pauses).note(attempt, self.reserve.room_bytes());
+        }
         done
     }
 

@@ -325,6 +325,7 @@ pub(super) fn open(
         flushing: Mutex::new(()),
         flushes_next: Mutex::new(()),
         compacting: Mutex::new(Compactions::default()),
+        merge_pauses: Mutex::new(Default::default()),
         holds_compactions: AtomicBool::new(false),
         compaction_ended: Condvar::new(),
         counters: Counters::default(),
