@@ -442,6 +442,34 @@ fn a_conflict_of_a_lock_ends_the_locks_in_all_shards() {
     });
 }
 
+/// It stayed for a lease if the next lock and the commit were in another shard.
+#[test]
+fn a_lock_that_a_dropped_call_has_got_ends_with_the_commit() {
+    in_steady_shards(&["h", "q"], async |db, keys, admin| {
+        let mut txn = db.transaction().label("dropped").begin();
+        let holds = async || {
+            let running = admin.transactions().await.unwrap();
+            running.iter().any(|it| it.label == "dropped" && it.locks > 0)
+        };
+        let mut call = Box::pin(txn.get_for_update(&keys, "r"));
+        // The call is not polled any more once its answer may have come.
+        let holder = holding(&db, &keys, "r").await;
+        if tokio::time::timeout(HEARD, &mut call).await.is_ok() {
+            again("it has not waited");
+        }
+        drop(holder);
+        let granted = tokio::time::timeout(8 * HEARD, async { while !holds().await {} });
+        granted.await.unwrap_or_else(|_| again("the call was not sent in time"));
+        drop(call);
+        txn.get_for_update(&keys, "i").await.unwrap();
+        txn.put(&keys, "i", "1").unwrap();
+        commit(txn).await.unwrap();
+        // A lease is ten seconds.
+        let freed = tokio::time::timeout(Duration::from_secs(7), holding(&db, &keys, "r"));
+        freed.await.expect("the lock has ended");
+    });
+}
+
 #[test]
 fn a_range_is_locked_in_all_its_shards() {
     in_steady_shards(&["h", "q"], async |db, keys, admin| {

@@ -10,12 +10,13 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use protocol::error::to_status;
 use protocol::v1::cluster_client::ClusterClient;
 use protocol::v1::{LoginRequest, LoginResponse};
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 use tonic::codegen::http::HeaderValue;
 use tonic::transport::Channel;
@@ -30,7 +31,7 @@ pub(crate) struct Session {
     proof: Proof,
     token: Mutex<Option<Token>>,
     /// Held during a login, so that there is one at a time.
-    logging_in: tokio::sync::Mutex<()>,
+    logging_in: Arc<tokio::sync::Mutex<()>>,
     /// Number of calls that have gone on without that lock.
     passed: AtomicU64,
     /// The last login that was refused.
@@ -67,6 +68,9 @@ const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// How long a call waits for the login of another one.
 const OTHER_LOGIN_TIME: Duration = Duration::from_secs(2);
+
+/// How long a login goes on after its call was dropped.
+const ALONE_TIME: Duration = Duration::from_secs(10);
 
 /// Nothing secret is ever shown.
 impl fmt::Debug for Session {
@@ -128,14 +132,14 @@ impl Session {
     ///
     /// # Errors
     /// `Denied`; network errors.
-    pub(crate) async fn log_in(&self, channel: Channel) -> Result<HeaderValue, Status> {
+    pub(crate) async fn log_in(self: &Arc<Self>, channel: Channel) -> Result<HeaderValue, Status> {
         let ask = |request| async move { ClusterClient::new(channel).login(request).await };
         self.log_in_by(ask).await
     }
 
-    /// Waits for the login of another call. That may be in a scan or a watch that is not polled any
-    /// more, so now and then a call goes on without the lock. Not all do: the server may be busy.
-    async fn await_turn(&self, arrived: Instant) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    /// Waits for the login of another call. That may be at a server that has gone silent, so now
+    /// and then a call goes on without the lock. Not all do: the server may be busy.
+    async fn await_turn(&self, arrived: Instant) -> Option<OwnedMutexGuard<()>> {
         loop {
             let (passed, answered) =
                 (self.passed.load(Ordering::Relaxed), self.answered.notified());
@@ -143,8 +147,9 @@ impl Session {
             if is_refused || self.header().is_some() {
                 return None;
             }
+            let turn = self.logging_in.clone().lock_owned();
             let one = tokio::select! {
-                one = tokio::time::timeout(OTHER_LOGIN_TIME, self.logging_in.lock()) => one.ok(),
+                one = tokio::time::timeout(OTHER_LOGIN_TIME, turn) => one.ok(),
                 () = answered => continue,
             };
             if one.is_some() || self.passed.fetch_max(passed + 1, Ordering::Relaxed) == passed {
@@ -157,12 +162,38 @@ impl Session {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn log_in_by<F: Future<Output = Result<Response<LoginResponse>, Status>>>(
-        &self,
-        ask: impl FnOnce(LoginRequest) -> F,
+    /// The login is a task of its own. Otherwise a program that drops its calls after less time
+    /// than the server needs for a password would never get a token.
+    async fn log_in_by<F: Future<Output = Result<Response<LoginResponse>, Status>> + Send>(
+        self: &Arc<Self>,
+        ask: impl FnOnce(LoginRequest) -> F + Send + 'static,
     ) -> Result<HeaderValue, Status> {
         let arrived = Instant::now();
-        let _one = self.await_turn(arrived).await;
+        let (one, session) = (self.await_turn(arrived).await, self.clone());
+        let (_waiting, dropped) = oneshot::channel::<()>();
+        let login = tokio::spawn(async move {
+            let _one = one;
+            let alone = async {
+                _ = dropped.await;
+                tokio::time::sleep(ALONE_TIME).await;
+            };
+            tokio::select! {
+                header = session.log_in_now(arrived, ask) => header,
+                () = alone => Err(Status::cancelled("no call waits for the login")),
+            }
+        });
+        login.await.unwrap_or_else(|ended| match ended.try_into_panic() {
+            // The program's function for the password has panicked.
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Err(Status::unavailable("the runtime has ended the login")),
+        })
+    }
+
+    async fn log_in_now<F: Future<Output = Result<Response<LoginResponse>, Status>>>(
+        &self,
+        arrived: Instant,
+        ask: impl FnOnce(LoginRequest) -> F,
+    ) -> Result<HeaderValue, Status> {
         if let Some(header) = self.header() {
             return Ok(header);
         }
@@ -217,75 +248,107 @@ fn denied(what: &str) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::sync::atomic::AtomicBool;
 
     use futures_util::future::join_all;
+    use tokio::time::{sleep, timeout};
 
     use super::*;
 
+    /// A session, and a server that takes some time for a login.
+    struct Bed {
+        session: Arc<Session>,
+        login_time: Duration,
+        is_right: Arc<AtomicBool>,
+        logins: Arc<AtomicU64>,
+    }
+
+    impl Bed {
+        fn new(login_time: Duration, is_right: bool) -> Bed {
+            let session = Arc::new(Session::with_password("ada".into(), || "pw".into()));
+            Bed { session, login_time, is_right: Arc::new(is_right.into()), logins: Arc::default() }
+        }
+
+        async fn log_in(&self) -> Result<HeaderValue, Status> {
+            let (time, is_right, logins) =
+                (self.login_time, self.is_right.clone(), self.logins.clone());
+            let ask = move |_| async move {
+                logins.fetch_add(1, Ordering::Relaxed);
+                sleep(time).await;
+                let login = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
+                match is_right.load(Ordering::Relaxed) {
+                    true => Ok(Response::new(login)),
+                    false => Err(denied("wrong")),
+                }
+            };
+            self.session.log_in_by(ask).await
+        }
+
+        fn logins(&self) -> u64 {
+            self.logins.load(Ordering::Relaxed)
+        }
+    }
+
+    const SHORT: Duration = Duration::from_millis(10);
+
     #[tokio::test(start_paused = true)]
     async fn a_token_is_used_until_the_server_refuses_it_even_if_a_login_is_refused() {
-        let session = Session::with_password("ada".into(), || "pw".into());
-        let token = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
-        let header = session.log_in_by(|_| async { Ok(Response::new(token)) }).await.unwrap();
+        let bed = Bed::new(SHORT, true);
+        let header = bed.log_in().await.unwrap();
         tokio::time::advance(Duration::from_secs(40)).await;
-        let refuse = |_| async { Err(Status::permission_denied("wrong")) };
-        assert_eq!(session.log_in_by(refuse).await.unwrap(), header);
-        session.forget(&header);
-        assert!(session.log_in_by(refuse).await.is_err());
+        bed.is_right.store(false, Ordering::Relaxed);
+        assert_eq!((bed.log_in().await.unwrap(), bed.logins()), (header.clone(), 2));
+        bed.session.forget(&header);
+        assert!(bed.log_in().await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
     async fn calls_share_few_logins_at_a_slow_server() {
-        let (session, logins) =
-            (Session::with_password("ada".into(), || "pw".into()), Cell::new(0));
-        let ask = |_| async {
-            logins.set(logins.get() + 1);
-            tokio::time::sleep(OTHER_LOGIN_TIME * 5 / 2).await;
-            Ok(Response::new(LoginResponse { token: "t".into(), lasting_ms: 60_000 }))
-        };
-        assert!(join_all((0..100).map(|_| session.log_in_by(ask))).await.iter().all(Result::is_ok));
-        assert_eq!(logins.get(), 3);
+        let bed = Bed::new(OTHER_LOGIN_TIME * 5 / 2, true);
+        assert!(join_all((0..100).map(|_| bed.log_in())).await.iter().all(Result::is_ok));
+        assert_eq!(bed.logins(), 3);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn all_calls_end_soon_beside_a_login_that_is_not_polled() {
+    async fn calls_that_are_dropped_sooner_than_a_login_ends_get_a_token_in_the_end() {
+        let bed = Bed::new(SHORT * 9 / 2, true);
+        for is_done in [false, false, false, false, true] {
+            assert_eq!(timeout(SHORT, bed.log_in()).await.is_ok(), is_done);
+        }
+        assert_eq!(bed.logins(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_login_without_an_answer_ends_some_time_after_its_call() {
+        let bed = Bed::new(100 * ALONE_TIME, true);
+        assert!(timeout(2 * ALONE_TIME, bed.log_in()).await.is_err());
+        sleep(ALONE_TIME + SHORT).await;
+        assert!(bed.session.logging_in.try_lock().is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_calls_end_soon_beside_a_login_that_hangs() {
         for is_right in [false, true] {
-            let session = Session::with_password("ada".into(), || "pw".into());
-            let (_held, begun) = (session.logging_in.lock().await, Instant::now());
-            let logins = Cell::new(0);
-            let ask = |_| async {
-                logins.set(logins.get() + 1);
-                tokio::time::sleep(Duration::from_millis(10)).await;
-                let login = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
-                if is_right { Ok(Response::new(login)) } else { Err(denied("wrong")) }
-            };
-            let all = join_all((0..100).map(|_| session.log_in_by(ask))).await;
+            let bed = Bed::new(SHORT, is_right);
+            let (_held, begun) = (bed.session.logging_in.lock().await, Instant::now());
+            let all = join_all((0..100).map(|_| bed.log_in())).await;
             assert!(all.iter().all(|it| it.is_ok() == is_right));
             assert!(begun.elapsed() < OTHER_LOGIN_TIME * 3 / 2);
-            assert_eq!(logins.get(), 1);
+            assert_eq!(bed.logins(), 1);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn calls_with_a_wrong_password_share_few_logins_and_none_gets_an_old_refusal() {
-        let session = Session::with_password("ada".into(), || "wrong".into());
-        let (logins, is_right) = (Cell::new(0), Cell::new(false));
-        let ask = |_| async {
-            logins.set(logins.get() + 1);
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            let login = LoginResponse { token: "t".into(), lasting_ms: 60_000 };
-            if is_right.get() { Ok(Response::new(login)) } else { Err(denied("wrong")) }
-        };
-        let begun = Instant::now();
+        let (bed, begun) = (Bed::new(SHORT, false), Instant::now());
         let calling = || async {
             while begun.elapsed() < 10 * REFUSED_PAUSE {
-                assert!(session.log_in_by(ask).await.is_err());
+                assert!(bed.log_in().await.is_err());
             }
         };
         join_all((0..100).map(|_| calling())).await;
-        assert!((10..=12).contains(&logins.get()), "{}", logins.get());
-        is_right.set(true);
-        assert_eq!(session.log_in_by(ask).await.unwrap(), "Bearer t");
+        assert!((10..=12).contains(&bed.logins()), "{}", bed.logins());
+        bed.is_right.store(true, Ordering::Relaxed);
+        assert_eq!(bed.log_in().await.unwrap(), "Bearer t");
     }
 }

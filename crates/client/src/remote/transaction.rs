@@ -56,6 +56,8 @@ pub(crate) struct Transaction {
     /// Whether the server can confirm reads apart from a lock call, once that was asked.
     server_confirms: Option<bool>,
     is_finished: bool,
+    /// The error that has finished it, if the call was dropped before it could return that.
+    untold: Option<Error>,
     /// True if keys were given lifetimes.
     has_lifetimes: bool,
     /// When the server is next asked whether this transaction can still commit; `None` unless it is
@@ -74,6 +76,7 @@ impl Transaction {
             is_lock_unanswered: false,
             server_confirms: None,
             is_finished: false,
+            untold: None,
             has_lifetimes: false,
             check_at: Mutex::default(),
         }
@@ -92,7 +95,7 @@ impl Transaction {
     }
 
     pub(crate) fn check_open(&self) -> Result<()> {
-        if self.is_finished { Err(Error::Finished) } else { Ok(()) }
+        if self.is_finished { Err(self.untold.clone().unwrap_or(Error::Finished)) } else { Ok(()) }
     }
 
     pub(crate) fn check_writable(&self) -> Result<()> {

@@ -1,5 +1,7 @@
 //! Locks, watches and the past that a server keeps for a client.
 
+use std::task::Poll;
+
 use super::*;
 
 /// Each repetition gave up all locks first, and those that waited took them.
@@ -55,6 +57,35 @@ async fn a_rollback_that_is_given_up_frees_the_locks() {
     drop(rollback);
     remote.until_rolled_back(id).await;
     assert_eq!(server.holding().sessions, 0);
+}
+
+/// Later calls got `Finished`, so the transaction was not run again.
+#[tokio::test]
+async fn the_conflict_of_a_lock_call_that_is_dropped_in_its_rollback_is_not_lost() {
+    let (_server, remote) = serve(Options::new()).await;
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let begin = || transaction::Transaction::new(remote.clone(), Default::default());
+    // How often the call is polled before its rollback varies.
+    for polls in (1..8).cycle().take(200) {
+        let mut txn = begin();
+        txn.get(&keys, b"read").await.unwrap();
+        txn.get_for_update(&keys, b"a").await.unwrap();
+        remote.execute(vec![put("read"), put("b")], true, "", 0).await.unwrap();
+        let (mut call, mut left) = (txn.get_for_update(&keys, b"b"), 1..polls);
+        let polled = std::future::poll_fn(|cx| match call.as_mut().poll(cx) {
+            Poll::Pending if left.next().is_none() => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        if let Some(locked) = polled.await {
+            assert!(locked.unwrap_err().is_retryable());
+            continue;
+        }
+        drop(call);
+        if let Err(error) = txn.check_open() {
+            return assert!(error.is_retryable(), "{error}");
+        }
+    }
+    panic!("no call was dropped in its rollback");
 }
 
 /// It ended for good while the server still counted it on a connection that had gone silent.

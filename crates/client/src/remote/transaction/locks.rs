@@ -61,7 +61,7 @@ pub(super) struct Locked {
     in_order: Vec<Bytes>,
     sorted: BTreeSet<Bytes>,
     ranges: Vec<v1::LockedRange>,
-    /// Number of ranges that may be locked in some of their shards, because the call has not ended.
+    /// Number of calls that have not ended, and may have left locks in any shard.
     pub(super) unfinished: usize,
 }
 
@@ -157,7 +157,9 @@ impl Transaction {
             && (error.is_retryable() || matches!(error, Error::TooOld { .. } | Error::Denied(_)))
         {
             let id = kept.id;
+            self.untold = Some(error.clone());
             kept.end_by(self.moment.remote().roll_back(id)).await;
+            self.untold = None;
         }
         let value = locked?;
         self.locked.add(wanted);
@@ -167,6 +169,8 @@ impl Transaction {
     async fn lock(&mut self, wanted: &Wanted) -> Result<Option<Bytes>> {
         let remote = self.moment.remote().clone();
         let read_ts = self.moment.get();
+        // This call replaces the locks of a dropped one only in the shards that it asks.
+        self.locked.unfinished += usize::from(self.is_lock_unanswered);
         let id = match (self.settings.id, self.moment.kept.get()) {
             (Some(id), _) => id,
             (None, Some(kept)) => kept.id,
