@@ -347,14 +347,19 @@ impl DatabaseClock {
     /// Returns the time by which holds expire: the earlier one if the clock was set, because
     /// versions that were kept for a hold cannot be restored.
     pub(crate) fn hold_ms(&self) -> u64 {
-        let first_ms = self.system.passed_ms().saturating_add_signed(self.first_offset_ms);
-        self.system.wall_ms().min(first_ms)
+        self.system.wall_ms().min(self.opened_ms())
     }
 
-    /// Returns the difference between [`DatabaseClock::hold_ms`] and the elapsed time.
-    pub(crate) fn hold_offset_ms(&self) -> i64 {
+    /// Returns what the system's clock would show if it had not been set since the opening.
+    pub(crate) fn opened_ms(&self) -> u64 {
+        self.system.passed_ms().saturating_add_signed(self.first_offset_ms)
+    }
+
+    /// Returns [`DatabaseClock::hold_ms`], and the difference between that and the elapsed time.
+    pub(crate) fn hold(&self) -> (u64, i64) {
         let (clock_ms, passed_ms) = self.read();
-        offset(clock_ms, passed_ms).min(self.first_offset_ms)
+        let offset_ms = offset(clock_ms, passed_ms).min(self.first_offset_ms);
+        (passed_ms.saturating_add_signed(offset_ms), offset_ms)
     }
 
     /// Returns by how much the system's clock was set forward since the opening.

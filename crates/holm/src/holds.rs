@@ -283,9 +283,7 @@ impl Db {
         })?;
         let ends = |lasting: Duration| {
             let lasting_ms = u64::try_from(lasting.as_millis()).unwrap_or(u64::MAX);
-            // The time of a clock that was found to be behind would end the hold too early.
-            let now_ms = self.inner().stamp_ms();
-            now_ms.saturating_add(lasting_ms).max(1)
+            self.inner().latest_ms().saturating_add(lasting_ms).max(1)
         };
         Ok(Term { from, until_ms: lasting.map(ends) })
     }

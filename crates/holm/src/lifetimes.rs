@@ -105,14 +105,25 @@ struct Found {
     rest: Due,
 }
 
+/// The time by which lifetimes end, in milliseconds.
+struct Now {
+    ms: u64,
+    /// By how much the clock may be later at the next opening, or after a correction. Until the
+    /// clock is set this only rises, and in whole seconds, so that third rows are found again.
+    ahead_ms: u64,
+    /// The difference between `ms` and the elapsed time.
+    offset_ms: i64,
+}
+
 /// When the next key is due.
 pub(crate) struct Lifetimes {
     /// In milliseconds of [`crate::clock::DatabaseClock::hold_ms`]; `u64::MAX` without a lifetime.
     next_ms: AtomicU64,
     /// What `next_ms` was before the deletions that are under way; `u64::MAX` if none are.
     ending_ms: AtomicU64,
-    /// The largest value of [`Inner::ahead_ms`] so far.
-    ahead_ms: AtomicU64,
+    /// The offset of the clock by which lifetimes end, and the largest value of
+    /// [`Now::ahead_ms`] with it.
+    ahead: Mutex<(i64, u64)>,
     /// Held while keys are deleted.
     ending: Mutex<Left>,
     /// Wakes the background thread.
@@ -121,9 +132,9 @@ pub(crate) struct Lifetimes {
 
 impl Default for Lifetimes {
     fn default() -> Lifetimes {
-        let signal = Arc::default();
-        let [next_ms, ending_ms, ahead_ms] = [u64::MAX, u64::MAX, 0].map(AtomicU64::new);
-        Lifetimes { next_ms, ending_ms, ahead_ms, ending: Mutex::default(), signal }
+        let (ahead, ending, signal) = Default::default();
+        let [next_ms, ending_ms] = [u64::MAX; 2].map(AtomicU64::new);
+        Lifetimes { next_ms, ending_ms, ahead, ending, signal }
     }
 }
 
@@ -208,8 +219,9 @@ impl Transaction {
         // Written with the lifetime, so that both have one timestamp.
         self.put(keyspace, key, value)?;
         let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
-        let due_ms = self.db.clock.hold_ms().saturating_add(lifetime_ms);
-        let until_ms = due_ms.saturating_add(self.db.ahead_ms());
+        let Now { ms, ahead_ms, offset_ms } = self.db.lifetimes_now();
+        let due_ms = ms.saturating_add(lifetime_ms);
+        let until_ms = due_ms.saturating_add(ahead_ms);
         let key = keyspace.key(key);
         let by_key = by_key(rows, &key);
         // No read of the transaction, which would conflict with the end of the last lifetime. If
@@ -224,7 +236,7 @@ impl Transaction {
         self.core.put(by_key, Bytes::copy_from_slice(&until_ms.to_be_bytes()))?;
         self.core.put(by_time(rows, until_ms, &key), Bytes::new())?;
         if due_ms < until_ms {
-            let offset = self.db.clock.hold_offset_ms().to_be_bytes();
+            let offset = offset_ms.to_be_bytes();
             self.core.put(by_time(rows, due_ms, &key), Bytes::copy_from_slice(&offset))?;
         }
         self.due_ms = Some(self.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
@@ -234,7 +246,7 @@ impl Transaction {
     /// Deletes the rows of a lifetime in order of time.
     fn delete_times(&mut self, rows: &Keyspace, until_ms: u64, key: &[u8]) -> Result<()> {
         self.core.delete(by_time(rows, until_ms, key))?;
-        match self.db.ahead_ms() {
+        match self.db.lifetimes_now().ahead_ms {
             0 => Ok(()),
             ahead_ms => self.core.delete(by_time(rows, until_ms.saturating_sub(ahead_ms), key)),
         }
@@ -269,10 +281,11 @@ impl Db {
             return Ok(None);
         };
         let until_ms = until_of(&until);
-        let due_ms = until_ms.saturating_sub(self.inner().ahead_ms());
+        let now = self.inner().lifetimes_now();
+        let due_ms = until_ms.saturating_sub(now.ahead_ms);
         let is_due = due_ms < until_ms && snapshot.get(&by_time(&rows, due_ms, &key))?.is_some();
         let end_ms = if is_due { due_ms } else { until_ms };
-        Ok(Some(Duration::from_millis(end_ms.saturating_sub(self.inner().clock.hold_ms()))))
+        Ok(Some(Duration::from_millis(end_ms.saturating_sub(now.ms))))
     }
 
     /// Returns the keyspace of the rows, and creates it if it does not exist.
@@ -293,13 +306,23 @@ impl Inner {
         self.names().find(NAME)
     }
 
-    /// Returns by how much the next opening may find the clock ahead of the one by which lifetimes
-    /// end now, in milliseconds. It only rises and in whole seconds, so that the rows of an earlier
-    /// lifetime are found again.
-    fn ahead_ms(&self) -> u64 {
-        let ahead_ms = self.stamp_ms().saturating_sub(self.clock.hold_ms());
+    /// Returns the latest time that it may be, in milliseconds. The system's clock may be behind,
+    /// and what is counted from it would end early once it is corrected.
+    pub(crate) fn latest_ms(&self) -> u64 {
+        self.stamp_ms().max(self.clock.opened_ms())
+    }
+
+    fn lifetimes_now(&self) -> Now {
+        let (ms, offset_ms) = self.clock.hold();
+        let ahead_ms = self.latest_ms().saturating_sub(ms);
         let ahead_ms = ahead_ms.saturating_sub(STEP_MS_MIN).next_multiple_of(1000);
-        self.lifetimes.ahead_ms.fetch_max(ahead_ms, Ordering::AcqRel).max(ahead_ms)
+        let mut most = self.lifetimes.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        // Third rows from before the clock was set do not count, and need not be found.
+        if most.0.abs_diff(offset_ms) > STEP_MS_MIN {
+            *most = (offset_ms, 0);
+        }
+        most.1 = most.1.max(ahead_ms);
+        Now { ms, ahead_ms: most.1, offset_ms }
     }
 
     /// Deletes keys whose time is over, so that a read that begins now does not find them. In a
@@ -428,7 +451,7 @@ impl Inner {
             label: Some("the end of a lifetime".into()),
             ..TransactionOptions::default()
         });
-        let offset_ms = self.clock.hold_offset_ms();
+        let (_, offset_ms) = self.clock.hold();
         let counts = |offset: &[u8]| {
             let offset = offset.try_into().map(i64::from_be_bytes);
             offset.is_ok_and(|given_ms| given_ms.abs_diff(offset_ms) <= STEP_MS_MIN)

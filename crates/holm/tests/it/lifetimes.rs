@@ -182,6 +182,41 @@ fn a_clock_that_was_behind_ends_no_lifetime_early() {
     assert_eq!(db.get(&keys, "a").unwrap(), None);
 }
 
+/// Both were counted from the timestamps, which hardly rise while the clock is behind.
+#[test]
+fn a_lifetime_and_a_hold_given_while_the_clock_is_behind_outlast_its_correction() {
+    let world = World::new();
+    let (db, keys) = world.open();
+    world.clock.set(world.clock.wall_ms() - 48 * HOUR_MS);
+    db.put(&keys, "b", "1").unwrap();
+    world.clock.advance(5 * HOUR_MS);
+    put(&db, &keys, "a", HOUR);
+    db.hold("job", db.now(), Some(HOUR)).unwrap();
+    world.clock.set(world.clock.wall_ms() + 48 * HOUR_MS);
+    for (ms, are_there) in [(HOUR_MS - 1, true), (1001, false)] {
+        world.clock.advance(ms);
+        let found = (db.get(&keys, "a").unwrap().is_some(), db.holds()[0].is_kept);
+        assert_eq!(found, (are_there, are_there));
+    }
+}
+
+/// All later ones were stored as longer by the difference, which counted after a restart.
+#[test]
+fn a_clock_that_was_behind_for_a_moment_leaves_later_lifetimes_as_they_are() {
+    let world = World::new();
+    let (db, keys) = world.open();
+    let now_ms = world.clock.wall_ms();
+    world.clock.set(0);
+    put(&db, &keys, "meanwhile", HOUR);
+    world.clock.set(now_ms);
+    put(&db, &keys, "later", HOUR);
+    drop((db, keys));
+    // A restart of the machine.
+    world.clock.set(now_ms + 2 * HOUR_MS);
+    let (db, keys) = world.open();
+    assert_eq!(db.snapshot().scan(&keys, ..).count(), 0);
+}
+
 /// Returns the number of rows that record lifetimes.
 fn rows(db: &Db) -> usize {
     db.lifetime_rows().map_or(0, |rows| db.snapshot().scan(&rows, ..).count())

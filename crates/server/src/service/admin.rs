@@ -263,8 +263,8 @@ impl Service {
         let forward = self.db.clock_set_forward();
         if forward >= FORWARD_SHOWN_MIN {
             status.problems.push(format!(
-                "the system's clock was set forward by {}, and holds and earlier lifetimes may \
-                 last that much longer: if it is right now, start this server again",
+                "the system's clock was set forward by {}, and holds and lifetimes may last that \
+                 much longer: if it is right now, start this server again",
                 quantity::show(Duration::from_secs(forward.as_secs()))
             ));
         }
