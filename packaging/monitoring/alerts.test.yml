@@ -38,6 +38,16 @@ tests:
           - {labels: 'ALERTS{alertname="HolmBackupOld", alertstate="firing", job="holm", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="HolmShardsStopped", alertstate="firing", job="holm-other", severity="critical"}', value: 1}
 
+  - name: the backups lie in the future
+    interval: 1m
+    input_series:
+      - {series: 'holm_backup_newest_seconds{job="holm", instance="a"}', values: "31536000x20"}
+    promql_expr_test:
+      - eval_time: 15m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HolmBackupOld", alertstate="firing", job="holm", severity="warning"}', value: 1}
+
   - name: a server restarts three times, another one twice
     interval: 1m
     input_series:

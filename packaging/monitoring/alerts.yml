@@ -28,11 +28,12 @@ groups:
 
       # A daily backup, and two hours for it. A database that was never backed up has no such alert.
       - alert: HolmBackupOld
-        expr: time() - max by (job) (holm_backup_newest_seconds{job=~"holm.*"} > 0) > 26 * 3600
+        # After a clock was ahead, the moments of backups lie in the future, and would never look old.
+        expr: abs(time() - max by (job) (holm_backup_newest_seconds{job=~"holm.*"} > 0)) > 26 * 3600
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the newest backup is {{ $value | humanizeDuration }} old"
+          summary: "{{ $labels.job }}: the newest backup is {{ $value | humanizeDuration }} old, or that far in the future"
           description: >-
             Look for `backup_failed` and `backup_waits` in the log of the node that leads, or at the job
             that runs `holm backup`.

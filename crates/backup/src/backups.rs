@@ -406,13 +406,19 @@ impl Backups {
 
     /// Deletes what is not needed to restore any moment of the last `keep`, as far as it can be
     /// restored now. The newest full backup that has all its files stays, with all that follows it.
+    /// The last pause in the backups does not count if it is longer than `keep` and than two days:
+    /// it may come from a wrong clock.
     ///
     /// # Errors
     /// `Damaged` if the oldest full backup that would stay is not as it was written: nothing is
     /// deleted then. Errors of the place. It is safe to repeat.
     pub async fn prune(&self, keep: Duration) -> Result<Pruned> {
         let sets = self.stored_sets().await?;
-        let oldest = if keep.is_zero() { Timestamp::MAX } else { time::ago(keep) };
+        let moments = Vec::from_iter(sets.iter().map(|set| set.through));
+        let oldest = match keep.is_zero() {
+            true => Timestamp::MAX,
+            false => crate::keeping::oldest(&moments, time::ago(Duration::ZERO), keep),
+        };
         let mut whole: Vec<_> = sets.iter().filter(|set| set.kind == Kind::Full).collect();
         let first = whole.first().map(|set| set.through);
         let incomplete = self.incomplete(&whole).await?;

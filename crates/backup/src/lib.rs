@@ -49,6 +49,7 @@ mod description;
 mod error;
 mod follow;
 mod hex;
+mod keeping;
 mod key;
 mod lifetimes;
 mod listing;

@@ -104,7 +104,8 @@ fn read_token<'a>(accounts: &'a Accounts, token: &str, shown_s: u64) -> Option<&
     let (name, user) = accounts.users.get_key_value(std::str::from_utf8(name).ok()?)?;
     let key = Key::new(HMAC_SHA256, user.password.as_ref()?.as_bytes());
     verify(&key, &[&time[..], name.as_bytes()].concat(), tag).ok()?;
-    let age = shown_s.saturating_sub(u64::from_be_bytes(*time));
+    // One that was given under a clock far ahead must not last until then.
+    let age = shown_s.abs_diff(u64::from_be_bytes(*time));
     (age < TOKEN_TIME.as_secs()).then_some(name)
 }
 
@@ -177,6 +178,8 @@ mod tests {
         assert_eq!(read_token(&accounts, &new_token("eve", "hash", now_s())), None);
         let old = now_s() - TOKEN_TIME.as_secs();
         assert_eq!(read_token(&accounts, &new_token("ada", "hash", old)), None);
+        let ahead = now_s() + 2 * TOKEN_TIME.as_secs();
+        assert_eq!(read_token(&accounts, &new_token("ada", "hash", ahead)), None);
         let token_then = Some(new_token("ada", "hash", old).into());
         let stream = Client { token: token_then, name: None, shown_s: Some(old + 1) };
         assert!(stream.user(&accounts).is_ok() && stream.user(&with("another")).is_err());

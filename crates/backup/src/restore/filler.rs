@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use base::Portion;
 use chrono::Utc;
-use holm_client::{Bytes, Database, Durability, Keyspace};
+use holm_client::{Bytes, Database, Durability, Keyspace, Transaction};
 use tokio::task::JoinSet;
 
 use super::Target;
@@ -17,6 +17,10 @@ const BATCH_ROWS: usize = 1024;
 
 // Each row may lie in another shard.
 const _: () = assert!(BATCH_ROWS + LIFETIME_ROWS < base::limits::TRANSACTION_SHARDS_MAX);
+
+/// How far this machine's clock may be ahead of the last commit and still count, in milliseconds.
+/// A restore may wait long for its next part.
+const AHEAD_MS_MAX: u64 = 30 * 60 * 1000;
 
 /// How often a transaction is tried.
 const ATTEMPTS: u32 = 100;
@@ -55,11 +59,20 @@ impl Batch {
     }
 }
 
+/// Returns the time by which lifetimes are judged: this machine's, unless that is far ahead of the
+/// database's last commit, which is one of this restore. Keys would be missing then.
+async fn now_ms(txn: &Transaction) -> holm_client::Result<u64> {
+    let there_ms = txn.read_timestamp().await?.wall_ms();
+    let here_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
+    Ok(if here_ms > there_ms.saturating_add(AHEAD_MS_MAX) { there_ms } else { here_ms })
+}
+
 async fn commit(db: &Database, durability: Durability, batch: &Batch) -> holm_client::Result<()> {
     let mut txn = db.transaction().durability(durability).label("restore").begin();
     let claims: Vec<&Claim> = batch.claims.iter().map(Arc::as_ref).collect();
     notes::check(&txn, &claims).await?;
-    let now_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
+    let has_lifetimes = batch.rows.iter().any(|(_, row)| row.until_ms.is_some());
+    let now_ms = if has_lifetimes { now_ms(&txn).await? } else { 0 };
     for (keyspace, Row { key, value, until_ms }) in &batch.rows {
         match (value, until_ms.map(|until_ms| until_ms.saturating_sub(now_ms))) {
             (None, _) | (_, Some(0)) => txn.delete(keyspace, key)?,
