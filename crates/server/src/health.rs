@@ -66,6 +66,7 @@ pub(crate) struct Look {
     pub(crate) log: Finding,
     pub(crate) space: Finding,
     pub(crate) place: Finding,
+    pub(crate) past: Finding,
     pub(crate) certificates: Finding,
 }
 
@@ -120,6 +121,7 @@ impl Health {
             log: well(),
             space: well(),
             place: well(),
+            past: well(),
             certificates: well(),
         };
         Health {
@@ -202,7 +204,7 @@ impl Health {
 
     /// Returns the results of all checks at a point in time.
     pub(crate) fn checks(&self, now: Instant) -> Vec<Check> {
-        let Look { at, disk, log, space, place, certificates } = self.lock().clone();
+        let Look { at, disk, log, space, place, past, certificates } = self.lock().clone();
         let age = now.saturating_duration_since(at);
         let is_starting = self.is_starting.load(Ordering::Relaxed);
         let has_leader = *self.has_leader.lock().unwrap_or_else(PoisonError::into_inner);
@@ -225,6 +227,7 @@ impl Health {
             ("certificates", certificates),
             ("draining", draining),
         ];
+        checks.extend((past != Finding::Well).then_some(("past", past)));
         let failing = self.failing.lock().unwrap_or_else(PoisonError::into_inner).clone();
         checks.extend(failing.into_iter().map(|(work, why)| (work, Finding::Warning(why))));
         if is_starting {

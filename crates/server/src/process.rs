@@ -214,6 +214,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     health.set_starting(true);
     let certs = config.certs.as_deref().map(NodeCerts::open).transpose()?.map(Arc::new);
     let mut telemetry = Telemetry::new(config.slow, health.clone(), certs.clone());
+    telemetry.serves_etcd = config.etcd.is_some();
     // The work that needs them says so if they cannot be read.
     let own_client =
         config.certs.as_deref().filter(|_| config.etcd.is_some() || !config.backup.is_empty());

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
+use base::key::ETCD_HOLD;
 use holm::{Db, Error, StorageError};
 use protocol::v1::StatusResponse;
 use tls::{ClientCerts, NodeCerts};
@@ -37,6 +38,10 @@ const CERTIFICATE_DAYS_MIN: u64 = 30;
 /// What to do then.
 const RENEW: &str = "put another one into the folder of --certs, which is used within seconds";
 
+/// How much more past than the retention the hold of etcd may keep without a warning, at a server
+/// without that API. Other nodes may serve it, and move the hold.
+const ETCD_PAST_MAX: Duration = Duration::from_secs(86_400);
+
 /// Metrics and health checks of the process.
 pub(crate) struct Telemetry {
     pub(crate) metrics: Metrics,
@@ -45,6 +50,7 @@ pub(crate) struct Telemetry {
     certs: Option<Arc<NodeCerts>>,
     /// Those with which the server is a client of itself.
     pub(crate) own_client: Option<ClientCerts>,
+    pub(crate) serves_etcd: bool,
 }
 
 /// The data to check.
@@ -65,7 +71,7 @@ impl Telemetry {
         certs: Option<Arc<NodeCerts>>,
     ) -> Telemetry {
         let (metrics, slow) = (Metrics::new(), SlowLog::new(slow_from));
-        Telemetry { metrics, slow, health, certs, own_client: None }
+        Telemetry { metrics, slow, health, certs, own_client: None, serves_etcd: false }
     }
 
     /// Returns how long the certificates can still be used; none without any.
@@ -130,7 +136,7 @@ impl Telemetry {
         let well = || Finding::Well;
         let (at, certificates) = (Instant::now(), self.certificates());
         let disk = Finding::problem(problem);
-        let now = Look { at, disk, log: well(), space, place: well(), certificates };
+        let now = Look { at, disk, log: well(), space, place: well(), past: well(), certificates };
         self.found(now);
     }
 
@@ -151,7 +157,8 @@ impl Telemetry {
         let disk = Finding::problem(problem.or(stats.damage).or(stats.background_error));
         let space = system::disk_space(db.path()).map_or(Finding::Well, space);
         let (at, certificates) = (Instant::now(), self.certificates());
-        self.found(Look { at, disk, log, space, place: place(db), certificates });
+        let past = if self.serves_etcd { Finding::Well } else { past_of_etcd(db) };
+        self.found(Look { at, disk, log, space, place: place(db), past, certificates });
     }
 
     /// Stores the results of a check, and logs changes.
@@ -163,6 +170,7 @@ impl Telemetry {
             (before.log, now.log),
             (before.space, now.space),
             (before.place, now.place),
+            (before.past, now.past),
             (before.certificates, now.certificates),
         ] {
             match now {
@@ -191,6 +199,21 @@ fn place(db: &Db) -> Finding {
     Finding::Warning(format!(
         "{path} is another directory now, or none: this server goes on in the one that it opened, \
          which was moved or replaced; start it again to serve what lies there"
+    ))
+}
+
+/// The hold of etcd has no end, and only a server with that API moves it.
+fn past_of_etcd(db: &Db) -> Finding {
+    let hold = db.holds().into_iter().find(|hold| &*hold.name == ETCD_HOLD && hold.is_kept);
+    let kept_ms = hold.map_or(0, |hold| db.now().wall_ms().saturating_sub(hold.from.wall_ms()));
+    if Duration::from_millis(kept_ms) <= db.retention().saturating_add(ETCD_PAST_MAX) {
+        return Finding::Well;
+    }
+    let hours = kept_ms / 3_600_000;
+    Finding::Warning(format!(
+        "the hold {ETCD_HOLD} keeps all old versions of {hours} hours, and this server has no \
+         --etcd: if no node serves that API any more, run `holm holds release {ETCD_HOLD}`; \
+         otherwise compact its revisions"
     ))
 }
 
@@ -248,6 +271,31 @@ mod tests {
         assert_eq!(days(30), Finding::Well);
         assert!(days(29).text().unwrap().contains("ends in 29 days"));
         assert!(certificates(Duration::ZERO, "one").text().unwrap().contains("has ended"));
+    }
+
+    #[test]
+    fn the_hold_of_etcd_is_reported_at_a_server_without_that_api() {
+        let clock = Arc::new(env::ManualClock::new(1_800_000_000_000));
+        let disk = Arc::new(env::SimDisk::new());
+        let environment =
+            holm::Environment { disk, clock: clock.clone(), seed: 1, has_background: false };
+        let db = holm::Options::new().open_in(environment, "db").unwrap();
+        let (rows, health) = (db.keyspace("rows").unwrap(), Arc::new(Health::new()));
+        let warning = |serves_etcd| {
+            db.put(&rows, "k", "1").unwrap();
+            let telemetry = Telemetry::new(Duration::ZERO, health.clone(), None);
+            Telemetry { serves_etcd, ..telemetry }.look(&db, None);
+            let found = health.checks(Instant::now()).into_iter().find(|(name, _)| *name == "past");
+            found.map(|(_, found)| found.text().unwrap().to_string())
+        };
+        db.hold(ETCD_HOLD, db.now(), None).unwrap();
+        clock.advance(24 * 3_600_000);
+        assert_eq!(warning(false), None);
+        clock.advance(3_600_000);
+        assert_eq!(warning(true), None);
+        assert!(warning(false).unwrap().contains("of 25 hours"));
+        db.release_hold(ETCD_HOLD).unwrap();
+        assert_eq!(warning(false), None);
     }
 
     #[test]

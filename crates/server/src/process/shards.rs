@@ -171,6 +171,8 @@ impl Known {
             return Some(known.clone());
         }
         let new = self.new_leader(&address)?;
+        // The other nodes may have left, or have other addresses by now.
+        self.leaders.retain(|_, known| Arc::strong_count(known) > 1);
         self.leaders.insert(address, new.clone());
         Some(new)
     }
