@@ -25,6 +25,10 @@ use crate::db::Inner;
 /// there is to collect, so this only bounds how long memory is held in vain.
 const COLLECT_EVERY: Duration = Duration::from_secs(1);
 
+/// Longest rest after a flush that has failed. Commits may be refused for that long after the disk
+/// works again.
+const FLUSH_REST_MAX: Duration = Duration::from_secs(5);
+
 /// Longest time between searches for compactions that are due by age alone, without a signal.
 const COMPACT_EVERY: Duration = Duration::from_secs(5);
 
@@ -37,6 +41,12 @@ const COMPACTION_THREADS_MAX: usize = 4;
 
 /// Threads that write polled commits to the disk.
 const LOG_THREADS: usize = 4;
+
+/// Returns the rest after a flush that has failed. Each commit asks for it again, and each attempt
+/// may write a whole memtable, so they get a fiftieth of the time.
+fn rest_after_failure(took_ms: u64) -> Duration {
+    Duration::from_millis(took_ms.saturating_mul(50)).min(FLUSH_REST_MAX)
+}
 
 /// Returns the number of compaction threads: half of the processors.
 pub(crate) fn compaction_threads() -> usize {
@@ -104,15 +114,24 @@ impl Background {
         // Each is registered at once: if the system refuses the next one, these still end.
         let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         let interval = db.options.buffered_interval;
-        let flush = spawn("holm-flush", &db.flush_signal, db, Some(COLLECT_EVERY), |db, _| {
-            // Commits in a full memtable may not be on disk yet, and their committers may never
-            // wait for them.
-            if db.owns_engine && db.shard.engine().wants_flush() {
-                let _ =
-                    if db.options.is_log_cached { db.shard.show_sealed() } else { db.shard.sync() };
-            }
-            db.flush_work();
-        })?;
+        let flush =
+            spawn("holm-flush", &db.flush_signal, db, Some(COLLECT_EVERY), |db, signal| {
+                // Commits in a full memtable may not be on disk yet, and their committers may never
+                // wait for them.
+                if db.owns_engine && db.shard.engine().wants_flush() {
+                    let _ = if db.options.is_log_cached {
+                        db.shard.show_sealed()
+                    } else {
+                        db.shard.sync()
+                    };
+                }
+                let begun_ms = db.environment.clock.passed_ms();
+                db.flush_work();
+                if db.has_flush_failed() {
+                    let took_ms = db.environment.clock.passed_ms().saturating_sub(begun_ms);
+                    signal.rest(rest_after_failure(took_ms));
+                }
+            })?;
         threads.push((db.flush_signal.clone(), flush));
         let signal = &db.lifetimes.signal;
         let lifetimes = spawn("holm-lifetimes", signal, db, None, |db, signal| {
@@ -180,6 +199,12 @@ impl Signal {
             self.changed.wait_timeout_while(told, how_long, |told| !told.stop && !told.work);
         let (told, _) = waited.unwrap_or_else(PoisonError::into_inner);
         !told.stop
+    }
+
+    /// Sleeps until the time is over or the thread must end. Requests wait meanwhile.
+    fn rest(&self, how_long: Duration) {
+        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(self.changed.wait_timeout_while(told, how_long, |told| !told.stop));
     }
 }
 

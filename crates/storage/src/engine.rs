@@ -25,7 +25,7 @@
 //! | the memtable becomes tables | [`flush`] |
 //! | tables become fewer tables | [`compact`] |
 //! | the same for all of them, on request | [`by_hand`] |
-//! | pauses of merges that do not fit | [`merge_pauses`] |
+//! | pauses of merges that keep failing | [`merge_pauses`] |
 //! | sorted input becomes tables at once | [`bulk`] |
 //! | a copy while it runs | [`checkpoint`] |
 //! | opening, also after a crash | [`recovery`] |

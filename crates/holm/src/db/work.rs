@@ -86,6 +86,12 @@ impl Inner {
         }
     }
 
+    /// Returns true if a memtable waits, and the last flush has failed.
+    pub(crate) fn has_flush_failed(&self) -> bool {
+        let error = self.flush_error.read().unwrap_or_else(PoisonError::into_inner);
+        error.is_some() && self.owns_engine && self.shard.engine().wants_flush()
+    }
+
     /// Gives up the versions past the retention that nothing holds.
     fn collect(&self) {
         self.has_collected.store(true, Ordering::Relaxed);

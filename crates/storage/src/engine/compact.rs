@@ -253,16 +253,16 @@ impl Engine {
         let done = match &choice {
             Choice::Move(plan) => self.name_compacted(plan, plan.edit(true)),
             Choice::Drop(plan) => self.name_compacted(plan, giving_up(watermark, plan.edit(false))),
+            _ if plan.reason == Reason::Sweep => {
+                self.with_all_space(|| self.merge(plan, &version, watermark, &mut pace))
+            }
             _ => {
-                // A compaction by hand never waits.
-                let attempt = by_hand.is_none().then(|| Attempt::new(plan, watermark, now_ms));
-                self.unless_paused(attempt, || {
-                    let merge = || self.merge(plan, &version, watermark, &mut pace);
-                    match plan.reason {
-                        Reason::Sweep => self.with_all_space(merge),
-                        _ => self.with_reserve(merge),
-                    }
-                })
+                let mut run =
+                    || self.with_reserve(|| self.merge(plan, &version, watermark, &mut pace));
+                match by_hand {
+                    Some(_) => run(),
+                    None => self.unless_paused(Attempt::new(plan, watermark, now_ms), run),
+                }
             }
         };
         drop(version);
@@ -280,21 +280,20 @@ impl Engine {
         done
     }
 
-    /// Runs a merge, or fails at once if the same one has found no room a short while ago.
+    /// Runs a merge, or fails at once if the same one has failed a short while ago.
     fn unless_paused(
         &self,
-        attempt: Option<Attempt>,
+        attempt: Attempt,
         merge: impl FnOnce() -> Result<Compacted>,
     ) -> Result<Compacted> {
-        let Some(attempt) = attempt else { return merge() };
-        if lock(&self.merge_pauses).waits(&attempt, || self.reserve.room_bytes()) {
-            return Err(Error::DiskFull { path: self.directory.tables_path() });
+        let room_bytes = || self.reserve.room_bytes();
+        let refusal = lock(&self.merge_pauses).refusal(&attempt, room_bytes);
+        match refusal {
+            Some(error) => Err(error),
+            None => {
+                merge().inspect_err(|it| lock(&self.merge_pauses).note(attempt, it, room_bytes()))
+            }
         }
-        let done = merge();
-        if done.as_ref().is_err_and(Error::is_disk_full) {
-            lock(&self.merge_pauses).note(attempt, self.reserve.room_bytes());
-        }
-        done
     }
 
     /// Has compactions leave out a damaged table; all of the plan's if a value file is damaged.

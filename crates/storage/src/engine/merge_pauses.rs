@@ -1,11 +1,16 @@
-//! Pauses between the attempts of a merge that does not fit on the disk.
+//! Pauses between the attempts of a merge that does not fit on the disk, or meets a disk error.
 //!
-//! Each attempt writes until the disk is full, which wears the disk and makes commits fail for a
+//! Each attempt writes until it fails, which wears the disk and can make commits fail for a
 //! moment. So the same merge waits twice as long after each failure, unless there is more room.
+//!
+//! Sweeps never wait: they write one table, and are how deletes free a full disk.
+
+use std::io;
 
 use base::Timestamp;
 
-use crate::compaction::{Plan, Reason};
+use crate::Error;
+use crate::compaction::Plan;
 
 /// Pause after the second failure, in milliseconds. There is none after the first.
 const FIRST_PAUSE_MS: u64 = 10_000;
@@ -17,9 +22,7 @@ const PAUSE_MS_MAX: u64 = 10 * 60 * 1000;
 const PAUSE_WITH_GARBAGE_MS_MAX: u64 = 60_000;
 
 /// A merge, and the state in which it begins.
-#[derive(Clone)]
 pub(super) struct Attempt {
-    is_sweep: bool,
     /// The numbers of all tables that it reads.
     tables: Vec<u64>,
     /// The newest version in those.
@@ -32,7 +35,6 @@ impl Attempt {
     pub(super) fn new(plan: &Plan, watermark: Timestamp, now_ms: u64) -> Attempt {
         let read = || plan.inputs.iter().chain(&plan.above);
         Attempt {
-            is_sweep: plan.reason == Reason::Sweep,
             tables: read().map(|table| table.number).collect(),
             newest: read().map(|table| table.ts_max()).max().unwrap_or_default(),
             watermark,
@@ -43,26 +45,35 @@ impl Attempt {
 
 struct Failure {
     attempt: Attempt,
+    error: Error,
     room_bytes: u64,
     pause_ms: u64,
 }
 
-/// The last sweep and the last other merge that found no room. The two take turns.
+/// The last merge that has failed.
 #[derive(Default)]
-pub(super) struct MergePauses([Option<Failure>; 2]);
+pub(super) struct MergePauses(Option<Failure>);
 
 impl MergePauses {
     /// Records a failure, with the bytes that are free again afterwards.
-    pub(super) fn note(&mut self, attempt: Attempt, room_bytes: u64) {
-        let last = &mut self.0[usize::from(attempt.is_sweep)];
-        let same = last.as_ref().filter(|last| last.attempt.tables == attempt.tables);
+    pub(super) fn note(&mut self, attempt: Attempt, error: &Error, room_bytes: u64) {
+        let Some(error) = copy_of(error) else { return };
+        let same = self.0.as_ref().filter(|last| last.attempt.tables == attempt.tables);
         let pause_ms = same.map_or(0, |it| (2 * it.pause_ms).clamp(FIRST_PAUSE_MS, PAUSE_MS_MAX));
-        *last = Some(Failure { attempt, room_bytes, pause_ms });
+        self.0 = Some(Failure { attempt, error, room_bytes, pause_ms });
     }
 
-    /// Returns true if an attempt has to wait, because it would probably fail like the last one.
-    pub(super) fn waits(&self, next: &Attempt, room_bytes: impl FnOnce() -> u64) -> bool {
-        let Some(last) = &self.0[usize::from(next.is_sweep)] else { return false };
+    /// Returns the last error if an attempt has to wait, because it would probably get the same.
+    pub(super) fn refusal(
+        &self,
+        next: &Attempt,
+        room_bytes: impl FnOnce() -> u64,
+    ) -> Option<Error> {
+        copy_of(&self.0.as_ref().filter(|_| self.waits(next, room_bytes))?.error)
+    }
+
+    fn waits(&self, next: &Attempt, room_bytes: impl FnOnce() -> u64) -> bool {
+        let Some(last) = &self.0 else { return false };
         let failed = &last.attempt;
         let has_garbage = failed.watermark < next.watermark.min(next.newest);
         let most_ms = if has_garbage { PAUSE_WITH_GARBAGE_MS_MAX } else { PAUSE_MS_MAX };
@@ -73,13 +84,26 @@ impl MergePauses {
     }
 }
 
+/// Copies an error that leads to a pause. Damage has a rule of its own.
+fn copy_of(error: &Error) -> Option<Error> {
+    match error {
+        Error::DiskFull { path } => Some(Error::DiskFull { path: path.clone() }),
+        Error::Io { path, action, source } => {
+            let told = || io::Error::new(source.kind(), source.to_string());
+            let source = source.raw_os_error().map_or_else(told, io::Error::from_raw_os_error);
+            Some(Error::Io { path: path.clone(), action, source })
+        }
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn attempt(table: u64, watermark: u64, seconds: u64) -> Attempt {
         let (newest, watermark) = (Timestamp::from_raw(1000), Timestamp::from_raw(watermark));
-        Attempt { is_sweep: false, tables: vec![table], newest, watermark, now_ms: seconds * 1000 }
+        Attempt { tables: vec![table], newest, watermark, now_ms: seconds * 1000 }
     }
 
     /// Asks every five seconds, and lets each attempt fail. Returns when they were made.
@@ -88,7 +112,7 @@ mod tests {
             let next = attempt(1, watermark(*now), *now);
             let is_made = !pauses.waits(&next, || 1600);
             if is_made {
-                pauses.note(next, 1600);
+                pauses.note(next, &Error::DiskFull { path: "tables".into() }, 1600);
             }
             is_made
         };
@@ -105,15 +129,22 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_error_is_told_again_during_its_pause() {
+        let (mut pauses, source) = (MergePauses::default(), io::Error::from_raw_os_error(5));
+        let error = Error::Io { path: "1.table".into(), action: "read", source };
+        let refusals = [0, 5].map(|now| {
+            pauses.note(attempt(1, 0, now), &error, 1600);
+            pauses.refusal(&attempt(1, 0, now + 5), || 1600).map(|error| error.to_string())
+        });
+        assert_eq!(refusals, [None, Some(error.to_string())]);
+    }
+
+    #[test]
     fn more_room_or_other_tables_end_a_pause() {
         let mut pauses = MergePauses::default();
         attempts(&mut pauses, 100, |_| 0);
         assert!(pauses.waits(&attempt(1, 0, 100), || 1700));
         assert!(!pauses.waits(&attempt(1, 0, 100), || 1701));
         assert!(!pauses.waits(&attempt(2, 0, 100), || 1600));
-        let sweep = Attempt { is_sweep: true, ..attempt(1, 0, 100) };
-        assert!(!pauses.waits(&sweep, || 1600));
-        pauses.note(sweep, 1600);
-        assert!(pauses.waits(&attempt(1, 0, 100), || 1600));
     }
 }
