@@ -51,6 +51,7 @@ mod lease;
 mod log;
 mod merges;
 mod pace;
+mod pause;
 mod promises;
 mod reads;
 mod receiving;
@@ -202,7 +203,10 @@ pub struct Replica {
     incoming: Option<Box<Incoming>>,
     arrived: Option<Box<Arrived>>,
     spoiled: Option<Spoiled>,
-    no_room: receiving::Pause,
+    /// After snapshots that had no room, and after those that could not be written for any reason.
+    no_room: pause::Pause,
+    unwritten: pause::Pause,
+    unread: Option<Box<snapshots::Unread>>,
     failure: Option<String>,
     is_damaged: bool,
     /// The failure is that a leader lacks committed entries.
@@ -321,7 +325,9 @@ impl Replica {
             incoming: None,
             arrived: None,
             spoiled: None,
-            no_room: receiving::Pause::default(),
+            no_room: pause::Pause::default(),
+            unwritten: pause::Pause::default(),
+            unread: None,
             failure: None,
             is_damaged: false,
             is_contradicted: false,
@@ -615,7 +621,9 @@ impl Replica {
             // Handled where they are requested; only a transfer may time out later.
             raft::Output::Dropped { .. } => {}
             raft::Output::Refused(reason) => out.push(Output::Trace(reason.to_string())),
-            raft::Output::ReadSnapshot { to, id, offset } => self.send_snapshot(to, id, offset),
+            raft::Output::ReadSnapshot { to, id, offset } => {
+                self.send_snapshot(to, id, offset, out)
+            }
             raft::Output::InstallSnapshot { meta, offset, data, is_last } => {
                 self.take_chunk(meta, offset, data, is_last);
             }

@@ -23,6 +23,7 @@ use storage::{Engine, IncomingSnapshot, Value};
 
 use super::Replica;
 use super::chunk::ChunkReader;
+use super::pause::Pause;
 use crate::node::Output;
 use crate::state::{ReplicaState, state_key};
 
@@ -37,17 +38,9 @@ const WAITING_BYTES_MAX: usize = WAITING_MAX << 20;
 /// arrived. The group may have been merged, and then no other one replaces it.
 const ABANDONED_TIMEOUTS: u64 = 240;
 
-/// The longest pause after snapshots that had no room, and the time after which it begins anew, in
-/// the usual pauses between two attempts.
+/// The longest pause after snapshots that could not be written, in the usual pauses between two
+/// attempts.
 const RETRIES_MAX: u64 = 16;
-const FORGOTTEN_RETRIES: u64 = 300;
-
-/// The last pause after a snapshot that had no room.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Pause {
-    until: Ticks,
-    ticks: u64,
-}
 
 /// A snapshot that could not be installed. The protocol learns of the failure after a pause, so
 /// that a node with a full disk does not get snapshots as fast as the network carries them.
@@ -268,6 +261,10 @@ impl Replica {
         };
         if let Some(incoming) = self.incoming.take_if(is_whole) {
             let id = incoming.id;
+            if incoming.written.as_ref().is_some_and(|written| written.snapshot.is_none()) {
+                self.unwritten = self.pause_after(self.unwritten);
+                return self.spoil_snapshot_until(id, self.unwritten.until);
+            }
             self.arrived = self.check_snapshot(*incoming, out).map(Box::new);
             if self.arrived.is_none() {
                 self.spoil_snapshot(id);
@@ -329,12 +326,12 @@ impl Replica {
     /// Takes no snapshot for a while, longer each time. The disk has room again without the last
     /// one, and the next would only fill it once more.
     fn pause_snapshots(&mut self) {
-        let (first, last) = (self.options.raft.snapshot_retry_ticks, self.no_room);
-        // One that has failed long ago does not count.
-        let is_again = self.now < last.until.after(FORGOTTEN_RETRIES * first);
-        let ticks =
-            if is_again { (2 * last.ticks).clamp(first, RETRIES_MAX * first) } else { first };
-        self.no_room = Pause { until: self.now.after(ticks), ticks };
+        self.no_room = self.pause_after(self.no_room);
+    }
+
+    fn pause_after(&self, last: Pause) -> Pause {
+        let first = self.options.raft.snapshot_retry_ticks;
+        last.next(self.now, first, RETRIES_MAX * first)
     }
 
     pub(super) fn are_snapshots_paused(&self) -> bool {

@@ -27,6 +27,7 @@ use storage::{Place, ReadPin, Visit};
 
 use super::Replica;
 use super::chunk::ChunkBuilder;
+use super::pause::Pause;
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::state::{ReplicaState, parts_of};
@@ -44,6 +45,10 @@ const STALLED_TIMEOUTS: u64 = 4;
 
 /// Election timeouts without a message after which the copy of a voter counts as missing.
 const MISSING_TIMEOUTS: u64 = 4;
+
+/// The longest pause after snapshots that could not be read, in the usual pauses between two
+/// attempts. Damage lasts, and all before it is sent again each time.
+const UNREAD_RETRIES_MAX: u64 = 256;
 
 /// Since when a snapshot waits for a shorter state, and what was applied last.
 pub(super) struct PutOff {
@@ -99,6 +104,12 @@ impl Outgoing {
     }
 }
 
+/// The last snapshot that could not be read.
+pub(super) struct Unread {
+    pause: Pause,
+    what: String,
+}
+
 /// The source of a snapshot.
 struct Source {
     meta: SnapshotMeta,
@@ -133,9 +144,22 @@ pub struct Chunk {
 /// The leader's side.
 impl Replica {
     /// Queues a chunk that the protocol wants for another replica.
-    pub(super) fn send_snapshot(&mut self, to: ReplicaId, id: Option<u64>, offset: u64) {
+    pub(super) fn send_snapshot(
+        &mut self,
+        to: ReplicaId,
+        id: Option<u64>,
+        offset: u64,
+        out: &mut Vec<Output>,
+    ) {
         self.expire_pace();
         self.outgoing.iter_mut().for_each(|outgoing| outgoing.forget(to));
+        let waits = |unread: &&Unread| id.is_none() && self.now < unread.pause.until;
+        if let Some(Unread { what, .. }) = self.unread.as_deref().filter(waits) {
+            // As if it had failed again: the status goes on showing it, and a voter may take over.
+            out.push(Output::Trouble(what.clone()));
+            self.is_unreadable = true;
+            return self.raft_step(raft::Input::SnapshotFailed(to));
+        }
         // A state from before it was a member may lack a merge. Its node has no replica of the
         // absorbed group, and could not apply the entry.
         if !self.state.config.contains(to) {
@@ -298,6 +322,7 @@ impl Replica {
         match chunk {
             Ok(Chunk { data, next }) => {
                 let is_last = next.is_none();
+                self.unread.take_if(|unread| is_last && unread.pause.until <= self.now);
                 let is_its = |known: &Outgoing| Arc::ptr_eq(&known.source, source);
                 // Since it was given up, some of its keys may have been split off and erased.
                 let Some(at) = self.outgoing.iter().position(is_its) else {
@@ -330,11 +355,23 @@ impl Replica {
             Err(error) => {
                 self.could_not_read(&error, out);
                 let what = format!("a snapshot of shard {} is not sent: {error}", self.group);
-                out.push(Output::Trouble(what));
+                out.push(Output::Trouble(what.clone()));
+                self.pause_sending(what);
                 self.raft_step(raft::Input::SnapshotFailed(to));
             }
         }
         self.settle(out);
+    }
+
+    /// Begins no snapshot for a while after one could not be read, longer each time.
+    fn pause_sending(&mut self, what: String) {
+        let first = self.options.raft.snapshot_retry_ticks;
+        let pause = match self.unread.as_ref().map(|unread| unread.pause) {
+            // That for another receiver has failed at the same place.
+            Some(last) if self.now < last.until => last,
+            last => last.unwrap_or_default().next(self.now, first, UNREAD_RETRIES_MAX * first),
+        };
+        self.unread = Some(Box::new(Unread { pause, what }));
     }
 
     fn begin_snapshot(&mut self) -> Option<Outgoing> {

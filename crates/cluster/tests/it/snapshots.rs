@@ -346,6 +346,70 @@ fn a_leader_that_cannot_read_a_snapshot_has_another_one_send_it() {
     assert_eq!([leader, LATE[0], LATE[1]].map(applied), [applied(heir); 3]);
 }
 
+/// Each attempt began a heartbeat after the last one.
+#[test]
+fn a_snapshot_that_no_voter_can_read_is_begun_ever_more_rarely() {
+    let mut group = Group::new(7);
+    let leader = group.elect();
+    (0..10).for_each(|_| group.commit(leader));
+    let (disk, others) = (group.disks[leader].clone(), [(leader + 1) % 3, (leader + 2) % 3]);
+    let mut tables = disk.files();
+    tables.retain(|(path, _)| path.starts_with("node/tables"));
+    let flip = || tables.iter().for_each(|(path, _)| disk.flip_bit(path, 9, 0).unwrap());
+    group.late_are_away = false;
+    // The late ones keep it the leader, and cannot take over.
+    let mut reads_in = |ticks: u64| {
+        let mut reads = 0;
+        for _ in 0..ticks / 100 {
+            group.pass(100);
+            group.settle(&others);
+            while group.read(leader) {
+                reads += 1;
+                group.settle(&others);
+            }
+        }
+        let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
+        (reads, applied(LATE[0]) == applied(leader))
+    };
+    flip();
+    let (reads, is_there) = reads_in(200_000);
+    assert!((5..40).contains(&reads) && !is_there, "{reads}");
+    flip();
+    assert!(reads_in(300_000).1);
+}
+
+/// The whole snapshot came again every second.
+#[test]
+fn a_snapshot_that_cannot_be_written_is_sent_ever_more_rarely() {
+    let mut group = Group::with_chunks(7, 1 << 20);
+    let leader = group.elect();
+    (0..10).for_each(|_| group.commit(leader));
+    group.late_are_away = false;
+    let (receiver, mut failures) = (LATE[0], 0);
+    group.nodes[receiver].write_tables_beside();
+    for turn in 0..2400 {
+        group.pass(100);
+        while group.step() || group.read(leader) {}
+        while let Some(mut write) = group.nodes[receiver].begin_write() {
+            let (disk, mut out) = (&group.disks[receiver], Vec::new());
+            if turn < 2000 {
+                disk.fail_from(disk.operations(), std::io::ErrorKind::FileTooLarge);
+                failures += 1;
+            }
+            write.run();
+            disk.heal();
+            group.nodes[receiver].end_write(Ticks(group.now), write, &mut out);
+            group.take(receiver, out);
+        }
+        let mut out = Vec::new();
+        group.nodes[receiver].flush(&mut out).unwrap();
+        group.take(receiver, out);
+    }
+    assert!((5..25).contains(&failures), "{failures}");
+    let applied = |at: usize| group.nodes[at].replica(FIRST_GROUP).unwrap().applied().index;
+    assert_eq!(applied(receiver), applied(leader));
+}
+
 /// The leadership went back and forth between two damaged nodes.
 #[test]
 fn a_leader_that_cannot_read_prefers_a_sound_heir() {
