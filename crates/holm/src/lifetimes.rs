@@ -313,9 +313,10 @@ impl Inner {
     }
 
     fn lifetimes_now(&self) -> Now {
-        let (ms, offset_ms) = self.clock.hold();
-        let ahead_ms = self.latest_ms().saturating_sub(ms);
-        let ahead_ms = ahead_ms.saturating_sub(STEP_MS_MIN).next_multiple_of(1000);
+        // In this order, or a thread that is held up in between would find a difference.
+        let (latest_ms, (ms, offset_ms)) = (self.latest_ms(), self.clock.hold());
+        let ahead_ms =
+            latest_ms.saturating_sub(ms).saturating_sub(STEP_MS_MIN).next_multiple_of(1000);
         let mut most = self.lifetimes.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         // Third rows from before the clock was set do not count, and need not be found.
         if most.0.abs_diff(offset_ms) > STEP_MS_MIN {

@@ -18,9 +18,8 @@ const BATCH_ROWS: usize = 1024;
 // Each row may lie in another shard.
 const _: () = assert!(BATCH_ROWS + LIFETIME_ROWS < base::limits::TRANSACTION_SHARDS_MAX);
 
-/// How far this machine's clock may be ahead of the last commit and still count, in milliseconds.
-/// A restore may wait long for its next part.
-const AHEAD_MS_MAX: u64 = 30 * 60 * 1000;
+/// How far this machine's clock may be ahead of the database's and still count.
+const AHEAD_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// How often a transaction is tried.
 const ATTEMPTS: u32 = 100;
@@ -60,19 +59,26 @@ impl Batch {
 }
 
 /// Returns the time by which lifetimes are judged: this machine's, unless that is far ahead of the
-/// database's last commit, which is one of this restore. Keys would be missing then.
-async fn now_ms(txn: &Transaction) -> holm_client::Result<u64> {
+/// database's, which would leave keys out. The last commit there is about as old as the restore at
+/// most.
+async fn now_ms(txn: &Transaction, begun: Instant) -> holm_client::Result<u64> {
     let there_ms = txn.read_timestamp().await?.wall_ms();
     let here_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
-    Ok(if here_ms > there_ms.saturating_add(AHEAD_MS_MAX) { there_ms } else { here_ms })
+    let ahead = Duration::from_millis(here_ms.saturating_sub(there_ms));
+    Ok(if ahead > begun.elapsed() + AHEAD_MAX { there_ms } else { here_ms })
 }
 
-async fn commit(db: &Database, durability: Durability, batch: &Batch) -> holm_client::Result<()> {
+async fn commit(
+    db: &Database,
+    durability: Durability,
+    batch: &Batch,
+    begun: Instant,
+) -> holm_client::Result<()> {
     let mut txn = db.transaction().durability(durability).label("restore").begin();
     let claims: Vec<&Claim> = batch.claims.iter().map(Arc::as_ref).collect();
     notes::check(&txn, &claims).await?;
     let has_lifetimes = batch.rows.iter().any(|(_, row)| row.until_ms.is_some());
-    let now_ms = if has_lifetimes { now_ms(&txn).await? } else { 0 };
+    let now_ms = if has_lifetimes { now_ms(&txn, begun).await? } else { 0 };
     for (keyspace, Row { key, value, until_ms }) in &batch.rows {
         match (value, until_ms.map(|until_ms| until_ms.saturating_sub(now_ms))) {
             (None, _) | (_, Some(0)) => txn.delete(keyspace, key)?,
@@ -91,6 +97,7 @@ pub(super) struct Filler<'r> {
     db: &'r Database,
     /// A server may be restarted meanwhile, and must not lose rows then.
     durability: Durability,
+    begun: Instant,
     rows: u64,
     progress: Option<&'r (dyn Fn(u64) + Send + Sync)>,
     portion: Portion,
@@ -104,8 +111,8 @@ impl<'r> Filler<'r> {
         durability: Durability,
         progress: Option<&'r (dyn Fn(u64) + Send + Sync)>,
     ) -> Filler<'r> {
-        let portion = Portion::default();
-        Filler { db, durability, rows: 0, progress, portion, running: JoinSet::new() }
+        let (portion, begun) = (Portion::default(), Instant::now());
+        Filler { db, durability, begun, rows: 0, progress, portion, running: JoinSet::new() }
     }
 
     pub(super) fn is_full(&self, batch: &Batch) -> bool {
@@ -126,13 +133,13 @@ impl<'r> Filler<'r> {
             progress(self.rows);
         }
         self.wait(at_once - 1).await?;
-        let (db, durability) = (self.db.clone(), self.durability);
+        let (db, durability, begun) = (self.db.clone(), self.durability, self.begun);
         self.running.spawn(async move {
-            let (mut attempt, began) = (1, Instant::now());
+            let (mut attempt, sent) = (1, Instant::now());
             loop {
-                match commit(&db, durability, &batch).await {
+                match commit(&db, durability, &batch, begun).await {
                     Err(error) if error.is_retryable() && attempt < ATTEMPTS => attempt += 1,
-                    ended => return ended.map(|()| (batch.bytes, began.elapsed())),
+                    ended => return ended.map(|()| (batch.bytes, sent.elapsed())),
                 }
             }
         });

@@ -69,7 +69,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a call waits for the login of another one.
 const OTHER_LOGIN_TIME: Duration = Duration::from_secs(2);
 
-/// How long a login goes on after its call was dropped.
+/// How long a login goes on once its call was dropped, and it has let other logins begin.
 const ALONE_TIME: Duration = Duration::from_secs(10);
 
 /// Nothing secret is ever shown.
@@ -172,9 +172,12 @@ impl Session {
         let (one, session) = (self.await_turn(arrived).await, self.clone());
         let (_waiting, dropped) = oneshot::channel::<()>();
         let login = tokio::spawn(async move {
-            let _one = one;
-            let alone = async {
+            let others_at = Instant::now() + OTHER_LOGIN_TIME;
+            let alone = async move {
                 _ = dropped.await;
+                // Its server may be silent, and other calls may be for another one.
+                tokio::time::sleep_until(others_at).await;
+                drop(one);
                 tokio::time::sleep(ALONE_TIME).await;
             };
             tokio::select! {
@@ -319,11 +322,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_login_without_an_answer_ends_some_time_after_its_call() {
+    async fn a_dropped_login_without_an_answer_lets_others_begin_and_then_ends() {
         let bed = Bed::new(100 * ALONE_TIME, true);
-        assert!(timeout(2 * ALONE_TIME, bed.log_in()).await.is_err());
-        sleep(ALONE_TIME + SHORT).await;
+        assert!(timeout(SHORT, bed.log_in()).await.is_err());
+        assert!(bed.session.logging_in.try_lock().is_err());
+        sleep(OTHER_LOGIN_TIME).await;
         assert!(bed.session.logging_in.try_lock().is_ok());
+        sleep(ALONE_TIME).await;
+        assert_eq!(Arc::strong_count(&bed.session), 1);
     }
 
     #[tokio::test(start_paused = true)]
