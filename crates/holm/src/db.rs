@@ -326,7 +326,9 @@ impl Db {
         }
         let new_id = random_id(self.inner.next_seed());
         let directory = directory.as_ref();
-        let retention = self.inner.options.retention_to_store();
+        // The file in a node's directory is from before the cluster, and does not count.
+        let of_node = (!self.inner.owns_engine).then_some(crate::options::RETENTION_DEFAULT);
+        let retention = self.inner.options.retention_to_store().or(of_node);
         self.inner.shard.checkpoint(directory, new_id, retention).map_err(|error| {
             match error.as_storage() {
                 Some(storage::Error::NotADatabase { what, .. }) => {

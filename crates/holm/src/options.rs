@@ -16,7 +16,7 @@ use crate::Db;
 
 /// Default retention. Long enough for a person to look at what just went wrong, short enough that a
 /// busy key does not accumulate versions.
-const RETENTION_DEFAULT: Duration = Duration::from_secs(600);
+pub(crate) const RETENTION_DEFAULT: Duration = Duration::from_secs(600);
 
 /// Default for how long a `Buffered` commit may stay off the disk.
 const BUFFERED_INTERVAL_DEFAULT: Duration = Duration::from_millis(100);

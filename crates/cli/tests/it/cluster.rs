@@ -535,3 +535,18 @@ fn a_leader_that_cannot_open_the_database_lets_another_node_lead() {
     until(&bed, &nodes[0], |status| status["leader"] != 2);
     assert!(failed["error"].is_string(), "{failed}");
 }
+
+/// It had the one with which the first node had run as a single server.
+#[test]
+fn a_checkpoint_has_the_retention_of_the_cluster() {
+    let bed = Bed::new();
+    let (nodes, month) = (three(&bed), Duration::from_secs(30 * 86_400));
+    drop(holm::Options::new().retention(month).open(bed.path.join("alone")).unwrap());
+    for name in ["n1", "n2", "n3"] {
+        let [from, to] = ["alone", name].map(|it| bed.path.join(it).join("RETENTION"));
+        std::fs::copy(from, to).unwrap();
+    }
+    let copy = bed.path.join("copy");
+    bed.ok(&["--db", &nodes[0].url(), "checkpoint", copy.to_str().unwrap()]);
+    assert_eq!(holm::Db::open(copy).unwrap().retention(), Duration::from_secs(600));
+}
