@@ -46,7 +46,7 @@ impl Backups {
     }
 
     /// Returns the name of the hold that keeps what the next backup needs.
-    fn hold(&self) -> String {
+    pub fn hold_name(&self) -> String {
         format!("backup.{}", self.id)
     }
 
@@ -61,13 +61,13 @@ impl Backups {
         // For earlier servers, which move a hold back.
         let held = self.held(db).await?.filter(|hold| hold.is_kept);
         let from = held.map_or(through, |held| held.from.max(through));
-        Ok(db.hold_forward(&self.hold(), from, Some(kept_for)).await?)
+        Ok(db.hold_forward(&self.hold_name(), from, Some(kept_for)).await?)
     }
 
     /// Returns the timestamp from which the database keeps its past for the next backup, even if it
     /// does not any more.
     pub(crate) async fn held(&self, db: &Database) -> Result<Option<Hold>> {
-        let name = self.hold();
+        let name = self.hold_name();
         Ok(db.holds().await?.into_iter().find(|hold| *hold.name == *name))
     }
 

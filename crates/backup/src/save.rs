@@ -249,6 +249,7 @@ impl Backups {
             let through = unfinished.set.through;
             // A copy of the database can read that moment, but did not have it.
             if let Ok(now) = db.at(through).await
+                && self.is_gone(&unfinished.set.id).await?
                 && !is_watch_too_old(db, through).await?
                 && !is_recovered_since(db, through).await?
                 && self.look_at_parts().await?(&unfinished.set)
@@ -550,7 +551,8 @@ impl<'s> Writer<'s> {
         self.backups.write(&format!("{SETS}/{}.json", set.id), set).await?;
         self.backups.let_go(self.keep.db, set.through, self.options.kept_for).await?;
         self.keep.db.release_hold(&self.keep.name).await?;
-        self.backups.place.delete(&note_of(set)).await?;
+        // The backup is whole. A note that stays is passed over, and pruning deletes it.
+        let _ = self.backups.place.delete(&note_of(set)).await;
         Ok(self.set)
     }
 }

@@ -293,7 +293,7 @@ fn list(context: &mut Context, place: &Place) -> Result {
             false => format!("can be restored: {} to {}, any moment", shown(begin), shown(end)),
         })?;
     }
-    Ok(())
+    context.output.line(&format!("the hold for the next one: {}", backups.hold_name()))
 }
 
 fn verify(context: &mut Context, place: &Place) -> Result {

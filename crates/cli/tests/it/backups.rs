@@ -263,6 +263,9 @@ fn an_object_store_may_be_slow_and_fail() {
     assert!(code == 0, "{said}");
     let (code, said) = holm("backup prune s3://bucket/folder --keep 1ms");
     assert!(code == 0 && said.contains("7 backups deleted"), "{said}");
+    let (_, said) = holm("backup list s3://bucket/folder");
+    let (_, hold) = said.trim_end().rsplit_once(' ').unwrap();
+    assert!(hold.starts_with("backup.") && bed.ok(&["holds"]).contains(hold), "{said}");
     let (code, said) = holm("backup list s3://bucket/other");
     assert!(code == 1 && said.contains("there are no backups here"), "{said}");
     // As "Create folder" in the console of a store leaves it.
@@ -319,6 +322,53 @@ fn a_log_that_was_stored_without_an_answer_leaves_no_gap() {
     following.wait().unwrap();
     assert_eq!(bed.holm(&["--db", "copy", "get", "a"], b"").out, b"3\n", "{last}");
 }
+
+/// Each backup that failed ended the pruning, which had not read the last full backup yet.
+#[test]
+fn a_server_frees_a_target_that_is_full() {
+    let (bed, store) = (Bed::new(), Store::start_flaky(false));
+    let (endpoint, target) = (format!("http://{}", store.address), "s3://bucket/folder");
+    let mut served = Served::start(&bed, &[]);
+    for value in ["1", "2"] {
+        bed.ok(&["--db", &served.url(), "put", "a", value]);
+        let backup =
+            format!("{}\nholm --db {} backup {target} --full", store.settings(), served.url());
+        assert_eq!(Said::from(bed.sh(&backup)).code, 0);
+    }
+    served.signal("-TERM");
+    served.wait();
+    store.files.lock().unwrap().insert(IS_FULL.into(), Vec::new());
+    let variables = [
+        ("AWS_ENDPOINT", &*endpoint),
+        ("AWS_ALLOW_HTTP", "true"),
+        ("AWS_ACCESS_KEY_ID", "me"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ];
+    let settings = ["--backup", target, "--backup-every", "1h", "--backup-keep", "1ms"];
+    let mut served = Served::start_with(&bed, &variables, &settings);
+    assert_eq!(served.log_to("backups_pruned")["sets"], 1);
+}
+
+/// It counted as failed, so a server made a new one every ten seconds.
+#[test]
+fn a_backup_is_made_in_a_store_that_deletes_nothing() {
+    let (bed, store) = (Bed::new(), Store::start_flaky(false));
+    let holm = |line: &str| Said::from(bed.sh(&format!("{}\nholm {line}", store.settings())));
+    store.files.lock().unwrap().insert(KEEPS_ALL.into(), Vec::new());
+    for value in ["1", "2"] {
+        bed.ok(&["put", "a", value]);
+        let said = holm("backup s3://bucket/folder --full");
+        assert_eq!(said.code, 0, "{said:?}");
+    }
+    assert_eq!(holm("--db copy restore s3://bucket/folder").code, 0);
+    assert_eq!(bed.ok(&["--db", "copy", "get", "a"]), "2\n");
+}
+
+/// While a store has this file, it takes no other one, and is slow with parts. A deletion ends that.
+const IS_FULL: &str = "is-full";
+
+/// While a store has this file, it refuses deletions.
+const KEEPS_ALL: &str = "keeps-all";
 
 /// While a store has this file, it keeps each description of a log, and says that it does not.
 const FAILS_LOGS: &str = "fails-logs";
@@ -405,13 +455,16 @@ fn answer(
         _ if !path.starts_with("/bucket") => {
             ("404 Not Found", b"<Error><Code>NoSuchBucket</Code></Error>".to_vec())
         }
+        "PUT" if files.contains_key(IS_FULL) => ("403 Forbidden", Vec::new()),
+        "DELETE" if files.contains_key(KEEPS_ALL) => ("403 Forbidden", Vec::new()),
         "PUT" => {
             let fails = name.contains("sets/log") && files.contains_key(FAILS_LOGS);
-            files.insert(name, body);
+            files.insert(name.clone(), body);
             (if fails { "400 Bad Request" } else { "200 OK" }, Vec::new())
         }
         "DELETE" => {
             files.remove(&name);
+            files.remove(IS_FULL);
             ("204 No Content", Vec::new())
         }
         _ if name.is_empty() => ("200 OK", list(&files, query)),
@@ -420,7 +473,11 @@ fn answer(
             None => ("404 Not Found", Vec::new()),
         },
     };
+    let is_slow = files.contains_key(IS_FULL) && method == "GET" && name.contains("parts/");
     drop(files);
+    if is_slow {
+        thread::sleep(Duration::from_secs(1));
+    }
     if number % 11 == 5 {
         return;
     }

@@ -4,11 +4,13 @@
 //! same folder, and with users the one that the environment names (`login`), who has to administer.
 //! In a cluster every node may have the same settings: the leader makes the backups.
 
+mod pruning;
+
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use holm_backup::{Backups, Key, Kind, Pruned, SaveOptions, Set, time};
+use holm_backup::{Backups, Key, Kind, SaveOptions, Set, time};
 use holm_client::{Admin, Database};
 use server::LocalCalls;
 use server::config::Config;
@@ -23,9 +25,6 @@ const FOLLOWED_MAX: Duration = Duration::from_secs(60);
 
 /// How often a node looks whether it leads.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-
-/// How often old backups are deleted.
-const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
 /// Interval of the warnings that a restore has not ended.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -51,17 +50,20 @@ pub(super) fn schedule(config: &Config, listen: SocketAddr, calls: LocalCalls) {
         runtime.spawn(watch_key(config.clone(), calls.clone()));
         runtime.block_on(async {
             let failing = Failing::new(calls.clone(), "backup");
-            loop {
-                match make(&config, &calls, &url, &failing).await {
-                    Ok(()) => failing.works(),
-                    Err(error) => {
-                        let target = &config.backup;
-                        warn!(event = "backup_failed", target, error, "no backup was made");
-                        failing.failed(NOT_MADE.into());
+            let making = async {
+                loop {
+                    match make(&config, &calls, &url, &failing).await {
+                        Ok(()) => failing.works(),
+                        Err(error) => {
+                            let target = &config.backup;
+                            warn!(event = "backup_failed", target, error, "no backup was made");
+                            failing.failed(NOT_MADE.into());
+                        }
                     }
+                    tokio::time::sleep(LOOK_EVERY).await;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
+            };
+            tokio::join!(making, pruning::go_on(&config, &calls, &url));
         });
     });
 }
@@ -78,12 +80,7 @@ async fn make(
     url: &str,
     failing: &Failing,
 ) -> Result<(), String> {
-    let options = own::options(config)?;
-    let admin = Admin::with(url, &options).map_err(|error| error.to_string())?;
-    if !leads(calls, &admin).await.map_err(|error| error.to_string())? {
-        return Ok(());
-    }
-    let db = options.open(url).await.map_err(|error| error.to_string())?;
+    let Some((admin, db)) = open_if_leading(config, calls, url).await? else { return Ok(()) };
     let key = key(config).map_err(|error| error.to_string())?;
     let backups = Backups::open_or_create(&config.backup, key).await;
     let backups = backups.map_err(|error| error.to_string())?;
@@ -93,6 +90,19 @@ async fn make(
         }
         never = warn_of_restores(&db) => never,
     }
+}
+
+async fn open_if_leading(
+    config: &Config,
+    calls: &LocalCalls,
+    url: &str,
+) -> Result<Option<(Admin, Database)>, String> {
+    let options = own::options(config)?;
+    let admin = Admin::with(url, &options).map_err(|error| error.to_string())?;
+    if !leads(calls, &admin).await.map_err(|error| error.to_string())? {
+        return Ok(None);
+    }
+    Ok(Some((admin, options.open(url).await.map_err(|error| error.to_string())?)))
 }
 
 fn key(config: &Config) -> holm_backup::Result<Option<Key>> {
@@ -141,6 +151,13 @@ async fn leads(calls: &LocalCalls, admin: &Admin) -> holm_client::Result<bool> {
     Ok(if status.leader == 0 { status.node == 0 } else { status.leader == calls.node() })
 }
 
+async fn until_deposed(calls: &LocalCalls, admin: &Admin) {
+    // A cluster without a leader may get this one again.
+    while leads(calls, admin).await.unwrap_or(true) {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
 async fn keep_on(
     config: &Config,
     calls: &LocalCalls,
@@ -153,15 +170,11 @@ async fn keep_on(
         failing.hangs(NOT_MADE.into());
         warn!(event = "backup_waits", error = error.to_string(), "the backup does not get on");
     };
-    // Before anything is pruned.
     backups.watched(backups.check_is_for(db), hangs).await?;
     let options = SaveOptions { rate: config.backup_rate, ..SaveOptions::default() };
     let is_deposed = Cell::new(false);
     let no_more = async {
-        // A cluster without a leader may get this one again.
-        while leads(calls, admin).await.unwrap_or(true) {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+        until_deposed(calls, admin).await;
         is_deposed.set(true);
     };
     if config.backup_every <= FOLLOWED_MAX {
@@ -180,12 +193,9 @@ async fn keep_on(
             }
         };
         let followed = backups.follow(db, config.backup_every, &options, no_more, told);
-        let followed = backups.watched(followed, hangs);
-        return tokio::select! {
-            // The next leader makes the backup that this one could not finish.
-            followed = followed => if is_deposed.get() { Ok(()) } else { followed },
-            never = prune(config, backups, db, &options) => never,
-        };
+        let followed = backups.watched(followed, hangs).await;
+        // The next leader makes the backup that this one could not finish.
+        return if is_deposed.get() { Ok(()) } else { followed };
     }
     let each = async {
         loop {
@@ -198,7 +208,6 @@ async fn keep_on(
     tokio::select! {
         () = no_more => Ok(()),
         ended = each => ended,
-        never = prune(config, backups, db, &options) => never,
     }
 }
 
@@ -207,32 +216,5 @@ fn tell(set: &Set) {
     if set.kind != Kind::Log {
         let (rows, bytes, moment) = (set.rows(), set.bytes(), time::show(set.through));
         info!(event = "backup", kind = ?set.kind, rows, bytes, moment, "a backup was made");
-    }
-}
-
-/// Deletes old backups now and then, for ever.
-async fn prune<T>(config: &Config, backups: &Backups, db: &Database, options: &SaveOptions) -> T {
-    loop {
-        if config.backup_keep.is_zero() {
-            return std::future::pending().await;
-        }
-        match backups.prune(config.backup_keep).await {
-            Ok(Pruned { sets: 0, bytes: 0 }) => {}
-            Ok(Pruned { sets, bytes }) => {
-                info!(event = "backups_pruned", sets, bytes, "old backups were deleted");
-            }
-            Err(found) => {
-                let error = found.to_string();
-                warn!(event = "backup_waits", error, "old backups are deleted later");
-                match backups.replace_damaged(db, &found, options).await {
-                    Ok(made) => made.iter().for_each(tell),
-                    Err(error) => {
-                        let error = error.to_string();
-                        warn!(event = "backup_waits", error, "a full backup is made later");
-                    }
-                }
-            }
-        }
-        tokio::time::sleep(PRUNE_EVERY).await;
     }
 }
