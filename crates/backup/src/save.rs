@@ -191,7 +191,8 @@ impl Backups {
                 // It is noted anew, under another name, in case its first program still runs.
                 unfinished.set.id = new_id()?;
                 self.write(&note_of(&unfinished.set), &unfinished).await?;
-                self.place.delete(&name).await?;
+                // If the old note stays, it is passed over once the backup is finished.
+                let _ = self.place.delete(&name).await;
                 from =
                     Some((unfinished.keyspace, unfinished.behind.as_deref().and_then(from_digits)));
                 unfinished.set
@@ -244,12 +245,16 @@ impl Backups {
                 found.push((name, unfinished));
             }
         }
+        if !found.is_empty() {
+            let finished = self.sets().await?;
+            let span = |set: &Set| (set.kind, set.from, set.through);
+            found.retain(|(_, it)| finished.iter().all(|set| span(set) != span(&it.set)));
+        }
         found.sort_by_key(|(_, unfinished)| unfinished.set.through);
         while let Some((name, unfinished)) = found.pop() {
             let through = unfinished.set.through;
             // A copy of the database can read that moment, but did not have it.
             if let Ok(now) = db.at(through).await
-                && self.is_gone(&unfinished.set.id).await?
                 && !is_watch_too_old(db, through).await?
                 && !is_recovered_since(db, through).await?
                 && self.look_at_parts().await?(&unfinished.set)

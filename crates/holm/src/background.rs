@@ -43,7 +43,7 @@ const COMPACTION_THREADS_MAX: usize = 4;
 const LOG_THREADS: usize = 4;
 
 /// Returns the rest after a flush that has failed. Each commit asks for it again, and each attempt
-/// may write a whole memtable, so they get a fiftieth of the time.
+/// may write a whole memtable, so the rest grows with the time that it took.
 fn rest_after_failure(took_ms: u64) -> Duration {
     Duration::from_millis(took_ms.saturating_mul(50)).min(FLUSH_REST_MAX)
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use base::Portion;
 use chrono::Utc;
 use holm_client::{Bytes, Database, Durability, Keyspace, Transaction};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::Target;
@@ -59,26 +60,25 @@ impl Batch {
 }
 
 /// Returns the time by which lifetimes are judged: this machine's, unless that is far ahead of the
-/// database's, which would leave keys out. The last commit there is about as old as the restore at
-/// most.
-async fn now_ms(txn: &Transaction, begun: Instant) -> holm_client::Result<u64> {
+/// database's, which would leave keys out. `committed` is when the restore has last committed there.
+async fn now_ms(txn: &Transaction, committed: Instant) -> holm_client::Result<u64> {
     let there_ms = txn.read_timestamp().await?.wall_ms();
     let here_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();
     let ahead = Duration::from_millis(here_ms.saturating_sub(there_ms));
-    Ok(if ahead > begun.elapsed() + AHEAD_MAX { there_ms } else { here_ms })
+    Ok(if ahead > committed.elapsed() + AHEAD_MAX { there_ms } else { here_ms })
 }
 
 async fn commit(
     db: &Database,
     durability: Durability,
     batch: &Batch,
-    begun: Instant,
+    committed: Instant,
 ) -> holm_client::Result<()> {
     let mut txn = db.transaction().durability(durability).label("restore").begin();
     let claims: Vec<&Claim> = batch.claims.iter().map(Arc::as_ref).collect();
     notes::check(&txn, &claims).await?;
     let has_lifetimes = batch.rows.iter().any(|(_, row)| row.until_ms.is_some());
-    let now_ms = if has_lifetimes { now_ms(&txn, begun).await? } else { 0 };
+    let now_ms = if has_lifetimes { now_ms(&txn, committed).await? } else { 0 };
     for (keyspace, Row { key, value, until_ms }) in &batch.rows {
         match (value, until_ms.map(|until_ms| until_ms.saturating_sub(now_ms))) {
             (None, _) | (_, Some(0)) => txn.delete(keyspace, key)?,
@@ -97,7 +97,8 @@ pub(super) struct Filler<'r> {
     db: &'r Database,
     /// A server may be restarted meanwhile, and must not lose rows then.
     durability: Durability,
-    begun: Instant,
+    /// When the last transaction was committed; at first, the beginning.
+    committed: watch::Sender<Instant>,
     rows: u64,
     progress: Option<&'r (dyn Fn(u64) + Send + Sync)>,
     portion: Portion,
@@ -111,8 +112,8 @@ impl<'r> Filler<'r> {
         durability: Durability,
         progress: Option<&'r (dyn Fn(u64) + Send + Sync)>,
     ) -> Filler<'r> {
-        let (portion, begun) = (Portion::default(), Instant::now());
-        Filler { db, durability, begun, rows: 0, progress, portion, running: JoinSet::new() }
+        let (portion, committed) = (Portion::default(), watch::Sender::new(Instant::now()));
+        Filler { db, durability, committed, rows: 0, progress, portion, running: JoinSet::new() }
     }
 
     pub(super) fn is_full(&self, batch: &Batch) -> bool {
@@ -133,15 +134,19 @@ impl<'r> Filler<'r> {
             progress(self.rows);
         }
         self.wait(at_once - 1).await?;
-        let (db, durability, begun) = (self.db.clone(), self.durability, self.begun);
+        let (db, durability, committed) =
+            (self.db.clone(), self.durability, self.committed.clone());
         self.running.spawn(async move {
             let (mut attempt, sent) = (1, Instant::now());
             loop {
-                match commit(&db, durability, &batch, begun).await {
+                let last = *committed.borrow();
+                match commit(&db, durability, &batch, last).await {
                     Err(error) if error.is_retryable() && attempt < ATTEMPTS => attempt += 1,
-                    ended => return ended.map(|()| (batch.bytes, sent.elapsed())),
+                    ended => break ended?,
                 }
             }
+            committed.send_replace(Instant::now());
+            Ok((batch.bytes, sent.elapsed()))
         });
         Ok(())
     }

@@ -2,6 +2,9 @@
 
 use raft::Ticks;
 
+/// The longest pause, in the usual pauses between two attempts.
+pub(super) const RETRIES_MAX: u64 = 16;
+
 /// The time after which pauses begin anew, in longest pauses.
 const FORGOTTEN_PAUSES: u64 = 20;
 

@@ -23,7 +23,7 @@ use storage::{Engine, IncomingSnapshot, Value};
 
 use super::Replica;
 use super::chunk::ChunkReader;
-use super::pause::Pause;
+use super::pause::{Pause, RETRIES_MAX};
 use crate::node::Output;
 use crate::state::{ReplicaState, state_key};
 
@@ -37,10 +37,6 @@ const WAITING_BYTES_MAX: usize = WAITING_MAX << 20;
 /// Election timeouts without any message after which the part of a snapshot is deleted that has
 /// arrived. The group may have been merged, and then no other one replaces it.
 const ABANDONED_TIMEOUTS: u64 = 240;
-
-/// The longest pause after snapshots that could not be written, in the usual pauses between two
-/// attempts.
-const RETRIES_MAX: u64 = 16;
 
 /// A snapshot that could not be installed. The protocol learns of the failure after a pause, so
 /// that a node with a full disk does not get snapshots as fast as the network carries them.
@@ -365,6 +361,7 @@ impl Replica {
             self.engine.put_applied(state.row_ts(), [row].into_iter());
         }
         self.outgoing.clear();
+        self.unread = None;
         let applied = state.applied.index;
         (self.flushed, self.sealed) = (applied, Some(applied));
         while self.positions.pop_front_if(|(index, _)| *index <= applied).is_some() {}

@@ -27,7 +27,7 @@ use storage::{Place, ReadPin, Visit};
 
 use super::Replica;
 use super::chunk::ChunkBuilder;
-use super::pause::Pause;
+use super::pause::{Pause, RETRIES_MAX};
 use crate::node::Output;
 use crate::options::FIRST_GROUP;
 use crate::state::{ReplicaState, parts_of};
@@ -46,9 +46,8 @@ const STALLED_TIMEOUTS: u64 = 4;
 /// Election timeouts without a message after which the copy of a voter counts as missing.
 const MISSING_TIMEOUTS: u64 = 4;
 
-/// The longest pause after snapshots that could not be read, in the usual pauses between two
-/// attempts. Damage lasts, and all before it is sent again each time.
-const UNREAD_RETRIES_MAX: u64 = 256;
+/// As [`RETRIES_MAX`], after damage. That lasts, and all before it is sent again each time.
+const DAMAGED_RETRIES_MAX: u64 = 256;
 
 /// Since when a snapshot waits for a shorter state, and what was applied last.
 pub(super) struct PutOff {
@@ -356,7 +355,7 @@ impl Replica {
                 self.could_not_read(&error, out);
                 let what = format!("a snapshot of shard {} is not sent: {error}", self.group);
                 out.push(Output::Trouble(what.clone()));
-                self.pause_sending(what);
+                self.pause_sending(what, matches!(error, storage::Error::Damaged { .. }));
                 self.raft_step(raft::Input::SnapshotFailed(to));
             }
         }
@@ -364,12 +363,13 @@ impl Replica {
     }
 
     /// Begins no snapshot for a while after one could not be read, longer each time.
-    fn pause_sending(&mut self, what: String) {
+    fn pause_sending(&mut self, what: String, is_damage: bool) {
         let first = self.options.raft.snapshot_retry_ticks;
+        let most = first * if is_damage { DAMAGED_RETRIES_MAX } else { RETRIES_MAX };
         let pause = match self.unread.as_ref().map(|unread| unread.pause) {
             // That for another receiver has failed at the same place.
             Some(last) if self.now < last.until => last,
-            last => last.unwrap_or_default().next(self.now, first, UNREAD_RETRIES_MAX * first),
+            last => last.unwrap_or_default().next(self.now, first, most),
         };
         self.unread = Some(Box::new(Unread { pause, what }));
     }

@@ -261,7 +261,7 @@ impl Engine {
                     || self.with_reserve(|| self.merge(plan, &version, watermark, &mut pace));
                 match by_hand {
                     Some(_) => run(),
-                    None => self.unless_paused(Attempt::new(plan, watermark, now_ms), run),
+                    None => self.unless_paused(Attempt::new(plan, now_ms), run),
                 }
             }
         };

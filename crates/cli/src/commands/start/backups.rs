@@ -32,8 +32,9 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// What the status says. The reason may have the address of the place, with a password.
 const NOT_MADE: &str = "no backups are made: the log says why (`backup_failed`, `backup_waits`)";
 
-const KEY_WRONG: &str = "--backup-key does not fit the backups, so they stop when this server \
-                         starts again or begins to lead: the log says why (`backup_key_wrong`)";
+const KEY_WRONG: &str = "--backup-key does not fit the backups, so this server prunes none, and \
+                         they stop when it starts again or begins to lead: the log says why \
+                         (`backup_key_wrong`)";
 
 /// How often the key is compared with the backups.
 const KEY_CHECK_EVERY: Duration = Duration::from_secs(60);

@@ -37,8 +37,8 @@ pub(super) async fn go_on(config: &Config, calls: &LocalCalls, url: &str) {
     }
 }
 
-/// Returns whether pruning has worked; `None` if this node does not lead, or the target has no
-/// backups of this database. The making of backups reports errors with that.
+/// Returns whether pruning has worked; `None` if this node does not lead, or cannot use the
+/// target. The making of backups reports why, or the check of the key.
 async fn if_leading(config: &Config, calls: &LocalCalls, url: &str) -> Option<bool> {
     let (admin, db) = open_if_leading(config, calls, url).await.ok()??;
     let backups = Backups::open(&config.backup, key(config).ok()?).await.ok()?;
@@ -51,7 +51,10 @@ async fn if_leading(config: &Config, calls: &LocalCalls, url: &str) -> Option<bo
 
 /// Returns false if it has failed. A damaged full backup is replaced then.
 async fn prune(config: &Config, backups: &Backups, db: &Database) -> bool {
-    let found = match backups.prune(config.backup_keep).await {
+    let hangs = |error: &holm_backup::Error| {
+        warn!(event = "backup_waits", error = error.to_string(), "pruning does not get on");
+    };
+    let found = match backups.watched(backups.prune(config.backup_keep), hangs).await {
         Ok(Pruned { sets: 0, bytes: 0 }) => return true,
         Ok(Pruned { sets, bytes }) => {
             info!(event = "backups_pruned", sets, bytes, "old backups were deleted");
@@ -61,7 +64,7 @@ async fn prune(config: &Config, backups: &Backups, db: &Database) -> bool {
     };
     warn!(event = "backup_waits", error = found.to_string(), "old backups are deleted later");
     let options = SaveOptions { rate: config.backup_rate, ..SaveOptions::default() };
-    match backups.replace_damaged(db, &found, &options).await {
+    match backups.watched(backups.replace_damaged(db, &found, &options), hangs).await {
         Ok(made) => made.iter().for_each(tell),
         Err(error) => {
             warn!(event = "backup_waits", error = error.to_string(), "a full backup is made later");
