@@ -602,6 +602,29 @@ mod tests {
         assert!(!is_move_kept(Reason::Room, another_can));
     }
 
+    /// It kept its nodes from other moves, so a shard that had lost a copy got no new one.
+    #[test]
+    fn a_plan_is_void_once_it_waits_for_a_disk_that_hangs() {
+        let reasons = [Reason::Load, Reason::Missing, Reason::Order];
+        let one: fn(&mut Layout) = |it| node(it, 4).hangs = true;
+        assert_eq!(reasons.map(|why| is_move_kept(why, one)), [false, false, true]);
+        let both: fn(&mut Layout) = |it| (4..=5).for_each(|id| node(it, id).hangs = true);
+        assert_eq!(reasons.map(|why| is_move_kept(why, both)), [false, true, true]);
+    }
+
+    #[test]
+    fn a_node_whose_disk_hangs_gets_a_missing_copy_only_if_no_other_can() {
+        let voters = [1, 2].map(NodeId);
+        let target = |hanging: &[u64], learners: &[NodeId]| {
+            let mut layout = five_nodes(|it| node(it, 3).is_drained = true).layout;
+            hanging.iter().for_each(|id| node(&mut layout, *id).hangs = true);
+            let Next::Go(plan) = layout.next(7, &voters, learners) else { panic!("it stays") };
+            plan.new_nodes().next().unwrap().0
+        };
+        assert_eq!([target(&[4], &[]), target(&[5], &[]), target(&[4], &[NodeId(4)])], [5, 4, 5]);
+        assert!(target(&[4, 5], &[]) >= 4);
+    }
+
     #[test]
     fn a_plan_is_void_once_most_of_its_voters_are_silent() {
         assert!(is_move_kept(Reason::Load, |it| node(it, 2).is_up = false));

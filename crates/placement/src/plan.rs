@@ -130,6 +130,8 @@ pub(crate) struct Candidate {
     pub(crate) is_damaged: bool,
     /// Others are to lead its shards, so it is given no work, however calm it is.
     pub(crate) is_unfit: bool,
+    /// Its disk hangs, and has been slow for long: a copy would not arrive.
+    pub(crate) hangs: bool,
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
     pub(crate) capacity_bytes: u64,
@@ -264,7 +266,9 @@ impl Layout {
         }
         let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.is_up);
         let may_vote = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|it| it.is_usable() && it.room < Room::Little)
+            self.nodes
+                .get(node)
+                .is_some_and(|it| it.is_usable() && !it.hangs && it.room < Room::Little)
         };
         let has_data = voters.iter().copied().chain(learners.iter().copied().filter(may_vote));
         let (up, silent): (Vec<_>, Vec<_>) = has_data.filter(stays).partition(is_up);
@@ -379,6 +383,9 @@ impl Layout {
     fn targets(&self, voters: &[NodeId], kept: &[NodeId], may_wait: bool) -> (Vec<NodeId>, bool) {
         let (mut load, busy) = (self.held(), self.busy());
         load.retain(|node, _| !voters.contains(node) && self.room(*node) != Room::Full);
+        if !load.keys().all(|node| self.hangs(*node)) {
+            load.retain(|node, _| !self.hangs(*node));
+        }
         let roomiest = load.keys().map(|node| self.room(*node)).min();
         load.retain(|node, _| Some(self.room(*node)) == roomiest);
         let keep_best_zones = |load: &mut BTreeMap<NodeId, _>| {
@@ -442,12 +449,22 @@ impl Layout {
         self.room(node) >= Room::Little && self.room(other) < self.room(node)
     }
 
-    /// Returns true if a plan waits for a node whose disk is nearly full, and which may take
-    /// nothing, while another one has more room.
+    pub(crate) fn hangs(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.hangs)
+    }
+
+    /// Returns true if a plan waits for a node whose disk hangs, or is nearly full and may take
+    /// nothing, while another one can do better. For the balance, staying is better than hanging.
     pub(crate) fn has_better_target(&self, plan: &Plan, awaited: NodeId) -> bool {
         let is_free = |node: &NodeId| !plan.was.contains(node) && !plan.nodes.contains(node);
-        let mut free = self.nodes.iter().filter(|(node, it)| it.is_usable() && is_free(node));
-        plan.why != Reason::Order && free.any(|(node, _)| self.is_fuller(awaited, *node))
+        let mut free =
+            self.nodes.iter().filter(|(node, it)| it.is_usable() && !it.hangs && is_free(node));
+        match plan.why {
+            Reason::Order => false,
+            Reason::Load if self.hangs(awaited) => true,
+            _ if self.hangs(awaited) => free.any(|(_, it)| it.room != Room::Full),
+            _ => free.any(|(node, _)| self.is_fuller(awaited, *node)),
+        }
     }
 
     /// Returns true if most of some voters are not full, so that they can commit a change.

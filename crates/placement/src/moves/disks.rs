@@ -17,6 +17,10 @@ const SLOWER_MS: u64 = 60;
 /// How long it has to be so. If all disks have become slow, the others have told that by then.
 const LASTING_MS: u64 = 2000;
 
+/// How long a disk that hangs has to have been slow before copies go elsewhere. A node that gets
+/// much data falls behind for moments, and a move that is given up has to begin anew.
+const HANGING_MS: u64 = 30_000;
+
 /// A disk that is slower than most.
 pub(super) struct Slow {
     write_ms: u64,
@@ -33,6 +37,12 @@ impl Placement {
     /// Returns how long a write to the disk of a node takes, if that is slow.
     pub fn slow_disk_ms(&self, node: NodeId) -> Option<u64> {
         self.slow.get(&node).filter(|slow| slow.has_lasted).map(|slow| slow.write_ms)
+    }
+
+    /// See [`crate::plan::Candidate::hangs`].
+    pub(super) fn hangs(&self, node: NodeId, now: Ticks) -> bool {
+        let stalled = self.slow.get(&node).filter(|slow| slow.write_ms >= STALLED_MS);
+        stalled.is_some_and(|slow| slow.since.after(self.ticks(HANGING_MS)) <= now)
     }
 
     pub(super) fn look_at_disks(&mut self, now: Ticks) {
@@ -96,6 +106,16 @@ mod tests {
             });
             assert_eq!([1, 2, 3].map(|id| first.needs_suspect(NodeId(id))), [true, false, true]);
         }
+    }
+
+    #[test]
+    fn a_disk_hangs_once_it_has_stalled_for_long() {
+        let hangs = |write_ms, now| {
+            let first = first_of(3, |it| it.set_write_ms(if it.own.0 == 2 { write_ms } else { 1 }));
+            first.hangs(NodeId(2), Ticks(now))
+        };
+        let asked = [(STALLED_MS, HANGING_MS), (STALLED_MS, LASTING_MS), (500, HANGING_MS)];
+        assert_eq!(asked.map(|(write_ms, now)| hangs(write_ms, now)), [true, false, false]);
     }
 
     #[test]

@@ -301,6 +301,7 @@ impl Placement {
                 is_drained: self.is_drained(node),
                 is_damaged: facts.is_some_and(|facts| facts.is_damaged),
                 is_unfit: facts.is_some_and(|facts| facts.is_cut_off),
+                hangs: self.hangs(node, now),
                 room: facts
                     .map_or(Room::Enough, |it| if it.is_full { Room::Full } else { it.room }),
                 capacity_bytes: usage.map_or(0, |usage| usage.capacity_bytes),

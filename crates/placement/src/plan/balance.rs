@@ -124,7 +124,7 @@ impl Layout {
         // none, and are fuller for good.
         let mut may_go = BTreeMap::new();
         for to in sides.iter().filter(|side| Some(self.room(side.node)) == roomiest) {
-            if taken.contains(&to.node) || moves.len() >= BEGUN_AT_ONCE {
+            if taken.contains(&to.node) || self.hangs(to.node) || moves.len() >= BEGUN_AT_ONCE {
                 continue;
             }
             let givers = sides.iter().rev().filter(|from| !taken.contains(&from.node));
