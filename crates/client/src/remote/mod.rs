@@ -329,6 +329,7 @@ impl Remote {
                 pending.busy_max = NEW_WATCH_BUSY_MAX;
             }
             let response = loop {
+                let attempts = pending.progress.attempts;
                 let next = self.next_message(&mut pending, open, Patience::Endless, |way| {
                     let opened = watch::send(way, request.clone());
                     async move {
@@ -338,6 +339,13 @@ impl Remote {
                     }
                 });
                 match next.await {
+                    // A stream that is opened again repeats the position. If that counted as a
+                    // success, one that always fails behind it would have no pause and no limit.
+                    Ok(Some(v1::WatchResponse { ts, changes }))
+                        if !is_new
+                            && pending.progress.attempts > attempts
+                            && changes.is_empty()
+                            && ts <= request.after => {}
                     Ok(Some(response)) => break Ok(response),
                     // The server has ended the stream, as it does on shutdown.
                     Ok(None) => *open = None,

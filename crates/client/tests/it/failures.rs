@@ -8,6 +8,7 @@ use holm::{Db, Environment, StorageError};
 use holm_client::{Database, Durability, Error, Options};
 use server::{Finished, Observe, Operation, Running, Server, ServerOptions};
 
+use crate::proxy::{Faults, Proxy};
 use crate::world::local;
 
 fn open(disk: &SimDisk) -> Db {
@@ -119,4 +120,25 @@ async fn what_was_acknowledged_as_less_is_on_disk_after_a_sync() {
     assert_eq!(after.get(&after.keyspace("k").unwrap(), "a").unwrap().unwrap(), "1");
     drop((client, db));
     server.shutdown().await.unwrap();
+}
+
+/// It connected again without a pause, and for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_is_always_cut_in_the_same_change_ends_with_an_error() {
+    let db = open(&SimDisk::new());
+    let rows = db.keyspace("rows").unwrap();
+    let before = db.put(&rows, "small", "1").unwrap();
+    db.put(&rows, "large", vec![7; 800_000]).unwrap();
+    let server = Server::start(db, local(0)).await.unwrap();
+    let mut faults = Faults::NONE;
+    faults.down_max = 200_000;
+    let proxy = Proxy::start(server.address(), faults).await;
+    let options = Options::new().timeout(std::time::Duration::from_secs(2));
+    let db = crate::world::reach(&format!("holm://{}", proxy.address()), options).await;
+    let watched = async {
+        let rows = db.keyspace("rows").await?;
+        db.watch(&rows, .., holm_client::WatchFrom::After(before)).await?.next_change().await
+    };
+    let error = watched.await.map(drop).unwrap_err();
+    assert!(matches!(error, Error::Unreachable { .. }), "{error}");
 }

@@ -36,15 +36,17 @@ pub(crate) struct Faults {
     pub(crate) doubled: u64,
     /// Reads that are delayed, per thousand.
     pub(crate) held_up: u64,
+    /// Bytes from the server after which each connection is cut.
+    pub(crate) down_max: u64,
 }
 
 impl Faults {
     /// Passes on everything unchanged.
     pub(crate) const NONE: Faults =
-        Faults { seed: 0, cut_within: 1 << 20, cut: 0, doubled: 0, held_up: 0 };
+        Faults { seed: 0, cut_within: 1 << 20, cut: 0, doubled: 0, held_up: 0, down_max: u64::MAX };
 
     pub(crate) fn of(seed: u64) -> Faults {
-        Faults { seed, cut_within: 10_000, cut: 800, doubled: 500, held_up: 20 }
+        Faults { seed, cut_within: 10_000, cut: 800, doubled: 500, held_up: 20, ..Faults::NONE }
     }
 }
 
@@ -119,6 +121,7 @@ async fn carry(
         (true, true) => (life, u64::MAX),
         (true, false) => (u64::MAX, life),
     };
+    let down = down.min(faults.down_max);
     let is_doubled = random.chance(faults.doubled);
     let is_late = random.chance(500);
     let sent = Arc::new(Mutex::new(Vec::new()));
