@@ -318,6 +318,19 @@ async fn an_interrupted_backup_that_has_lost_a_file_begins_anew() {
     assert!(restored(&backups, None).await.unwrap() == rows(&world.db, None).await);
 }
 
+/// A store may refuse to delete it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_note_of_a_finished_backup_is_passed_over() {
+    let (world, backups, set) = saved(11).await;
+    let text = std::fs::read_to_string(world.target(&format!("b/sets/{}.json", set.id))).unwrap();
+    let note = format!(r#"{{"set": {text}, "keyspace": "ordered", "behind": "ff"}}"#);
+    std::fs::create_dir_all(world.target("b/unfinished")).unwrap();
+    std::fs::write(world.target("b/unfinished/1.json"), note).unwrap();
+    let all = SaveOptions { is_full: true, ..SaveOptions::default() };
+    let next = backups.save(&world.db, &all).await.unwrap();
+    assert_eq!((next.kind, backups.sets().await.unwrap().len()), (Kind::Full, 2));
+}
+
 /// The database kept a day of old versions for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_that_fails_before_its_first_file_holds_the_past_only_briefly() {

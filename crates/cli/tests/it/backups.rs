@@ -355,16 +355,13 @@ fn a_backup_is_made_in_a_store_that_deletes_nothing() {
     let (bed, store) = (Bed::new(), Store::start_flaky(false));
     let holm = |line: &str| Said::from(bed.sh(&format!("{}\nholm {line}", store.settings())));
     store.files.lock().unwrap().insert(KEEPS_ALL.into(), Vec::new());
-    // Enough for a note of how far the backup is, which stays.
-    fill(&bed, "holm-data", 17_000);
     for value in ["1", "2"] {
         bed.ok(&["put", "a", value]);
         let said = holm("backup s3://bucket/folder --full");
         assert_eq!(said.code, 0, "{said:?}");
     }
-    let files = store.files.lock().unwrap();
-    let count = |folder| files.keys().filter(|name| name.starts_with(folder)).count();
-    assert_eq!((count("folder/sets/"), count("folder/unfinished/")), (2, 2));
+    assert_eq!(holm("--db copy restore s3://bucket/folder").code, 0);
+    assert_eq!(bed.ok(&["--db", "copy", "get", "a"]), "2\n");
 }
 
 /// While a store has this file, it takes no other one, and is slow with parts. A deletion ends that.
