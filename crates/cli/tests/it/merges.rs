@@ -84,3 +84,24 @@ fn the_same_splits_can_be_asked_for_at_once() {
         all => Err(all.into()),
     });
 }
+
+/// It was begun again every two seconds, without end, and each time the keys had to wait.
+#[test]
+fn a_merge_is_refused_while_the_disk_of_a_node_hangs() {
+    let bed = Bed::new();
+    let nodes = crate::cluster::three_in(&bed, ["n1", "n2", "n3"], &["--faults"]);
+    let url = &nodes[0].url();
+    bed.ok(&["--db", url, "put", "a", "1"]);
+    bed.ok(&["--db", url, "cluster", "split", "h", "q"]);
+    let all = wait_for(|| {
+        let all = shards(&bed, &nodes[0]);
+        if all.len() == 3 { Ok(all) } else { Err(all.into()) }
+    });
+    nodes[2].switch_faults("slow 600000");
+    for key in ["a", "k", "r"] {
+        bed.ok(&["--db", url, "put", key, "2"]);
+    }
+    let refused = bed.holm(&["--db", url, "cluster", "merge", &all[1].to_string()], b"");
+    assert!(refused.err.contains("cannot be merged now"), "{refused:?}");
+    bed.ok(&["--db", url, "put", "r", "3"]);
+}

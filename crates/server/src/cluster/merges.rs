@@ -33,6 +33,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Time in which all nodes hear of a merge that has begun, before it is asked for again.
 const SETTLES: Duration = Duration::from_secs(2);
 
+/// How often a merge is begun before it is refused. Each time, the keys of the second shard wait.
+const BEGINNINGS_MAX: u32 = 4;
+
 /// Two shards, as this node knows them.
 #[derive(Debug, PartialEq, Eq)]
 enum Pair {
@@ -57,7 +60,7 @@ pub(super) async fn merge(
     let begin = Instant::now();
     // The first key of the second shard, once that was seen.
     let mut border: Option<Bytes> = None;
-    let (mut has_begun, mut silent) = (false, None);
+    let (mut has_moved, mut beginnings, mut silent) = (false, 0, None);
     while begin.elapsed() < MERGE_TIME {
         let (all, members) = (known(route), node.status().members);
         let zone = |node: u64| members.iter().find(|it| it.node.0 == node).map(|it| &*it.zone);
@@ -81,6 +84,7 @@ pub(super) async fn merge(
             Pair::Gone | Pair::Unclear => {}
             // The data would move, or clients wait, for nothing.
             Pair::Apart { at, .. } if silent.is_some() => border = Some(at),
+            Pair::Apart { .. } if beginnings == BEGINNINGS_MAX => break,
             Pair::Apart { at, needs } => {
                 border = Some(at.clone());
                 let has_one = |it: u64| {
@@ -97,14 +101,14 @@ pub(super) async fn merge(
                 }
                 let node = node.clone();
                 let left = MERGE_TIME.saturating_sub(begin.elapsed());
-                has_begun |= needs.is_some();
+                has_moved |= needs.is_some();
                 let step = blocking(move || match needs {
                     Some((from, to)) => node.move_shard(next, from, to, left).map(|_| false),
                     None => node.merge(shard, &at),
                 });
                 match step.await? {
                     Ok(true) => {
-                        has_begun = true;
+                        beginnings += 1;
                         until_gone(route, next).await;
                     }
                     Ok(false) => {}
@@ -129,7 +133,8 @@ pub(super) async fn merge(
         }
         sleep(PAUSE).await;
     }
-    if !has_begun {
+    let is_apart = known(route).iter().any(|(of, ..)| *of == next);
+    if !has_moved && beginnings == 0 || beginnings == BEGINNINGS_MAX && is_apart {
         // One without a vote may have a copy, too.
         let mut members = node.status().members.into_iter().map(|it| it.node.0);
         let silent = silent.or_else(|| members.find(|it| !node.is_up(NodeId(*it))));
