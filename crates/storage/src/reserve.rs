@@ -215,7 +215,7 @@ impl Reserve {
         self.disk.free_bytes(&self.folder).ok().flatten()
     }
 
-    /// Returns the bytes that a merge can write, with those of the reserve, as far as the disk says.
+    /// Returns the bytes that a merge can write, with those of the reserve, as the disk tells.
     pub(crate) fn room_bytes(&self) -> u64 {
         let state = lock(&self.state);
         self.free_bytes().unwrap_or(0).saturating_add(state.file.bytes())

@@ -60,7 +60,7 @@ impl Batch {
 }
 
 /// Returns the time by which lifetimes are judged: this machine's, unless that is far ahead of the
-/// database's, which would leave keys out. `committed` is when the restore has last committed there.
+/// database's, which would leave keys out. `committed` is when the restore last wrote there.
 async fn now_ms(txn: &Transaction, committed: Instant) -> holm_client::Result<u64> {
     let there_ms = txn.read_timestamp().await?.wall_ms();
     let here_ms = u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default();

@@ -364,7 +364,7 @@ fn a_backup_is_made_in_a_store_that_deletes_nothing() {
     assert_eq!(bed.ok(&["--db", "copy", "get", "a"]), "2\n");
 }
 
-/// While a store has this file, it takes no other one, and is slow with parts. A deletion ends that.
+/// While a store has this file, it takes no other, and is slow with parts. A deletion ends that.
 const IS_FULL: &str = "is-full";
 
 /// While a store has this file, it refuses deletions.
