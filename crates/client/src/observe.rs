@@ -33,7 +33,8 @@ pub trait Observe: Send + Sync + 'static {
 pub struct Call<'c> {
     /// The name of the method: "get", "commit".
     pub name: &'static str,
-    /// The time that the call has taken so far, including retries.
+    /// The time that the call has taken so far, including retries. That of a watch which was opened
+    /// again includes the wait for its next message.
     pub took: Duration,
     /// The number of times that the call was sent.
     pub attempts: u32,

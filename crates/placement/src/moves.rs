@@ -605,11 +605,11 @@ mod tests {
     /// It kept its nodes from other moves, so a shard that had lost a copy got no new one.
     #[test]
     fn a_plan_is_void_once_it_waits_for_a_disk_that_hangs() {
-        let reasons = [Reason::Load, Reason::Missing, Reason::Order];
+        let reasons = [Reason::Load, Reason::Zone, Reason::Missing, Reason::Order];
         let one: fn(&mut Layout) = |it| node(it, 4).hangs = true;
-        assert_eq!(reasons.map(|why| is_move_kept(why, one)), [false, false, true]);
+        assert_eq!(reasons.map(|why| is_move_kept(why, one)), [false, false, false, true]);
         let both: fn(&mut Layout) = |it| (4..=5).for_each(|id| node(it, id).hangs = true);
-        assert_eq!(reasons.map(|why| is_move_kept(why, both)), [false, true, true]);
+        assert_eq!(reasons.map(|why| is_move_kept(why, both)), [false, false, true, true]);
     }
 
     #[test]

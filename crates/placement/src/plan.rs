@@ -130,7 +130,7 @@ pub(crate) struct Candidate {
     pub(crate) is_damaged: bool,
     /// Others are to lead its shards, so it is given no work, however calm it is.
     pub(crate) is_unfit: bool,
-    /// Its disk hangs, and has been slow for long: a copy would not arrive.
+    /// Its disk has been stalled for long: a copy would not arrive.
     pub(crate) hangs: bool,
     pub(crate) room: Room,
     /// As in [`crate::Usage`].
@@ -273,9 +273,12 @@ impl Layout {
         let has_data = voters.iter().copied().chain(learners.iter().copied().filter(may_vote));
         let (up, silent): (Vec<_>, Vec<_>) = has_data.filter(stays).partition(is_up);
         let (fit, unfit): (Vec<_>, Vec<_>) = up.into_iter().partition(may_vote);
+        let is_sound = |node: &NodeId| self.nodes.get(node).is_some_and(|it| !it.is_damaged);
+        let (hanging, unfit): (Vec<_>, Vec<_>) =
+            unfit.into_iter().partition(|node| self.hangs(*node) && is_sound(node));
         let mut nodes = self.spread(group, Vec::new(), fit);
         // Last, or fewer copies could be mostly on nodes that are damaged, full or lost.
-        for others in [unfit, silent].into_iter().filter(|others| !others.is_empty()) {
+        for others in [hanging, unfit, silent].into_iter().filter(|others| !others.is_empty()) {
             nodes = self.spread(group, nodes, others);
         }
         let mut is_stuck = None;
@@ -335,6 +338,7 @@ impl Layout {
             return Next::Stay;
         }
         let (mut targets, has_busy) = self.targets(voters, voters, true);
+        targets.retain(|node| !self.hangs(*node));
         targets.retain(|node| self.has_most_room(*node) && self.is_small_for(group, *node));
         match self.other_zone(group, voters, targets, None) {
             Some((from, to)) => Next::Go(replaced(voters, from, to, Reason::Zone)),
@@ -454,14 +458,14 @@ impl Layout {
     }
 
     /// Returns true if a plan waits for a node whose disk hangs, or is nearly full and may take
-    /// nothing, while another one can do better. For the balance, staying is better than hanging.
+    /// nothing, while another one can do better. A move for the balance or the zones can wait.
     pub(crate) fn has_better_target(&self, plan: &Plan, awaited: NodeId) -> bool {
         let is_free = |node: &NodeId| !plan.was.contains(node) && !plan.nodes.contains(node);
         let mut free =
             self.nodes.iter().filter(|(node, it)| it.is_usable() && !it.hangs && is_free(node));
         match plan.why {
             Reason::Order => false,
-            Reason::Load if self.hangs(awaited) => true,
+            Reason::Load | Reason::Zone if self.hangs(awaited) => true,
             _ if self.hangs(awaited) => free.any(|(_, it)| it.room != Room::Full),
             _ => free.any(|(node, _)| self.is_fuller(awaited, *node)),
         }

@@ -323,7 +323,10 @@ async fn an_interrupted_backup_that_has_lost_a_file_begins_anew() {
 async fn the_note_of_a_finished_backup_is_passed_over() {
     let (world, backups, set) = saved(11).await;
     let text = std::fs::read_to_string(world.target(&format!("b/sets/{}.json", set.id))).unwrap();
-    let note = format!(r#"{{"set": {text}, "keyspace": "ordered", "behind": "ff"}}"#);
+    // A backup that has gone on has another id than its first note.
+    let mut begun: serde_json::Value = serde_json::from_str(&text).unwrap();
+    begun["id"] = "0000000000000001".into();
+    let note = format!(r#"{{"set": {begun}, "keyspace": "ordered", "behind": "ff"}}"#);
     std::fs::create_dir_all(world.target("b/unfinished")).unwrap();
     std::fs::write(world.target("b/unfinished/1.json"), note).unwrap();
     let all = SaveOptions { is_full: true, ..SaveOptions::default() };

@@ -17,15 +17,16 @@ const SLOWER_MS: u64 = 60;
 /// How long it has to be so. If all disks have become slow, the others have told that by then.
 const LASTING_MS: u64 = 2000;
 
-/// How long a disk that hangs has to have been slow before copies go elsewhere. A node that gets
-/// much data falls behind for moments, and a move that is given up has to begin anew.
-const HANGING_MS: u64 = 30_000;
+/// How long a disk has to be stalled before copies go elsewhere. A node whose flushes were behind
+/// for a moment says so for half a minute, and a move that is given up has to begin anew.
+const HANGING_MS: u64 = 60_000;
 
 /// A disk that is slower than most.
 pub(super) struct Slow {
     write_ms: u64,
     since: Ticks,
     has_lasted: bool,
+    stalled_since: Option<Ticks>,
 }
 
 impl Placement {
@@ -41,8 +42,11 @@ impl Placement {
 
     /// See [`crate::plan::Candidate::hangs`].
     pub(super) fn hangs(&self, node: NodeId, now: Ticks) -> bool {
-        let stalled = self.slow.get(&node).filter(|slow| slow.write_ms >= STALLED_MS);
-        stalled.is_some_and(|slow| slow.since.after(self.ticks(HANGING_MS)) <= now)
+        self.stalled_since(node).is_some_and(|since| since.after(self.ticks(HANGING_MS)) <= now)
+    }
+
+    fn stalled_since(&self, node: NodeId) -> Option<Ticks> {
+        self.slow.get(&node)?.stalled_since
     }
 
     pub(super) fn look_at_disks(&mut self, now: Ticks) {
@@ -50,7 +54,9 @@ impl Placement {
             let write_ms = self.slower_than_most(*node)?;
             let since = self.slow.get(node).map_or(now, |slow| slow.since);
             let has_lasted = since.after(self.ticks(LASTING_MS)) <= now;
-            Some((*node, Slow { write_ms, since, has_lasted }))
+            let stalled_since =
+                (write_ms >= STALLED_MS).then(|| self.stalled_since(*node).unwrap_or(now));
+            Some((*node, Slow { write_ms, since, has_lasted, stalled_since }))
         });
         self.slow = slow.collect();
     }

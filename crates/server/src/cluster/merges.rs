@@ -136,12 +136,16 @@ pub(super) async fn merge(
     let is_apart = known(route).iter().any(|(of, ..)| *of == next);
     if !has_moved && beginnings == 0 || beginnings == BEGINNINGS_MAX && is_apart {
         // One without a vote may have a copy, too.
-        let mut members = node.status().members.into_iter().map(|it| it.node.0);
+        let members = node.status().members;
+        let stalled = members.iter().find(|it| it.is_stalled());
+        let stalled = stalled.map(|it| format!("; the disk of node {} hangs", it.node));
+        let mut members = members.iter().map(|it| it.node.0);
         let silent = silent.or_else(|| members.find(|it| !node.is_up(NodeId(*it))));
-        let silent = silent.map(|it| format!("; node {it} does not answer")).unwrap_or_default();
+        let silent = silent.map(|it| format!("; node {it} does not answer"));
+        let why = silent.or(stalled).unwrap_or_default();
         let what = format!(
             "shard {next} cannot be merged now: all nodes that have it or shard {shard} must be \
-             there, and close to their leaders{silent}"
+             there, and close to their leaders{why}"
         );
         return Err(to_status(&Error::Invalid(what)));
     }

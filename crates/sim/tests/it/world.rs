@@ -73,7 +73,9 @@ const FOUND: [&str; 4] = [
 ];
 
 /// The same for the database's node.
-const FOUND_AT_REPLICAS: [&str; 16] = [
+const FOUND_AT_REPLICAS: [&str; 17] = [
+    // The first one in which the mutant `trusts_old_answers` gives a silent node a vote.
+    "2128",
     // With each mutant of the support, two nodes have leases once the messages of a group are cut.
     "55:faults=partition",
     // A bug of the judge: it missed that a leader's entries had replaced others, because the power
