@@ -46,7 +46,7 @@ const STALLED_TIMEOUTS: u64 = 4;
 /// Election timeouts without a message after which the copy of a voter counts as missing.
 const MISSING_TIMEOUTS: u64 = 4;
 
-/// As [`RETRIES_MAX`], after damage. That lasts, and all before it is sent again each time.
+/// As [`RETRIES_MAX`], after damage. Damage lasts, and each attempt sends all rows before it.
 const DAMAGED_RETRIES_MAX: u64 = 256;
 
 /// Since when a snapshot waits for a shorter state, and what was applied last.
@@ -367,7 +367,7 @@ impl Replica {
         let first = self.options.raft.snapshot_retry_ticks;
         let most = first * if is_damage { DAMAGED_RETRIES_MAX } else { RETRIES_MAX };
         let pause = match self.unread.as_ref().map(|unread| unread.pause) {
-            // That for another receiver has failed at the same place.
+            // The snapshots of several receivers fail together, which counts once.
             Some(last) if self.now < last.until => last,
             last => last.unwrap_or_default().next(self.now, first, most),
         };

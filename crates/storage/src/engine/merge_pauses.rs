@@ -31,7 +31,9 @@ impl Attempt {
 }
 
 struct Failure {
-    attempt: Attempt,
+    tables: Vec<u64>,
+    /// When the merge was first asked for again. The attempt may have taken longer than a pause.
+    paused_ms: Option<u64>,
     error: Error,
     room_bytes: u64,
     pause_ms: u64,
@@ -45,20 +47,21 @@ impl MergePauses {
     /// Records a failure, with the bytes that are free again afterwards.
     pub(super) fn note(&mut self, attempt: Attempt, error: &Error, room_bytes: u64) {
         let Some(error) = copy_of(error) else { return };
-        let same = self.0.as_ref().filter(|last| last.attempt.tables == attempt.tables);
+        let same = self.0.as_ref().filter(|last| last.tables == attempt.tables);
         let pause_ms = same.map_or(0, |it| (2 * it.pause_ms).clamp(FIRST_PAUSE_MS, PAUSE_MS_MAX));
-        self.0 = Some(Failure { attempt, error, room_bytes, pause_ms });
+        let tables = attempt.tables;
+        self.0 = Some(Failure { tables, paused_ms: None, error, room_bytes, pause_ms });
     }
 
     /// Returns the last error if an attempt has to wait, because it would probably get the same.
     pub(super) fn refusal(
-        &self,
+        &mut self,
         next: &Attempt,
         room_bytes: impl FnOnce() -> u64,
     ) -> Option<Error> {
-        let last = self.0.as_ref()?;
-        let waits = last.attempt.tables == next.tables
-            && next.now_ms.abs_diff(last.attempt.now_ms) < last.pause_ms
+        let last = self.0.as_mut().filter(|last| last.tables == next.tables)?;
+        let paused_ms = *last.paused_ms.get_or_insert(next.now_ms);
+        let waits = next.now_ms.abs_diff(paused_ms) < last.pause_ms
             // Other programs change the free space by a little all the time.
             && room_bytes() <= last.room_bytes.saturating_add(last.room_bytes / 16);
         copy_of(&last.error).filter(|_| waits)
@@ -108,15 +111,23 @@ mod tests {
         let source = io::Error::from_raw_os_error(5);
         for error in [full(), Error::Io { path: "1.table".into(), action: "read", source }] {
             let made = attempts(&mut MergePauses::default(), 200, &error);
-            assert_eq!(made, [0, 5, 15, 35, 75, 135, 195]);
+            assert_eq!(made, [0, 5, 20, 45, 90, 155]);
         }
+    }
+
+    #[test]
+    fn a_merge_that_takes_long_to_fail_has_its_pause_too() {
+        let mut pauses = MergePauses::default();
+        [0, 300].into_iter().for_each(|begun| pauses.note(attempt(1, begun), &full(), 1600));
+        let waits = [600, 610].map(|now| pauses.refusal(&attempt(1, now), || 1600).is_some());
+        assert_eq!(waits, [true, false]);
     }
 
     #[test]
     fn more_room_or_other_tables_end_a_pause() {
         let mut pauses = MergePauses::default();
         attempts(&mut pauses, 100, &full());
-        let waits =
+        let mut waits =
             |table, room_bytes| pauses.refusal(&attempt(table, 100), || room_bytes).is_some();
         assert_eq!([waits(1, 1700), waits(1, 1701), waits(2, 1600)], [true, false, false]);
     }
