@@ -126,15 +126,22 @@ impl Announced {
             let known = self.shards.get(&shard.group);
             let age = |view: &ShardView| (view.epoch, view.term);
             // From a former leader, which does not know that yet.
-            if known.is_some_and(|known| age(known) > age(&shard)) {
+            if known.is_some_and(|known| age(known) > age(&shard) && !self.yields(known, &shard)) {
                 continue;
             }
             self.is_new |= self.unclaimed.remove(&shard.group) == Some(Unclaimed::ForLong);
-            if known.is_none_or(|known| age(known) < age(&shard) || known.voters != shard.voters) {
+            if known.is_none_or(|known| age(known) != age(&shard) || known.voters != shard.voters) {
                 self.shards.insert(shard.group, shard);
                 self.is_new = true;
             }
         }
+    }
+
+    /// Returns true if the word of a leader replaces one with a higher term, which no node has
+    /// repeated for long. Replicas that an older copy of a directory has brought back may have had
+    /// a term that the shard never reaches.
+    fn yields(&self, known: &ShardView, led: &ShardView) -> bool {
+        known.epoch == led.epoch && self.unclaimed.get(&known.group) == Some(&Unclaimed::ForLong)
     }
 
     /// Has the shards that were in no list for so long be without a leader. Their voters do not
@@ -152,6 +159,7 @@ impl Announced {
                 Unclaimed::JustNow => *unclaimed = Unclaimed::Since(now),
                 Unclaimed::Since(since) if since.after(ticks) <= now => {
                     (*unclaimed, self.is_new) = (Unclaimed::ForLong, true);
+                    self.lists.clear();
                 }
                 _ => {}
             }
@@ -223,7 +231,7 @@ impl Announced {
             // A replica that does not lead knows less than the leader has told.
             let is_older = |heard: &ShardView| match &view.shard {
                 None => (heard.epoch, heard.term) >= (epoch, term),
-                Some(_) => (heard.epoch, heard.term) > (epoch, term),
+                Some(_) => (heard.epoch, heard.term) > (epoch, term) && !self.yields(heard, view),
             };
             if view.keys.is_empty() || heard.copied().is_some_and(is_older) {
                 continue;
@@ -367,6 +375,20 @@ mod tests {
         // This node has taken it over, and gives its replica away later.
         announced.look_at_unclaimed(&[view(7, ("m", "z"), [3, 2], 9)], 100, Ticks(900));
         assert_eq!(shown(&announced.merge(&[])), shown(&told));
+    }
+
+    /// Calls went to replicas that an older copy had brought back, long after those had ended.
+    #[test]
+    fn a_higher_term_that_no_node_repeats_yields_to_a_leader() {
+        let mut announced = Announced::default();
+        announced.hear(NodeId(4), &encode([view(7, ("m", "z"), [3, 9], 4)].iter()));
+        let mut leader = |now| {
+            announced.hear(NodeId(4), &encode([].iter()));
+            announced.look_at_unclaimed(&[], 100, Ticks(now));
+            announced.hear(NodeId(1), &encode([view(7, ("m", "z"), [3, 5], 1)].iter()));
+            announced.merge(&[])[0].leader.map(|leader| leader.0)
+        };
+        assert_eq!([0, 99, 100, 900].map(&mut leader), [Some(4), Some(4), Some(1), Some(1)]);
     }
 
     #[test]

@@ -159,18 +159,21 @@ impl Replica {
         if self.group == FIRST_GROUP {
             return false;
         }
-        let is_for_later = message.to > self.id && node_of(message.to) == node_of(self.id);
-        if matches!(message.body, Body::Removed) || is_for_later {
-            // A node gets a later replica only after the group has removed the one before.
-            self.is_removed |= message.to >= self.id;
-            return true;
-        }
         // Ids are never used again, so a replica that is not in a configuration any more never will
         // be.
         let config = &self.state.config;
         let was_removed = !self.state.is_blank()
             && message.from <= config.highest_id
             && !config.contains(message.from);
+        let is_for_later = message.to > self.id && node_of(message.to) == node_of(self.id);
+        if matches!(message.body, Body::Removed) || is_for_later {
+            // A sender that has left before this replica cannot know of its end. It is of a group
+            // that an older copy of a directory has brought back.
+            let is_outdated = was_removed && config.contains(self.id);
+            // A node gets a later replica only after the group has removed the one before.
+            self.is_removed |= message.to >= self.id && !is_outdated;
+            return true;
+        }
         if was_removed {
             self.send(message.from, Body::Removed, out);
         }

@@ -1,6 +1,9 @@
 //! Replicas that their groups have left behind, and that no member that they know can tell so.
 
-use cluster::{Replica, Request, Response, VERSION};
+use std::sync::Arc;
+
+use cluster::{Input, Replica, Request, Response, VERSION};
+use env::CrashMode;
 use raft::ReplicaId;
 
 use crate::several::{SECOND, key, leader_of};
@@ -92,4 +95,48 @@ fn a_new_learner_is_news_at_each_voter() {
     let change = Request::Change { voters: ids(&[1, 2, 3]), learners: ids(&[4]) };
     assert_eq!(nodes.ask(SECOND, change), Response::Done);
     assert_eq!(news(&mut nodes), [true; 3]);
+}
+
+/// Its new members had higher ids than the right replicas, which ended themselves for them.
+#[test]
+fn a_group_that_an_older_copy_has_brought_back_ends_no_replica_of_the_right_one() {
+    let mut nodes = crate::nodes::five();
+    nodes.move_to(SECOND, &[1, 2]);
+    let stopped = [1, 2].map(|id| {
+        let old = Arc::new(nodes.disks[&id].crash(CrashMode::LoseUnsynced));
+        nodes.crash(id);
+        (id, old)
+    });
+    nodes.run(1000);
+    nodes.move_to(SECOND, &[3, 4]);
+    nodes.put(SECOND, "z", "2");
+    let right = [3, 4].map(|id| (id, nodes.up.remove(&id).unwrap()));
+    for (id, old) in stopped {
+        nodes.lose(id);
+        nodes.disks.insert(id, old);
+        nodes.start(id, &[]);
+    }
+    // A new leader of the first group knows of no acknowledgements.
+    nodes.crash(5);
+    nodes.wire.clear();
+    let leader = nodes.leader(SECOND);
+    nodes.held_for = vec![3, 4];
+    for learners in [ids(&[3]), ids(&[]), ids(&[3, 4])] {
+        let change = Request::Change { voters: ids(&[1, 2]), learners };
+        assert_eq!(nodes.ask(SECOND, change), Response::Done);
+        nodes.run(200);
+    }
+    let sent = nodes.held.iter().filter(|(group, from, ..)| (*group, from.0) == (SECOND, leader));
+    let sent: Vec<_> = sent.cloned().collect();
+    assert!(!sent.is_empty());
+    nodes.up = right.into();
+    let applied = |nodes: &crate::nodes::Nodes| {
+        [3, 4].map(|id| nodes.up[&id].replica(SECOND).map(|it| it.applied().index))
+    };
+    let before = applied(&nodes);
+    for (group, from, to, bytes) in sent {
+        nodes.step(to.0, Input::Message { group, from, bytes });
+    }
+    nodes.run(100);
+    assert_eq!(applied(&nodes), before);
 }
