@@ -45,6 +45,17 @@ impl Violation {
     }
 }
 
+/// I-S5, for the bytes of a log. A real node would take itself for an older copy, and join anew.
+pub(crate) fn log_has_lasted(durable: u64, opened: u64) -> Verdict {
+    match opened >= durable {
+        true => Ok(()),
+        false => {
+            let detail = format!("a log was durable up to byte {durable}, and ends at {opened}");
+            Err(Violation::new("I-S5", detail))
+        }
+    }
+}
+
 impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {}", self.name, self.detail)

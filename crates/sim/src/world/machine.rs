@@ -42,6 +42,8 @@ pub(crate) struct Machine<N> {
     pub(crate) is_stop_armed: bool,
     pub(crate) is_full: bool,
     pub(crate) is_rotten: bool,
+    /// [`Node::log_durable`] when the last process ended.
+    pub(crate) log_durable: u64,
     /// The node was given up because its disk lost data. Another node replaces it.
     pub(crate) is_dead: bool,
     pub(crate) random: SeededRandom,
@@ -81,6 +83,7 @@ impl<N: Node> Machine<N> {
             is_stop_armed: false,
             is_full: false,
             is_rotten: false,
+            log_durable: 0,
             is_dead: false,
             random,
             sync_micros,
@@ -122,6 +125,7 @@ impl<N: Node> Machine<N> {
             }
             node.step_in(0, local, NodeInput::DiskWork(ticket), &mut Vec::new());
         }
+        self.log_durable = node.log_durable();
         drop(node);
         if end == End::Power || self.disk.is_stopped() {
             let mode = self.any_crash();
@@ -140,7 +144,7 @@ impl<N: Node> Machine<N> {
 
     /// Ends the process, and applies a crash to the disk.
     pub(crate) fn crash(&mut self, now: Time, mode: Option<CrashMode>) {
-        self.node = None;
+        self.log_durable = self.node.take().map_or(self.log_durable, |node| node.log_durable());
         self.life += 1;
         let mode = mode.unwrap_or_else(|| self.any_crash());
         self.lose_power(now, mode);

@@ -228,6 +228,11 @@ pub trait Node: Sized {
         Ok(())
     }
 
+    /// Returns how many bytes of its log the node says are durable, if it tells others that.
+    fn log_durable(&self) -> u64 {
+        0
+    }
+
     /// Returns a short description of a message, for the trace.
     fn describe(bytes: &Bytes) -> String;
 }

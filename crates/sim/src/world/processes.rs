@@ -1,7 +1,7 @@
 //! The processes of the nodes: they start, end, and are given up.
 
 use super::clock::{MS, SECOND};
-use super::judge::Violation;
+use super::judge::{Violation, log_has_lasted};
 use super::machine::{End, Machine};
 use super::node::{Host, Node, NodeInput, Order};
 use super::run::{Event, World};
@@ -60,6 +60,7 @@ impl<N: Node> World<N> {
                     Some(raft) => judge.opened(index, raft, node.applied_in(*group)),
                     None => judge.opened_without(index),
                 });
+                let verdict = verdict.and(log_has_lasted(machine.log_durable, node.log_durable()));
                 let was_rotten = std::mem::take(&mut machine.is_rotten);
                 let scrubbed = if was_rotten { node.scrub() } else { Ok(()) };
                 machine.node = Some(node);

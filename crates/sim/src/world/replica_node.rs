@@ -74,6 +74,10 @@ impl Node for ReplicaNode {
         self.0.scrub()
     }
 
+    fn log_durable(&self) -> u64 {
+        self.0.log_durable()
+    }
+
     fn describe(bytes: &Bytes) -> String {
         ClusterNode::describe(bytes)
     }

@@ -493,6 +493,10 @@ impl Node for ClusterNode {
         self.node.verify().map_err(|error| error.to_string())
     }
 
+    fn log_durable(&self) -> u64 {
+        self.node.engine().log_durable().0
+    }
+
     fn describe(bytes: &Bytes) -> String {
         super::raft_node::RaftNode::describe(&bytes.slice(1.min(bytes.len())..))
     }
