@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   holm-log      the log: everything appended since the last write, in one
-//!   holm-flush    memtables to tables, the log's next segment, the file NODE
+//!   holm-flush    memtables to tables, the log's next segment, the files NODE and SEEN
 //!   holm-compact  tables into fewer tables; the check of all tables
 //!   holm-snapshots   snapshots for other nodes, digests of rows: from tables, more slowly while
 //!                    clients write
@@ -25,6 +25,7 @@ use storage::{Compacted, Engine, LogWrite, Scrubber};
 
 use crate::mailbox::Event;
 use crate::shared::Shared;
+use crate::witness::SAVE_TICKS;
 
 /// Interval of the search for compactions that become due without a flush.
 const COMPACT_EVERY: Duration = Duration::from_secs(5);
@@ -135,8 +136,12 @@ impl DiskThreads {
         threads.threads.push(spawn("holm-log", Box::new(write))?);
         let (flushing, flushed) = (shared.clone(), engine.clone());
         let flush = move || {
-            let mut looked = flushing.now();
+            let (mut looked, mut saved) = (flushing.now(), flushing.now());
             loop {
+                if saved.after(SAVE_TICKS) <= flushing.now() {
+                    saved = flushing.now();
+                    flushing.witness.save(&flushed);
+                }
                 // Also between flushes that follow each other closely: or the engine would take
                 // itself for idle, and leave the memory of its memtables to the caches.
                 if looked.after(LOOK_EVERY.as_millis() as u64) <= flushing.now() {
@@ -166,7 +171,7 @@ impl DiskThreads {
                         prepares_segment.store(false, Ordering::Release);
                     }
                     Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => return,
+                    Err(RecvTimeoutError::Disconnected) => return flushing.witness.save(&flushed),
                 }
             }
         };

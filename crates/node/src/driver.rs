@@ -13,6 +13,7 @@
 mod complaints;
 mod disk_pace;
 mod lag;
+mod marks;
 mod members;
 mod pace;
 mod quiet;
@@ -108,8 +109,9 @@ pub(crate) struct Driver {
     lag: lag::Lag,
     /// Nodes that were given up: what they send is ignored.
     given_up: Vec<NodeId>,
-    /// Why this node itself was removed, or given up.
-    is_over: Option<String>,
+    /// Why this node has to stop, by the word of another.
+    is_over: Option<Failed>,
+    mark: marks::Told,
     /// The newest commit in its copies, a moment ago.
     newest: Timestamp,
 }
@@ -138,6 +140,7 @@ impl Driver {
             _seeking: Seeking::start(&shared, &options.seeds)?,
             given_up: shared.recovery().map(|recovery| recovery.lost).unwrap_or_default(),
             is_over: None,
+            mark: marks::Told::default(),
             newest: Timestamp::ZERO,
             shared,
             options,
@@ -228,8 +231,10 @@ impl Driver {
                 self.report_damage(now);
                 self.look_at_disk(now);
                 self.look(now);
+                self.tell_mark_if_due(now);
             }
             if shared.mailbox.is_over() {
+                self.tell_mark(now);
                 self.outgoing.hurry();
                 self.outgoing.flush(now);
                 return None;
@@ -241,8 +246,8 @@ impl Driver {
     }
 
     fn failure(&mut self) -> Option<Failed> {
-        if let Some(what) = self.is_over.take() {
-            return Some(Failed { what, cause: Cause::GivenUp });
+        if let Some(failed) = self.is_over.take() {
+            return Some(failed);
         }
         let what = self.node.failure()?.to_string();
         let cause = match () {
@@ -284,6 +289,8 @@ impl Driver {
             }
             Event::Message { group: ANNOUNCED, bytes, .. }
                 if self.shared.locked.hear(&bytes, now) => {}
+            Event::Message { group: ANNOUNCED, from, bytes }
+                if self.shared.witness.hear(NodeId(from.0), &bytes) => {}
             Event::Message { group: ANNOUNCED, from, bytes } => {
                 if let Some(addresses) = decode_addresses(&bytes)
                     && self.shared.learn(&addresses)
@@ -305,7 +312,7 @@ impl Driver {
                 }
             }
             Event::Linked(node) => {
-                self.told = None;
+                (self.told, self.mark.position) = (None, None);
                 self.step(now);
                 self.end_quiet_with(&[node], now);
             }
@@ -374,7 +381,10 @@ impl Driver {
                 // A read at another node may be about to wait for the news of a commit.
                 self.outgoing.hurry();
             }
-            Event::GivenUp(what) => self.is_over = Some(what),
+            Event::GivenUp(what) => self.is_over = Some(Failed { what, cause: Cause::GivenUp }),
+            Event::Forgotten(what) => {
+                self.is_over.get_or_insert(Failed { what, cause: Cause::Damage });
+            }
             Event::Join { hello, answer } => self.join(*hello, answer, now),
         }
     }
@@ -478,6 +488,7 @@ impl Driver {
         let leaving = self.leaving(&config);
         if config.contains(self.replica().id()) {
             let is_kept = |node| nodes.contains(&node) || leaving.contains(&node) || node > highest;
+            self.shared.witness.forget(is_kept);
             let left = self.shared.forget_others(is_kept);
             if !left.is_empty() {
                 // A shard that was lost with them is never announced again.

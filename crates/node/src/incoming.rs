@@ -22,6 +22,7 @@ use crate::receipts::{Receipts, UNUSED_TIME};
 use crate::shared::Shared;
 use crate::twins::{answer_namesake, still_heard};
 use crate::wire::{Frame, Hello, Parts, VERSION, has_frame};
+use crate::witness::OLDER_COPY;
 
 /// Maximum number of connections. A cluster has half as many nodes, with one each; some old ones
 /// may remain.
@@ -142,7 +143,8 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
     }
     let welcome = || {
         let (node, addresses) = (shared.node, shared.addresses());
-        Frame::Welcome { node, addresses, version: VERSION, sends_receipts: true }
+        let seen = shared.witness.of(from);
+        Frame::Welcome { node, addresses, version: VERSION, sends_receipts: true, seen }
     };
     if hello.is_search() {
         return answer(link, &welcome());
@@ -169,12 +171,18 @@ fn listen(link: &mut Link, shared: &Arc<Shared>, refused: &Refused) -> std::io::
         refused.log(from, &what);
         return answer(link, &Frame::Refused(what));
     }
+    if shared.is_older_than(hello.seen, from) {
+        return answer(link, &Frame::Later { what: OLDER_COPY.into(), ask: None });
+    }
     answer(link, &welcome())?;
     shared.mailbox.put(Event::Near {
         node: from,
         version: hello.version,
         seeks: hello.to.is_none(),
     });
+    if !shared.witness.may_listen(shared.now()) {
+        return Ok(());
+    }
     link.wait_at_most(UNUSED_TIME)?;
     caller.hear(shared.now());
     // `Receipts` asks for the time after each read.

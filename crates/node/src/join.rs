@@ -321,6 +321,7 @@ fn ask_to_join(
             place: Place { address, since_ms: clock.wall_ms() },
             program: env!("CARGO_PKG_VERSION").to_string(),
             was,
+            seen: None,
         }))
     };
     match introduce(address, certs, hello) {

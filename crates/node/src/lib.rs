@@ -36,6 +36,7 @@ mod link;
 mod locks;
 mod long_steps;
 mod mailbox;
+mod marks;
 mod no_link;
 mod orders;
 mod outbox;
@@ -55,6 +56,7 @@ mod twins;
 mod unsent;
 mod usage;
 mod wire;
+mod witness;
 
 #[cfg(test)]
 mod tests;

@@ -42,6 +42,8 @@ pub(crate) enum Event {
     Recover { step: Step, answer: Answer<Result<Survey, String>> },
     /// The cluster was recovered without this node.
     GivenUp(String),
+    /// Another node has seen more of the log than there is.
+    Forgotten(String),
     /// A thread has met a damaged file.
     Damaged(String),
     /// Why a file counts as damaged until a check succeeds, or that none does any more.

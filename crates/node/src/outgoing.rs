@@ -30,6 +30,7 @@ use crate::receipts::{self, LATE_TIME, RECEIPT_TIME};
 use crate::shared::Shared;
 use crate::twins::yield_to_twin;
 use crate::wire::{Frame, PREFACE};
+use crate::witness::OLDER_COPY;
 
 /// Pauses between attempts to connect: the first, and the longest.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
@@ -239,7 +240,9 @@ impl Peer {
     fn connect(&self, shared: &Shared) {
         let mut pause = PAUSE_FIRST;
         loop {
-            match self.connect_once(shared) {
+            let connected = self.connect_once(shared);
+            shared.witness.has_asked(self.node);
+            match connected {
                 Ok(socket) => {
                     pause = PAUSE_FIRST;
                     self.await_end(socket, shared);
@@ -306,12 +309,15 @@ impl Peer {
         let introduced = introduce(&place.address, certs, |_| Some(hello.clone()))?;
         let Some((link, answer)) = introduced else { return Err("it is this node".into()) };
         let version = match answer {
-            Frame::Welcome { addresses, version, sends_receipts, .. } => {
+            Frame::Welcome { addresses, version, sends_receipts, seen, .. } => {
                 if sends_receipts {
                     link.wait_at_most(RECEIPT_TIME).map_err(|error| error.to_string())?;
                 }
                 shared.learn(&addresses);
                 shared.save();
+                if shared.is_older_than(seen, self.node) {
+                    return Err(OLDER_COPY.into());
+                }
                 version
             }
             Frame::GivenUp { what, .. } => {

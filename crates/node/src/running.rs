@@ -12,8 +12,8 @@ use base::{KeyRange, Timestamp};
 use bytes::Bytes;
 use cluster::{FIRST_GROUP, NodeOptions, Request, Response};
 use env::{Clock, Disk};
-use placement::{NodeId, Place, Placement, ShardView};
-use raft::{ReadMode, ReplicaId};
+use placement::{NodeId, Place, ShardView};
+use raft::{ReadMode, ReplicaId, Ticks};
 use storage::directory::{Directory, erase_node};
 use storage::memtable::Direction;
 use storage::{Engine, EngineStats, Visit};
@@ -32,6 +32,7 @@ use crate::outbox::WAIT_TICKS;
 use crate::shared::Shared;
 use crate::status::Status;
 use crate::twins::Search;
+use crate::witness::Witness;
 
 /// Time that another node has to take the leadership over.
 const HAND_OVER_TIME: Duration = Duration::from_secs(1);
@@ -154,7 +155,7 @@ impl Node {
     /// Starts the node of a directory.
     ///
     /// # Errors
-    /// `Forgotten` if its data is gone; `BadIdentity`; `Left` for a copy of a running node;
+    /// `Forgotten` if its data is gone or old; `BadIdentity`; `Left` for a copy of a running node;
     /// those of the disk and of the system.
     pub fn start(options: Options) -> Result<Node> {
         let Options { disk, clock, directory, .. } = &options;
@@ -208,20 +209,13 @@ impl Node {
         }
         let place = identity.addresses.of(identity.node).cloned();
         let place = place.unwrap_or(Place { address: String::new(), since_ms: 0 });
-        let placement = Placement::new(identity.node, &options.zone, options.voters, 1);
-        let shared = Shared::new(
-            identity,
-            place,
-            disk.clone(),
-            clock.clone(),
-            options.certs.clone(),
-            directory.clone(),
-            placement,
-        );
         let compare_ticks = options.compare_every.as_millis() as u64;
         let node_options =
             NodeOptions { compare_ticks, postpone_ticks: WAIT_TICKS, ..replica_options.into() };
-        let replicas = cluster::Node::open(disk.clone(), directory, node_options, shared.now())?;
+        let now = || Ticks(clock.passed_ms());
+        let replicas = cluster::Node::open(disk.clone(), directory, node_options, now())?;
+        let witness = Witness::open(&identity, replicas.engine(), now())?;
+        let shared = Shared::new(identity, place, witness, &options);
         // The server asks before the first step.
         let has_data =
             replicas.replica(cluster::FIRST_GROUP).is_some_and(cluster::Replica::has_data);

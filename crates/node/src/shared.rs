@@ -25,12 +25,15 @@ use crate::hosts::Hosts;
 use crate::identity::{Identity, Recovery};
 use crate::locks::LockedShards;
 use crate::mailbox::{Event, Mailbox};
+use crate::marks::Mark;
 use crate::outgoing::Peers;
 use crate::round_trips::RoundTrips;
+use crate::running::Options;
 use crate::status::Status;
 use crate::time::Questions;
 use crate::twins::Refusals;
 use crate::wire::{Frame, Hello};
+use crate::witness::Witness;
 
 pub(crate) struct Shared {
     pub(crate) node: NodeId,
@@ -53,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) callers: Callers,
     pub(crate) hosts: Arc<Hosts>,
     pub(crate) refusals: Mutex<Refusals>,
+    pub(crate) witness: Witness,
     pub(crate) round_trips: Mutex<RoundTrips>,
     /// Tells other nodes the time of the cluster, while this one leads the first shard.
     teller: Mutex<Option<Arc<Teller>>>,
@@ -81,12 +85,11 @@ impl Shared {
     pub(crate) fn new(
         identity: Identity,
         place: Place,
-        disk: Arc<dyn Disk>,
-        clock: Arc<dyn Clock>,
-        certs: Option<Arc<NodeCerts>>,
-        directory: PathBuf,
-        placement: Placement,
+        witness: Witness,
+        options: &Options,
     ) -> Arc<Shared> {
+        let Options { disk, clock, certs, directory, zone, voters, .. } = options.clone();
+        let placement = Placement::new(identity.node, &zone, voters, 1);
         let questions = clock.wall_ms() << 20;
         Arc::new(Shared {
             node: identity.node,
@@ -125,6 +128,7 @@ impl Shared {
             callers: Callers::default(),
             hosts: Arc::default(),
             refusals: Mutex::default(),
+            witness,
             round_trips: Mutex::default(),
             teller: Mutex::default(),
             first_leader: AtomicU64::new(0),
@@ -246,9 +250,13 @@ impl Shared {
     /// Stops this node because another one says so, unless the cluster was recovered without that
     /// one: what it knows does not count any more.
     pub(crate) fn give_up(&self, what: String, by: NodeId) {
-        if self.recovery().is_none_or(|recovery| !recovery.lost.contains(&by)) {
+        if !self.has_given_up(by) {
             self.mailbox.put(Event::GivenUp(what));
         }
+    }
+
+    fn has_given_up(&self, node: NodeId) -> bool {
+        self.recovery().is_some_and(|recovery| recovery.lost.contains(&node))
     }
 
     /// Remembers a recovery, durably.
@@ -338,6 +346,15 @@ impl Shared {
 
     /// Introduces this node to another one.
     pub(crate) fn hello(&self, to: Option<NodeId>) -> Frame {
-        Frame::Hello(Hello::of(self.database, self.node, to, self.own_place()))
+        let seen = to.and_then(|node| self.witness.of(node));
+        Frame::Hello(Hello { seen, ..Hello::of(self.database, self.node, to, self.own_place()) })
+    }
+
+    /// Takes what another node has seen of this one's log. Returns true, and stops this node, if
+    /// that is more than there is. A recovery may have begun from an older copy, so the nodes that
+    /// it has given up do not count.
+    pub(crate) fn is_older_than(&self, seen: Option<Mark>, witness: NodeId) -> bool {
+        let verdict = self.witness.judge(witness, seen.filter(|_| !self.has_given_up(witness)));
+        verdict.map_err(|error| self.mailbox.put(Event::Forgotten(error.to_string()))).is_err()
     }
 }

@@ -17,6 +17,7 @@ use crate::mailbox::Event;
 use crate::*;
 
 mod damage;
+mod older_copies;
 
 const MEMORY_BYTES: usize = 16 << 20;
 
@@ -145,6 +146,13 @@ impl Bed {
     }
 
     fn start_with(&self, on_leadership: impl Fn(Leadership) + Send + Sync + 'static) -> Arc<Node> {
+        self.try_start(on_leadership).unwrap()
+    }
+
+    fn try_start(
+        &self,
+        on_leadership: impl Fn(Leadership) + Send + Sync + 'static,
+    ) -> Result<Arc<Node>> {
         let options = Options {
             disk: self.disk.clone(),
             clock: self.clock.clone(),
@@ -162,10 +170,10 @@ impl Bed {
             on_leadership: Arc::new(on_leadership),
             on_shards: Arc::new(|_| {}),
         };
-        let node = Arc::new(Node::start(options).unwrap());
+        let node = Arc::new(Node::start(options)?);
         let (listener, serving) = (self.listener.try_clone().unwrap(), Arc::downgrade(&node));
         std::thread::spawn(move || accept(&listener, &serving));
-        node
+        Ok(node)
     }
 
     fn identity(&self) -> Identity {

@@ -10,8 +10,10 @@
 //!   frame     | length: u32 | crc32c: u32 | kind: u8 | body     the length: that of kind and body
 //!   Hello     version, database, from, to, address, since, program        numbers: varints
 //!             `from` 0: it wants to join; `to` 0: any node; texts: length, bytes;
-//!             then the number that it had, if it joins again
-//!   Welcome   node, addresses, version; then 1 if it sends a byte now and then, as a receipt
+//!             then the number that it had if it joins again, else 0; then a mark, or nothing
+//!   Welcome   node, addresses, version; then 1 if it sends a byte now and then, as a receipt;
+//!             then a mark, or nothing
+//!   mark      process, position: how far the sender has seen the log of the receiver
 //!   Joined    node, database, voters, addresses; after a recovery: plan, nodes given up
 //!   Later     text, address to ask instead, or nothing
 //!   Refused   text; then 1 if the node was removed or given up
@@ -34,6 +36,7 @@ use bytes::Bytes;
 use placement::{Addresses, NodeId, Place};
 
 use crate::identity::Recovery;
+use crate::marks::Mark;
 
 /// The first bytes of a connection between nodes. A client's connection begins as HTTP/2 does.
 pub const PREFACE: &[u8; 12] = b"HOLM NODE 1\n";
@@ -73,6 +76,8 @@ pub(crate) struct Hello {
     pub(crate) program: String,
     /// The number under which it has got its files, if it joins again. Older programs omit it.
     pub(crate) was: Option<NodeId>,
+    /// How far it has seen the log of the node that it expects.
+    pub(crate) seen: Option<Mark>,
 }
 
 impl Hello {
@@ -80,7 +85,7 @@ impl Hello {
     pub(crate) fn of(database: [u8; 16], from: NodeId, to: Option<NodeId>, place: Place) -> Hello {
         let program = env!("CARGO_PKG_VERSION").to_string();
         let (database, from) = (Some(database), Some(from));
-        Hello { version: VERSION, database, from, to, place, program, was: None }
+        Hello { version: VERSION, database, from, to, place, program, was: None, seen: None }
     }
 
     /// Returns true if the node has not started, and only [searches](crate::twins::Search). An
@@ -101,6 +106,8 @@ pub(crate) enum Frame {
         version: u64,
         /// See [`crate::receipts`].
         sends_receipts: bool,
+        /// How far it has seen the log of the node that connects.
+        seen: Option<Mark>,
     },
     Joined {
         node: NodeId,
@@ -150,14 +157,16 @@ impl Frame {
                 put_bytes(out, hello.place.address.as_bytes());
                 put_varint(out, hello.place.since_ms);
                 put_bytes(out, hello.program.as_bytes());
-                hello.was.iter().for_each(|node| put_varint(out, node.0));
+                put_varint(out, hello.was.map_or(0, |node| node.0));
+                hello.seen.iter().for_each(|mark| mark.encode(out));
             }
-            Frame::Welcome { node, addresses, version, sends_receipts } => {
+            Frame::Welcome { node, addresses, version, sends_receipts, seen } => {
                 out.push(2);
                 put_varint(out, node.0);
                 addresses.encode(out);
                 put_varint(out, *version);
                 out.push((*sends_receipts).into());
+                seen.iter().for_each(|mark| mark.encode(out));
             }
             Frame::Joined { node, database, voters, addresses, recovery } => {
                 out.push(3);
@@ -220,13 +229,15 @@ impl Frame {
                 place: Place { address: text(reader.bytes()?), since_ms: reader.varint()? },
                 program: text(reader.bytes()?),
                 was: reader.varint().ok().and_then(node),
+                seen: Mark::decode(&mut reader),
             }),
             2 => {
                 let node = NodeId(reader.varint()?);
                 let addresses = Addresses::decode(&mut reader)?;
                 let version = reader.varint().unwrap_or(0);
                 let sends_receipts = reader.u8().is_ok_and(|flag| flag == 1);
-                Frame::Welcome { node, addresses, version, sends_receipts }
+                let seen = Mark::decode(&mut reader);
+                Frame::Welcome { node, addresses, version, sends_receipts, seen }
             }
             3 => {
                 let node = NodeId(reader.varint()?);
@@ -341,22 +352,21 @@ mod tests {
         let place = Place { address: "db1:4656".into(), since_ms: 1 << 40 };
         let mut addresses = Addresses::default();
         addresses.learn(NodeId(1), place.clone());
-        let program = "0.1.0".to_string();
-        let (from, to) = (Some(NodeId(3)), None);
-        let hello =
-            Hello { version: 1, database: Some([7; 16]), from, to, place, program, was: None };
+        let hello = Hello::of([7; 16], NodeId(3), None, place);
+        let seen = Some(Mark { process: u64::MAX, position: 1 << 40 });
         let (node, database) = (NodeId(4), [1; 16]);
         let recovery =
             Some(Recovery { plan: 1 << 60, lost: vec![NodeId(2), NodeId(3)], for_good: vec![] });
         vec![
             Frame::Hello(hello.clone()),
             Frame::Hello(Hello { from: None, was: Some(node), ..hello.clone() }),
-            Frame::Hello(Hello { database: None, from: None, to: Some(node), ..hello }),
+            Frame::Hello(Hello { database: None, from: None, to: Some(node), seen, ..hello }),
             Frame::Welcome {
                 node,
                 addresses: addresses.clone(),
                 version: 300,
                 sends_receipts: true,
+                seen,
             },
             Frame::Joined {
                 node,

@@ -14,6 +14,7 @@
 //!    RESERVE                  space that is released on a full disk: crate::reserve
 //!    RETENTION                how long the past is kept, if that is long: crate::retention
 //!    NODE                     marks the directory of a cluster node; written by crates above
+//!    SEEN                     of such a node: how long the logs of the others have been
 //!    *.tmp                    an unfinished file; removed at the next open
 //! ```
 //!
@@ -49,6 +50,7 @@
 mod files;
 mod format;
 mod names;
+mod seen;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -66,11 +68,10 @@ pub use self::format::FORMAT_VERSION;
 pub use self::format::fuzz_format;
 use self::format::{BadFormat, format_text, parse_format};
 pub(crate) use self::format::{with_checksum, without_checksum};
-use self::names::LOCK_NAME;
 pub(crate) use self::names::{FORMAT_NAME, TABLES_FOLDER, WAL_FOLDER};
 pub use self::names::{FileId, FileKind, FileName, NODE_NAME, table_name, values_name};
+use self::names::{LOCK_NAME, is_side_file};
 use crate::manifest::{Manifest, ManifestState, TableMeta};
-use crate::retention::RETENTION_NAME;
 use crate::table::Table;
 use crate::{Error, Result};
 
@@ -478,7 +479,7 @@ fn check_is_free(disk: &dyn Disk, path: &Path) -> Result<()> {
                 return Err(not_a_database(path, format!("a file {name} is in it")));
             }
             Some(_) => {}
-            None if name == RETENTION_NAME => {}
+            None if is_side_file(&name) => {}
             None if base::folder::comes_by_itself(&name) => {}
             None => return Err(not_a_database(path, format!("a file {name} is in it"))),
         }
@@ -523,7 +524,7 @@ pub fn erase_node(disk: &Arc<dyn Disk>, path: &Path) -> Result<()> {
     }
     for name in list(&*disk, path)? {
         match FileName::parse(&name) {
-            None if name == RETENTION_NAME => remove(path.join(name))?,
+            None if is_side_file(&name) => remove(path.join(name))?,
             None | Some(FileName::Lock | FileName::Node) => {}
             Some(FileName::WalFolder | FileName::TablesFolder) => {
                 let folder = path.join(name);

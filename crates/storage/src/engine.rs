@@ -411,6 +411,12 @@ impl Engine {
         self.wal.durable()
     }
 
+    /// Returns a position below which no later opening finds the end of the log. There is none
+    /// after an opening on a full disk, until what it has found is synced.
+    pub fn log_synced(&self) -> Option<Lsn> {
+        self.wal.synced()
+    }
+
     /// Returns the position of the log's next record.
     pub fn log_next(&self) -> Lsn {
         self.wal.next()

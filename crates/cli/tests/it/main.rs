@@ -30,6 +30,7 @@ mod monitoring;
 mod moves;
 mod open_files;
 mod pages;
+mod put_back;
 mod raw_calls;
 mod readme;
 mod recover;

@@ -10,6 +10,7 @@ pub(crate) const FORMAT_NAME: &str = "FORMAT";
 /// The name of the file that marks the directory of a cluster node.
 pub const NODE_NAME: &str = "NODE";
 
+pub(super) const SEEN_NAME: &str = "SEEN";
 pub(super) const LOCK_NAME: &str = "LOCK";
 pub(crate) const WAL_FOLDER: &str = "wal";
 pub(crate) const TABLES_FOLDER: &str = "tables";
@@ -45,7 +46,7 @@ pub enum FileName {
 }
 
 impl FileName {
-    /// Parses a file name; `None` for RETENTION, and if no database file has such a name.
+    /// Parses a file name; `None` for RETENTION and SEEN, and if no database file has such a name.
     pub fn parse(name: &str) -> Option<FileName> {
         match name {
             FORMAT_NAME => Some(FileName::Format),
@@ -57,7 +58,7 @@ impl FileName {
             RESERVE_NAME => Some(FileName::Reserve),
             NODE_NAME => Some(FileName::Node),
             _ => match name.strip_suffix(TEMPORARY_SUFFIX) {
-                Some(RETENTION_NAME) => Some(FileName::Temporary),
+                Some(target) if is_side_file(target) => Some(FileName::Temporary),
                 Some(target) => FileName::parse(target).map(|_| FileName::Temporary),
                 None => [FileKind::Table, FileKind::Values].into_iter().find_map(|kind| {
                     let number = name.strip_suffix(kind.suffix())?.parse().ok()?;
@@ -70,6 +71,11 @@ impl FileName {
             },
         }
     }
+}
+
+/// Returns true for the files of a database that [`FileName`] has no variant for.
+pub(super) fn is_side_file(name: &str) -> bool {
+    [RETENTION_NAME, SEEN_NAME].contains(&name)
 }
 
 /// The kinds of files in the folder of tables, which share one numbering.

@@ -759,7 +759,9 @@ fn open_untidy(disk: &SimDisk) -> (Wal, u64) {
 fn a_log_that_opening_could_not_tidy_up_is_read_and_goes_on_later() {
     let disk = new_disk();
     let (wal, acked) = open_untidy(&disk);
+    assert_eq!(wal.synced(), None, "its end may only be in the system's cache");
     wal.write_unwritten(&|| ());
+    assert_eq!(wal.synced(), Some(wal.next()));
     let (acked, _) = work(&wal, acked + 1, 4);
     let (_, payloads) = open(&disk.crash(CrashMode::LoseUnsynced), Lsn(0)).unwrap();
     expect_prefix(&payloads, acked, acked, "there was space again");

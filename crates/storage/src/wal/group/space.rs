@@ -108,6 +108,11 @@ impl Wal {
         }
     }
 
+    /// As [`Wal::durable`]; `None` while that counts bytes which the opening had no space to sync.
+    pub(crate) fn synced(&self) -> Option<crate::wal::Lsn> {
+        lock(&self.queue).is_tidy().then(|| self.durable())
+    }
+
     /// Makes the log that the opening found durable, if it had no space for that. Until then
     /// [`Wal::durable`] counts it, though it may only be in the system's cache.
     pub(crate) fn sync_recovered(&self) -> Result<()> {

@@ -1,0 +1,75 @@
+//! Nodes that are put back to an older copy of their directory.
+
+use crate::bed::Bed;
+use crate::cluster::{can_lose, five, node, three, until, wait_for};
+use crate::moves::put_on;
+use crate::served::Served;
+use crate::sharded::split;
+
+fn stop(node: &mut Served) {
+    node.signal("-TERM");
+    assert_eq!(node.wait(), 0);
+}
+
+/// Starts a node of the directories n1, n2 and so on again, at its address.
+fn start(bed: &Bed, nodes: &mut [Served], number: usize) {
+    let address = nodes[number - 1].address.clone();
+    nodes[number - 1] = node(bed, &format!("n{number}"), &["--listen", &address]);
+}
+
+/// Waits until a node has left the cluster, and all members are there.
+fn until_replaced(bed: &Bed, of: &Served, number: u64) {
+    until(bed, of, |status| {
+        let mut members = status["members"].as_array().into_iter().flatten();
+        can_lose(1)(status) && members.all(|it| it["node"] != number && it["is_there"] == true)
+    });
+}
+
+/// It went unnoticed if the others had been started again, too.
+#[test]
+fn the_node_gets_its_data_anew_whoever_leads() {
+    let bed = Bed::new();
+    let mut nodes = three(&bed);
+    stop(&mut nodes[2]);
+    assert!(bed.sh("cp -a n3 old").status.success());
+    start(&bed, &mut nodes, 3);
+    bed.ok(&["--db", &nodes[0].url(), "put", "a", &"1".repeat(1000)]);
+    until(&bed, &nodes[0], |it| can_lose(1)(it) && it["members"][2]["behind"] == 0);
+    nodes.iter_mut().rev().for_each(stop);
+    assert!(bed.sh("rm -r n3; mv old n3").status.success());
+    (1..=3).for_each(|number| start(&bed, &mut nodes, number));
+    until_replaced(&bed, &nodes[0], 3);
+    let what = nodes[2].log_to("node_damaged")["what"].to_string();
+    assert!(what.contains("is older than node"), "{what}");
+    assert_eq!(bed.ok(&["--db", &nodes[2].url(), "get", "a"]).len(), 1001);
+}
+
+/// The two were a majority of the shard as they knew it, and their rows replaced the right ones.
+#[test]
+fn with_a_node_that_was_away_it_brings_no_shard_back() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    let url = nodes[0].url();
+    nodes.push(node(&bed, "n6", &["--join", &nodes[0].address]));
+    until(&bed, &nodes[0], |status| status["members"][5]["is_there"] == true);
+    bed.ok(&["--db", &url, "put", "z", "old"]);
+    let shard = split(&bed, &nodes[0], "m");
+    put_on(&bed, &nodes[0], shard, [4, 5, 6]);
+    stop(&mut nodes[3]);
+    stop(&mut nodes[4]);
+    assert!(bed.sh("cp -a n4 old").status.success());
+    start(&bed, &mut nodes, 4);
+    put_on(&bed, &nodes[0], shard, [1, 2, 3]);
+    bed.ok(&["--db", &url, "put", "z", "new"]);
+    [3, 5, 2, 1, 0].into_iter().for_each(|at| stop(&mut nodes[at]));
+    assert!(bed.sh("rm -r n4; mv old n4").status.success());
+    [4, 5, 6, 1, 2, 3].into_iter().for_each(|number| start(&bed, &mut nodes, number));
+    until_replaced(&bed, &nodes[0], 4);
+    for node in &nodes {
+        let read = wait_for(|| match bed.holm(&["--db", &node.url(), "get", "z"], b"") {
+            said if said.code == 0 => Ok(said.out),
+            said => Err(said.err.into()),
+        });
+        assert_eq!(read, b"new\n");
+    }
+}
