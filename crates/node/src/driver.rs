@@ -112,6 +112,8 @@ pub(crate) struct Driver {
     /// Why this node has to stop, by the word of another.
     is_over: Option<Failed>,
     mark: marks::Told,
+    /// See [`Driver::holds_back`].
+    is_vouched_for: bool,
     /// The newest commit in its copies, a moment ago.
     newest: Timestamp,
 }
@@ -141,6 +143,7 @@ impl Driver {
             given_up: shared.recovery().map(|recovery| recovery.lost).unwrap_or_default(),
             is_over: None,
             mark: marks::Told::default(),
+            is_vouched_for: false,
             newest: Timestamp::ZERO,
             shared,
             options,
@@ -300,7 +303,9 @@ impl Driver {
                 self.placer.hear(&mut self.shared.placement(), NodeId(from.0), &bytes, now);
             }
             Event::Message { group, from, bytes } => {
-                self.inputs.push(Input::Message { group, from, bytes });
+                if !self.holds_back(group) {
+                    self.inputs.push(Input::Message { group, from, bytes });
+                }
             }
             Event::Near { node, version, seeks } => {
                 self.versions.insert(node, version);

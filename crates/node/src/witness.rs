@@ -15,6 +15,7 @@
 //! * A node judges only itself, by its log as it is after the mark has come. So delays blame none.
 //! * It reads no message before it has tried each known node and seed once, or
 //!   [`ASKING_TICKS`] are over.
+//! * Its other shards get no message before it has reached those who decide in the first one.
 //! * The verdict is stored: at the next start, the node that knew may be away.
 //!
 //! # Not here

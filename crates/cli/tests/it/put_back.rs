@@ -1,8 +1,10 @@
 //! Nodes that are put back to an older copy of their directory.
 
+use std::time::Duration;
+
 use crate::bed::Bed;
 use crate::cluster::{can_lose, five, node, three, until, wait_for};
-use crate::moves::put_on;
+use crate::moves::{put_on, shards};
 use crate::served::Served;
 use crate::sharded::split;
 
@@ -63,7 +65,11 @@ fn with_a_node_that_was_away_it_brings_no_shard_back() {
     bed.ok(&["--db", &url, "put", "z", "new"]);
     [3, 5, 2, 1, 0].into_iter().for_each(|at| stop(&mut nodes[at]));
     assert!(bed.sh("rm -r n4; mv old n4").status.success());
-    [4, 5, 6, 1, 2, 3].into_iter().for_each(|number| start(&bed, &mut nodes, number));
+    [4, 5].into_iter().for_each(|number| start(&bed, &mut nodes, number));
+    // Time for several elections.
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(shards(&bed, &nodes[3]), [(shard, 0, Vec::new())], "no node leads it");
+    [6, 1, 2, 3].into_iter().for_each(|number| start(&bed, &mut nodes, number));
     until_replaced(&bed, &nodes[0], 4);
     for node in &nodes {
         let read = wait_for(|| match bed.holm(&["--db", &node.url(), "get", "z"], b"") {

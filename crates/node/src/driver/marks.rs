@@ -1,7 +1,8 @@
-//! Tells the other nodes how far the log is durable: see [`crate::witness`].
+//! The part of the replicas' thread in [`crate::witness`]: it tells the marks, and holds shards back.
 
-use placement::ANNOUNCED;
-use raft::Ticks;
+use cluster::FIRST_GROUP;
+use placement::{ANNOUNCED, NodeId};
+use raft::{ReplicaId, Ticks};
 
 use super::Driver;
 use crate::witness::TELL_TICKS;
@@ -15,6 +16,21 @@ pub(super) struct Told {
 }
 
 impl Driver {
+    /// Returns true if a group gets no messages yet, because this node has reached neither the
+    /// leader of the first shard nor most of its voters. No shard could serve without those, and
+    /// they are the ones to know if the directory is an older copy.
+    pub(super) fn holds_back(&mut self, group: u64) -> bool {
+        if self.is_vouched_for || group == FIRST_GROUP || self.node.replica(group).is_none() {
+            return false;
+        }
+        let is_reached =
+            |id: ReplicaId| id == self.node.id() || self.shared.peers.is_linked(NodeId(id.0));
+        let voters = self.replica().raft().current_config().1;
+        let has_most = voters.reached_by_quorum(|id| is_reached(id).into()) > 0;
+        self.is_vouched_for = has_most || self.replica().leader().is_some();
+        !self.is_vouched_for
+    }
+
     pub(super) fn tell_mark_if_due(&mut self, now: Ticks) {
         if now >= self.mark.next_at {
             self.tell_mark(now);
