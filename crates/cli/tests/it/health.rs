@@ -71,33 +71,13 @@ fn a_follower_checks_its_own_files_and_has_its_own_status() {
     assert!(!text.contains("holm repair"), "{text}");
 }
 
-/// It never caught up, and counted as a copy.
 #[test]
-fn a_node_from_an_old_copy_of_its_directory_gets_its_data_anew() {
+fn a_second_start_in_the_directory_of_a_node_names_that_one() {
     let bed = Bed::new();
-    let mut nodes = three(&bed);
-    let (url, address) = (nodes[0].url(), nodes[2].address.clone());
+    let _nodes = three(&bed);
     let twice = bed
         .holm(&["--db", "n3", "start", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"], b"");
     assert!(twice.code == 3 && twice.err.contains("node 3, pid "), "{twice:?}");
-    // Only a leader that has had the acknowledgements can tell, and leaders may change.
-    let numbers = wait_for(|| {
-        for command in ["rm -rf old; cp -a n3 old", "rm -rf n3; mv old n3"] {
-            bed.ok(&["--db", &url, "put", "a", "1"]);
-            lead(&bed, &nodes[0], "1");
-            until(&bed, &nodes[0], |it| can_lose(1)(it) && it["members"][2]["behind"] == 0);
-            nodes[2].signal("-TERM");
-            nodes[2].wait();
-            assert!(bed.sh(command).status.success());
-            nodes[2] = node(&bed, "n3", &["--listen", &address]);
-        }
-        let status =
-            until(&bed, &nodes[0], |it| can_lose(1)(it) && it["members"][2]["behind"] == 0);
-        let numbers = status["members"].as_array().unwrap().iter().map(|it| it["node"].as_u64());
-        let numbers: Vec<_> = numbers.flatten().collect();
-        if numbers.contains(&3) { Err(status) } else { Ok(numbers) }
-    });
-    assert_eq!(numbers[..2], [1, 2]);
 }
 
 /// It took all others for lost, and advised a recovery.

@@ -314,6 +314,21 @@ fn a_node_whose_commits_the_others_have_forgotten_ends_and_is_not_damaged() {
     assert!(node.is_contradicted() && !node.is_damaged());
 }
 
+/// It never caught up, and counted as a copy.
+#[test]
+fn a_follower_that_lacks_what_it_has_acknowledged_is_damaged() {
+    let mut nodes = without_flushes();
+    let at = (nodes.leader() + 1) % 3;
+    let old = Arc::new(nodes.disks[at].crash(CrashMode::LoseUnsynced));
+    (1..4).for_each(|nonce| commit(&mut nodes, FIRST_GROUP, "a", nonce));
+    nodes.run(100);
+    let options = ReplicaOptions::small(nodes.nodes[at].id(), &[1, 2, 3], at as u64);
+    nodes.nodes[at] = Node::open(old, Path::new("node"), options, Ticks(nodes.now)).unwrap();
+    nodes.run(1000);
+    let node = &nodes.nodes[at];
+    assert!(node.failure().is_some_and(|what| what.contains("an older copy")) && node.is_damaged());
+}
+
 /// It ended, and made its reserve again at the next start. So it met the same entry the same way.
 #[test]
 fn a_follower_survives_an_entry_for_which_its_reserve_is_not_enough() {

@@ -1,4 +1,4 @@
-//! The part of the replicas' thread in [`crate::witness`]: it tells the marks, and holds shards back.
+//! What the replicas' thread does for [`crate::witness`]: it tells marks, and holds shards back.
 
 use cluster::FIRST_GROUP;
 use placement::{ANNOUNCED, NodeId};
