@@ -303,7 +303,7 @@ impl Driver {
                 self.placer.hear(&mut self.shared.placement(), NodeId(from.0), &bytes, now);
             }
             Event::Message { group, from, bytes } => {
-                if !self.holds_back(group) {
+                if !self.holds_back(group, &bytes) {
                     self.inputs.push(Input::Message { group, from, bytes });
                 }
             }
@@ -369,6 +369,8 @@ impl Driver {
                 self.act(actions);
             }
             Event::Recover { step, answer } => {
+                // A plan needs the shards that are whole to catch up.
+                self.is_vouched_for = true;
                 self.step(now);
                 let (is_damaged, out) = (self.troubles.may_lack_rows(), &mut self.out);
                 let taken =

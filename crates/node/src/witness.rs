@@ -15,7 +15,8 @@
 //! * A node judges only itself, by its log as it is after the mark has come. So delays blame none.
 //! * It reads no message before it has tried each known node and seed once, or
 //!   [`ASKING_TICKS`] are over.
-//! * Its other shards get no message before it has reached those who decide in the first one.
+//! * It helps to elect no leader of a later shard before it has heard some leader, has reached most
+//!   voters of the first shard, or is asked for a recovery.
 //! * The verdict is stored: at the next start, the node that knew may be away.
 //!
 //! # Not here
@@ -183,8 +184,8 @@ impl Witness {
 fn older_copy(engine: &Engine, witness: NodeId) -> Error {
     let what = format!(
         "older than node {witness} has seen it: the directory is a copy, or the disk has lost what \
-         it had written (to start a whole cluster from copies, stop all nodes and remove the file \
-         SEEN at each)"
+         it had written (if nothing newer is left, stop all nodes and remove the file SEEN at \
+         each)"
     );
     Error::Forgotten { path: engine.directory().path().to_path_buf(), what }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::bed::Bed;
-use crate::cluster::{can_lose, five, node, three, until, wait_for};
+use crate::cluster::{can_lose, five, node, three, until, until_true, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 use crate::sharded::split;
@@ -78,4 +78,22 @@ fn with_a_node_that_was_away_it_brings_no_shard_back() {
         });
         assert_eq!(read, b"new\n");
     }
+}
+
+/// Its copies did not catch up, and one from before a split hid that keys were lost.
+#[test]
+fn a_shard_that_is_whole_elects_a_leader_for_the_plan_of_a_recovery() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "z", "1"]);
+    let shard = split(&bed, &nodes[0], "m");
+    put_on(&bed, &nodes[0], shard, [3, 4, 5]);
+    nodes.iter_mut().for_each(stop);
+    (3..=5).for_each(|number| start(&bed, &mut nodes, number));
+    let run = |arguments: &[&str]| bed.ok(&[&["--db", &nodes[2].url()], arguments].concat());
+    run(&["cluster", "recover", "plan"]);
+    until_true("a leader", || shards(&bed, &nodes[2]).iter().any(|(_, leader, _)| *leader > 0));
+    run(&["cluster", "recover", "plan", "later"]);
+    run(&["cluster", "recover", "apply", "later"]);
+    assert_eq!(run(&["get", "z"]), "1\n");
 }

@@ -186,6 +186,16 @@ impl Plan {
         self.newest().keys().all(|number| !self.is_led(*number) || self.can_elect(*number))
     }
 
+    /// Returns true if each group that can elect a leader has one, and its copies have the same
+    /// keys. One from before a split would hide that the keys which it has lost are gone.
+    pub fn has_caught_up(&self) -> bool {
+        self.newest().into_iter().all(|(number, (_, newest))| {
+            let mut copies = self.copies(number).filter(|(_, copy)| copy.has_data);
+            !self.can_elect(number)
+                || self.is_led(number) && copies.all(|(_, copy)| copy.keys == newest.keys)
+        })
+    }
+
     fn is_led(&self, number: u64) -> bool {
         self.copies(number).any(|(_, copy)| copy.is_led)
     }

@@ -81,6 +81,18 @@ fn fates(plan: &Plan) -> String {
 }
 
 #[test]
+fn a_plan_waits_for_the_copies_of_a_whole_group() {
+    let has_caught_up = |one: &str, two: &str| {
+        let nodes = [(1, one), (2, two)].map(|(node, at)| format!("{node}: 2 = 1/2/3 at {at}"));
+        plan(&[3], &[&nodes[0], &nodes[1]]).has_caught_up()
+    };
+    assert!(has_caught_up("7.41 led", "7.40"));
+    assert!(!has_caught_up("7.41", "7.41"));
+    assert!(!has_caught_up("7.41 led keys=..m", "7.9 led"));
+    assert!(plan(&[2, 3], &["1: 2 = 1/2/3 at 7.41"]).has_caught_up(), "it never would");
+}
+
+#[test]
 fn only_what_cannot_elect_a_leader_is_forced_and_the_newest_log_wins() {
     let check = |lost: &[u64], nodes: &[&str], expected: &str| {
         assert_eq!(fates(&plan(lost, nodes)), expected, "{nodes:?}");

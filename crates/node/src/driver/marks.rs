@@ -1,7 +1,9 @@
 //! What the replicas' thread does for [`crate::witness`]: it tells marks, and holds shards back.
 
+use bytes::Bytes;
 use cluster::FIRST_GROUP;
 use placement::{ANNOUNCED, NodeId};
+use raft::codec::decode_message;
 use raft::{ReplicaId, Ticks};
 
 use super::Driver;
@@ -16,19 +18,19 @@ pub(super) struct Told {
 }
 
 impl Driver {
-    /// Returns true if a group gets no messages yet, because this node has reached neither the
-    /// leader of the first shard nor most of its voters. No shard could serve without those, and
-    /// they are the ones to know if the directory is an older copy.
-    pub(super) fn holds_back(&mut self, group: u64) -> bool {
-        if self.is_vouched_for || group == FIRST_GROUP || self.node.replica(group).is_none() {
+    /// Returns true if a message for a replica is dropped, because this node has heard no leader
+    /// since its start, and has not reached most voters of the first shard. Those are the ones to
+    /// know if the directory is an older copy, and no new leader could serve without them.
+    pub(super) fn holds_back(&mut self, group: u64, bytes: &Bytes) -> bool {
+        if self.is_vouched_for || group != FIRST_GROUP && self.node.replica(group).is_none() {
             return false;
         }
         let is_reached =
             |id: ReplicaId| id == self.node.id() || self.shared.peers.is_linked(NodeId(id.0));
         let voters = self.replica().raft().current_config().1;
-        let has_most = voters.reached_by_quorum(|id| is_reached(id).into()) > 0;
-        self.is_vouched_for = has_most || self.replica().leader().is_some();
-        !self.is_vouched_for
+        self.is_vouched_for = voters.reached_by_quorum(|id| is_reached(id).into()) > 0
+            || decode_message(bytes).is_ok_and(|message| message.body.is_from_leader());
+        !self.is_vouched_for && group != FIRST_GROUP
     }
 
     pub(super) fn tell_mark_if_due(&mut self, now: Ticks) {

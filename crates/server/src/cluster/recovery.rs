@@ -32,7 +32,7 @@ use crate::route::{Leader, Route};
 /// Time limit for the answer of a node.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 
-/// Time in which nodes notice that a leader is lost: several election timeouts.
+/// Time in which nodes notice that a leader is lost, or elect one: several election timeouts.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// Time in which a node notices that its connection to a dead one has ended. Until then that one
@@ -59,7 +59,9 @@ impl Recovery {
         loop {
             let waited = began.elapsed();
             match self.look().await {
-                Ok(plan) if plan.is_settled() || waited >= SETTLE_TIME => return Ok(plan),
+                Ok(plan) if plan.is_settled() && plan.has_caught_up() || waited >= SETTLE_TIME => {
+                    return Ok(plan);
+                }
                 Err(refusal) if waited >= UNLINK_TIME => return Err(refusal),
                 _ => tokio::time::sleep(PAUSE).await,
             }
