@@ -15,9 +15,9 @@ use node::Hosts;
 use protocol::connect::FailTogether;
 use protocol::local::until_deposed;
 use protocol::small::{Alone, Answered, SmallCalls};
-use protocol::v1;
 use protocol::v1::cluster_client::ClusterClient;
 use protocol::v1::database_client::DatabaseClient;
+use protocol::{OTHER_DATABASE, v1};
 use tls::rustls::ClientConfig;
 use tls::{NODE_NAME, NodeCerts, Pem};
 use tonic::body::Body;
@@ -372,6 +372,7 @@ impl Leader {
     pub(crate) fn explain(&self, status: &Status) -> Status {
         match status.source() {
             Some(error) => self.failed(error),
+            None if status.message() == OTHER_DATABASE => self.has_gone(),
             None => {
                 let details = Bytes::copy_from_slice(status.details());
                 Status::with_details(status.code(), status.message(), details)
@@ -416,6 +417,11 @@ impl Leader {
             failed if is_greeting => super::of_greeting(failed),
             failed => failed,
         })?;
+        if Status::from_header_map(answer.headers())
+            .is_some_and(|it| it.message() == OTHER_DATABASE)
+        {
+            return Err(self.has_gone());
+        }
         answer.headers_mut().insert(LEADER, self.header.clone());
         Ok(answer)
     }
@@ -451,6 +457,12 @@ impl Leader {
         }
     }
 
+    /// Returns the status for a call that the new owner of the address has refused. Passed on, that
+    /// refusal would be about this node, and a client would not wait for the next leader.
+    fn has_gone(&self) -> Status {
+        no_leader(format!("the leader is not at {} any more: {OTHER_DATABASE}", self.address))
+    }
+
     /// Returns the status for a call that the leader did not answer. If the call was not sent, the
     /// status says that a retry is safe.
     fn failed(&self, error: &(dyn std::error::Error + 'static)) -> Status {
@@ -479,6 +491,7 @@ pub(crate) fn connect_error<'e>(
 mod tests {
     use std::net::TcpListener;
 
+    use protocol::error::kind_of;
     use tokio::time::{Instant, sleep};
     use tonic::Code;
 
@@ -509,10 +522,13 @@ mod tests {
             let alone = leader.client().begin(v1::BeginRequest::default()).await.err();
             let small = leader.ask(v1::BeginRequest::default()).await.err();
             let asked = http::Request::post("/holm.v1.Database/Begin").body(Body::empty());
-            let whole =
-                Status::from_header_map(leader.answer(asked.unwrap()).await.unwrap().headers());
+            let whole = leader.answer(asked.unwrap()).await.err();
+            let [alone, small] = [alone, small].map(|it| it.map(|status| leader.explain(&status)));
             let is_refused = |it: Option<Status>| {
-                it.is_some_and(|status| status.message() == protocol::OTHER_DATABASE)
+                it.is_some_and(|status| {
+                    status.message().ends_with(OTHER_DATABASE)
+                        && matches!(kind_of(&status), Some(v1::error::Kind::NotLeader(_)))
+                })
             };
             assert_eq!([alone, small, whole].map(is_refused), [database != own; 3]);
         }
