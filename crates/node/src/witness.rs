@@ -15,8 +15,8 @@
 //! * A node judges only itself, by its log as it is after the mark has come. So delays blame none.
 //! * It reads no message before it has tried each known node and seed once, or
 //!   [`ASKING_TICKS`] are over.
-//! * It helps to elect no leader of a later shard before it has heard some leader, has reached most
-//!   voters of the first shard, or is asked for a recovery.
+//! * It votes only in the first shard until it has heard some leader, has reached most voters of
+//!   that shard, or is asked for a recovery.
 //! * The verdict is stored: at the next start, the node that knew may be away.
 //!
 //! # Not here

@@ -80,7 +80,8 @@ fn with_a_node_that_was_away_it_brings_no_shard_back() {
     }
 }
 
-/// Its copies did not catch up, and one from before a split hid that keys were lost.
+/// Nodes that start without the first shard hold their votes back. A plan needs copies that have
+/// caught up.
 #[test]
 fn a_shard_that_is_whole_elects_a_leader_for_the_plan_of_a_recovery() {
     let bed = Bed::new();

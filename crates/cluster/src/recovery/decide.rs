@@ -187,7 +187,7 @@ impl Plan {
     }
 
     /// Returns true if each group that can elect a leader has one, and its copies have the same
-    /// keys. One from before a split would hide that the keys which it has lost are gone.
+    /// keys. A copy that has missed a split still claims the other part, which may be lost.
     pub fn has_caught_up(&self) -> bool {
         self.newest().into_iter().all(|(number, (_, newest))| {
             let mut copies = self.copies(number).filter(|(_, copy)| copy.has_data);

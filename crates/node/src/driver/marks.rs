@@ -18,9 +18,9 @@ pub(super) struct Told {
 }
 
 impl Driver {
-    /// Returns true if a message for a replica is dropped, because this node has heard no leader
-    /// since its start, and has not reached most voters of the first shard. Those are the ones to
-    /// know if the directory is an older copy, and no new leader could serve without them.
+    /// Returns true if a message has to be dropped. That is so for all shards but the first, until
+    /// this node has heard a leader or reached most voters of the first shard: those would know if
+    /// its directory were an older copy. No new leader could serve without them anyway.
     pub(super) fn holds_back(&mut self, group: u64, bytes: &Bytes) -> bool {
         if self.is_vouched_for || group != FIRST_GROUP && self.node.replica(group).is_none() {
             return false;

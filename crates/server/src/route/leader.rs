@@ -460,7 +460,11 @@ impl Leader {
     /// Returns the status for a call that the new owner of the address has refused. Passed on, that
     /// refusal would be about this node, and a client would not wait for the next leader.
     fn has_gone(&self) -> Status {
-        no_leader(format!("the leader is not at {} any more: {OTHER_DATABASE}", self.address))
+        no_leader(format!(
+            "a server of another database has the leader's address, {}: ask again, and see \
+             `holm cluster`",
+            self.address
+        ))
     }
 
     /// Returns the status for a call that the leader did not answer. If the call was not sent, the
@@ -526,7 +530,7 @@ mod tests {
             let [alone, small] = [alone, small].map(|it| it.map(|status| leader.explain(&status)));
             let is_refused = |it: Option<Status>| {
                 it.is_some_and(|status| {
-                    status.message().ends_with(OTHER_DATABASE)
+                    status.message() == leader.has_gone().message()
                         && matches!(kind_of(&status), Some(v1::error::Kind::NotLeader(_)))
                 })
             };
