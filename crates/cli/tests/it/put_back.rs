@@ -98,3 +98,22 @@ fn a_shard_that_is_whole_elects_a_leader_for_the_plan_of_a_recovery() {
     run(&["cluster", "recover", "apply", "later"]);
     assert_eq!(run(&["get", "z"]), "1\n");
 }
+
+/// As for a node whose link to the first leader is broken.
+#[test]
+fn a_node_that_hears_the_leader_of_a_shard_votes_without_the_first() {
+    let bed = Bed::new();
+    let mut nodes = five(&bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "z", "1"]);
+    let shard = split(&bed, &nodes[0], "m");
+    put_on(&bed, &nodes[0], shard, [3, 4, 5]);
+    nodes[..2].iter_mut().for_each(stop);
+    for number in 3..=5 {
+        stop(&mut nodes[number - 1]);
+        start(&bed, &mut nodes, number);
+        // Time to hear the leader, and for a former one to be forgotten.
+        std::thread::sleep(Duration::from_secs(4));
+        let is_led = |(_, leader, _): &(u64, u64, Vec<u64>)| *leader > 0;
+        until_true("a leader", || shards(&bed, &nodes[number - 1]).iter().any(is_led));
+    }
+}

@@ -67,6 +67,8 @@ fn no_message_is_taken_before_each_other_node_was_asked() {
     assert!(witness.may_listen(later), "it does not wait for ever");
     std::thread::scope(|threads| {
         let listens = threads.spawn(|| witness.may_listen(Ticks(0)));
+        // A thread that did not wait would have its answer by then.
+        SystemClock.pause(Duration::from_millis(100));
         assert!(witness.judge(other, Some(Mark { process: 0, position: u64::MAX })).is_err());
         [other, SEEDS].into_iter().for_each(|asked| witness.has_asked(asked));
         assert!(!listens.join().unwrap());
