@@ -1,9 +1,10 @@
-//! The file SEEN in the directory of a node: how long the logs of the other nodes have been.
+//! The file SEEN in the directory of a node: how long its log and those of the others have been.
 //!
 //! ```text
 //!  holm seen 1
 //!  node 3                          whose file it is
 //!  behind 1                        only if node 1 has seen more of this node's log than there is
+//!  start 77e0c1d2a3b49586 40960    a process of this node, the bytes that it found; oldest first
 //!  log 1 5f3a0011aabbccdd 81920    node, the process that told it, durable bytes of its log
 //!  crc32c 1a2b3c4d
 //! ```
@@ -18,6 +19,9 @@ use base::codec::{Reader, put_varint};
 use placement::NodeId;
 
 const FIRST_LINE: &str = "holm seen 1";
+
+/// Number of starts that a node remembers.
+const STARTS_MAX: usize = 64;
 
 /// How far the log of a node was durable at some moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,11 +41,9 @@ impl Mark {
         Some(Mark { process: reader.varint().ok()?, position: reader.varint().ok()? })
     }
 
-    /// Returns true if the node has lost what this mark covers. Its process found the log at
-    /// `opened`, and has made it durable up to `durable` since.
-    pub(crate) fn is_lost(self, opened: Mark, durable: u64) -> bool {
-        // An old copy grows, too, but not by what another process has written.
-        self.position > if self.process == opened.process { durable } else { opened.position }
+    fn parse(process: &str, position: &str) -> Option<Mark> {
+        let process = u64::from_str_radix(process, 16).ok()?;
+        Some(Mark { process, position: position.parse().ok()? })
     }
 }
 
@@ -50,11 +52,32 @@ impl Mark {
 pub(crate) struct Seen {
     /// The node that has seen more of this one's log than there is.
     pub(crate) behind: Option<NodeId>,
+    /// Where the last processes of this node have found its log, oldest first.
+    starts: Vec<Mark>,
     /// The furthest mark of each other node.
     pub(crate) logs: BTreeMap<NodeId, Mark>,
 }
 
 impl Seen {
+    pub(crate) fn start(&mut self, opened: Mark) {
+        self.starts.push(opened);
+        self.starts.drain(..self.starts.len().saturating_sub(STARTS_MAX));
+    }
+
+    pub(crate) fn last_start(&self) -> Option<Mark> {
+        self.starts.last().copied()
+    }
+
+    /// Returns true if this node has lost what one of its marks covers. Its log is durable up to
+    /// `durable` now.
+    pub(crate) fn is_lost(&self, mark: Mark, durable: u64) -> bool {
+        // An old copy grows, too, so a process has only left what the next one found. One that is
+        // not known here ran before all that are, or on another copy.
+        let known = self.starts.iter().position(|start| start.process == mark.process);
+        let next = self.starts.get(known.map_or(0, |at| at + 1));
+        mark.position > next.map_or(durable, |start| start.position)
+    }
+
     pub(crate) fn add(&mut self, node: NodeId, mark: Mark) {
         if self.logs.get(&node).is_none_or(|known| known.position < mark.position) {
             self.logs.insert(node, mark);
@@ -68,6 +91,9 @@ impl Seen {
         if let Some(witness) = self.behind {
             let _ = writeln!(text, "behind {witness}");
         }
+        for Mark { process, position } in &self.starts {
+            let _ = writeln!(text, "start {process:016x} {position}");
+        }
         for (node, Mark { process, position }) in &self.logs {
             let _ = writeln!(text, "log {node} {process:016x} {position}");
         }
@@ -80,10 +106,9 @@ impl Seen {
         for line in text.strip_prefix(&seen.to_text(own))?.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["behind", witness] => seen.behind = Some(NodeId(witness.parse().ok()?)),
+                ["start", process, position] => seen.start(Mark::parse(process, position)?),
                 ["log", node, process, position] => {
-                    let process = u64::from_str_radix(process, 16).ok()?;
-                    let mark = Mark { process, position: position.parse().ok()? };
-                    seen.add(NodeId(node.parse().ok()?), mark);
+                    seen.add(NodeId(node.parse().ok()?), Mark::parse(process, position)?);
                 }
                 _ => return None,
             }
@@ -102,10 +127,21 @@ mod tests {
 
     #[test]
     fn a_mark_is_lost_if_its_process_has_not_left_so_much() {
-        let is_lost = |process, position| mark(process, position).is_lost(mark(2, 100), 500);
-        assert_eq!([100, 101, 500].map(|at| is_lost(1, at)), [false, true, true]);
-        // The image of a running machine has the process, too.
-        assert_eq!([101, 500, 501].map(|at| is_lost(2, at)), [false, false, true]);
+        let mut seen = Seen::default();
+        [mark(2, 100), mark(3, 200), mark(4, 300)].into_iter().for_each(|it| seen.start(it));
+        let is_lost = |process, position| seen.is_lost(mark(process, position), 500);
+        // The first is forgotten, or ran on the original. The last may run on an image, too.
+        for (process, left) in [(1, 100), (2, 200), (3, 300), (4, 500)] {
+            assert!(!is_lost(process, left) && is_lost(process, left + 1), "{process}");
+        }
+    }
+
+    #[test]
+    fn no_mark_is_lost_because_its_process_is_forgotten() {
+        let mut seen = Seen::default();
+        (0..200).for_each(|process| seen.start(mark(process, 10 * process)));
+        assert_eq!(seen.starts.len(), STARTS_MAX);
+        assert!((0..200).all(|process| !seen.is_lost(mark(process, 10 * process + 10), 2000)));
     }
 
     #[test]
@@ -115,6 +151,7 @@ mod tests {
             seen.add(NodeId(node), mark(process, position));
         }
         assert_eq!(Vec::from_iter(seen.logs.values().copied()), [mark(7, 90), mark(u64::MAX, 6)]);
+        [mark(9, 1), mark(8, 2)].into_iter().for_each(|opened| seen.start(opened));
         for behind in [None, Some(NodeId(20))] {
             seen.behind = behind;
             let text = seen.to_text(NodeId(3));

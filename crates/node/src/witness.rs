@@ -17,11 +17,13 @@
 //!   [`ASKING_TICKS`] are over.
 //! * It votes only in the first shard until it has heard some leader, has reached most voters of
 //!   that shard, or is asked for a recovery.
+//! * It tells no mark before its file has this start. The next process would take that mark for one
+//!   of another copy.
 //! * The verdict is stored: at the next start, the node that knew may be away.
 //!
 //! # Not here
 //! Nodes that only reach each other, and have seen nothing later, cannot know. Nor does a copy that
-//! has outgrown the mark among them, once it is started again.
+//! has outgrown the mark among them, and has been started more often since than it remembers.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -75,7 +77,7 @@ struct State {
 }
 
 impl Witness {
-    /// Reads the file of a node whose engine has just been opened.
+    /// Reads the file of a node whose engine has just been opened, and adds this start to it.
     ///
     /// # Errors
     /// `Forgotten` if an earlier process has found that the directory is an older copy.
@@ -91,32 +93,37 @@ impl Witness {
             tracing::warn!(event = "seen_not_read", error, "the file SEEN is begun anew");
             None
         });
-        let seen = text.and_then(|text| Seen::parse(&text, node)).unwrap_or_default();
-        if let Some(witness) = seen.behind {
+        let saved = text.and_then(|text| Seen::parse(&text, node)).unwrap_or_default();
+        if let Some(witness) = saved.behind {
             return Err(older_copy(engine, witness));
         }
         let others = identity.addresses.iter().map(|(other, _)| other);
         let unasked = others.filter(|other| *other != node).chain([SEEDS]).collect();
         let process = RandomState::new().hash_one(node.0);
-        Ok(Witness {
+        let (opened, mut seen) =
+            (Mark { process, position: engine.log_durable().0 }, saved.clone());
+        seen.start(opened);
+        let witness = Witness {
             node,
             engine: Arc::downgrade(engine),
-            opened: Mark { process, position: engine.log_durable().0 },
+            opened,
             asks_until: now.after(ASKING_TICKS),
-            state: Mutex::new(State { saved: seen.clone(), seen, unasked }),
+            state: Mutex::new(State { seen, saved, unasked }),
             changed: Condvar::new(),
-        })
+        };
+        witness.save(engine);
+        Ok(witness)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the message that tells others how far this node's log is durable.
-    pub(crate) fn message(&self, position: u64) -> Bytes {
+    /// Returns the message that tells others how far this node's log is durable, if it may tell.
+    pub(crate) fn message(&self, position: u64) -> Option<Bytes> {
         let mut bytes = vec![MARK];
         Mark { position, ..self.opened }.encode(&mut bytes);
-        Bytes::from(bytes)
+        (self.state().saved.last_start() == Some(self.opened)).then(|| Bytes::from(bytes))
     }
 
     /// Takes such a message; returns false for any other.
@@ -138,13 +145,14 @@ impl Witness {
     /// # Errors
     /// `Forgotten` if it is shorter.
     pub(crate) fn judge(&self, witness: NodeId, mark: Option<Mark>) -> Result<(), Error> {
-        match mark.zip(self.engine.upgrade()) {
-            Some((mark, engine)) if mark.is_lost(self.opened, engine.log_durable().0) => {
-                self.state().seen.behind.get_or_insert(witness);
-                Err(older_copy(&engine, witness))
-            }
-            _ => Ok(()),
+        let Some((mark, engine)) = mark.zip(self.engine.upgrade()) else { return Ok(()) };
+        let durable = engine.log_durable().0;
+        let seen = &mut self.state().seen;
+        if !seen.is_lost(mark, durable) {
+            return Ok(());
         }
+        seen.behind.get_or_insert(witness);
+        Err(older_copy(&engine, witness))
     }
 
     /// Records that a node has answered, or could not be reached.

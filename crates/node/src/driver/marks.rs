@@ -42,9 +42,11 @@ impl Driver {
     /// Tells the mark if it is a new one.
     pub(super) fn tell_mark(&mut self, now: Ticks) {
         let Some(position) = self.node.engine().log_synced().map(|it| it.0) else { return };
-        if self.mark.position.replace(position) != Some(position) {
-            self.mark.next_at = now.after(TELL_TICKS);
-            self.shared.peers.send_to_all(ANNOUNCED, &self.shared.witness.message(position));
+        if self.mark.position != Some(position)
+            && let Some(message) = self.shared.witness.message(position)
+        {
+            self.mark = Told { position: Some(position), next_at: now.after(TELL_TICKS) };
+            self.shared.peers.send_to_all(ANNOUNCED, &message);
         }
     }
 }

@@ -45,6 +45,30 @@ fn a_node_stops_if_another_has_seen_more_of_its_log_and_remembers_that() {
     assert_matches!(again.try_start(|_| {}).err(), Some(Error::Forgotten { .. }));
 }
 
+/// With a node that was away it has a majority, and writes a log of its own.
+#[test]
+fn it_also_stops_after_it_has_outgrown_that_and_was_started_again() {
+    let [[mut old, _, mut away], [_, witness, _]] = earlier_and_later();
+    let seen = witness.start().shared.witness.of(NodeId(1)).unwrap();
+    loop {
+        away.seeds = vec![old.address.clone()];
+        let (first, _third) = (old.start(), away.start());
+        if first.engine.log_durable().0 >= seen.position {
+            break;
+        }
+        until(&first, |status| status.leader.is_some());
+        drop((first, _third));
+        (old, away) = (copy_of(&old), copy_of(&away));
+    }
+    let (mut old, witness) = (copy_of(&old), copy_of(&witness));
+    let _second = witness.start();
+    old.seeds = vec![witness.address.clone()];
+    let (tell, told) = channel();
+    let _first = old.start_with(move |leadership| _ = tell.send(leadership));
+    assert_matches!(std::iter::from_fn(|| told.recv_timeout(PATIENCE).ok()).last(),
+        Some(Leadership::Failed { what, .. }) if what.contains("older than node 2 has seen it"));
+}
+
 #[test]
 fn copies_of_different_times_are_a_cluster_without_their_files_seen() {
     let [[first, ..], [_, second, third]] = earlier_and_later();
@@ -73,6 +97,19 @@ fn no_message_is_taken_before_each_other_node_was_asked() {
         [other, SEEDS].into_iter().for_each(|asked| witness.has_asked(asked));
         assert!(!listens.join().unwrap());
     });
+}
+
+/// The next process would not know this one, and take its marks for those of another copy.
+#[test]
+fn no_mark_is_told_before_the_start_is_stored() {
+    let bed = Bed::new();
+    let node = bed.found();
+    *bed.disk.unreadable.lock().unwrap() = Some("db/SEEN.tmp".into());
+    let witness = Witness::open(&bed.identity(), &node.engine, Ticks(0)).unwrap();
+    assert_eq!(witness.message(1), None);
+    *bed.disk.unreadable.lock().unwrap() = None;
+    witness.save(&node.engine);
+    assert!(witness.message(1).is_some());
 }
 
 /// It would have erased all commits since the recovery.
