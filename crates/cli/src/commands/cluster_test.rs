@@ -6,7 +6,7 @@
 //!                 ▲
 //!   faults: kill, suspend, drain and stop, erase a node; cut or delay connections by source and
 //!           target; fill or slow down a disk, set a clock, split, merge or move a shard;
-//!           replace a leader behind its back; damage files
+//!           replace a leader behind its back; damage files; put an older directory back
 //! ```
 //!
 //! The verdict does not depend on time: a history is strictly serializable or not, and after the
@@ -24,6 +24,7 @@ mod lasting;
 mod line;
 mod native;
 mod network;
+mod put_back;
 mod shards;
 mod sockets;
 mod upgrades;
@@ -97,6 +98,10 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = ["fill", "slow", "broken_link", "from"])]
     damage: bool,
 
+    /// After the faults of each round, a node is put back to a copy of its directory from before.
+    #[arg(long, conflicts_with_all = ["fill", "slow", "broken_link", "from", "damage"])]
+    put_back: bool,
+
     /// In place of faults for some time: fill the cluster with at least so much data, as 10GiB,
     /// replace two nodes meanwhile, and read everything back.
     #[arg(long, value_name = "SIZE", value_parser = quantity::memory)]
@@ -119,6 +124,9 @@ const NEED_ALL_LINKS: [u64; 4] = [6, 17, 18, 19];
 
 /// The same and full disks, for which too few nodes may be left while one gets its data anew.
 const NEED_ALL_NODES: [u64; 6] = [6, 11, 17, 18, 19, 21];
+
+/// The kind of fault that erases a node. A copy of its directory would be refused as removed.
+const ERASES: [u64; 1] = [6];
 
 /// Maximum time between two faults, in milliseconds.
 const PAUSE_MS_MAX: u64 = 600;
@@ -371,7 +379,9 @@ impl Cluster {
                 self.begin_damage(db, args.seed.wrapping_add(counts.rounds)).await?;
             (damage, counts.damaged) = (Some(begun), counts.damaged + nodes);
         }
+        let copied = args.put_back.then(|| self.copy_a_node()).transpose()?;
         let left_out: &[u64] = match () {
+            () if args.put_back => &ERASES,
             () if args.damage => &NEED_ALL_NODES,
             () if args.broken_link => &NEED_ALL_LINKS,
             () => &[],
@@ -391,6 +401,10 @@ impl Cluster {
         }
         if let Some(damage) = damage {
             self.end_damage(db, damage).await?;
+        }
+        if let Some(at) = copied {
+            self.put_back(at, args.seed.wrapping_add(counts.rounds)).await?;
+            counts.faults += 1;
         }
         self.whole().await?;
         workload.end(counts).await?;
