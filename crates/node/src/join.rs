@@ -196,10 +196,19 @@ pub fn founds() -> &'static str {
 pub(crate) const OTHER_DATABASE: &str =
     "it has another database than this node had: name a node of its own cluster with --join";
 
+/// Why a node that has found no cluster cannot be sure that there is none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Doubt {
+    /// Another node may be about to found one.
+    AnotherFounds,
+    /// The node with this name could not be asked.
+    NoAddress(String),
+}
+
 /// Joins the cluster of the nodes at some addresses. Asks until one of them accepts this node, or
 /// `goes_on` returns false: then there is no identity. It is called before each round, with the
-/// address of a member of a cluster that has answered, if one has, and with whether a node may
-/// have been about to found one in the last round.
+/// address of a member of a cluster that has answered, if one has, and with the doubt that the last
+/// round has left.
 ///
 /// # Errors
 /// `Refused` if asking again would not help; those of the disk.
@@ -210,7 +219,7 @@ pub fn join(
     certs: Option<&NodeCerts>,
     listening: &Listening,
     seeds: &[impl ToSocketAddrs + Display],
-    mut goes_on: impl FnMut(Option<&str>, bool) -> bool,
+    mut goes_on: impl FnMut(Option<&str>, Option<Doubt>) -> bool,
 ) -> Result<Option<Identity>> {
     // A damaged node erases what it has, and must get that from its own cluster.
     let before = Identity::read(&**disk, directory)?;
@@ -219,8 +228,8 @@ pub fn join(
     let mut told = Instant::now();
     // The first warning is late enough for nodes that start at the same time as this one.
     let (mut ask, mut member): (Option<String>, Option<String>) = (None, None);
-    let mut another_founds = false;
-    while goes_on(member.as_deref(), std::mem::take(&mut another_founds)) {
+    let mut doubt = None;
+    while goes_on(member.as_deref(), doubt.take()) {
         let (mut own, mut failures) = (Vec::new(), Vec::new());
         let asked = ask.take();
         let found: Vec<_> = seeds.iter().map(addresses_of).collect();
@@ -253,7 +262,9 @@ pub fn join(
                 }
                 Ok(Frame::Later { what, ask: elsewhere }) => {
                     failures.push(format!("{address}: {what}"));
-                    another_founds |= what.starts_with(FOUNDS) && what != founds();
+                    if what.starts_with(FOUNDS) && what != founds() {
+                        doubt = Some(Doubt::AnotherFounds);
+                    }
                     let is_member = what != NOT_JOINED && !what.starts_with(FOUNDS);
                     member = member.or_else(|| is_member.then(|| address.clone()));
                     ask = elsewhere.filter(|elsewhere| elsewhere != address);
@@ -265,8 +276,12 @@ pub fn join(
                 // The others may still take this node's earlier life for their leader.
                 Err(None) => own.push(address),
                 Err(Some(NoLink { what, found })) => {
-                    // A node answers nothing while it founds, which takes long on a slow disk.
-                    another_founds |= found == Found::Silent;
+                    doubt = match found {
+                        // A node answers nothing while it founds, which takes long on a slow disk.
+                        Found::Silent => Some(Doubt::AnotherFounds),
+                        Found::NoAddress => doubt.or(Some(Doubt::NoAddress(address.clone()))),
+                        _ => doubt,
+                    };
                     failures.push(what);
                 }
             }

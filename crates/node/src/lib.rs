@@ -68,7 +68,9 @@ pub use commits::{CommitMode, WideCommit, WideOutcome};
 pub use error::{Error, Result};
 pub use hosts::Hosts;
 pub use identity::{Identity, Recovery};
-pub use join::{Caller, Listening, NOT_JOINED, answer_alone, answer_later, found, founds, join};
+pub use join::{
+    Caller, Doubt, Listening, NOT_JOINED, answer_alone, answer_later, found, founds, join,
+};
 pub use link::Link;
 pub use no_link::NoLink;
 pub use placement::{

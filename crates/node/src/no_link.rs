@@ -27,6 +27,8 @@ pub(crate) enum Found {
     GivenUp,
     /// A server of another database.
     OtherDatabase,
+    /// Nothing, because its name has no address.
+    NoAddress,
     /// Nothing that may be this node.
     Nothing,
 }
@@ -44,6 +46,10 @@ impl NoLink {
     pub(crate) fn silent(address: &str) -> NoLink {
         let what = format!("{address}: it takes the connection, and does not answer");
         NoLink { what, found: Found::Silent }
+    }
+
+    pub(crate) fn no_address(address: &str, why: impl fmt::Display) -> NoLink {
+        NoLink { what: format!("{address}: {why}"), found: Found::NoAddress }
     }
 
     pub(crate) fn refused(what: String) -> NoLink {

@@ -361,8 +361,8 @@ pub(crate) fn introduce(
     hello: impl Fn(&TcpStream) -> Option<Frame>,
 ) -> Result<Option<(Link, Frame)>, NoLink> {
     let at = |error: io::Error| NoLink::from(format!("{address}: {error}"));
-    let found = address.to_socket_addrs().map_err(at)?;
-    let mut failure = format!("{address}: the name has no address").into();
+    let found = address.to_socket_addrs().map_err(|error| NoLink::no_address(address, error))?;
+    let mut failure = NoLink::no_address(address, "the name has no address");
     for found in found {
         let socket = match TcpStream::connect_timeout(&found, BEGIN_TIME) {
             Ok(socket) => socket,

@@ -73,7 +73,9 @@ impl Node {
     /// Returns the address of a node and why there is no connection to it, if a program is there:
     /// one with other certificates, one that hangs, or one that waits to join, as after damage.
     pub fn sign_of_life(&self, node: NodeId) -> Option<String> {
-        let is_absent = |it: &NoLink| matches!(it.found, Found::Nothing | Found::OtherDatabase);
+        let is_absent = |it: &NoLink| {
+            matches!(it.found, Found::Nothing | Found::NoAddress | Found::OtherDatabase)
+        };
         self.shared.peers.failure(node).filter(|it| !is_absent(it)).map(|it| it.what)
     }
 

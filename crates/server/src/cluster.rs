@@ -64,8 +64,9 @@ pub(crate) enum Part {
 /// How a server waits for a node that lets it join.
 #[derive(Clone)]
 pub(crate) struct Joining {
-    /// A message on this channel makes it found a cluster instead. It replies whether it may.
-    pub(crate) found: mpsc::UnboundedSender<oneshot::Sender<bool>>,
+    /// A message on this channel makes it found a cluster instead. It replies what keeps it from
+    /// that, if anything.
+    pub(crate) found: mpsc::UnboundedSender<oneshot::Sender<Option<node::Doubt>>>,
     /// The address of a member of a cluster that has answered.
     pub(crate) member: Arc<OnceLock<String>>,
 }
@@ -195,8 +196,13 @@ impl Cluster for ClusterCalls {
             // It fails if the server belongs to a cluster already.
             if found.send(reply).is_ok() {
                 let what = match may.await {
-                    Ok(true) => return Ok(Response::new(v1::FoundResponse {})),
-                    Ok(false) => {
+                    Ok(None) => return Ok(Response::new(v1::FoundResponse {})),
+                    Ok(Some(node::Doubt::NoAddress(name))) => &format!(
+                        "{name} has no address at this node, and may have a cluster already: run \
+                         `holm cluster init` again once it has one, or start this node without \
+                         that name in --join"
+                    ),
+                    Ok(Some(node::Doubt::AnotherFounds)) => {
                         "another node has founded a cluster, was told to, or takes connections \
                          and does not answer: `holm cluster` shows a cluster soon. If it does not, \
                          run `holm cluster init` again"

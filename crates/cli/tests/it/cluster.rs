@@ -288,6 +288,25 @@ fn no_cluster_begins_beside_a_node_that_does_not_answer() {
     assert!(said.code != 0 && said.err.contains("does not answer"), "{said:?}");
 }
 
+/// That node may have a cluster already. The system refuses this name without asking anybody.
+#[test]
+fn no_cluster_begins_while_a_name_has_no_address() {
+    let bed = Bed::new();
+    let port = bed.address();
+    let mut command = bed.command(crate::bed::HOLM);
+    command.args(["start", "--admin", "127.0.0.1:0", "--listen", &port, "--join", "no..such"]);
+    let null = std::process::Stdio::null;
+    let mut node = command.stdout(null()).stderr(null()).spawn().unwrap();
+    let ask = |arguments: &[&str]| {
+        bed.holm(&[&["--db", &format!("holm://{port}"), "cluster"], arguments].concat(), b"")
+    };
+    until_true("a node that answers", || !ask(&[]).out.is_empty());
+    let said = ask(&["init"]);
+    node.kill().unwrap();
+    node.wait().unwrap();
+    assert!(said.code != 0 && said.err.contains("no..such:4656 has no address"), "{said:?}");
+}
+
 /// Its clients would find an empty database there.
 #[test]
 fn no_second_cluster_begins_beside_one_that_lacks_a_majority() {

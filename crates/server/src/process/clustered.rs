@@ -8,7 +8,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use holm::{account_keys, accounts_in};
-use node::{Cause, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later};
+use node::{
+    Cause, Doubt, Identity, Leadership, Link, NOT_JOINED, Node, Room, ShardView, answer_later,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::alone::{ATTEMPTS, PAUSE};
@@ -107,13 +109,14 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 // A node says that it founds, and then asks all others. So of two that are told to
                 // found, one at least hears of the other. It asks twice, because the other one
                 // cuts its connections once as it becomes a node.
-                let (mut told, mut rounds) = (None::<oneshot::Sender<bool>>, 0);
-                let goes_on = |answered: Option<&str>, another_founds: bool| {
+                let (mut told, mut rounds) = (None::<oneshot::Sender<Option<Doubt>>>, 0);
+                let goes_on = |answered: Option<&str>, doubt: Option<Doubt>| {
                     answered.into_iter().for_each(|it| _ = member.set(it.to_string()));
-                    let may = answered.is_none() && !another_founds;
+                    let doubt = answered.map(|_| Doubt::AnotherFounds).or(doubt);
+                    let may = doubt.is_none();
                     rounds += 1;
                     if let Some(reply) = told.take_if(|_| !may || rounds == 2) {
-                        let _ = reply.send(may);
+                        let _ = reply.send(doubt);
                         if may {
                             return false;
                         }
@@ -131,7 +134,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 founds.close();
                 if joined.is_ok() && !is_over.load(Ordering::Acquire) {
                     let waiting = told.into_iter().chain(iter::from_fn(|| founds.try_recv().ok()));
-                    waiting.for_each(|reply| _ = reply.send(true));
+                    waiting.for_each(|reply| _ = reply.send(None));
                 }
                 joined
             }
