@@ -57,9 +57,6 @@ pub(crate) const NAME: &str = base::key::LIFETIMES;
 const BY_KEY: u8 = base::key::LIFETIME_BY_KEY;
 const BY_TIME: u8 = base::key::LIFETIME_BY_TIME;
 
-/// Bytes by which the longest row key exceeds the user's key.
-const OVERHEAD_BYTES: usize = 32;
-
 /// Number of keys that are deleted in one commit: about a millisecond's work.
 const KEYS_AT_ONCE: usize = 1000;
 

@@ -95,6 +95,26 @@ pub fn check_key_bytes(bytes: usize) -> Result<()> {
     Ok(())
 }
 
+/// Bytes by which the key of the longest row that stores a lifetime exceeds the user's key.
+const LIFETIME_BYTES: usize = 32;
+
+/// Checks whether a user's key is short enough to get a lifetime.
+///
+/// # Errors
+/// `TooLarge`.
+pub fn check_lifetime_key(key: &[u8]) -> Result<()> {
+    let limit = KEY_BYTES_MAX - LIFETIME_BYTES;
+    match key.len() > limit {
+        false => Ok(()),
+        true => Err(Error::TooLarge {
+            what: "key with a lifetime".into(),
+            bytes: key.len(),
+            limit,
+            advice: "use a shorter one".into(),
+        }),
+    }
+}
+
 /// Checks the lengths of the bounds of a range of users' keys.
 ///
 /// # Errors

@@ -17,6 +17,7 @@ mod copies;
 mod crash;
 mod damaged_rows;
 mod draining;
+mod edges;
 mod etcd;
 mod exit_codes;
 mod files;

@@ -1,9 +1,11 @@
 //! A whole transaction in one call to a server.
 
 use base::{KeyRange, Timestamp};
+use bytes::Bytes;
 use protocol::v1;
 use protocol::v1::operation::Action;
 use types::Result;
+use types::check::check_range;
 
 use super::transaction::{durability_to_wire, rest};
 use super::{Boxed, Remote};
@@ -12,15 +14,16 @@ use crate::keyspace::Keyspace;
 use crate::scan::Row;
 
 /// Runs a batch.
-pub(crate) fn run(batch: Batch, remote: &Remote) -> Boxed<'_, Result<Executed>> {
+pub(crate) fn run(mut batch: Batch, remote: &Remote) -> Boxed<'_, Result<Executed>> {
     Box::pin(async move {
+        let refusal = cut_at_long_anchor(&mut batch.steps);
         let mut operations = Vec::with_capacity(batch.steps.len());
         let (mut kinds, mut writes) = (Vec::with_capacity(batch.steps.len()), false);
         let mut before: Option<Keyspace> = None;
         for (keyspace, step) in batch.steps {
             keyspace.id_in(remote)?;
             kinds.push(Kind::of(&step));
-            writes |= step.writes();
+            writes |= step.written().is_some();
             let is_same = before.is_some_and(|before| before.name() == keyspace.name());
             let name = if is_same { String::new() } else { keyspace.name().to_string() };
             operations.push(v1::Operation { keyspace: name, action: Some(step.into_action()) });
@@ -31,6 +34,9 @@ pub(crate) fn run(batch: Batch, remote: &Remote) -> Boxed<'_, Result<Executed>> 
         let response = remote.execute(operations, writes, label, durability).await?;
         let v1::ExecuteResponse { commit_ts, results, failed_check, pause_ms } = response;
         let failed_check = failed_check.map(|at| at as usize);
+        if failed_check.is_none() {
+            refusal?;
+        }
         let answers = kinds.into_iter().zip(results).enumerate().map(|(at, (kind, result))| {
             let v1::OperationResult { value, sum, rows, count } = result;
             match kind {
@@ -49,6 +55,14 @@ pub(crate) fn run(batch: Batch, remote: &Remote) -> Boxed<'_, Result<Executed>> 
         rest(pause_ms).await;
         Ok(Executed { timestamp, answers, failed_check })
     })
+}
+
+/// If the first key that is written is too long, leaves only the reads before it, and fails. A
+/// server would refuse that key at once, although a check before it may end the batch.
+fn cut_at_long_anchor(steps: &mut Vec<(Keyspace, Step)>) -> Result<()> {
+    let mut written = steps.iter().enumerate().filter_map(|(at, it)| Some((at, it.1.written()?)));
+    let Some((at, key)) = written.next() else { return Ok(()) };
+    check_range(&KeyRange { start: key.clone(), end: None }).inspect_err(|_| steps.truncate(at))
 }
 
 /// The kind of answer that an operation returns.
@@ -73,8 +87,13 @@ impl Kind {
 }
 
 impl Step {
-    fn writes(&self) -> bool {
-        !matches!(self, Step::Check(..) | Step::Get(_) | Step::Scan { .. })
+    /// Returns the key that it writes, or the start of the range.
+    fn written(&self) -> Option<&Bytes> {
+        match self {
+            Step::Put(key, _) | Step::Delete(key) | Step::Add(key, _) => Some(key),
+            Step::DeleteRange(range) => Some(&range.start),
+            Step::Check(..) | Step::Get(_) | Step::Scan { .. } => None,
+        }
     }
 
     fn into_action(self) -> Action {

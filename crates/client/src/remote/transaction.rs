@@ -19,7 +19,7 @@ use protocol::error::complete;
 use protocol::lifetimes::{self, LIFETIMES};
 use protocol::v1;
 use tokio::time::{Instant, sleep};
-use types::check::{check_key, check_label, check_value};
+use types::check::{check_key, check_label, check_lifetime_key, check_value};
 use types::{Conflict, Durability, Error, KeyspaceName, Result, Savepoint, Touched, TxnId};
 use types::{Emptied, ReadSet, WriteSet};
 
@@ -174,6 +174,7 @@ impl Transaction {
         key: &[u8],
         lifetime: Duration,
     ) -> Result<bool> {
+        check_lifetime_key(key)?;
         let Some(value) = self.get(keyspace, key).await? else { return Ok(false) };
         // Written with the lifetime, so that both have one timestamp.
         self.all_or_none(|txn| {

@@ -7,7 +7,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use base::limits::KEY_BYTES_MAX;
 use base::{KeyRange, Timestamp};
+use bytes::Bytes;
 use protocol::v1;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
@@ -67,6 +69,15 @@ pub(super) async fn send(way: Transport, request: v1::WatchRequest) -> Answered<
     match way {
         Transport::Local(server) => server.watch(request).await.map(tonic::Response::new),
         Transport::Connection(mut client) => received(client.watch(request).await),
+    }
+}
+
+/// Returns a bound that a server accepts and that has the same keys before it. A directory watches
+/// between bounds of any length.
+fn shortened(bound: &Bytes) -> Bytes {
+    match bound.len() > KEY_BYTES_MAX {
+        true => [&bound[..KEY_BYTES_MAX], &[0]].concat().into(),
+        false => bound.clone(),
     }
 }
 
@@ -150,7 +161,7 @@ impl Watch {
 
     /// Returns the future of the next response.
     fn ask(&mut self) -> Coming {
-        let KeyRange { start, end } = self.range.clone();
+        let (start, end) = (shortened(&self.range.start), self.range.end.as_ref().map(shortened));
         let request = v1::WatchRequest {
             route: None,
             keyspace: self.keyspace.name().to_string(),

@@ -2,12 +2,12 @@
 //! keys.
 
 use base::KeyRange;
-use base::limits::KEY_BYTES_MAX;
 use bytes::Bytes;
+pub use types::check::check_lifetime_key as check_key;
 
-use super::{BY_KEY, BY_TIME, Due, NAME, OVERHEAD_BYTES};
+use super::{BY_KEY, BY_TIME, Due, NAME};
 use crate::clock::STEP_MS_MIN;
-use crate::{Db, Error, Keyspace, Result};
+use crate::{Db, Keyspace, Result};
 
 /// A reading of the clock by which lifetimes end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,23 +55,6 @@ impl Now {
     pub fn has_marked(self, value: &[u8]) -> bool {
         let offset_ms = value.try_into().map(i64::from_be_bytes);
         offset_ms.is_ok_and(|it| it.abs_diff(self.offset_ms) <= STEP_MS_MIN)
-    }
-}
-
-/// Checks whether a key is short enough for the rows.
-///
-/// # Errors
-/// `TooLarge`.
-pub fn check_key(key: &[u8]) -> Result<()> {
-    let limit = KEY_BYTES_MAX - OVERHEAD_BYTES;
-    match key.len() > limit {
-        false => Ok(()),
-        true => Err(Error::TooLarge {
-            what: "key with a lifetime".into(),
-            bytes: key.len(),
-            limit,
-            advice: "use a shorter one".into(),
-        }),
     }
 }
 

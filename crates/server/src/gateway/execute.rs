@@ -100,6 +100,11 @@ impl Executed {
 impl Gateway {
     /// Returns the shards that operations may touch.
     pub(super) async fn touched_by(&self, operations: &[v1::Operation]) -> Answered<Vec<&Shard>> {
+        // The steps check their bounds: behind a check that fails, none is wrong.
+        let keys = |range: Option<&v1::KeyRange>| {
+            let v1::KeyRange { start, end } = range.cloned().unwrap_or_default();
+            KeyRange { start, end }
+        };
         let mut touched = Touched::new(&self.map);
         let mut keyspace = None;
         for operation in operations {
@@ -114,8 +119,8 @@ impl Gateway {
                 Some(Action::Check(check)) => touched.key(id, &check.key)?,
                 Some(Action::Put(write)) => touched.key(id, &write.key)?,
                 Some(Action::Add(add)) => touched.key(id, &add.key)?,
-                Some(Action::Scan(scan)) => touched.range(id, &range_of(scan.range.as_ref())?)?,
-                Some(Action::DeleteRange(range)) => touched.range(id, &range_of(Some(range))?)?,
+                Some(Action::Scan(scan)) => touched.range(id, &keys(scan.range.as_ref()))?,
+                Some(Action::DeleteRange(range)) => touched.range(id, &keys(Some(range)))?,
                 None => {}
             }
         }
