@@ -13,11 +13,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, five, three, until_true, wait_for};
+use crate::cluster::{PATIENCE, three, wait_for};
 use crate::locks::{holding, until_waiting};
-use crate::moves::{put_on, shards};
 use crate::served::Served;
-use crate::sharded::{leaders, split, three_with_shards};
+use crate::sharded::{leaders, three_with_shards};
 use crate::steady::{again, on_steady_nodes};
 
 /// Repeats a call of the protocol as clients do: the leader of a shard may change at any time.
@@ -223,32 +222,6 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
 #[test]
 fn a_long_reader_is_known_to_the_first_shard_only() {
     on_steady_nodes(&["h", "p"], a_keep_alive_is_answered_once);
-}
-
-/// It keeps the old versions for all. Other shards answered in its place.
-#[test]
-fn a_keep_alive_fails_without_the_first_shard() {
-    let bed = Bed::new();
-    let mut nodes = five(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "z", "1"]);
-    let shard = split(&bed, &nodes[0], "m");
-    put_on(&bed, &nodes[0], shard, [3, 4, 5]);
-    for node in &mut nodes[..2] {
-        node.signal("-KILL");
-        node.wait();
-    }
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for node in &nodes[2..] {
-        let address = Endpoint::from_shared(format!("http://{}", node.address)).unwrap();
-        let mut client = DatabaseClient::new(runtime.block_on(address.connect()).unwrap());
-        let is_led = |(number, leader, _): &(u64, u64, _)| *number == shard && *leader > 2;
-        until_true("a leader", || shards(&bed, node).iter().any(is_led));
-        // The first leader may have a lease for a moment longer.
-        wait_for(|| match runtime.block_on(client.keep_alive(v1::KeepAliveRequest::default())) {
-            Err(status) if status.code() == Code::Unavailable => Ok(()),
-            answer => Err(format!("{answer:?}").into()),
-        });
-    }
 }
 
 fn a_keep_alive_is_answered_once(nodes: &[Served]) {

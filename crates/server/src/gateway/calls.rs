@@ -386,7 +386,7 @@ impl Database for Gateway {
         let concerns =
             |led: &Led| led.place.shard == node::FIRST_SHARD || led.service.sessions.has_any(&ids);
         let mut is_alive = vec![true; ids.len()];
-        for answer in self.ask_any(&head, asked, Some(node::FIRST_SHARD), concerns).await? {
+        for answer in self.ask_any(&head, asked, concerns).await? {
             is_alive.iter_mut().zip(answer.is_alive).for_each(|(all, here)| *all &= here);
         }
         Ok(Response::new(KeepAliveResponse { is_alive }))
@@ -405,7 +405,7 @@ impl Database for Gateway {
         let concerns = |led: &Led| {
             self.node.may_have_locks(led.place.shard) || led.service.sessions.has_any(&[id])
         };
-        self.ask_any(&head, asked, None, concerns).await?;
+        self.ask_any(&head, asked, concerns).await?;
         Ok(Response::new(RollbackResponse {}))
     }
 

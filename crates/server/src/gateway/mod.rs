@@ -455,12 +455,11 @@ impl Gateway {
 
     /// As [`Gateway::ask_all`], for a call that does not need all of them: a shard without a leader
     /// must not hold up the others. Each node gets it once, for the shards that it leads and that
-    /// it `concerns`. It fails if all fail, or the shard that is `needed` does.
+    /// it `concerns`.
     async fn ask_any<M: Asked>(
         &self,
         head: &Head,
         mut message: M,
-        needed: Option<u64>,
         concerns: impl Fn(&Led) -> bool,
     ) -> Answered<Vec<M::Answer>> {
         // Earlier programs send a call for each shard.
@@ -474,32 +473,12 @@ impl Gateway {
             At::Nowhere => !std::mem::replace(&mut has_unled, true),
         };
         let shards: Vec<_> = self.named(named).iter().filter(is_wanted).collect();
-        let here = join_all(shards.iter().map(|shard| self.ask(shard, head, message.clone())));
+        let here = join_all(shards.into_iter().map(|shard| self.ask(shard, head, message.clone())));
         let is_for_all = named == 0 && !head.was_forwarded();
-        let others = if is_for_all { self.map.other_leaders() } else { &[] };
-        let there =
-            others.iter().map(|it| unless_silent(it.clone(), head.clone(), message.clone()));
+        let others = if is_for_all { self.other_leaders() } else { Vec::new() };
+        let there = others.into_iter().map(|it| unless_silent(it, head.clone(), message.clone()));
         let there = join_all(there);
         let (here, there) = tokio::join!(here, there);
-        if let Some(needed) = needed.and_then(|shard| self.numbered(shard)) {
-            let answer = match &needed.at {
-                At::Here(_) => {
-                    let at = shards.iter().position(|it| it.place == needed.place);
-                    at.map(|at| &here[at])
-                }
-                // That is up to the node which the client has called.
-                _ if !is_for_all => None,
-                At::There(leader) => {
-                    self.map.check_way(needed)?;
-                    let at = others.iter().position(|it| it.address() == leader.address());
-                    at.and_then(|at| there[at].as_ref())
-                }
-                At::Nowhere => return Err(not_led(needed.place.shard)),
-            };
-            if let Some(Err(status)) = answer {
-                return Err(status.clone());
-            }
-        }
         let (mut answers, mut failed) = (Vec::new(), None);
         for answer in here.into_iter().chain(there.into_iter().flatten()) {
             match answer {
