@@ -4,8 +4,8 @@
 //!  holm seen 1
 //!  node 3                          whose file it is
 //!  behind 1                        only if node 1 has seen more of this node's log than there is
-//!  start 77e0c1d2a3b49586 40960    a process of this node, the bytes that it found; oldest first
-//!  log 1 5f3a0011aabbccdd 81920    node, the process that told it, durable bytes of its log
+//!  start 000000d2a3b49586 40960    a process of this node, the bytes that it found; oldest first
+//!  log 1 00000011aabbccdd 81920    node, the process that told it, durable bytes of its log
 //!  crc32c 1a2b3c4d
 //! ```
 //!
@@ -22,6 +22,10 @@ const FIRST_LINE: &str = "holm seen 1";
 
 /// Number of starts that a node remembers.
 const STARTS_MAX: usize = 64;
+
+/// The largest number of a process that stores its start. Those of earlier programs, which do not,
+/// have 64 random bits.
+pub(crate) const PROCESS_MAX: u64 = u64::MAX >> 24;
 
 /// How far the log of a node was durable at some moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +78,12 @@ impl Seen {
         // An old copy grows, too, so a process has only left what the next one found. One that is
         // not known here ran before all that are, or on another copy.
         let known = self.starts.iter().position(|start| start.process == mark.process);
-        let next = self.starts.get(known.map_or(0, |at| at + 1));
+        let next = match known {
+            Some(at) => self.starts.get(at + 1),
+            // An upgrade may have been taken back, at any time.
+            None if mark.process > PROCESS_MAX => self.starts.last(),
+            None => self.starts.first(),
+        };
         mark.position > next.map_or(durable, |start| start.position)
     }
 
@@ -131,7 +140,8 @@ mod tests {
         [mark(2, 100), mark(3, 200), mark(4, 300)].into_iter().for_each(|it| seen.start(it));
         let is_lost = |process, position| seen.is_lost(mark(process, position), 500);
         // The first is forgotten, or ran on the original. The last may run on an image, too.
-        for (process, left) in [(1, 100), (2, 200), (3, 300), (4, 500)] {
+        let older_program = (PROCESS_MAX + 1, 300);
+        for (process, left) in [(1, 100), (2, 200), (3, 300), (4, 500), older_program] {
             assert!(!is_lost(process, left) && is_lost(process, left + 1), "{process}");
         }
     }

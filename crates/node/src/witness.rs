@@ -38,7 +38,7 @@ use storage::Engine;
 
 use crate::error::Error;
 use crate::identity::Identity;
-use crate::marks::{Mark, Seen};
+use crate::marks::{Mark, PROCESS_MAX, Seen};
 
 /// The first byte of a message with a mark.
 const MARK: u8 = 9;
@@ -99,7 +99,7 @@ impl Witness {
         }
         let others = identity.addresses.iter().map(|(other, _)| other);
         let unasked = others.filter(|other| *other != node).chain([SEEDS]).collect();
-        let process = RandomState::new().hash_one(node.0);
+        let process = RandomState::new().hash_one(node.0) & PROCESS_MAX;
         let (opened, mut seen) =
             (Mark { process, position: engine.log_durable().0 }, saved.clone());
         seen.start(opened);

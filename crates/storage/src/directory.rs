@@ -14,7 +14,7 @@
 //!    RESERVE                  space that is released on a full disk: crate::reserve
 //!    RETENTION                how long the past is kept, if that is long: crate::retention
 //!    NODE                     marks the directory of a cluster node; written by crates above
-//!    SEEN                     of such a node: how long the logs of the others have been
+//!    SEEN                     of such a node: how long its log and those of others have been
 //!    *.tmp                    an unfinished file; removed at the next open
 //! ```
 //!

@@ -50,14 +50,15 @@ fn a_node_stops_if_another_has_seen_more_of_its_log_and_remembers_that() {
 fn it_also_stops_after_it_has_outgrown_that_and_was_started_again() {
     let [[mut old, _, mut away], [_, witness, _]] = earlier_and_later();
     let seen = witness.start().shared.witness.of(NodeId(1)).unwrap();
-    loop {
+    for elections in 0.. {
+        assert!(elections < 100, "its log does not grow");
         away.seeds = vec![old.address.clone()];
-        let (first, _third) = (old.start(), away.start());
+        let (first, third) = (old.start(), away.start());
         if first.engine.log_durable().0 >= seen.position {
             break;
         }
         until(&first, |status| status.leader.is_some());
-        drop((first, _third));
+        drop((first, third));
         (old, away) = (copy_of(&old), copy_of(&away));
     }
     let (mut old, witness) = (copy_of(&old), copy_of(&witness));
