@@ -148,18 +148,7 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
         // After a timeout as well as after a notification, there may be work.
         let _ = timeout_at(due, alive.left.notified()).await;
         let Some(remote) = remote.upgrade() else { return };
-        let gone = std::mem::take(&mut alive.state().gone);
-        if !gone.is_empty() {
-            let remote = remote.clone();
-            // Apart, so that the report is not late.
-            tokio::spawn(async move {
-                for id in gone {
-                    // If the rollback fails, the server drops the state when the lease expires.
-                    let _ = remote.roll_back(id).await;
-                    remote.alive.release(id);
-                }
-            });
-        }
+        roll_back_dropped(&remote);
         // Not with each end: each reported transaction causes another one.
         if Instant::now() < due {
             continue;
@@ -170,7 +159,8 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
             continue;
         }
         let told = remote.call("keep_alive", |node| {
-            let request = report.clone();
+            // Anew for each attempt, or it would bring back those that have ended since.
+            let request = alive.report();
             let mut client = node.client();
             async move { client.keep_alive(request).await }
         });
@@ -192,12 +182,30 @@ pub(crate) async fn keep(remote: Weak<Remote>, alive: Arc<Alive>, lease: Duratio
     }
 }
 
-/// Reports to the other servers in turn, which pass it on: giving up a silent one takes longer than
-/// a lease. No answer counts, so that a server which is only slow stays in use.
-async fn tell_others(remote: &Remote, alive: &Alive, every: Duration, lease: Duration) -> ! {
+/// Has a task roll back the readers that were dropped, so that the report is not late.
+fn roll_back_dropped(remote: &Arc<Remote>) {
+    let gone = std::mem::take(&mut remote.alive.state().gone);
+    if !gone.is_empty() {
+        let remote = remote.clone();
+        tokio::spawn(async move {
+            for id in gone {
+                // If the rollback fails, the server drops the state when the lease expires.
+                let _ = remote.roll_back(id).await;
+                remote.alive.release(id);
+            }
+        });
+    }
+}
+
+/// While a report takes long, reports to the other servers in turn, which pass it on: giving up a
+/// silent one takes longer than a lease. No answer counts, so that one which is only slow stays in
+/// use.
+async fn tell_others(remote: &Arc<Remote>, alive: &Alive, every: Duration, lease: Duration) -> ! {
     let mut turn = 0;
     loop {
         sleep(every).await;
+        // The report may be refused until they have made room.
+        roll_back_dropped(remote);
         if let Some(node) = remote.nodes.other(turn) {
             let request = alive.report();
             tokio::spawn(timeout(lease, async move { node.client().keep_alive(request).await }));
