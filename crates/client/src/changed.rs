@@ -7,7 +7,7 @@ use types::{ChangedRow, Result};
 
 use crate::keyspace::Keyspace;
 #[cfg(feature = "remote")]
-use crate::remote::pages::Pages;
+use crate::remote::{as_asked, pages::Pages};
 use crate::snapshot::{Core, Snapshot};
 
 /// The rows that differ between two snapshots; see [`Snapshot::changes`].
@@ -79,7 +79,7 @@ impl<'s> ChangedRows<'s> {
             #[cfg(feature = "embedded")]
             Feed::Embedded(rows) => rows.next_page(),
             #[cfg(feature = "remote")]
-            Feed::Remote(pages) => pages.next_changed(self.now.timestamp()).await,
+            Feed::Remote(pages) => pages.next_changed(as_asked(self.now.timestamp())).await,
             _ => Ok(Vec::new()),
         }
     }

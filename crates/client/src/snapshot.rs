@@ -34,7 +34,7 @@ impl Snapshot {
             Core::Embedded(snapshot) => snapshot.timestamp(),
             // Chosen when the snapshot was made.
             #[cfg(feature = "remote")]
-            Core::Remote(moment) => moment.get().unwrap_or_default(),
+            Core::Remote(moment) => moment.timestamp().unwrap_or_default(),
         }
     }
 

@@ -207,7 +207,7 @@ impl Transaction {
             #[cfg(feature = "embedded")]
             Core::Embedded(txn) => txn.read_timestamp().ok(),
             #[cfg(feature = "remote")]
-            Core::Remote(txn) => txn.moment().get(),
+            Core::Remote(txn) => txn.moment().timestamp(),
         }
     }
 

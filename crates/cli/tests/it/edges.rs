@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use holm_client::limits::{KEY_BYTES_MAX, LABEL_BYTES_MAX, VALUE_BYTES_MAX};
 use holm_client::{
-    Batch, Database, KeyRange, Keyspace, KeyspaceOptions, Result, Row, Transaction, WatchFrom,
+    Batch, Database, KeyRange, Keyspace, KeyspaceOptions, Result, Row, Timestamp, Transaction,
+    WatchFrom,
 };
 
 use crate::bed::Bed;
@@ -142,6 +143,24 @@ impl Calls {
         self.batch("put behind a failed check", stopped.put(rows, "v", value)).await;
     }
 
+    async fn with_timestamp(&mut self, rows: &Keyspace, ts: Timestamp) {
+        // The rest of a message has the timestamps of its database.
+        fn kind<T>(answer: Result<T>) -> Result<std::result::Result<T, Option<String>>> {
+            Ok(answer.map_err(|error| format!("{error:?}").split(' ').next().map(String::from)))
+        }
+        let db = self.db.clone();
+        let read = async { db.at(ts).await?.get(rows, "a").await };
+        self.note("get", kind(read.await));
+        let scan = async { db.at(ts).await?.scan(rows, ..).collect().await.map(lengths) };
+        self.note("scan", kind(scan.await));
+        let first = async { db.watch(rows, .., WatchFrom::After(ts)).await?.next_change().await };
+        self.note("watch", kind(first.await.map(|set| set.changes.len())));
+        self.note("hold", kind(db.hold("held", ts, None).await));
+        let holds = db.holds().await.unwrap();
+        self.note("holds", Ok(holds.iter().any(|hold| &*hold.name == "held" && hold.from == ts)));
+        self.note("release", db.release_hold("held").await);
+    }
+
     async fn with_name(&mut self, rows: &Keyspace, name: &str) {
         let db = self.db.clone();
         self.note("find", db.find_keyspace(name).await.map(|it| it.is_some()));
@@ -183,6 +202,12 @@ async fn answers_of(url: &str) -> Vec<String> {
     }
     calls.case = "a value that is too large".into();
     calls.with_value(&ordered, &vec![b'v'; VALUE_BYTES_MAX + 1]).await;
+    let recent = calls.db.keyspace("recent").await.unwrap();
+    calls.db.put(&recent, "a", "1").await.unwrap();
+    for ts in [Timestamp::ZERO, Timestamp::from_raw(1), Timestamp::MAX] {
+        calls.case = format!("timestamp {}", ts.raw());
+        calls.with_timestamp(&recent, ts).await;
+    }
     let longest = "n".repeat(LABEL_BYTES_MAX);
     for name in ["", "a\0b", "a/b c\n", "größe", &longest, &format!("{longest}n")] {
         calls.case = format!("the name {name:.9?} of {} bytes", name.len());

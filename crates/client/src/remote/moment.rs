@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use types::{Result, TxnId};
 
 use super::alive::Kept;
-use super::{Boxed, Remote};
+use super::{Boxed, Remote, as_asked};
 use crate::keyspace::Keyspace;
 
 /// How long reads wait for the first one. It may be that of a scan that is not polled any more.
@@ -77,9 +77,14 @@ impl Moment {
         &self.remote
     }
 
-    /// Returns the timestamp, if it is chosen.
-    pub(crate) fn get(&self) -> Option<Timestamp> {
+    /// Returns the timestamp, if it is chosen. It is 0 if nothing had been committed by then.
+    pub(crate) fn timestamp(&self) -> Option<Timestamp> {
         self.ts.get().copied()
+    }
+
+    /// The same for requests, in which 0 would mean the newest.
+    pub(crate) fn get(&self) -> Option<Timestamp> {
+        self.timestamp().map(as_asked)
     }
 
     /// Runs a read at the timestamp. `read` takes the timestamp, or 0 for the newest, and returns
@@ -101,7 +106,7 @@ impl Moment {
                 if ts == own {
                     return Ok(value);
                 }
-                ts
+                as_asked(ts)
             }
         };
         drop(choosing);
@@ -126,10 +131,10 @@ impl Moment {
     pub(crate) fn choose(&self) -> Boxed<'_, Result<Timestamp>> {
         Box::pin(async move {
             self.read(|ts| async move {
-                let ts = if ts == Timestamp::ZERO { self.remote.now().await? } else { ts };
-                Ok((ts, ts))
+                Ok(((), if ts == Timestamp::ZERO { self.remote.now().await? } else { ts }))
             })
-            .await
+            .await?;
+            Ok(self.timestamp().unwrap_or_default())
         })
     }
 }

@@ -264,9 +264,10 @@ impl Transaction {
             let remote = self.moment.remote().clone();
             let read_ts = self.moment.get();
             if self.gathered().writes.is_empty() {
+                let timestamp = self.moment.timestamp();
                 // The server only needs to be told if the transaction holds locks.
                 self.rollback().await;
-                return Ok(read_ts.unwrap_or(remote.newest()));
+                return Ok(timestamp.unwrap_or(remote.newest()));
             }
             check_label(self.settings.label.as_deref())?;
             // A server releases the locks in the shards that a commit touches. The write of a

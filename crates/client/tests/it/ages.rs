@@ -28,6 +28,33 @@ async fn what_was_there_before_a_keyspace_is_nothing() {
     .await;
 }
 
+/// Its timestamp is 0, which servers take for the newest. So each read found later commits, and a
+/// transaction overwrote them without a conflict.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moment_of_a_database_without_commits_stays_empty() {
+    everywhere(|db: Database| async move {
+        let snapshots = [db.snapshot().await.unwrap(), db.recent(Duration::ZERO).await.unwrap()];
+        let (mut txn, mut locking) = (db.begin(), db.begin());
+        let began = txn.read_timestamp().await.unwrap();
+        locking.read_timestamp().await.unwrap();
+        let rows = db.keyspace("rows").await.unwrap();
+        db.put(&rows, "a", "1").await.unwrap();
+        for snapshot in &snapshots {
+            assert_eq!(snapshot.timestamp(), began);
+            assert_eq!(snapshot.get(&rows, "a").await.unwrap(), None);
+            assert!(snapshot.scan(&rows, ..).collect().await.unwrap().is_empty());
+            assert!(snapshot.changes(&rows, .., None).try_next().await.unwrap().is_none());
+        }
+        assert_eq!(txn.get(&rows, "a").await.unwrap(), None);
+        assert_eq!(txn.read_timestamp().await.unwrap(), began);
+        txn.put(&rows, "a", "2").unwrap();
+        assert_matches!(txn.commit().await, Err(Error::Conflict(_)));
+        assert!(locking.scan(&rows, ..).collect().await.unwrap().is_empty());
+        assert_matches!(locking.get_for_update(&rows, "a").await, Err(Error::Conflict(_)));
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_may_be_old_is_not_older_than_that() {
     everywhere(|db: Database| async move {
