@@ -456,6 +456,14 @@ impl Snapshot {
 }
 
 impl Transaction {
+    /// Fixes the moment that it reads. At a server, its first read does that otherwise.
+    pub(crate) fn take_moment(&self) -> Result<()> {
+        match self {
+            Transaction::Directory(_) => Ok(()),
+            Transaction::Server(txn) => txn.wait(txn.read_timestamp()).map(drop),
+        }
+    }
+
     pub(crate) fn get(&self, keyspace: &Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
         match (self, keyspace) {
             (Transaction::Directory(txn), Keyspace::Directory(keyspace)) => txn.get(keyspace, key),

@@ -85,3 +85,31 @@ fn a_scan_that_fails_midway_says_so_in_its_line() {
     let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
     assert!(json["rows"][0]["key"] == "key0000" && json["error"].is_string());
 }
+
+/// At a server, its second read found what the first had not, and its commit failed.
+#[test]
+fn a_transaction_reads_one_moment_of_a_keyspace_that_is_created_meanwhile() {
+    let bed = Bed::new();
+    let server = crate::cluster::node(&bed, "db", &[]);
+    let url = server.url();
+    let cases = [("get q", "get q", "ok"), ("scan", "get q", "ok"), ("get q", "put r 1", "error")];
+    for (number, (first, last, end)) in cases.into_iter().enumerate() {
+        let at = ["--db", &url, "--keyspace", &format!("new{number}")];
+        let mut shell = bed.start(&[&at[..], &["shell"]].concat());
+        let mut lines = shell.stdin.take().unwrap();
+        let mut answers = BufReader::new(shell.stdout.take().unwrap()).lines();
+        let mut ask = |line: &str| {
+            writeln!(lines, "{line}").unwrap();
+            answers.next().unwrap().unwrap()
+        };
+        ask("begin");
+        let before = ask(first);
+        bed.ok(&[&at[..], &["put", "q", "1"]].concat());
+        assert_eq!(ask(first), before);
+        ask(last);
+        let said = ask("commit");
+        assert!(said.starts_with(end) && said.contains("conflict") == (end == "error"), "{said}");
+        drop(lines);
+        shell.wait().unwrap();
+    }
+}

@@ -10,7 +10,7 @@ use super::grammar::{Command, Mode, Premise};
 use super::screen::Screen;
 use crate::commands::scan::What;
 use crate::exit::{Failure, Result, say};
-use crate::store::{Manner, Span, Store, Transaction};
+use crate::store::{Keyspace, Manner, Span, Store, Transaction};
 use crate::target::DEFAULT_KEYSPACE;
 use crate::when::{self, When};
 
@@ -50,15 +50,10 @@ impl Open {
         let Some(all) = self.unread.get(name) else { return Ok(()) };
         let Some(keyspace) = db.find_keyspace(name)? else { return Ok(()) };
         for unread in all {
-            let is_there = match unread {
-                Unread::Key(key) => self.txn.get(&keyspace, key)?.is_some(),
-                Unread::Rows(span) => self.txn.rows(&keyspace, span).next().transpose()?.is_some(),
-            };
-            if is_there {
-                return Err(Failure::new(format!(
-                    "the keyspace {name:?} has got rows that this transaction has found missing: \
-                     run it again"
-                )));
+            // Nothing is found: the transaction's moment is from before the keyspace.
+            match unread {
+                Unread::Key(key) => _ = self.txn.get(&keyspace, key)?,
+                Unread::Rows(span) => _ = self.txn.rows(&keyspace, span).next().transpose()?,
             }
         }
         self.unread.remove(name);
@@ -155,7 +150,7 @@ impl Session {
                 let keyspace = self.db.keyspace(&self.keyspace)?;
                 self.write(screen, |txn| Ok(txn.put(&keyspace, &key.0, &value.0)?))
             }
-            Command::Delete { key } => match self.db.find_keyspace(&self.keyspace)? {
+            Command::Delete { key } => match self.find_keyspace()? {
                 Some(keyspace) => self.write(screen, |txn| Ok(txn.delete(&keyspace, &key.0)?)),
                 None => {
                     self.note_unread(Unread::Key(key.0));
@@ -184,6 +179,18 @@ impl Session {
         }
     }
 
+    /// Returns the keyspace in use. If there is none, it fixes the moment of an open transaction,
+    /// at which there was none either.
+    fn find_keyspace(&self) -> Result<Option<Keyspace>> {
+        match (self.db.find_keyspace(&self.keyspace)?, &self.open) {
+            (None, Some(open)) => {
+                open.txn.take_moment()?;
+                Ok(self.db.find_keyspace(&self.keyspace)?)
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
     fn note_unread(&mut self, unread: Unread) {
         if let Some(open) = &mut self.open {
             open.unread.entry(self.keyspace.clone()).or_default().push(unread);
@@ -191,7 +198,7 @@ impl Session {
     }
 
     fn get(&mut self, key: &[u8], at: Option<When>) -> Result<Option<holm::Bytes>> {
-        let Some(keyspace) = self.db.find_keyspace(&self.keyspace)? else {
+        let Some(keyspace) = self.find_keyspace()? else {
             self.note_unread(Unread::Key(key.to_vec()));
             return Ok(None);
         };
@@ -214,7 +221,7 @@ impl Session {
 
     fn scan(&mut self, what: &What, at: Option<When>, screen: &mut dyn Screen) -> Result {
         let span = what.span();
-        let Some(keyspace) = self.db.find_keyspace(&self.keyspace)? else {
+        let Some(keyspace) = self.find_keyspace()? else {
             self.note_unread(Unread::Rows(span));
             return screen.rows(&mut std::iter::empty(), what.keys_only);
         };
