@@ -206,6 +206,8 @@ struct Cluster {
     /// Where the nodes serve the API of etcd, if the clients use that.
     etcd: Option<Addresses>,
     hardship: Hardship,
+    /// Whether nodes get older copies of their directories.
+    puts_back: bool,
 }
 
 async fn start(args: &Args, directory: &Path) -> Result<(Cluster, Database)> {
@@ -222,6 +224,7 @@ async fn start(args: &Args, directory: &Path) -> Result<(Cluster, Database)> {
         from: vec![args.from.clone(); count],
         has_faults: args.fill.is_none(),
         hardship: Hardship::default(),
+        puts_back: args.put_back,
         etcd: args.etcd.then(|| Arc::new(Mutex::new(vec![String::new(); count]))),
     };
     for at in 0..count {
@@ -411,8 +414,8 @@ impl Cluster {
         self.look_at_logs()
     }
 
-    /// Fails at what no fault explains: nodes have had different data, one has panicked, or the
-    /// database has refused a call of the API of etcd.
+    /// Fails at what no fault explains: nodes have had different data, one has panicked or taken
+    /// its directory for an older copy, or the database has refused a call of the API of etcd.
     fn look_at_logs(&self) -> Result {
         let logs = std::fs::read_dir(&self.directory);
         let logs = logs.map_err(Failure::io(&self.directory, "read"))?;
@@ -423,7 +426,11 @@ impl Cluster {
             let log = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
             let log = String::from_utf8_lossy(&log);
             let bugs = ["replica_differs", "replicas_differ", "etcd_call_failed", "\"panicked\""];
-            if let Some(line) = log.lines().find(|line| bugs.iter().any(|it| line.contains(it))) {
+            let is_bug = |line: &&str| {
+                bugs.iter().any(|it| line.contains(it))
+                    || !self.puts_back && line.contains("is older than node")
+            };
+            if let Some(line) = log.lines().find(is_bug) {
                 return Err(Failure::new(format!("{}: {line}", shown(&path))));
             }
         }
