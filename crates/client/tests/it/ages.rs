@@ -28,8 +28,7 @@ async fn what_was_there_before_a_keyspace_is_nothing() {
     .await;
 }
 
-/// Its timestamp is 0, which servers take for the newest. So each read found later commits, and a
-/// transaction overwrote them without a conflict.
+/// Its timestamp is 0, which servers take for the newest. So each read found later commits.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moment_of_a_database_without_commits_stays_empty() {
     everywhere(|db: Database| async move {
