@@ -242,8 +242,8 @@ impl Database {
             Target::Embedded(db) => snapshot::Core::Embedded(db.at(timestamp)?),
             #[cfg(feature = "remote")]
             Target::Remote(remote) => {
-                let asked = remote.check_timestamp(timestamp).await?;
-                snapshot::Core::Remote(Box::new(Moment::at(remote.clone(), asked)))
+                remote.check_timestamp(timestamp).await?;
+                snapshot::Core::Remote(Box::new(Moment::at(remote.clone(), timestamp)))
             }
         };
         Ok(Snapshot { core })
@@ -297,7 +297,7 @@ impl Database {
                     }
                     // Any age will do, and nothing was there when time began.
                     Some(Ok(then)) if then.wall_ms() == 0 => remote.now().await?,
-                    Some(then) => remote::as_asked(then?),
+                    Some(then) => then?,
                 };
                 let moment = Moment::at(remote.clone(), then).nearby();
                 Ok(Snapshot { core: snapshot::Core::Remote(Box::new(moment)) })

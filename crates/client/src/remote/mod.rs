@@ -286,8 +286,8 @@ impl Remote {
         })
     }
 
-    /// Returns the timestamp to send for reads at the caller's, if that can be read.
-    pub(crate) fn check_timestamp(&self, timestamp: Timestamp) -> Boxed<'_, Result<Timestamp>> {
+    /// Fails if a timestamp cannot be read.
+    pub(crate) fn check_timestamp(&self, timestamp: Timestamp) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
             let asked = as_asked(timestamp);
             let answer = self.call("batch_get", |node| {
@@ -296,10 +296,9 @@ impl Remote {
             });
             match answer.await {
                 // Nothing was ever committed, and the first commit will be later than zero.
-                Err(Error::InTheFuture { .. }) if timestamp == Timestamp::ZERO => {}
-                checked => drop(checked?),
+                Err(Error::InTheFuture { .. }) if timestamp == Timestamp::ZERO => Ok(()),
+                checked => checked.map(drop),
             }
-            Ok(asked)
         })
     }
 

@@ -32,7 +32,9 @@ async fn what_was_there_before_a_keyspace_is_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moment_of_a_database_without_commits_stays_empty() {
     everywhere(|db: Database| async move {
-        let snapshots = [db.snapshot().await.unwrap(), db.recent(Duration::ZERO).await.unwrap()];
+        let now = db.snapshot().await.unwrap();
+        let again = db.at(now.timestamp()).await.unwrap();
+        let snapshots = [now, again, db.recent(Duration::ZERO).await.unwrap()];
         let (mut txn, mut locking) = (db.begin(), db.begin());
         let began = txn.read_timestamp().await.unwrap();
         locking.read_timestamp().await.unwrap();

@@ -63,22 +63,33 @@ async fn a_rollback_that_is_given_up_frees_the_locks() {
 /// Its rollback waited for the report, which renewed its locks with each attempt.
 #[tokio::test]
 async fn a_dropped_transaction_ends_while_the_server_refuses_to_keep_another() {
-    let (tell, mut calls) = tokio::sync::mpsc::unbounded_channel();
-    let mut options = ServerOptions::new().observer(Arc::new(Calls(tell)));
-    options.limits.sessions = 1;
-    let (server, remote) = serve_with(options, Options::new()).await;
-    let keys = remote.keyspace("k", None).await.unwrap();
-    let id = TxnId { start: remote.now().await.unwrap(), home: 7, nonce: 1 };
-    let settings = crate::transaction::Settings { id: Some(id), ..Default::default() };
-    let mut txn = transaction::Transaction::new(remote.clone(), settings);
-    txn.get_for_update(&keys, b"a").await.unwrap();
-    let refused = alive::Kept::known(&remote, TxnId { nonce: 2, ..id }, id.start);
-    while calls.try_recv().is_ok() {}
-    while calls.recv().await != Some(server::Operation::KeepAlive) {}
-    refused.forget();
-    drop(txn);
-    remote.until_rolled_back(id).await;
-    assert_eq!(server.holding().sessions, 0);
+    for other_ends in [false, true] {
+        let (tell, mut calls) = tokio::sync::mpsc::unbounded_channel();
+        let mut options = ServerOptions::new().observer(Arc::new(Calls(tell)));
+        options.limits.sessions = 1;
+        let (server, remote) = serve_with(options, Options::new()).await;
+        let keys = remote.keyspace("k", None).await.unwrap();
+        let id = TxnId { start: remote.now().await.unwrap(), home: 7, nonce: 1 };
+        let settings = crate::transaction::Settings { id: Some(id), ..Default::default() };
+        let mut txn = transaction::Transaction::new(remote.clone(), settings);
+        txn.get_for_update(&keys, b"a").await.unwrap();
+        let refused = alive::Kept::known(&remote, TxnId { nonce: 2, ..id }, id.start);
+        while calls.try_recv().is_ok() {}
+        while calls.recv().await != Some(server::Operation::KeepAlive) {}
+        let _refused = if other_ends {
+            refused.forget();
+            None
+        } else {
+            Some(refused)
+        };
+        drop(txn);
+        remote.until_rolled_back(id).await;
+        assert!(
+            std::iter::from_fn(|| calls.try_recv().ok())
+                .any(|it| it == server::Operation::Rollback)
+        );
+        assert!(!other_ends || server.holding().sessions == 0);
+    }
 }
 
 /// Later calls got `Finished`, so the transaction was not run again.
