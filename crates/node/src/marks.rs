@@ -75,12 +75,12 @@ impl Seen {
     /// Returns true if this node has lost what one of its marks covers. Its log is durable up to
     /// `durable` now.
     pub(crate) fn is_lost(&self, mark: Mark, durable: u64) -> bool {
-        // An old copy grows, too, so a process has only left what the next one found. One that is
-        // not known here ran before all that are, or on another copy.
+        // An old copy grows, too, so a mark is compared with the log as the next process found it.
+        // An unknown process ran before all that are remembered, or on another copy.
         let known = self.starts.iter().position(|start| start.process == mark.process);
         let next = match known {
             Some(at) => self.starts.get(at + 1),
-            // An upgrade may have been taken back, at any time.
+            // An earlier program may have run between any two starts, and stored none.
             None if mark.process > PROCESS_MAX => self.starts.last(),
             None => self.starts.first(),
         };

@@ -27,6 +27,15 @@ fn until_replaced(bed: &Bed, of: &Served, number: u64) {
     });
 }
 
+/// Returns five nodes. The last three have a second shard, with the row `z`.
+fn five_with_a_shard_on_the_last(bed: &Bed) -> Vec<Served> {
+    let nodes = five(bed);
+    bed.ok(&["--db", &nodes[0].url(), "put", "z", "1"]);
+    let shard = split(bed, &nodes[0], "m");
+    put_on(bed, &nodes[0], shard, [3, 4, 5]);
+    nodes
+}
+
 /// It went unnoticed if the others had been started again, too.
 #[test]
 fn the_node_gets_its_data_anew_whoever_leads() {
@@ -85,10 +94,7 @@ fn with_a_node_that_was_away_it_brings_no_shard_back() {
 #[test]
 fn a_shard_that_is_whole_elects_a_leader_for_the_plan_of_a_recovery() {
     let bed = Bed::new();
-    let mut nodes = five(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "z", "1"]);
-    let shard = split(&bed, &nodes[0], "m");
-    put_on(&bed, &nodes[0], shard, [3, 4, 5]);
+    let mut nodes = five_with_a_shard_on_the_last(&bed);
     nodes.iter_mut().for_each(stop);
     (3..=5).for_each(|number| start(&bed, &mut nodes, number));
     let run = |arguments: &[&str]| bed.ok(&[&["--db", &nodes[2].url()], arguments].concat());
@@ -103,10 +109,7 @@ fn a_shard_that_is_whole_elects_a_leader_for_the_plan_of_a_recovery() {
 #[test]
 fn a_node_that_hears_the_leader_of_a_shard_votes_without_the_first() {
     let bed = Bed::new();
-    let mut nodes = five(&bed);
-    bed.ok(&["--db", &nodes[0].url(), "put", "z", "1"]);
-    let shard = split(&bed, &nodes[0], "m");
-    put_on(&bed, &nodes[0], shard, [3, 4, 5]);
+    let mut nodes = five_with_a_shard_on_the_last(&bed);
     nodes[..2].iter_mut().for_each(stop);
     for number in 3..=5 {
         stop(&mut nodes[number - 1]);

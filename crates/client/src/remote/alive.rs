@@ -204,7 +204,7 @@ async fn tell_others(remote: &Arc<Remote>, alive: &Alive, every: Duration, lease
     let mut turn = 0;
     loop {
         sleep(every).await;
-        // The report may be refused until they have made room.
+        // A full server may refuse the report until these rollbacks have made room.
         roll_back_dropped(remote);
         if let Some(node) = remote.nodes.other(turn) {
             let request = alive.report();
