@@ -92,6 +92,34 @@ async fn a_dropped_transaction_ends_while_the_server_refuses_to_keep_another() {
     }
 }
 
+/// Tells the status of each KeepAlive.
+struct Reports(tokio::sync::mpsc::UnboundedSender<Code>);
+
+impl server::Observe for Reports {
+    fn finished(&self, call: &server::Finished<'_>) {
+        if call.operation == server::Operation::KeepAlive {
+            _ = self.0.send(call.code);
+        }
+    }
+}
+
+/// It would bring them back at the server, and be refused for them.
+#[tokio::test]
+async fn a_report_that_is_repeated_leaves_out_readers_that_have_ended() {
+    let (tell, mut reports) = tokio::sync::mpsc::unbounded_channel();
+    let mut options = ServerOptions::new().observer(Arc::new(Reports(tell)));
+    options.limits.sessions = 1;
+    let (_server, remote) = serve_with(options, Options::new()).await;
+    let start = remote.now().await.unwrap();
+    let reader = |nonce| alive::Kept::known(&remote, TxnId { start, home: 7, nonce }, start);
+    let (_kept, refused) = (reader(1), reader(2));
+    assert_ne!(reports.recv().await, Some(Code::Ok));
+    refused.forget();
+    while reports.try_recv().is_ok() {}
+    // One attempt may be on its way.
+    assert!([reports.recv().await, reports.recv().await].contains(&Some(Code::Ok)));
+}
+
 /// Later calls got `Finished`, so the transaction was not run again.
 #[tokio::test]
 async fn the_conflict_of_a_lock_call_that_is_dropped_in_its_rollback_is_not_lost() {
