@@ -3,6 +3,7 @@
 use std::assert_matches;
 use std::io::{self, Read};
 use std::net::TcpListener;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, Weak};
@@ -311,6 +312,21 @@ fn three(beds: &[Bed; 3]) -> [Arc<Node>; 3] {
     nodes
 }
 
+/// Runs a test that needs the first of three nodes to lead. A node that stalls for a quarter of a
+/// second is replaced, so a test that fails after an election begins again, twice at most.
+fn led_by_the_first(test: impl Fn(&[Bed; 3], &[Arc<Node>; 3])) {
+    for attempts_left in (0..3).rev() {
+        let beds = [Bed::new(), Bed::new(), Bed::new()];
+        let nodes = three(&beds);
+        let before = nodes[0].status();
+        let Err(failure) = catch_unwind(AssertUnwindSafe(|| test(&beds, &nodes))) else { return };
+        let has_led = |it: &Status| it.leader == Some(nodes[0].id()) && it.term == before.term;
+        if attempts_left == 0 || has_led(&before) && has_led(&nodes[0].status()) {
+            resume_unwind(failure);
+        }
+    }
+}
+
 /// Waits until each node has a leader, and the addresses of all others.
 fn until_all_are_found(nodes: &[Arc<Node>]) {
     for node in nodes {
@@ -336,36 +352,37 @@ fn a_change_of_members_that_have_changed_since_is_not_made() {
 
 #[test]
 fn a_leader_that_cannot_be_drained_says_so_and_keeps_its_shards() {
-    let beds = [Bed::new(), Bed::new(), Bed::new()];
-    let [first, ..] = &three(&beds);
-    let refusal = first.drain(first.id(), Duration::from_secs(60)).unwrap_err().to_string();
-    assert!(refusal.contains("no node stands by"), "{refusal}");
-    assert!(!first.shared.placement().is_unfit(first.id()));
+    led_by_the_first(|_, [first, ..]| {
+        let refusal = first.drain(first.id(), Duration::from_secs(60)).unwrap_err().to_string();
+        assert!(refusal.contains("no node stands by"), "{refusal}");
+        assert!(!first.shared.placement().is_unfit(first.id()));
+    });
 }
 
 #[test]
 fn a_node_whose_disk_is_full_is_given_neither_a_vote_nor_the_lead() {
-    let (beds, spare) = ([Bed::new(), Bed::new(), Bed::new()], Bed::new());
-    let [first, second, third] = &three(&beds);
-    spare.join(&beds[0]);
-    let fourth = spare.start();
-    // While it waits for a snapshot, it writes no entry that would show it the full disk.
-    until(first, |status| {
-        status.members.get(3).is_some_and(|it| it.has_answered && it.behind == 0)
+    led_by_the_first(|beds, [first, second, third]| {
+        let spare = Bed::new();
+        spare.join(&beds[0]);
+        let fourth = spare.start();
+        // While it waits for a snapshot, it writes no entry that would show it the full disk.
+        until(first, |status| {
+            status.members.get(3).is_some_and(|it| it.has_answered && it.behind == 0)
+        });
+        for (bed, node) in [(&spare, &fourth), (&beds[2], third)] {
+            // It is announced with the measures.
+            node.tell_usage(placement::Usage::default());
+            bed.disk.disk.set_copy_on_write(true);
+            bed.disk.disk.set_capacity_bytes(0);
+        }
+        // A node notices it when it writes.
+        Bed::new().join(&beds[0]);
+        until(first, |status| status.members.iter().filter(|it| it.is_full).count() == 2);
+        let drain = first.drain(second.id(), Duration::from_secs(60)).unwrap_err().to_string();
+        assert!(drain.contains("and its disk is full"), "{drain}");
+        let lead = first.hand_over_to(Some(third.id())).unwrap_err().to_string();
+        assert!(lead.contains("is full: give it space"), "{lead}");
     });
-    for (bed, node) in [(&spare, &fourth), (&beds[2], third)] {
-        // It is announced with the measures.
-        node.tell_usage(placement::Usage::default());
-        bed.disk.disk.set_copy_on_write(true);
-        bed.disk.disk.set_capacity_bytes(0);
-    }
-    // A node notices it when it writes.
-    Bed::new().join(&beds[0]);
-    until(first, |status| status.members.iter().filter(|it| it.is_full).count() == 2);
-    let drain = first.drain(second.id(), Duration::from_secs(60)).unwrap_err().to_string();
-    assert!(drain.contains("and its disk is full"), "{drain}");
-    let lead = first.hand_over_to(Some(third.id())).unwrap_err().to_string();
-    assert!(lead.contains("is full: give it space"), "{lead}");
 }
 
 #[test]
@@ -385,26 +402,26 @@ fn the_voter_between_the_ends_of_a_broken_link_cannot_leave() {
 /// The next leader may lack the entry, and the node's directory is gone by then.
 #[test]
 fn the_removal_of_a_learner_is_not_done_before_it_is_committed() {
-    let beds = [Bed::new(), Bed::new(), Bed::new()];
-    let nodes = three(&beds);
-    let learner = Bed::new().join(&beds[0]).node;
-    until(&nodes[0], |status| status.members.len() == 4 && !status.is_changing);
-    let (stopped, are_stopped) = channel();
-    let stop = |node: &Arc<Node>| {
-        let ((go_on, goes_on), stopped) = (channel::<()>(), stopped.clone());
-        node.shared.mailbox.put(crate::mailbox::Event::Look(Box::new(move |_| {
-            stopped.send(()).unwrap();
-            let _ = goes_on.recv();
-        })));
-        are_stopped.recv().unwrap();
-        go_on
-    };
-    let _stopped: Vec<_> = nodes[1..].iter().map(stop).collect();
-    // As if they had stopped right after the answers that a removal waits for.
-    assert!(nodes[0].remove_now(learner, false, Duration::from_millis(300)).is_err());
-    // It took no connection of that node any more, even if the others made that their leader.
-    until(&nodes[0], |status| status.leaving == [learner]);
-    assert!(nodes[0].address_of(learner).is_some());
+    led_by_the_first(|beds, nodes| {
+        let learner = Bed::new().join(&beds[0]).node;
+        until(&nodes[0], |status| status.members.len() == 4 && !status.is_changing);
+        let (stopped, are_stopped) = channel();
+        let stop = |node: &Arc<Node>| {
+            let ((go_on, goes_on), stopped) = (channel::<()>(), stopped.clone());
+            node.shared.mailbox.put(crate::mailbox::Event::Look(Box::new(move |_| {
+                stopped.send(()).unwrap();
+                let _ = goes_on.recv();
+            })));
+            are_stopped.recv().unwrap();
+            go_on
+        };
+        let _stopped: Vec<_> = nodes[1..].iter().map(stop).collect();
+        // As if they had stopped right after the answers that a removal waits for.
+        assert!(nodes[0].remove_now(learner, false, Duration::from_millis(300)).is_err());
+        // It took no connection of that node any more, even if the others made that their leader.
+        until(&nodes[0], |status| status.leaving == [learner]);
+        assert!(nodes[0].address_of(learner).is_some());
+    });
 }
 
 #[test]

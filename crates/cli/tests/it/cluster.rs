@@ -87,11 +87,26 @@ fn try_to_lead(bed: &Bed, of: &Served, node: &str) -> Said {
 
 /// Starts five nodes in the directories n1 to n5.
 pub(crate) fn five(bed: &Bed) -> Vec<Served> {
-    let mut nodes = Vec::from(three(bed));
-    let first = nodes[0].address.clone();
-    nodes.extend(["n4", "n5"].map(|name| node(bed, name, &["--join", &first])));
-    until(bed, &nodes[0], |status| status["members"][4]["is_there"] == true);
-    nodes
+    numbered(bed, 5)
+}
+
+/// Starts more than three nodes, each in the directory with its number: n1, n2 and so on. A change
+/// of the leader during a join costs a number, so then it begins again.
+pub(crate) fn numbered(bed: &Bed, count: usize) -> Vec<Served> {
+    // A test may have given the first directory some rows.
+    assert!(bed.sh("test ! -e n1 || cp -a n1 given").status.success());
+    wait_for(|| {
+        let mut nodes = Vec::from(three(bed));
+        let first = nodes[0].address.clone();
+        nodes.extend((4..=count).map(|it| node(bed, &format!("n{it}"), &["--join", &first])));
+        let seen = until(bed, &nodes[0], |it| it["members"][count - 1]["is_there"] == true);
+        if seen["members"][count - 1]["node"] == count && seen["members"][count].is_null() {
+            return Ok(nodes);
+        }
+        drop(nodes);
+        assert!(bed.sh("rm -r n[1-9]; test ! -e given || cp -a given n1").status.success());
+        Err(seen)
+    })
 }
 
 /// Starts three nodes in the directories n1 to n3.

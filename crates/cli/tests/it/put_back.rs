@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::bed::Bed;
-use crate::cluster::{can_lose, five, node, three, until, until_true, wait_for};
+use crate::cluster::{can_lose, five, node, numbered, three, until, until_true, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 use crate::sharded::split;
@@ -59,10 +59,8 @@ fn the_node_gets_its_data_anew_whoever_leads() {
 #[test]
 fn with_a_node_that_was_away_it_brings_no_shard_back() {
     let bed = Bed::new();
-    let mut nodes = five(&bed);
+    let mut nodes = numbered(&bed, 6);
     let url = nodes[0].url();
-    nodes.push(node(&bed, "n6", &["--join", &nodes[0].address]));
-    until(&bed, &nodes[0], |status| status["members"][5]["is_there"] == true);
     bed.ok(&["--db", &url, "put", "z", "old"]);
     let shard = split(&bed, &nodes[0], "m");
     put_on(&bed, &nodes[0], shard, [4, 5, 6]);

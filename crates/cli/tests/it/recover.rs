@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::bed::Bed;
 use crate::cluster::{
-    PATIENCE, can_lose, five, lead, node, spoil_tables, three, until, until_true, wait_for,
+    PATIENCE, can_lose, lead, node, numbered, spoil_tables, three, until, until_true, wait_for,
 };
 use crate::moves::{put_on, shards};
 use crate::served::Served;
@@ -275,9 +275,7 @@ fn lose_all_copies(needs_plan: bool) {
     let bed = Bed::new();
     // It will be in the last shard, and is the first one at which a backup looks.
     bed.ok(&["--db", "n1", "keyspaces", "create", "early", "--hash", "4"]);
-    let mut nodes = five(&bed);
-    nodes.push(node(&bed, "n6", &["--join", &nodes[0].address]));
-    until(&bed, &nodes[0], |status| status["members"][5]["is_there"] == true);
+    let mut nodes = numbered(&bed, 6);
     let url = nodes[0].url();
     let ok = |arguments: &[&str]| bed.ok(&[&["--db", &url], arguments].concat());
     ok(&["keyspaces", "create", "ordered", "--split-at", "g,p"]);

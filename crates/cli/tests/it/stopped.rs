@@ -32,8 +32,11 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
             Ok(())
         });
         given.await.unwrap();
-        // Each part has ended once it can be read.
-        db.get(&keys, "r").await.unwrap();
+        // A part has ended once it can be read. Until then it needs the shard of "r", which has the
+        // record.
+        for key in ["r", "y"] {
+            db.get(&keys, key).await.unwrap();
+        }
         let db = Options::new().timeout(Duration::from_secs(3)).open(&url).await.unwrap();
         let keys = db.keyspace("default").await.unwrap();
         // Each rollback waited for seconds, for a silent node that had led the stopped shard.
@@ -105,18 +108,29 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         };
         checkpoint();
 
-        // While it is known to be stopped, nothing is promised. So the shard stops anew.
-        nodes[3] = node(&bed, "n4", &[]);
-        let is_back = tokio::time::timeout(Duration::from_secs(60), async {
-            while db.get(&keys, "r").await.is_err() {}
-        });
-        is_back.await.expect("the shard goes on");
-        await_status(false);
-        nodes[3].signal("-KILL");
-        nodes[3].wait();
-        // Its record belongs beside "r", and was written by the shard of "a".
-        let batch = Batch::new().delete_range(&keys, "r".."r").put(&keys, "a", "1");
-        assert!(db.execute(batch).await.is_err());
+        // While it is known to be stopped, nothing is promised. So the shard stops anew, and once
+        // more if the nodes have noticed that before the commit came.
+        let blocking = || {
+            let listed = bed.holm(&["--db", &url, "cluster", "transactions"], b"");
+            String::from_utf8(listed.out).unwrap()
+        };
+        for _ in 0..3 {
+            nodes[3] = node(&bed, "n4", &[]);
+            let is_back = tokio::time::timeout(Duration::from_secs(60), async {
+                while db.get(&keys, "r").await.is_err() {}
+            });
+            is_back.await.expect("the shard goes on");
+            await_status(false);
+            nodes[3].signal("-KILL");
+            nodes[3].wait();
+            // Its record belongs beside "r", and was written by the shard of "a".
+            let batch = Batch::new().delete_range(&keys, "r".."r").put(&keys, "a", "1");
+            assert!(db.execute(batch).await.is_err());
+            if blocking().contains("default/a") {
+                break;
+            }
+            await_status(true);
+        }
         // Now "a" is promised, and the first shard cannot learn how that ends. A call that waited
         // for it kept its other locks for ever.
         let batch = Batch::new().put(&keys, "a", "2").add(&keys, "b", 1).put(&keys, "y", "2");
@@ -129,8 +143,7 @@ fn what_needs_a_stopped_shard_gives_up_and_the_rest_goes_on() {
         bed.ok(&["--db", &url, "put", "b", "1"]);
         let told = tokio::time::timeout(Duration::from_secs(60), watch.next_change()).await;
         assert_eq!(told.expect("the watch goes on").unwrap().changes[0].key, "b");
-        let listed = bed.holm(&["--db", &url, "cluster", "transactions"], b"");
-        let text = String::from_utf8_lossy(&listed.out);
+        let text = blocking();
         assert!(text.contains("blocks its keys, such as default/a"), "{text}");
         let said = checkpoint();
         assert!(said.contains("the copy got no answer"), "{said}");
