@@ -156,8 +156,9 @@ pub struct Commit {
     pub anchor: Option<Bytes>,
     /// The name that conflicts of other transactions show.
     pub label: Option<Arc<str>>,
-    /// It commits at a later timestamp than this: other groups have promised their parts by then.
-    /// Zero for a transaction in one group.
+    /// It commits at a later timestamp than this. In the commit that decides a transaction, other
+    /// groups have promised their parts by then. Otherwise it is the newest timestamp that its
+    /// client has seen, or zero.
     pub after: Timestamp,
     /// A key of each part that another group has promised, or is to promise.
     pub promised: Vec<Bytes>,

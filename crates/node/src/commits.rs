@@ -19,6 +19,8 @@ pub struct WideCommit {
     pub id: TxnId,
     /// The timestamp that it read at; the start of its name if it has read nothing.
     pub read_ts: Timestamp,
+    /// The newest timestamp that its client has seen, or zero: it commits at a later one.
+    pub after: Timestamp,
     /// True if it has read nothing.
     pub is_blind: bool,
     /// True if nothing was sent before to commit it.
@@ -67,7 +69,7 @@ impl WideCommit {
             read_ts: self.read_ts,
             anchor: self.anchor.clone(),
             label: self.label.clone(),
-            after: Timestamp::ZERO,
+            after: self.after,
             promised: Vec::new(),
             isolation: Isolation::Serializable,
             is_blind: self.is_blind,

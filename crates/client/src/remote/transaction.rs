@@ -136,7 +136,7 @@ impl Transaction {
                 reads.add_range(range);
                 reads.fit_ranges();
             }
-            false => self.gathered().has_unlisted = true,
+            false => self.gathered().has_unlisted |= !range.is_empty(),
         }
     }
 
@@ -287,13 +287,17 @@ impl Transaction {
             };
             let answer_at = |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
             let (mut was_renamed, mut given_up) = (false, 0);
+            // A name that has held locks, or that the program has chosen, is from before this.
+            let is_later = |seen: &Timestamp| read_ts.is_some_and(|it| it.max(id.start) < *seen);
+            let after_ts = Some(remote.newest()).filter(is_later).unwrap_or_default().raw();
             let answer = loop {
                 // The program may have used its own name before. What was given up takes two
                 // rounds, which no shard refuses for a split or for the age of the name.
                 let mut is_first = self.settings.id.is_none() && given_up == 0;
                 let send = |node: &Node| {
                     let is_first = std::mem::take(&mut is_first);
-                    let request = v1::CommitRequest { is_first, ..self.to_wire(id, read_ts) };
+                    let request =
+                        v1::CommitRequest { is_first, after_ts, ..self.to_wire(id, read_ts) };
                     let (asked, txn) = (node.ask(request), &self);
                     async move { asked.await.map_err(|status| complete(status, || txn.own_keys())) }
                 };
@@ -391,6 +395,7 @@ impl Transaction {
             anchored: self.settings.id.is_none(),
             is_first: false,
             has_locks: self.may_have_locks(),
+            after_ts: 0,
         }
     }
 

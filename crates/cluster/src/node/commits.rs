@@ -197,7 +197,7 @@ impl Node {
         self.pairs.set_partner(partner, self.now);
         let number = self.commits.next;
         self.commits.next += 1;
-        let longer = timeouts_of(&parts);
+        let (longer, seen) = (timeouts_of(&parts), parts[0].after);
         // A large part is repeated only after that time, and may need it again.
         let patience = PATIENCE + 2 * longer;
         let until = self.now.after(patience * self.options.raft.election_timeout_ticks);
@@ -206,7 +206,7 @@ impl Node {
         self.commits.open.insert(number, open);
         self.announce(number, out);
         if asked.is_empty() {
-            return self.decide(number, Timestamp::ZERO, out);
+            return self.decide(number, seen, out);
         }
         // If the part with the record waits for the time here, so do the others of this node: then
         // they are in the same write of the log.

@@ -102,6 +102,35 @@ fn commits_are_counted_by_their_rounds() {
     assert_eq!(nodes.stage.node(at).unwrap().node().commit_rounds(), [2, 1]);
 }
 
+/// Quiet groups gave it a timestamp just after its reads, and so put it into a snapshot that its
+/// client had taken before it sent the commit.
+#[test]
+fn a_commit_is_later_than_what_its_client_has_seen() {
+    for (rounds, names) in ROUNDS.into_iter().flat_map(|it| [(it, &["n", "z"][..]), (it, &["n"])]) {
+        let mut nodes = two_groups(8);
+        let leader = leader_of(&mut nodes, SECOND);
+        let split = Request::Split { group: SECOND + 1, at: key("t") };
+        assert_eq!(nodes.call_group(leader, SECOND, &split), Some(Response::Done));
+        leader_of(&mut nodes, SECOND + 1);
+        let (at, early) = (nodes.elect(), both(&mut nodes, 1, "1").remove(0));
+        let mut seen = Timestamp::ZERO;
+        for nonce in 2..12 {
+            let first = Request::Commit(both(&mut nodes, nonce, "2").remove(0));
+            let Some(Response::Committed { ts }) = nodes.call(at, &first) else { panic!() };
+            seen = ts;
+        }
+        let part = |name: &&str| Commit {
+            after: seen,
+            anchor: Some(key("n")),
+            points: Vec::new(),
+            writes: vec![(key(name), None)],
+            ..early.clone()
+        };
+        let committed = nodes.call(at, &rounds(names.iter().map(part).collect()));
+        assert_matches!(committed, Some(Response::Committed { ts }) if ts > seen, "after {seen}");
+    }
+}
+
 /// A shard with only such commits counted them, and knew no key at which to split.
 #[test]
 fn each_group_keeps_keys_of_some_of_its_parts() {

@@ -218,6 +218,8 @@ impl Gateway {
         let commit = WideCommit {
             id,
             read_ts,
+            // Its timestamp was asked for during this call.
+            after: Timestamp::ZERO,
             is_blind: reads.is_empty(),
             is_first: asked.is_first,
             label: label(asked.label),

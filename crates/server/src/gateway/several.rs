@@ -332,6 +332,7 @@ impl Gateway {
         let mut commit = WideCommit {
             id,
             read_ts: if has_read { Timestamp::from_raw(asked.read_ts) } else { id.start },
+            after: Timestamp::from_raw(asked.after_ts),
             is_blind: !has_read,
             is_first: asked.is_first,
             label: label(asked.label),

@@ -83,8 +83,12 @@ impl Replica {
         // An idle group falls behind the watermark, where no transaction can begin.
         let is_idle = visible.is_some_and(|visible| visible < self.engine.oldest_readable());
         let start = match &request {
+            // The promises of the others are later than what its client has seen.
+            Request::Commit(last) if !last.is_blind && !last.promised.is_empty() => {
+                last.read_ts.max(last.txn.start)
+            }
             Request::Promise(part) | Request::Commit(part) if !part.is_blind => {
-                part.read_ts.max(part.txn.start)
+                part.read_ts.max(part.txn.start).max(part.after)
             }
             Request::Promise(part)
                 if part.promised.is_empty()
