@@ -27,6 +27,12 @@ pub(crate) fn node(bed: &Bed, name: &str, arguments: &[&str]) -> Served {
     Served::start(bed, &[&["--db", name], listen, arguments].concat())
 }
 
+/// Starts a node of the directories n1, n2 and so on again, at its address.
+pub(crate) fn start_again(bed: &Bed, nodes: &mut [Served], number: usize) {
+    let address = nodes[number - 1].address.clone();
+    nodes[number - 1] = node(bed, &format!("n{number}"), &["--listen", &address]);
+}
+
 fn status(bed: &Bed, of: &Served) -> Value {
     let said = bed.holm(&["--db", &of.url(), "cluster", "-o", "json"], b"");
     serde_json::from_slice(&said.out).unwrap_or_else(|_| panic!("{said:?}"))

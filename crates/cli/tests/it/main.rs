@@ -31,6 +31,7 @@ mod monitoring;
 mod moves;
 mod open_files;
 mod pages;
+mod programs;
 mod put_back;
 mod raw_calls;
 mod readme;

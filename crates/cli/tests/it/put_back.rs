@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::bed::Bed;
-use crate::cluster::{can_lose, five, node, numbered, three, until, until_true, wait_for};
+use crate::cluster::{can_lose, five, numbered, start_again, three, until, until_true, wait_for};
 use crate::moves::{put_on, shards};
 use crate::served::Served;
 use crate::sharded::split;
@@ -11,12 +11,6 @@ use crate::sharded::split;
 fn stop(node: &mut Served) {
     node.signal("-TERM");
     assert_eq!(node.wait(), 0);
-}
-
-/// Starts a node of the directories n1, n2 and so on again, at its address.
-fn start(bed: &Bed, nodes: &mut [Served], number: usize) {
-    let address = nodes[number - 1].address.clone();
-    nodes[number - 1] = node(bed, &format!("n{number}"), &["--listen", &address]);
 }
 
 /// Waits until a node has left the cluster, and all members are there.
@@ -43,12 +37,12 @@ fn the_node_gets_its_data_anew_whoever_leads() {
     let mut nodes = three(&bed);
     stop(&mut nodes[2]);
     assert!(bed.sh("cp -a n3 old").status.success());
-    start(&bed, &mut nodes, 3);
+    start_again(&bed, &mut nodes, 3);
     bed.ok(&["--db", &nodes[0].url(), "put", "a", &"1".repeat(1000)]);
     until(&bed, &nodes[0], |it| can_lose(1)(it) && it["members"][2]["behind"] == 0);
     nodes.iter_mut().rev().for_each(stop);
     assert!(bed.sh("rm -r n3; mv old n3").status.success());
-    (1..=3).for_each(|number| start(&bed, &mut nodes, number));
+    (1..=3).for_each(|number| start_again(&bed, &mut nodes, number));
     until_replaced(&bed, &nodes[0], 3);
     let what = nodes[2].log_to("node_damaged")["what"].to_string();
     assert!(what.contains("is older than node"), "{what}");
@@ -67,16 +61,16 @@ fn with_a_node_that_was_away_it_brings_no_shard_back() {
     stop(&mut nodes[3]);
     stop(&mut nodes[4]);
     assert!(bed.sh("cp -a n4 old").status.success());
-    start(&bed, &mut nodes, 4);
+    start_again(&bed, &mut nodes, 4);
     put_on(&bed, &nodes[0], shard, [1, 2, 3]);
     bed.ok(&["--db", &url, "put", "z", "new"]);
     [3, 5, 2, 1, 0].into_iter().for_each(|at| stop(&mut nodes[at]));
     assert!(bed.sh("rm -r n4; mv old n4").status.success());
-    [4, 5].into_iter().for_each(|number| start(&bed, &mut nodes, number));
+    [4, 5].into_iter().for_each(|number| start_again(&bed, &mut nodes, number));
     // Time for several elections.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(shards(&bed, &nodes[3]), [(shard, 0, Vec::new())], "no node leads it");
-    [6, 1, 2, 3].into_iter().for_each(|number| start(&bed, &mut nodes, number));
+    [6, 1, 2, 3].into_iter().for_each(|number| start_again(&bed, &mut nodes, number));
     until_replaced(&bed, &nodes[0], 4);
     for node in &nodes {
         let read = wait_for(|| match bed.holm(&["--db", &node.url(), "get", "z"], b"") {
@@ -94,7 +88,7 @@ fn a_shard_that_is_whole_elects_a_leader_for_the_plan_of_a_recovery() {
     let bed = Bed::new();
     let mut nodes = five_with_a_shard_on_the_last(&bed);
     nodes.iter_mut().for_each(stop);
-    (3..=5).for_each(|number| start(&bed, &mut nodes, number));
+    (3..=5).for_each(|number| start_again(&bed, &mut nodes, number));
     let run = |arguments: &[&str]| bed.ok(&[&["--db", &nodes[2].url()], arguments].concat());
     run(&["cluster", "recover", "plan"]);
     until_true("a leader", || shards(&bed, &nodes[2]).iter().any(|(_, leader, _)| *leader > 0));
@@ -111,7 +105,7 @@ fn a_node_that_hears_the_leader_of_a_shard_votes_without_the_first() {
     nodes[..2].iter_mut().for_each(stop);
     for number in 3..=5 {
         stop(&mut nodes[number - 1]);
-        start(&bed, &mut nodes, number);
+        start_again(&bed, &mut nodes, number);
         // Time to hear the leader, and for a former one to be forgotten.
         std::thread::sleep(Duration::from_secs(4));
         let is_led = |(_, leader, _): &(u64, u64, Vec<u64>)| *leader > 0;

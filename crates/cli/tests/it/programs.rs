@@ -1,0 +1,127 @@
+//! Random programs of interleaved transactions get the same answers from a directory, a server and
+//! a cluster whose shards are split and merged, and whose nodes are killed, between the calls.
+//!
+//! Each call ends before the next one begins, so the answers follow from the program alone: the
+//! rows, which transactions conflict, and what watches tell. `HOLM_PROGRAM_SEEDS=100..2000` runs
+//! other programs.
+
+mod runner;
+mod steps;
+
+use std::ops::Range;
+
+use env::SeededRandom;
+use holm_client::{Admin, Database};
+
+use self::runner::Runner;
+use self::steps::{BUCKETS, Call, KEYS, KEYSPACES, Step, pick, program};
+use crate::bed::Bed;
+use crate::cluster::{node, start_again, three_in};
+use crate::served::Served;
+
+/// Number of answers before a wrong one that are shown.
+const SHOWN: usize = 150;
+
+/// The chance that the shards change before a step.
+const CHANGES_PER_MILLE: u64 = 25;
+
+fn seeds(usual: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("HOLM_PROGRAM_SEEDS") else { return usual };
+    let (first, end) = text.split_once("..").expect("HOLM_PROGRAM_SEEDS is like 100..2000");
+    first.parse().unwrap()..end.parse().unwrap()
+}
+
+/// Changes the shards of a cluster by chance, or kills a node and starts it again. Returns what was
+/// done; many orders are refused.
+async fn change(bed: &Bed, nodes: &mut [Served], random: &mut SeededRandom) -> Option<String> {
+    let (admin, at) = (Admin::new(&nodes[0].url()).unwrap(), random.below(3) as usize);
+    let (what, done) = match random.below(16) {
+        0..5 => ("split", admin.split_shard(KEYSPACES[0], pick(random, KEYS)).await.map(drop)),
+        5..7 => {
+            let bucket = random.below(BUCKETS.into()) as u32;
+            ("split", admin.split_bucket(KEYSPACES[1], bucket).await.map(drop))
+        }
+        7..13 => {
+            let shard = pick(random, &admin.shards().await.ok()?).shard;
+            ("merge", admin.merge_shard(shard).await.map(drop))
+        }
+        13..15 => ("lead", admin.lead(Some(at as u64 + 1)).await),
+        _ => {
+            nodes[at].signal("-KILL");
+            nodes[at].wait();
+            start_again(bed, nodes, at + 1);
+            ("restart", Ok(()))
+        }
+    };
+    done.ok().map(|()| what.to_string())
+}
+
+/// Runs programs on a directory and at the nodes of a database, in turn. Returns all answers.
+async fn compare(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
+    let is_cluster = nodes.len() > 1;
+    let directory = Database::open(bed.path.join("embedded").to_str().unwrap()).await.unwrap();
+    let mut all = String::new();
+    for seed in seeds {
+        let served = Database::open(&nodes[seed as usize % nodes.len()].url()).await.unwrap();
+        let mut runners = [Runner::new(&directory).await, Runner::new(&served).await];
+        let (mut random, mut lines) = (SeededRandom::new(!seed), Vec::new());
+        for step in program(seed).iter().chain([&Step::End]) {
+            if is_cluster && random.chance(CHANGES_PER_MILLE) {
+                lines.extend(change(bed, nodes, &mut random).await);
+            }
+            let [right, found] = [runners[0].run(step).await, runners[1].run(step).await];
+            if runners[1].was_given_up() {
+                eprintln!("seed {seed} ends early: a node was too slow for a commit");
+                break;
+            }
+            if let Step::In(slot, _) = step
+                && is_cluster
+                && runners[1].has_moved_short()
+            {
+                // From here on the two read different moments, and both are right.
+                let value = |answer: &str| answer.split(" at moment").next().map(String::from);
+                if right.starts_with("a conflict") || value(&right) == value(&found) {
+                    for runner in &mut runners {
+                        runner.run(&Step::In(*slot, Call::Rollback)).await;
+                    }
+                    lines.push(format!("{step:?}: {found}; rolled back"));
+                    continue;
+                }
+            }
+            let before = &lines[lines.len().saturating_sub(SHOWN)..];
+            assert!(
+                right == found,
+                "seed {seed}:\n{}\n{step:?}\n  directory: {right}\n  server:    {found}",
+                before.join("\n")
+            );
+            lines.push(format!("{step:?}: {right}"));
+        }
+        all.extend(lines.iter().flat_map(|line| [line, "\n"]));
+    }
+    all
+}
+
+/// Checks that the programs have met what they are for.
+fn assert_has(answers: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(answers.contains(part), "no {part:?} in:\n{answers}");
+    }
+}
+
+#[test]
+fn a_server_answers_random_programs_as_a_directory_does() {
+    let bed = Bed::new();
+    let server = node(&bed, "alone", &[]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let answers = runtime.block_on(compare(&bed, &mut [server], seeds(0..30)));
+    assert_has(&answers, &["Commit): committed", "Commit): a conflict"]);
+}
+
+#[test]
+fn changing_shards_answer_random_programs_as_a_directory_does() {
+    let bed = Bed::new();
+    let mut nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let answers = runtime.block_on(compare(&bed, &mut nodes, seeds(30..50)));
+    assert_has(&answers, &["Commit): committed", "Commit): a conflict", "\nsplit\n", "\nmerge\n"]);
+}

@@ -1,0 +1,367 @@
+//! Runs the steps of a program on one database, and puts the answers into words.
+//!
+//! Timestamps differ between databases. So an answer has the *moment* of each: the number of the
+//! program's commits at or before it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use holm_client::{
+    Answer, Batch, Database, Error, KeyRange, Keyspace, KeyspaceOptions, Outcome, Result, Row,
+    Savepoint, Snapshot, Timestamp, Transaction, TxnId, Watch, WatchFrom,
+};
+
+use super::steps::{BUCKETS, Call, KEYSPACES, Keys, Kind, Operation, SLOTS, Scan, Step, Value};
+
+/// No lifetime ends during a test.
+const LIFETIME: Duration = Duration::from_secs(100_000);
+
+const LONG_BYTES: usize = 200 << 10;
+
+/// Counts the names of transactions.
+static NAMES: AtomicU64 = AtomicU64::new(0);
+
+struct Open {
+    txn: Transaction,
+    savepoints: Vec<Savepoint>,
+    name: Option<TxnId>,
+}
+
+pub(super) struct Runner {
+    db: Database,
+    keyspaces: [Keyspace; 2],
+    commits: Vec<Timestamp>,
+    open: [Option<Open>; SLOTS],
+    snapshots: Vec<Snapshot>,
+    watches: Vec<Watch>,
+    was_given_up: bool,
+    has_moved_short: bool,
+}
+
+fn bytes_of(value: Value) -> Vec<u8> {
+    match value {
+        Value::Number(number) => number.to_string().into(),
+        Value::Word => b"word".into(),
+        Value::Empty => Vec::new(),
+        Value::Long => vec![b'x'; LONG_BYTES],
+    }
+}
+
+fn range_of((_, start, end): Keys) -> KeyRange {
+    end.map_or_else(|| (start..).into(), |end| (start..end).into())
+}
+
+fn shown(bytes: Option<&[u8]>) -> String {
+    match bytes {
+        Some(long) if long.len() > 20 => format!("{} bytes", long.len()),
+        Some(short) => format!("\"{}\"", short.escape_ascii()),
+        None => "nothing".into(),
+    }
+}
+
+fn shown_row(row: &Row) -> String {
+    format!("{} = {}", shown(Some(row.key())), shown(Some(row.value())))
+}
+
+async fn take_rows(mut rows: holm_client::Scan<'_>, scan: Scan) -> Result<String> {
+    if scan.is_reverse {
+        rows = rows.reverse();
+    }
+    if !scan.has_values {
+        rows = rows.keys_only();
+    }
+    if let Some(limit) = scan.limit {
+        rows = rows.limit(limit);
+    }
+    let mut taken = Vec::new();
+    while taken.len() < scan.taken
+        && let Some(row) = rows.try_next().await?
+    {
+        // The values may be there all the same.
+        taken.push(if scan.has_values { shown_row(&row) } else { shown(Some(row.key())) });
+    }
+    Ok(format!("[{}]", taken.join(", ")))
+}
+
+impl Runner {
+    /// Deletes the rows of the last program.
+    pub(super) async fn new(db: &Database) -> Runner {
+        let hashed = KeyspaceOptions::new().hashed(BUCKETS);
+        let keyspaces = [
+            db.keyspace(KEYSPACES[0]).await.unwrap(),
+            db.keyspace_with(KEYSPACES[1], hashed).await.unwrap(),
+        ];
+        let clear = keyspaces.iter().fold(Batch::new(), |it, rows| it.delete_range(rows, ..));
+        db.execute(clear).await.unwrap();
+        let (mut snapshots, mut watches) = (Vec::new(), Vec::new());
+        for _ in 0..SLOTS {
+            snapshots.push(db.snapshot().await.unwrap());
+        }
+        for rows in &keyspaces {
+            watches.push(db.watch(rows, .., WatchFrom::Now).await.unwrap());
+        }
+        let (commits, open, was_given_up, has_moved_short) = Default::default();
+        Runner {
+            db: db.clone(),
+            keyspaces,
+            commits,
+            open,
+            snapshots,
+            watches,
+            was_given_up,
+            has_moved_short,
+        }
+    }
+
+    /// Returns true if a transaction has lost without a winner, because a node was slow. From then
+    /// on the rows may differ.
+    pub(super) fn was_given_up(&self) -> bool {
+        self.was_given_up
+    }
+
+    /// Returns true if the last step has moved the snapshot of a transaction, but not to the newest
+    /// commit. A lock in a shard moves it only as far as that shard is.
+    pub(super) fn has_moved_short(&self) -> bool {
+        self.has_moved_short
+    }
+
+    pub(super) async fn run(&mut self, step: &Step) -> String {
+        self.has_moved_short = false;
+        match self.try_run(step).await {
+            Ok(answer) => answer,
+            // Of several keys and winners, any may be named.
+            Err(Error::Conflict(conflict)) => {
+                self.was_given_up |= conflict.winner_ts == conflict.read_ts;
+                let is_known = self.commits.contains(&conflict.winner_ts);
+                format!("a conflict with {} commit", if is_known { "a" } else { "no" })
+            }
+            Err(error) => {
+                self.was_given_up |= matches!(error, Error::GivenUp);
+                error.to_string()
+            }
+        }
+    }
+
+    fn moment(&self, ts: Timestamp) -> usize {
+        self.commits.partition_point(|commit| *commit <= ts)
+    }
+
+    fn committed(&mut self, ts: Timestamp) -> String {
+        let moment = self.moment(ts);
+        self.commits.push(ts);
+        format!("committed after moment {moment}")
+    }
+
+    async fn try_run(&mut self, step: &Step) -> Result<String> {
+        let (db, rows) = (self.db.clone(), self.keyspaces.clone());
+        Ok(match *step {
+            Step::Begin(slot, kind) => {
+                let mut name = None;
+                let txn = match kind {
+                    Kind::Named => {
+                        let nonce = NAMES.fetch_add(1, Ordering::Relaxed);
+                        let id = TxnId { start: db.now().await?, home: 7, nonce };
+                        db.transaction().id(*name.insert(id)).begin()
+                    }
+                    Kind::Serializable => db.begin(),
+                    Kind::SnapshotIsolation => db.transaction().snapshot_isolation().begin(),
+                    Kind::ReadOnly => db.transaction().read_only().begin(),
+                };
+                // A server would choose it with the first read.
+                let moment = self.moment(txn.read_timestamp().await?);
+                self.open[slot] = Some(Open { txn, savepoints: Vec::new(), name });
+                format!("at moment {moment}")
+            }
+            Step::In(slot, call) => self.call(slot, call).await?,
+            Step::Get((at, key)) => shown(db.get(&rows[at], key).await?.as_deref()),
+            Step::Put((at, key), value) => {
+                self.committed(db.put(&rows[at], key, bytes_of(value)).await?)
+            }
+            Step::Delete((at, key)) => self.committed(db.delete(&rows[at], key).await?),
+            Step::Lifetime((at, key)) => db.lifetime(&rows[at], key).await?.is_some().to_string(),
+            Step::Batch(ref operations) => self.batch(operations).await?,
+            Step::Transact(ref calls) => self.transact(calls).await?,
+            Step::Snapshot(slot) => {
+                self.snapshots[slot] = db.snapshot().await?;
+                format!("at moment {}", self.moment(self.snapshots[slot].timestamp()))
+            }
+            Step::GetAt(slot, (at, key)) => {
+                let found = self.snapshots[slot].get_versioned(&rows[at], key).await?;
+                format!("{:?}", found.map(|(ts, value)| (self.moment(ts), shown(Some(&value)))))
+            }
+            Step::ScanAt(slot, scan) => {
+                let found = self.snapshots[slot].scan(&rows[scan.keys.0], range_of(scan.keys));
+                take_rows(found, scan).await?
+            }
+            Step::Changes(slot, keys) => self.changes(keys, Some(&self.snapshots[slot])).await?,
+            Step::Watch(slot, keys) => {
+                let from = WatchFrom::After(self.snapshots[slot].timestamp());
+                self.told(db.watch(&rows[keys.0], range_of(keys), from).await?).await?
+            }
+            Step::End => {
+                let mut said = Vec::new();
+                for open in std::mem::take(&mut self.open).into_iter().flatten() {
+                    open.txn.rollback().await;
+                }
+                for (at, watch) in std::mem::take(&mut self.watches).into_iter().enumerate() {
+                    said.push(self.changes((at, "", None), None).await?);
+                    said.push(self.told(watch).await?);
+                }
+                said.join("; ")
+            }
+        })
+    }
+
+    async fn call(&mut self, slot: usize, call: Call) -> Result<String> {
+        // It has ended early after a conflict.
+        let Some(mut open) = self.open[slot].take() else { return Ok("it has ended".into()) };
+        let read_ts = open.txn.read_timestamp().await?;
+        let answer = match call {
+            Call::Commit => return self.commit(open, read_ts).await,
+            Call::Rollback => {
+                open.txn.rollback().await;
+                return Ok(String::new());
+            }
+            _ => call_in(&mut open.txn, &mut open.savepoints, &self.keyspaces, call).await,
+        };
+        if answer.as_ref().is_err_and(Error::is_retryable) {
+            open.txn.rollback().await;
+            return answer;
+        }
+        let moment = self.moment(open.txn.read_timestamp().await?);
+        self.has_moved_short = self.moment(read_ts) < moment && moment < self.commits.len();
+        self.open[slot] = Some(open);
+        Ok(format!("{} at moment {moment}", answer?))
+    }
+
+    async fn commit(&mut self, open: Open, read_ts: Timestamp) -> Result<String> {
+        let written = open.txn.commit().await.map(|ts| Some(ts).filter(|ts| *ts != read_ts));
+        if let Some(name) = open.name {
+            let outcome =
+                written.clone().ok().flatten().map_or(Outcome::Aborted, Outcome::Committed);
+            assert_eq!(self.db.settle(name).await?, outcome);
+        }
+        Ok(written?.map_or("no writes".into(), |ts| self.committed(ts)))
+    }
+
+    /// Runs calls up to the first one that ends a transaction.
+    async fn transact(&mut self, calls: &[Call]) -> Result<String> {
+        let (mut txn, mut savepoints, mut said) = (self.db.begin(), Vec::new(), Vec::new());
+        for call in calls.iter().take_while(|it| !matches!(it, Call::Commit | Call::Rollback)) {
+            match call_in(&mut txn, &mut savepoints, &self.keyspaces, *call).await {
+                Err(error) if error.is_retryable() => return Err(error),
+                answer => said.push(answer.unwrap_or_else(|error| error.to_string())),
+            }
+        }
+        // With a write, the timestamp is that of a commit.
+        txn.put(&self.keyspaces[0], "last", said.len().to_string())?;
+        Ok(format!("{}; {}", said.join(", "), self.committed(txn.commit().await?)))
+    }
+
+    async fn batch(&mut self, operations: &[Operation]) -> Result<String> {
+        let rows = &self.keyspaces;
+        let batch = operations.iter().fold(Batch::new(), |batch, operation| match *operation {
+            Operation::Get((at, key)) => batch.get(&rows[at], key),
+            Operation::Scan(Scan { keys, is_reverse: false, taken, .. }) => {
+                batch.scan(&rows[keys.0], range_of(keys), taken as u32 + 1)
+            }
+            Operation::Scan(Scan { keys, taken, .. }) => {
+                batch.scan_reverse(&rows[keys.0], range_of(keys), taken as u32 + 1)
+            }
+            Operation::Put((at, key), value) => batch.put(&rows[at], key, bytes_of(value)),
+            Operation::Delete((at, key)) => batch.delete(&rows[at], key),
+            Operation::DeleteRange(keys) => batch.delete_range(&rows[keys.0], range_of(keys)),
+            Operation::Add((at, key)) => batch.add(&rows[at], key, 1),
+            Operation::IfMissing((at, key)) => batch.check(&rows[at], key, None),
+        });
+        let done = self.db.execute(batch).await?;
+        let writes = |(operation, answer): (&Operation, &Answer)| match operation {
+            Operation::Put(..) | Operation::Delete(_) | Operation::Add(_) => true,
+            Operation::DeleteRange(_) => *answer != Answer::Deleted(0),
+            _ => false,
+        };
+        let end = match done.is_committed() && operations.iter().zip(&done.answers).any(writes) {
+            true => self.committed(done.timestamp),
+            false => format!("at moment {}", self.moment(done.timestamp)),
+        };
+        let answers = done.answers.iter().map(|answer| match answer {
+            Answer::Value(value) => shown(value.as_deref()),
+            Answer::Rows(rows) => {
+                format!("[{}]", Vec::from_iter(rows.iter().map(shown_row)).join(", "))
+            }
+            other => format!("{other:?}"),
+        });
+        Ok(format!("{}; {:?}; {end}", Vec::from_iter(answers).join(", "), done.failed_check))
+    }
+
+    async fn changes(&self, keys: Keys, since: Option<&Snapshot>) -> Result<String> {
+        let (now, mut said) = (self.db.snapshot().await?, Vec::new());
+        let mut changes = now.changes(&self.keyspaces[keys.0], range_of(keys), since);
+        while let Some(row) = changes.try_next().await? {
+            let (key, value) = (shown(Some(&row.key)), shown(row.value.as_deref()));
+            said.push(format!("{key} = {value} at {}", self.moment(row.timestamp)));
+        }
+        Ok(said.join(", "))
+    }
+
+    /// Reads a watch up to the program's last commit.
+    async fn told(&self, mut watch: Watch) -> Result<String> {
+        let (last, mut said) = (self.commits.last().copied().unwrap_or_default(), Vec::new());
+        watch.set_progress_every(Duration::from_millis(10));
+        while let Some(set) = watch.next_change_until(last).await? {
+            said.push(format!("at {}:", self.moment(set.ts)));
+            for change in set.changes {
+                said.push(format!(
+                    "{} = {}",
+                    shown(Some(&change.key)),
+                    shown(change.value.as_deref())
+                ));
+            }
+        }
+        Ok(said.join(" "))
+    }
+}
+
+async fn call_in(
+    txn: &mut Transaction,
+    savepoints: &mut Vec<Savepoint>,
+    rows: &[Keyspace],
+    call: Call,
+) -> Result<String> {
+    match call {
+        Call::Do(operation) => return operate(txn, rows, operation).await,
+        Call::SetLifetime((at, key)) => {
+            return Ok(txn.set_lifetime(&rows[at], key, LIFETIME).await?.to_string());
+        }
+        Call::Lock((at, key)) => {
+            return Ok(shown(txn.get_for_update(&rows[at], key).await?.as_deref()));
+        }
+        Call::LockRange(keys) => txn.lock_range(&rows[keys.0], range_of(keys)).await?,
+        Call::Savepoint => savepoints.push(txn.savepoint()),
+        Call::RollbackTo(_) if savepoints.is_empty() => {}
+        Call::RollbackTo(at) => txn.rollback_to(savepoints[at % savepoints.len()])?,
+        Call::Check => txn.check().await?,
+        Call::Commit | Call::Rollback => unreachable!("the caller ends the transaction"),
+    }
+    Ok(String::new())
+}
+
+async fn operate(txn: &mut Transaction, rows: &[Keyspace], operation: Operation) -> Result<String> {
+    Ok(match operation {
+        Operation::Get((at, key)) => shown(txn.get(&rows[at], key).await?.as_deref()),
+        Operation::Scan(scan) => {
+            take_rows(txn.scan(&rows[scan.keys.0], range_of(scan.keys)), scan).await?
+        }
+        Operation::Put((at, key), value) => {
+            txn.put(&rows[at], key, bytes_of(value)).map(|()| String::new())?
+        }
+        Operation::Delete((at, key)) => txn.delete(&rows[at], key).map(|()| String::new())?,
+        Operation::DeleteRange(keys) => {
+            txn.delete_range(&rows[keys.0], range_of(keys)).await?.to_string()
+        }
+        Operation::Add((at, key)) => txn.add(&rows[at], key, 1).await?.to_string(),
+        Operation::IfMissing((at, key)) => {
+            txn.compare_and_set(&rows[at], key, None, Some(b"0")).await?.to_string()
+        }
+    })
+}

@@ -1,0 +1,235 @@
+//! The steps of a program, and the program of a seed.
+
+use env::SeededRandom;
+
+/// An ordered keyspace and a hashed one.
+pub(super) const KEYSPACES: [&str; 2] = ["default", "hashed"];
+pub(super) const BUCKETS: u32 = 4;
+
+/// Few, so that transactions meet. Some have no other key between them.
+pub(super) const KEYS: &[&str] =
+    &["", "\0", "a", "a\0", "ab", "b", "c", "d", "e", "f", "g", "\x7f"];
+
+/// Number of transactions that are open at once, and of snapshots.
+pub(super) const SLOTS: usize = 3;
+
+const STEPS: usize = 150;
+
+/// The position of a keyspace, and a key.
+pub(super) type Key = (usize, &'static str);
+
+/// The position of a keyspace, a start and an end.
+pub(super) type Keys = (usize, &'static str, Option<&'static str>);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Value {
+    Number(u64),
+    /// Cannot be added to.
+    Word,
+    Empty,
+    /// Two of these fill a page of rows.
+    Long,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Scan {
+    pub(super) keys: Keys,
+    pub(super) is_reverse: bool,
+    pub(super) has_values: bool,
+    pub(super) limit: Option<usize>,
+    /// It is dropped after this many rows.
+    pub(super) taken: usize,
+}
+
+/// What a transaction and a batch can both do.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Operation {
+    Get(Key),
+    Scan(Scan),
+    Put(Key, Value),
+    Delete(Key),
+    DeleteRange(Keys),
+    Add(Key),
+    /// In a transaction it writes the key if that is missing. A batch ends unless it is.
+    IfMissing(Key),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Kind {
+    Serializable,
+    SnapshotIsolation,
+    ReadOnly,
+    /// Serializable, and its outcome is asked for after its commit.
+    Named,
+}
+
+/// A call of a transaction.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Call {
+    Do(Operation),
+    SetLifetime(Key),
+    Lock(Key),
+    LockRange(Keys),
+    Savepoint,
+    /// To the savepoint with this position, modulo their number.
+    RollbackTo(usize),
+    Check,
+    Commit,
+    Rollback,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Step {
+    Begin(usize, Kind),
+    In(usize, Call),
+    Get(Key),
+    Put(Key, Value),
+    Delete(Key),
+    Lifetime(Key),
+    Batch(Vec<Operation>),
+    /// A whole transaction, whose first read chooses its timestamp.
+    Transact(Vec<Call>),
+    Snapshot(usize),
+    GetAt(usize, Key),
+    ScanAt(usize, Scan),
+    /// What has changed since a snapshot.
+    Changes(usize, Keys),
+    /// The commits since a snapshot, by a new watch.
+    Watch(usize, Keys),
+    /// Reads all rows, and the watches that have been open from the start.
+    End,
+}
+
+pub(super) fn pick<T: Clone>(random: &mut SeededRandom, items: &[T]) -> T {
+    items[random.below(items.len() as u64) as usize].clone()
+}
+
+struct Dice {
+    random: SeededRandom,
+    /// The chance of the hashed keyspace: programs that stay in one have more conflicts.
+    hashed_per_mille: u64,
+}
+
+impl Dice {
+    fn below(&mut self, end: usize) -> usize {
+        self.random.below(end as u64) as usize
+    }
+
+    fn key(&mut self) -> Key {
+        (self.random.chance(self.hashed_per_mille).into(), pick(&mut self.random, KEYS))
+    }
+
+    fn keys(&mut self) -> Keys {
+        let ((keyspace, one), (_, other)) = (self.key(), self.key());
+        match self.below(10) {
+            0 => (keyspace, one, Some(other)),
+            1..4 => (keyspace, one, None),
+            _ => (keyspace, one.min(other), Some(one.max(other))),
+        }
+    }
+
+    fn value(&mut self) -> Value {
+        match self.below(40) {
+            0 => Value::Word,
+            1 => Value::Empty,
+            2..4 => Value::Long,
+            _ => Value::Number(self.random.below(1000)),
+        }
+    }
+
+    fn scan(&mut self) -> Scan {
+        Scan {
+            keys: self.keys(),
+            is_reverse: self.random.chance(400),
+            has_values: self.random.chance(800),
+            limit: self.random.chance(400).then(|| self.below(4)),
+            taken: if self.random.chance(400) { self.below(4) } else { KEYS.len() + 1 },
+        }
+    }
+
+    fn operation(&mut self) -> Operation {
+        match self.below(16) {
+            0..2 => Operation::Get(self.key()),
+            2..6 => Operation::Scan(self.scan()),
+            6..12 => Operation::Put(self.key(), self.value()),
+            12 => Operation::Delete(self.key()),
+            13 => Operation::DeleteRange(self.keys()),
+            14 => Operation::Add(self.key()),
+            _ => Operation::IfMissing(self.key()),
+        }
+    }
+
+    fn call(&mut self) -> Call {
+        match self.below(32) {
+            0..2 => Call::SetLifetime(self.key()),
+            2..4 => Call::Lock(self.key()),
+            4 => Call::LockRange(self.keys()),
+            5..7 => Call::Savepoint,
+            7 => Call::RollbackTo(self.below(4)),
+            8 => Call::Check,
+            9..15 => Call::Commit,
+            15 => Call::Rollback,
+            _ => Call::Do(self.operation()),
+        }
+    }
+
+    fn step(&mut self, is_open: [bool; SLOTS]) -> Step {
+        let slot = self.below(SLOTS);
+        match self.below(40) {
+            0 => Step::Get(self.key()),
+            1..3 => Step::Put(self.key(), self.value()),
+            3 => Step::Delete(self.key()),
+            4 => Step::Lifetime(self.key()),
+            5..8 => Step::Batch((0..self.below(6)).map(|_| self.operation()).collect()),
+            8 => Step::Snapshot(slot),
+            9 => Step::GetAt(slot, self.key()),
+            10 => Step::ScanAt(slot, self.scan()),
+            11 => Step::Changes(slot, self.keys()),
+            12 => Step::Watch(slot, self.keys()),
+            13..15 => Step::Transact((0..self.below(6)).map(|_| self.call()).collect()),
+            _ if is_open[slot] => Step::In(slot, self.call()),
+            15..27 => Step::Begin(slot, Kind::Serializable),
+            27..30 => Step::Begin(slot, Kind::Named),
+            30..38 => Step::Begin(slot, Kind::SnapshotIsolation),
+            _ => Step::Begin(slot, Kind::ReadOnly),
+        }
+    }
+}
+
+/// Returns a program in which no call has to wait for a later one: while a transaction has locks,
+/// nothing else locks or commits.
+pub(super) fn program(seed: u64) -> Vec<Step> {
+    let mut random = SeededRandom::new(seed);
+    let mut dice = Dice { hashed_per_mille: pick(&mut random, &[0, 0, 300, 1000]), random };
+    let (mut steps, mut is_open, mut holder) = (Vec::new(), [false; SLOTS], None);
+    let mut written: [Vec<Key>; SLOTS] = Default::default();
+    while steps.len() < STEPS {
+        let step = dice.step(is_open);
+        match step {
+            Step::In(slot, Call::Lock(_) | Call::LockRange(_) | Call::Commit)
+                if holder.is_some_and(|holder| holder != slot) =>
+            {
+                continue;
+            }
+            Step::Put(..) | Step::Delete(_) | Step::Batch(_) | Step::Transact(_)
+                if holder.is_some() =>
+            {
+                continue;
+            }
+            // Only a server takes this for a read.
+            Step::In(slot, Call::Lock(key)) if written[slot].contains(&key) => continue,
+            Step::In(slot, Call::Do(Operation::Put(key, _) | Operation::Delete(key))) => {
+                written[slot].push(key);
+            }
+            Step::In(slot, Call::Lock(_) | Call::LockRange(_)) => holder = Some(slot),
+            Step::In(slot, Call::Commit | Call::Rollback) => {
+                (is_open[slot], written[slot]) = (false, Vec::new());
+                holder.take_if(|holder| *holder == slot);
+            }
+            Step::Begin(slot, _) => is_open[slot] = true,
+            _ => {}
+        }
+        steps.push(step);
+    }
+    steps
+}
