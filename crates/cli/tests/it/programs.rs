@@ -1,5 +1,5 @@
 //! Random programs of interleaved transactions get the same answers from a directory, a server and
-//! a cluster whose shards are split and merged, and whose nodes are killed, between the calls.
+//! a cluster whose shards are split, merged and moved, and whose nodes are killed, between the calls.
 //!
 //! Each call ends before the next one begins, so the answers follow from the program alone: the
 //! rows, which transactions conflict, and what watches tell. `HOLM_PROGRAM_SEEDS=100..2000` runs
@@ -34,8 +34,9 @@ fn seeds(usual: Range<u64>) -> Range<u64> {
 /// Changes the shards of a cluster by chance, or kills a node and starts it again. Returns what was
 /// done; many orders are refused.
 async fn change(bed: &Bed, nodes: &mut [Served], random: &mut SeededRandom) -> Option<String> {
-    let (admin, at) = (Admin::new(&nodes[0].url()).unwrap(), random.below(3) as usize);
-    let (what, done) = match random.below(16) {
+    let at = random.below(nodes.len() as u64) as usize;
+    let (admin, node) = (Admin::new(&nodes[at].url()).unwrap(), at as u64 + 1);
+    let (what, done) = match random.below(20) {
         0..5 => ("split", admin.split_shard(KEYSPACES[0], pick(random, KEYS)).await.map(drop)),
         5..7 => {
             let bucket = random.below(BUCKETS.into()) as u32;
@@ -45,7 +46,13 @@ async fn change(bed: &Bed, nodes: &mut [Served], random: &mut SeededRandom) -> O
             let shard = pick(random, &admin.shards().await.ok()?).shard;
             ("merge", admin.merge_shard(shard).await.map(drop))
         }
-        13..15 => ("lead", admin.lead(Some(at as u64 + 1)).await),
+        13..16 => {
+            let shard = pick(random, &admin.shards().await.ok()?);
+            let to = (1..=nodes.len() as u64).find(|it| !shard.nodes.contains(it))?;
+            ("move", admin.move_shard(shard.shard, node, to).await)
+        }
+        16 => ("flush", admin.flush().await),
+        17..19 => ("lead", admin.lead(Some(node)).await),
         _ => {
             nodes[at].signal("-KILL");
             nodes[at].wait();
@@ -94,7 +101,7 @@ async fn compare(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
                 "seed {seed}:\n{}\n{step:?}\n  directory: {right}\n  server:    {found}",
                 before.join("\n")
             );
-            lines.push(format!("{step:?}: {right}"));
+            lines.push(format!("{step:?}: {right:.200}"));
         }
         all.extend(lines.iter().flat_map(|line| [line, "\n"]));
     }
@@ -120,7 +127,8 @@ fn a_server_answers_random_programs_as_a_directory_does() {
 #[test]
 fn changing_shards_answer_random_programs_as_a_directory_does() {
     let bed = Bed::new();
-    let mut nodes = three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]);
+    let mut nodes = Vec::from(three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]));
+    nodes.push(node(&bed, "n4", &["--join", &nodes[0].address]));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let answers = runtime.block_on(compare(&bed, &mut nodes, seeds(30..50)));
     assert_has(&answers, &["Commit): committed", "Commit): a conflict", "\nsplit\n", "\nmerge\n"]);

@@ -7,18 +7,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holm_client::{
-    Answer, Batch, Database, Error, KeyRange, Keyspace, KeyspaceOptions, Outcome, Result, Row,
-    Savepoint, Snapshot, Timestamp, Transaction, TxnId, Watch, WatchFrom,
+    Answer, Batch, Change, Database, Error, KeyRange, Keyspace, KeyspaceOptions, Outcome, Result,
+    Row, Savepoint, Snapshot, Timestamp, Transaction, TxnId, Watch, WatchFrom,
 };
 
-use super::steps::{BUCKETS, Call, KEYSPACES, Keys, Kind, Operation, SLOTS, Scan, Step, Value};
+use super::steps::{
+    BUCKETS, Call, FILLED, KEYSPACES, Keys, Kind, Operation, SLOTS, Scan, Step, Value,
+};
 
 /// No lifetime ends during a test.
 const LIFETIME: Duration = Duration::from_secs(100_000);
 
 const LONG_BYTES: usize = 200 << 10;
 
-/// Counts the names of transactions.
+/// Counts the names of transactions and keyspaces.
 static NAMES: AtomicU64 = AtomicU64::new(0);
 
 struct Open {
@@ -181,6 +183,33 @@ impl Runner {
             Step::Lifetime((at, key)) => db.lifetime(&rows[at], key).await?.is_some().to_string(),
             Step::Batch(ref operations) => self.batch(operations).await?,
             Step::Transact(ref calls) => self.transact(calls).await?,
+            Step::Fill((at, key)) => {
+                let put = |it: Batch, number| it.put(&rows[at], format!("{key}{number:03}"), "1");
+                self.committed(db.execute((0..FILLED).fold(Batch::new(), put)).await?.timestamp)
+            }
+            Step::Create(is_hashed) => {
+                let name = format!("new-{}", NAMES.fetch_add(1, Ordering::Relaxed));
+                let options = KeyspaceOptions::new();
+                let options = if is_hashed { options.hashed(BUCKETS) } else { options };
+                self.keyspaces[1] = db.keyspace_with(&name, options).await?;
+                let from = WatchFrom::After(self.snapshots[0].timestamp());
+                self.watches[1] = db.watch(&self.keyspaces[1], .., from).await?;
+                let created = db.created(&self.keyspaces[1]).await?;
+                format!("at moment {:?}", created.map(|ts| self.moment(ts)))
+            }
+            Step::Past(slot, ago) => {
+                if let Some(ts) = self.commits.iter().nth_back(ago) {
+                    self.snapshots[slot] = db.at(*ts).await?;
+                }
+                format!("at moment {}", self.moment(self.snapshots[slot].timestamp()))
+            }
+            Step::Follow(at, is_anew) => {
+                if is_anew {
+                    let from = WatchFrom::After(self.watches[at].position());
+                    self.watches[at] = db.watch(&rows[at], .., from).await?;
+                }
+                told(&mut self.watches[at], &self.commits).await?
+            }
             Step::Snapshot(slot) => {
                 self.snapshots[slot] = db.snapshot().await?;
                 format!("at moment {}", self.moment(self.snapshots[slot].timestamp()))
@@ -196,16 +225,17 @@ impl Runner {
             Step::Changes(slot, keys) => self.changes(keys, Some(&self.snapshots[slot])).await?,
             Step::Watch(slot, keys) => {
                 let from = WatchFrom::After(self.snapshots[slot].timestamp());
-                self.told(db.watch(&rows[keys.0], range_of(keys), from).await?).await?
+                told(&mut db.watch(&rows[keys.0], range_of(keys), from).await?, &self.commits)
+                    .await?
             }
             Step::End => {
                 let mut said = Vec::new();
                 for open in std::mem::take(&mut self.open).into_iter().flatten() {
                     open.txn.rollback().await;
                 }
-                for (at, watch) in std::mem::take(&mut self.watches).into_iter().enumerate() {
+                for at in 0..rows.len() {
                     said.push(self.changes((at, "", None), None).await?);
-                    said.push(self.told(watch).await?);
+                    said.push(told(&mut self.watches[at], &self.commits).await?);
                 }
                 said.join("; ")
             }
@@ -303,23 +333,19 @@ impl Runner {
         }
         Ok(said.join(", "))
     }
+}
 
-    /// Reads a watch up to the program's last commit.
-    async fn told(&self, mut watch: Watch) -> Result<String> {
-        let (last, mut said) = (self.commits.last().copied().unwrap_or_default(), Vec::new());
-        watch.set_progress_every(Duration::from_millis(10));
-        while let Some(set) = watch.next_change_until(last).await? {
-            said.push(format!("at {}:", self.moment(set.ts)));
-            for change in set.changes {
-                said.push(format!(
-                    "{} = {}",
-                    shown(Some(&change.key)),
-                    shown(change.value.as_deref())
-                ));
-            }
+/// Reads a watch up to the last of some commits.
+async fn told(watch: &mut Watch, commits: &[Timestamp]) -> Result<String> {
+    let (last, mut said) = (commits.last().copied().unwrap_or_default(), Vec::new());
+    watch.set_progress_every(Duration::from_millis(10));
+    while let Some(set) = watch.next_change_until(last).await? {
+        said.push(format!("at {:?}:", commits.binary_search(&set.ts).map(|at| at + 1)));
+        for Change { key, value } in set.changes {
+            said.push(format!("{} = {}", shown(Some(&key)), shown(value.as_deref())));
         }
-        Ok(said.join(" "))
     }
+    Ok(said.join(" "))
 }
 
 async fn call_in(

@@ -13,6 +13,9 @@ pub(super) const KEYS: &[&str] =
 /// Number of transactions that are open at once, and of snapshots.
 pub(super) const SLOTS: usize = 3;
 
+/// Number of rows of [`Step::Fill`].
+pub(super) const FILLED: usize = 150;
+
 const STEPS: usize = 150;
 
 /// The position of a keyspace, and a key.
@@ -89,14 +92,22 @@ pub(super) enum Step {
     Batch(Vec<Operation>),
     /// A whole transaction, whose first read chooses its timestamp.
     Transact(Vec<Call>),
+    /// Writes more rows behind a key than a page of a scan has.
+    Fill(Key),
+    /// From now on the second keyspace is a new one, which is hashed or not.
+    Create(bool),
     Snapshot(usize),
+    /// A snapshot of so many commits ago, if the program has made them.
+    Past(usize, usize),
     GetAt(usize, Key),
     ScanAt(usize, Scan),
     /// What has changed since a snapshot.
     Changes(usize, Keys),
     /// The commits since a snapshot, by a new watch.
     Watch(usize, Keys),
-    /// Reads all rows, and the watches that have been open from the start.
+    /// Reads the watch that is open on a keyspace, and perhaps opens it anew at its position.
+    Follow(usize, bool),
+    /// Reads all rows, and the rest of those watches.
     End,
 }
 
@@ -143,7 +154,11 @@ impl Dice {
             is_reverse: self.random.chance(400),
             has_values: self.random.chance(800),
             limit: self.random.chance(400).then(|| self.below(4)),
-            taken: if self.random.chance(400) { self.below(4) } else { KEYS.len() + 1 },
+            taken: match self.below(10) {
+                0..3 => self.below(4),
+                3..5 => self.below(2 * FILLED),
+                _ => KEYS.len() * FILLED,
+            },
         }
     }
 
@@ -175,7 +190,13 @@ impl Dice {
 
     fn step(&mut self, is_open: [bool; SLOTS]) -> Step {
         let slot = self.below(SLOTS);
-        match self.below(40) {
+        match self.below(42) {
+            40 => match self.below(8) {
+                0 => Step::Create(self.random.chance(500)),
+                1..3 => Step::Fill(self.key()),
+                _ => Step::Past(slot, self.below(6)),
+            },
+            41 => Step::Follow(self.key().0, self.random.chance(500)),
             0 => Step::Get(self.key()),
             1..3 => Step::Put(self.key(), self.value()),
             3 => Step::Delete(self.key()),
@@ -211,7 +232,11 @@ pub(super) fn program(seed: u64) -> Vec<Step> {
             {
                 continue;
             }
-            Step::Put(..) | Step::Delete(_) | Step::Batch(_) | Step::Transact(_)
+            Step::Put(..)
+            | Step::Delete(_)
+            | Step::Batch(_)
+            | Step::Transact(_)
+            | Step::Fill(_)
                 if holder.is_some() =>
             {
                 continue;
