@@ -54,27 +54,33 @@ fn a_check_knows_a_commit_in_several_shards_once_that_is_acknowledged() {
     });
 }
 
-/// Only those in the first shard were. Then aborts counted as commits, and two rounds as two.
-/// Such a transaction has an older name than others, and quiet shards dated its commit by that.
+/// Quiet shards dated it by its reads and its name. That is an old one if it has held locks, and
+/// the timestamp of an age did not count for a new one.
 #[test]
-fn a_commit_with_locks_or_a_name_is_in_no_snapshot_that_its_client_took_before() {
+fn a_commit_is_in_no_snapshot_that_its_client_took_before() {
     in_three_shards(async |db, keys| {
         let cases = [&["j"][..], &["j", "r"]].into_iter().flat_map(|it| [(it, true), (it, false)]);
-        for (nonce, (written, is_named)) in (0..).zip(cases.cycle().take(40)) {
-            let id = TxnId { start: db.now().await.unwrap(), home: 7, nonce };
-            let mut txn = if is_named { db.transaction().id(id).begin() } else { db.begin() };
-            txn.get_for_update(&keys, "j").await.unwrap();
+        for (written, has_lock) in cases.cycle().take(40) {
+            let mut txn = db.begin();
+            let read = if has_lock {
+                txn.get_for_update(&keys, "j").await
+            } else {
+                txn.get(&keys, "j").await
+            };
+            read.unwrap();
             written.iter().for_each(|key| txn.put(&keys, key, "1").unwrap());
-            let before = db.snapshot().await.unwrap();
+            let before = if has_lock { db.snapshot().await } else { db.ago(Duration::ZERO).await };
+            let before = before.unwrap().timestamp();
             match txn.commit().await {
-                Ok(ts) => assert!(ts > before.timestamp(), "{written:?}, named: {is_named}"),
+                Ok(ts) => assert!(ts > before, "{written:?}, with a lock: {has_lock}"),
                 // A node was slow.
-                Err(error) => assert_matches!(error, Error::Conflict(_) | Error::GivenUp),
+                Err(error) => assert_matches!(error, Error::Conflict(_)),
             }
         }
     });
 }
 
+/// Only those in the first shard were. Then aborts counted as commits, and two rounds as two.
 #[test]
 fn transactions_in_all_shards_are_counted_once() {
     on_steady_nodes(&["h", "q"], |nodes| {

@@ -200,6 +200,21 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             }
         }
 
+        // A timestamp that was never issued neither stops a commit nor becomes the time.
+        for keys in [&["s"][..], &["a", "s"]] {
+            let put =
+                |key: &&'static str| v1::Write { key: (*key).into(), value: Some("1".into()) };
+            let writes = keys.iter().map(put).collect();
+            let writes = vec![v1::WriteSet { keyspace: "default".into(), writes }];
+            let read_ts = now(&mut client).await;
+            let id = Some(v1::TxnId { start: read_ts, home: home_of_client(7), nonce: 3 });
+            let plain = v1::CommitRequest { id, read_ts, writes, ..Default::default() };
+            let asked =
+                v1::CommitRequest { after_ts: u64::MAX, has_read: true, anchored: true, ..plain };
+            patiently(async || client.commit(asked.clone()).await).await.unwrap();
+            assert!(now(&mut client).await < u64::MAX / 2);
+        }
+
         // A lock call that its rollback has overtaken, in shards that have had no locks.
         let id = Some(v1::TxnId { start, home: home_of_client(7), nonce: 2 });
         for key in ["a", "s"] {

@@ -77,7 +77,7 @@ impl Remote {
         left: Duration,
     ) -> std::result::Result<(), Meaning> {
         let client = concat!("holm-client ", env!("CARGO_PKG_VERSION")).to_string();
-        let (mut to, before) = (node.client(), self.newest().raw());
+        let mut to = node.client();
         let asked = to.hello(v1::HelloRequest { client });
         let answered = self.answer(node, self.options.answer_timeout.min(left), asked);
         let hello = node.greeted(answered).await?;
@@ -103,10 +103,9 @@ impl Remote {
             self.options.database.get_or_init(|| header);
         }
         // The server may be behind the newest timestamp received, because a crash loses commits
-        // that were not synced. It would refuse ids from its future. What other calls have received
-        // since the greeting was sent is no such timestamp.
+        // that were not synced. It would refuse ids from its future.
         self.heard(hello.now);
-        _ = self.newest.compare_exchange(before, hello.now, Ordering::Relaxed, Ordering::Relaxed);
+        self.newest.store(hello.now, Ordering::Relaxed);
         node.is_known.store(true, Ordering::Release);
         Ok(())
     }

@@ -83,6 +83,7 @@ impl Remote {
 
     fn learn(&self, keyspace: v1::Keyspace) -> Result<Keyspace> {
         let id = KeyspaceId(keyspace.id);
+        self.note_seen(Timestamp::from_raw(keyspace.created_ts));
         let mut names = self.names.write().unwrap_or_else(PoisonError::into_inner);
         let name = names.entry(id).or_insert_with(|| keyspace.name.as_str().into()).clone();
         drop(names);

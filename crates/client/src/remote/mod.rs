@@ -110,6 +110,8 @@ pub(crate) struct Remote {
     numbers: AtomicU64,
     /// The newest timestamp received, and when, in milliseconds since `began`.
     newest: AtomicU64,
+    /// The highest timestamp that the program may know. Unlike `newest`, it never goes back.
+    seen: AtomicU64,
     heard_ms: AtomicU64,
     began: Instant,
     alive: Arc<Alive>,
@@ -150,6 +152,7 @@ impl Remote {
                 // The home has half of the random number, and this the other half.
                 numbers: AtomicU64::new(random >> 32 << 31),
                 newest: AtomicU64::new(0),
+                seen: AtomicU64::new(0),
                 heard_ms: AtomicU64::new(0),
                 began: Instant::now(),
                 alive: Arc::default(),
@@ -224,7 +227,7 @@ impl Remote {
             let begun = self.call("begin", |node| node.ask(request)).await?;
             let found = Timestamp::from_raw(begun.read_ts);
             if begun.age_ms.is_some() {
-                return Ok(found);
+                return Ok(self.note_seen(found));
             }
             // An older server does not support ages, and has returned its newest timestamp.
             // Timestamps have the time, if its clock was right.
@@ -297,7 +300,7 @@ impl Remote {
             match answer.await {
                 // Nothing was ever committed, and the first commit will be later than zero.
                 Err(Error::InTheFuture { .. }) if timestamp == Timestamp::ZERO => Ok(()),
-                checked => checked.map(drop),
+                checked => checked.map(|_| _ = self.note_seen(timestamp)),
             }
         })
     }
@@ -369,7 +372,18 @@ impl Remote {
     pub(crate) fn heard(&self, raw: u64) -> Timestamp {
         self.newest.fetch_max(raw, Ordering::Relaxed);
         self.heard_ms.store(self.began.elapsed().as_millis() as u64, Ordering::Relaxed);
-        Timestamp::from_raw(raw)
+        self.note_seen(Timestamp::from_raw(raw))
+    }
+
+    /// Records a timestamp of any age that the program gets, and returns it.
+    fn note_seen(&self, ts: Timestamp) -> Timestamp {
+        self.seen.fetch_max(ts.raw(), Ordering::Relaxed);
+        ts
+    }
+
+    /// Returns the timestamp after which the next commit has to take place.
+    pub(crate) fn seen(&self) -> Timestamp {
+        Timestamp::from_raw(self.seen.load(Ordering::Relaxed))
     }
 
     /// Returns the newest timestamp received.

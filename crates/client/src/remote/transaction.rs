@@ -287,9 +287,9 @@ impl Transaction {
             };
             let answer_at = |ts: Timestamp| v1::CommitResponse { commit_ts: ts.raw(), pause_ms: 0 };
             let (mut was_renamed, mut given_up) = (false, 0);
-            // A name that has held locks, or that the program has chosen, is from before this.
+            // Quiet shards would date the commit by its reads and its name, which may be older.
             let is_later = |seen: &Timestamp| read_ts.is_some_and(|it| it.max(id.start) < *seen);
-            let after_ts = Some(remote.newest()).filter(is_later).unwrap_or_default().raw();
+            let after_ts = Some(remote.seen()).filter(is_later).unwrap_or_default().raw();
             let answer = loop {
                 // The program may have used its own name before. What was given up takes two
                 // rounds, which no shard refuses for a split or for the age of the name.

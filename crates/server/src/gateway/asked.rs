@@ -368,13 +368,12 @@ impl Asked for CommitRequest {
     }
 
     /// A commit gets a later timestamp than everything acknowledged before its transaction began.
-    /// The start of its name, and what else its client has seen, may come from another shard and be
-    /// later than its reads.
+    /// The start of its name may come from another shard, and be later than its reads.
     fn moment(&self) -> Moment {
         match self.read_ts {
             0 if self.reads.is_empty() => Moment::Later,
             0 => Moment::Newest,
-            ts => moment(ts.max(self.id.map_or(0, |id| id.start)).max(self.after_ts)),
+            ts => moment(ts.max(self.id.map_or(0, |id| id.start))),
         }
     }
 }

@@ -6,11 +6,17 @@
 //! ```
 //!
 //! The order of transactions is right either way. But a backup takes a keyspace to be empty before
-//! its creation, and people ask for the past by the clock.
+//! its creation, and people ask for the past by the clock. Nor does a program expect a commit in a
+//! snapshot that it has taken before: so its client names the newest timestamp that it has seen,
+//! and the shards let that pass. Asking for the time with each commit would cover other clients,
+//! too, but cost a round trip.
 
 use std::time::Duration;
 
+use holm::Timestamp;
 use node::{FIRST_SHARD, WideCommit};
+use protocol::error::kind_of;
+use protocol::v1::error::Kind;
 use protocol::v1::{CloseRequest, CommitRequest};
 use tokio::time::timeout;
 
@@ -30,7 +36,12 @@ impl Gateway {
         match &shard.at {
             // One that has read nothing asks for the time anyway.
             At::Here(led) if asked.read_ts != 0 && shard.place.shard != FIRST_SHARD => {
-                led.reach(self.names.all_made_at(), &self.node).await
+                led.reach(self.names.all_made_at(), &self.node).await?;
+                match led.reach(Timestamp::from_raw(asked.after_ts), &self.node).await {
+                    // It was never issued. A commit in several shards goes on, too.
+                    Err(it) if matches!(kind_of(&it), Some(Kind::InTheFuture(_))) => Ok(()),
+                    reached => reached,
+                }
             }
             _ => Ok(()),
         }
@@ -69,7 +80,7 @@ impl Gateway {
     }
 
     /// Has a shard give only timestamps after one that was issued.
-    pub(super) async fn pass(&self, asked: &Shard, now: holm::Timestamp) -> Answered<()> {
+    pub(super) async fn pass(&self, asked: &Shard, now: Timestamp) -> Answered<()> {
         let Place { shard, epoch } = asked.place;
         let not_now = || super::not_led(shard);
         match &asked.at {

@@ -102,10 +102,14 @@ impl ClusterNode {
     fn commit(
         &mut self,
         of: (usize, u64),
-        commit: Commit,
+        mut commit: Commit,
         is_repeated: bool,
         out: &mut Vec<(usize, NodeOutput)>,
     ) -> Input {
+        // Some clients have seen later timestamps since their reads.
+        if commit.txn.nonce.is_multiple_of(4) {
+            commit.after = self.replica(0).last_timestamp();
+        }
         // The anchor is first: if the other keys are elsewhere, no group has ever committed this.
         let keys = commit.anchor.iter().chain(commit.writes.iter().map(|(key, _)| key));
         let has_ranges = |group| {
