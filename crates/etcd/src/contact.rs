@@ -56,6 +56,7 @@ pub(crate) async fn probe(store: Store, feed: Feed) -> Option<Renewals> {
     feed.notice(head);
     store.doubt_recovery(head);
     (store.tell_guarded)(head.guarded);
+    (store.tell_importing)(head.is_importing());
     let has_leases = matches!(timeout(LOST_AFTER / 2, store.lease(&now, 0)).await, Ok(Ok(_)));
     let was_full = store.was_full.swap(false, Ordering::Relaxed);
     if was_full && (store.is_shared)() {

@@ -45,6 +45,7 @@ mod attached;
 mod auth;
 mod blanked;
 mod bolt;
+mod chunks;
 pub mod client;
 mod compaction;
 mod connection;
@@ -155,6 +156,8 @@ pub struct Server {
     pub last_state: Arc<OpenLastState>,
     /// Is told twice a second whether clients of this API have to log in.
     pub tell_guarded: Arc<dyn Fn(bool) + Send + Sync>,
+    /// Is told as often whether an import has begun and not ended.
+    pub tell_importing: Arc<dyn Fn(bool) + Send + Sync>,
     /// The calls that it ends before it stops.
     pub waiters: Waiters,
 }

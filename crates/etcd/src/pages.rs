@@ -61,13 +61,20 @@ impl Pages {
     /// Remembers what is left behind a page.
     pub(crate) fn remember(&self, head: Head, request: &RangeRequest, response: &RangeResponse) {
         let Some(last) = response.kvs.last().filter(|_| response.more) else { return };
+        let count = response.count - response.kvs.len() as i64;
+        self.remember_rest(head, request, [&last.key[..], b"\0"].concat(), count);
+    }
+
+    /// Remembers how many rows of a request there are from a key on.
+    pub(crate) fn remember_rest(
+        &self,
+        head: Head,
+        request: &RangeRequest,
+        start: Vec<u8>,
+        count: i64,
+    ) {
         let Some(moment) = moment_of(head, request) else { return };
-        let rest = Rest {
-            start: [&last.key[..], b"\0"].concat(),
-            end: request.range_end.clone(),
-            moment,
-            count: response.count - response.kvs.len() as i64,
-        };
+        let rest = Rest { start, end: request.range_end.clone(), moment, count };
         let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lists = &mut lists[usize::from(request.limit > 1)];
         if lists.len() == LISTS_MAX {

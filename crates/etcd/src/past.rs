@@ -75,15 +75,34 @@ impl Store {
         if Span::new(&request.key, &request.range_end).is_empty() {
             return Ok(None);
         }
-        let (range_end, revision) = (request.key.clone(), request.revision);
-        let between =
-            RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
-        let mut passed = Selection::new(&between);
-        self.select(now, head, &between, &mut passed).await?;
-        Ok(Some(count - passed.answer(revision).count))
+        let between = RangeRequest { key, range_end: request.key.clone(), ..request.clone() };
+        Ok(Some(count - self.count(now, head, between).await?))
     }
 
-    async fn select(
+    /// Returns how many rows the rest of a list has, and remembers that for its next page.
+    pub(crate) async fn count_rest(
+        &self,
+        now: &Snapshot,
+        head: Head,
+        rest: &RangeRequest,
+    ) -> Result<i64> {
+        let count = match self.count_of_page(now, head, rest).await? {
+            Some(count) => count,
+            None => self.count(now, head, rest.clone()).await?,
+        };
+        self.pages.remember_rest(head, rest, rest.key.clone(), count);
+        Ok(count)
+    }
+
+    async fn count(&self, now: &Snapshot, head: Head, request: RangeRequest) -> Result<i64> {
+        let request = RangeRequest { count_only: true, ..request };
+        let mut counted = Selection::new(&request);
+        self.select(now, head, &request, &mut counted).await?;
+        Ok(counted.answer(head.revision).count)
+    }
+
+    /// Gives a selection the rows of a request, whose revision is kept.
+    pub(crate) async fn select(
         &self,
         now: &Snapshot,
         head: Head,

@@ -11,6 +11,9 @@ use crate::proto::mvccpb::KeyValue;
 use crate::refusal::foreign;
 use crate::row::Record;
 
+/// Bytes of a row in a message beside its key and its value, at most.
+const ROW_BYTES: usize = 56;
+
 /// Gathers the rows of an answer.
 pub(crate) struct Selection<'r> {
     request: &'r RangeRequest,
@@ -18,6 +21,8 @@ pub(crate) struct Selection<'r> {
     count: i64,
     /// How many rows are looked at; the rest is only counted.
     most: usize,
+    /// Bytes of rows after which no more are looked at.
+    room: usize,
     /// How many there are, if that is known.
     pub(crate) known: Option<i64>,
     /// Whether the rows come as they are wanted.
@@ -29,10 +34,7 @@ impl<'r> Selection<'r> {
         // As etcd does: only an order makes it look at more rows than the limit.
         let is_plain = (request.sort_order == i32::from(SortOrder::None)
             || order_of(request).is_none())
-            && request.min_mod_revision == 0
-            && request.max_mod_revision == 0
-            && request.min_create_revision == 0
-            && request.max_create_revision == 0;
+            && !has_filters(request);
         let most = match usize::try_from(request.limit) {
             _ if request.count_only => 0,
             // One more, to know that there are more.
@@ -44,9 +46,16 @@ impl<'r> Selection<'r> {
             rows: Vec::new(),
             count: 0,
             most,
+            room: usize::MAX,
             known: None,
             is_plain: is_plain && request.sort_target == 0,
         }
+    }
+
+    /// Returns a selection of the first rows of a range without order and filters, up to a number
+    /// and a size. It does not count the others.
+    pub(crate) fn chunk(request: &'r RangeRequest, rows: usize, bytes: usize) -> Selection<'r> {
+        Selection { most: rows, room: bytes, known: Some(0), ..Selection::new(request) }
     }
 
     /// Returns how many rows it looks at, if it takes the first ones and only counts the rest.
@@ -71,7 +80,12 @@ impl<'r> Selection<'r> {
         if !self.needs_values() {
             record.value = Vec::new();
         }
-        self.rows.push(record.into_key_value(key()?));
+        let row = record.into_key_value(key()?);
+        self.room = self.room.saturating_sub(row.key.len() + row.value.len() + ROW_BYTES);
+        self.rows.push(row);
+        if self.room == 0 {
+            self.most = self.rows.len();
+        }
         // So the memory follows the answer, and not the range. One more says that there are more.
         if let Some(limit) = self.limit()
             && self.rows.len() / 2 > limit
@@ -131,7 +145,9 @@ impl<'r> Selection<'r> {
         mut range: KeyRange,
     ) -> Result<()> {
         let (mut rows, mut last) = (at.scan(keyspace, range.clone()).limit(self.most), None);
-        while let Some(row) = rows.try_next().await? {
+        while !self.is_complete()
+            && let Some(row) = rows.try_next().await?
+        {
             self.add(|| user_key(row.key()), || record_of(row.key(), row.value()))?;
             last = Some(row);
         }
@@ -161,8 +177,15 @@ impl<'r> Selection<'r> {
     }
 }
 
+/// Returns true if a request leaves rows out by their revisions.
+pub(crate) fn has_filters(request: &RangeRequest) -> bool {
+    let RangeRequest { min_mod_revision, max_mod_revision, .. } = *request;
+    let RangeRequest { min_create_revision, max_create_revision, .. } = *request;
+    [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision] != [0; 4]
+}
+
 /// Returns how the rows are to be sorted; `None` if they come as they are wanted.
-fn order_of(request: &RangeRequest) -> Option<(SortTarget, SortOrder)> {
+pub(crate) fn order_of(request: &RangeRequest) -> Option<(SortTarget, SortOrder)> {
     let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
     match SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None) {
         SortOrder::None if target != SortTarget::Key => Some((target, SortOrder::Ascend)),

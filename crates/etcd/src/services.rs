@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::stream::BoxStream;
 use holm_client::{Database, Result, Snapshot};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::accounts::Right;
+use crate::chunks::chunks;
 use crate::compaction;
 use crate::contact::{Contact, probe};
 use crate::feed::Feed;
@@ -92,6 +94,7 @@ impl Api {
             store.recoveries = Some(Recoveries::new(server.recovery.clone()));
             store.allows_overwrites = server.allows_overwrites.clone();
             store.tell_guarded = server.tell_guarded.clone();
+            store.tell_importing = server.tell_importing.clone();
             let node = server.node.clone();
             store.is_shared = Arc::new(move || node() != 0);
         }
@@ -281,6 +284,19 @@ impl pb::kv_server::Kv for Api {
         validate::range(&request)?;
         let response = self.read(&caller, &request).await?;
         Ok(Response::new(pb::RangeResponse { header: self.full(response.header), ..response }))
+    }
+
+    type RangeStreamStream =
+        BoxStream<'static, std::result::Result<pb::RangeStreamResponse, Status>>;
+
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Answer<Self::RangeStreamStream> {
+        let caller = Caller::of(&request);
+        let request = request.into_inner();
+        validate::range(&request)?;
+        chunks(self.clone(), caller, request).map(Response::new)
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {

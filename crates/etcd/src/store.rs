@@ -65,6 +65,8 @@ pub(crate) struct Store {
     pub(crate) allows_overwrites: Arc<dyn Fn() -> bool + Send + Sync>,
     /// See [`crate::Server::tell_guarded`].
     pub(crate) tell_guarded: Arc<dyn Fn(bool) + Send + Sync>,
+    /// See [`crate::Server::tell_importing`].
+    pub(crate) tell_importing: Arc<dyn Fn(bool) + Send + Sync>,
 }
 
 impl Store {
@@ -102,6 +104,7 @@ impl Store {
             recoveries: None,
             allows_overwrites: Arc::new(|| true),
             tell_guarded: Arc::new(|_| ()),
+            tell_importing: Arc::new(|_| ()),
             db,
         })
     }

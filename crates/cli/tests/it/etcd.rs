@@ -271,6 +271,30 @@ fn the_command_line_imports_from_a_server_and_shows_the_rows() {
     }
 }
 
+/// Only the clients that were refused could tell.
+#[test]
+fn the_status_warns_while_an_import_has_not_ended() {
+    let bed = Bed::new();
+    let mut served = node(&bed, "n1", &["--etcd", "127.0.0.1:0"]);
+    served.log_to("etcd");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let db = holm_client::Database::open(&served.url()).await.unwrap();
+        let revisions = db.keyspace("etcd-revisions").await.unwrap();
+        for importing in [1, 0] {
+            // The row with the newest revision, as an import leaves it.
+            let head = json!({"revision": 1, "compacted": 0, "importing": importing});
+            let head = typed::value::encode(&head).unwrap();
+            db.put(&revisions, typed::encode(&0u64), head).await.unwrap();
+            wait_for(|| match served.page("/readyz?verbose") {
+                (200, page) if page.contains("run `holm import` again") == (importing == 1) => {
+                    Ok(())
+                }
+                (_, page) => Err(page.into()),
+            });
+        }
+    });
+}
+
 /// Its key stayed, got the lock, and kept it from all others until its lease ended.
 #[test]
 fn a_node_that_stops_takes_its_waiters_out_of_the_queue_of_a_lock() {

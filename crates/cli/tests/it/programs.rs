@@ -1,5 +1,5 @@
 //! Random programs of interleaved transactions get the same answers from a directory, a server and
-//! a cluster whose shards are split, merged and moved, and whose nodes are killed, between the calls.
+//! a cluster. Between the calls, its shards are split, merged and moved, and its nodes killed.
 //!
 //! Each call ends before the next one begins, so the answers follow from the program alone: the
 //! rows, which transactions conflict, and what watches tell. `HOLM_PROGRAM_SEEDS=100..2000` runs

@@ -20,6 +20,7 @@ async fn main() -> Result {
     let client = &mut Client::connect(&endpoints, None).await?;
     transactions(client).await?;
     println!("ok transactions");
+    println!("{}", if streams(client).await? { "ok streams" } else { "no streams" });
     watches(client).await?;
     println!("ok watches");
     leases(client).await?;
@@ -88,6 +89,25 @@ async fn transactions(client: &mut Client) -> Result {
     let page = client.get("t/", Some(GetOptions::new().with_prefix().with_limit(1))).await?;
     assert_eq!((page.count(), page.more(), page.kvs()[0].value()), (2, true, &b"1"[..]));
     Ok(())
+}
+
+/// Reads more than a message takes. Returns false for an etcd before 3.7, which has no such call.
+async fn streams(client: &mut Client) -> Result<bool> {
+    for number in 10..30 {
+        client.put(format!("s/{number}"), vec![7; 400_000], None).await?;
+    }
+    let options = GetOptions::new().with_prefix().with_limit(18);
+    let mut stream = match client.kv_client().get_stream("s/", Some(options)).await {
+        Err(error) if error.to_string().contains("unknown method") => return Ok(false),
+        stream => stream?,
+    };
+    let (mut rows, mut end) = (0, (0, false));
+    while let Some(chunk) = stream.message().await? {
+        (rows, end) = (rows + chunk.kvs().len(), (chunk.count(), chunk.more()));
+        client.put("s/99", "", None).await?;
+    }
+    assert_eq!((rows, end), (18, (20, true)));
+    Ok(true)
 }
 
 async fn watches(client: &mut Client) -> Result {

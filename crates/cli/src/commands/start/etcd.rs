@@ -44,6 +44,10 @@ const UNGUARDED: &str = "clients of etcd need no certificate and no password, so
                          reaches the port can read and write all its rows: `etcdctl auth enable`, \
                          or --etcd-client-certs required";
 
+/// What the status says from the first row of an import to its last.
+const IMPORTING: &str = "clients of etcd cannot change keys, because an import has not ended: wait \
+                         for it, or run `holm import` again";
+
 /// Takes the port, before the directory is opened.
 pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
     let Some(address) = config.etcd else { return Ok(None) };
@@ -158,7 +162,7 @@ async fn attempt(
     let limits = etcd::Limits { connections: server::more_connections_max(), keep };
     let (own, shards, copies) = (calls.clone(), calls.clone(), calls.clone());
     let (recovered, elected, upgraded) = (calls.clone(), calls.clone(), calls.clone());
-    let (guarded, is_guarded) = watch::channel(None);
+    let ((guarded, is_guarded), warned) = (watch::channel(None), calls.clone());
     let server = etcd::Server {
         recovery: Arc::new(move || recovered.last_recovery()),
         admin: admin.clone(),
@@ -169,6 +173,9 @@ async fn attempt(
         has_shards: Arc::new(move || shards.has_shards()),
         allows_overwrites: Arc::new(move || upgraded.allows_etcd_overwrites()),
         tell_guarded: Arc::new(move |now| _ = guarded.send_replace(Some(now))),
+        tell_importing: Arc::new(move |is_importing| {
+            warned.set_failure("etcd_import", is_importing.then(|| IMPORTING.to_string()));
+        }),
         peers: Arc::new(Nodes(calls.clone())),
         last_state: Arc::new(move |keyspaces| Box::pin(last_state(copies.clone(), keyspaces))),
     };
