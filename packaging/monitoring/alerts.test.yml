@@ -38,6 +38,22 @@ tests:
           - {labels: 'ALERTS{alertname="HolmBackupOld", alertstate="firing", job="holm", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="HolmShardsStopped", alertstate="firing", job="holm-other", severity="critical"}', value: 1}
 
+  - name: one of three nodes is cut off, and two of three others know of a stopped shard
+    interval: 1m
+    input_series:
+      - {series: 'holm_shards_stopped{job="holm", instance="a"}', values: "0x20"}
+      - {series: 'holm_shards_stopped{job="holm", instance="b"}', values: "0x20"}
+      - {series: 'holm_shards_stopped{job="holm", instance="c"}', values: "9x20"}
+      - {series: 'holm_shards_stopped{job="holm-other", instance="d"}', values: "0x20"}
+      - {series: 'holm_shards_stopped{job="holm-other", instance="e"}', values: "1x20"}
+      - {series: 'holm_shards_stopped{job="holm-other", instance="f"}', values: "1x20"}
+    promql_expr_test:
+      - eval_time: 15m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HolmServerCutOff", alertstate="firing", instance="c", job="holm", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="HolmShardsStopped", alertstate="firing", job="holm-other", severity="critical"}', value: 1}
+
   - name: the backups lie in the future
     interval: 1m
     input_series:

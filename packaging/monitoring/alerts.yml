@@ -15,16 +15,29 @@ groups:
             machines are lost for good, the manual's page "When most nodes are lost" has the next step.
 
       # Two of five nodes can be most of a shard's three. An election takes a second, or some with
-      # thousands of shards.
+      # thousands of shards. Half of the nodes have to say so: to one that is cut off, all have stopped.
       - alert: HolmShardsStopped
-        expr: max by (job) (holm_shards_stopped{job=~"holm.*"}) > 0
+        expr: quantile by (job) (0.5, holm_shards_stopped{job=~"holm.*"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} of its shards do not answer"
+          summary: "{{ $labels.job }}: some of its shards do not answer"
           description: >-
             `holm cluster` names the nodes to start. If their machines are lost for good, the manual's page
             "When most nodes are lost" has the next step.
+
+      # The others go on, and so do clients that know them.
+      - alert: HolmServerCutOff
+        expr: >-
+          holm_shards_stopped{job=~"holm.*"} > 0
+          unless on (job) quantile by (job) (0.5, holm_shards_stopped{job=~"holm.*"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not reach shards that most other nodes reach"
+          description: >-
+            `holm cluster` at this node says which nodes do not answer it, and why. Check its network, and
+            its certificates.
 
       # A daily backup, and two hours for it. A database that was never backed up has no such alert.
       - alert: HolmBackupOld
