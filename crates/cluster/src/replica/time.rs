@@ -25,6 +25,10 @@
 //! it lets it pass, makes sure that it still leads, and waits until everything up to there is
 //! decided. The promise is in its memory only: the next leader starts after a fresh timestamp.
 //!
+//! A read of one key by itself needs the time, too, although its leader has the newest value. If it
+//! let nothing pass, an older transaction could write the key afterwards at an early timestamp. A
+//! snapshot would then show that write, and lack a commit that was acknowledged before the read.
+//!
 //! # Invariants
 //! * No answer is below what any group had acknowledged when it was asked for.
 //! * No answer is above the applied ceiling of the first group, where its next leader starts, and
