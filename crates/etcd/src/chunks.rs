@@ -25,8 +25,8 @@ use crate::span::Span;
 use crate::stale::Read;
 use crate::store::Store;
 
-/// Bytes after which a chunk ends. With the longest row it stays below the 4 MiB that libraries of
-/// gRPC take by default.
+/// Bytes after which a chunk ends. With the longest row that a client can put, it stays below the
+/// 4 MiB that libraries of gRPC take by default.
 const CHUNK_BYTES: usize = if cfg!(test) { 300 } else { 1 << 20 };
 
 /// Rows that the first chunk asks for. The next one asks for about as many as fit, because a scan
@@ -46,7 +46,8 @@ struct Rest {
     rows: usize,
 }
 
-/// Returns the chunks of a range. Only the last one has a header, the count, and `more`.
+/// Returns the chunks of a range. Only the last one has a header, the count, and `more`. They
+/// end with a refusal once the leader is `lost`.
 ///
 /// # Errors
 /// For orders and filters, which etcd refuses, too.
@@ -54,6 +55,7 @@ pub(crate) fn chunks(
     api: Api,
     caller: Caller,
     request: RangeRequest,
+    lost: impl Future<Output = ()> + Send + 'static,
 ) -> Answer<BoxStream<'static, Answer<RangeStreamResponse>>> {
     if order_of(&request).is_some() {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
@@ -62,11 +64,15 @@ pub(crate) fn chunks(
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
     let rest = Rest { request, began: None, sent: 0, rows: FIRST_ROWS };
-    let chunks = stream::try_unfold((api, caller, Some(rest)), async |(api, caller, rest)| {
+    let first = (api, caller, Box::pin(lost), Some(rest));
+    let chunks = stream::try_unfold(first, async |(api, caller, mut lost, rest)| {
         let Some(rest) = rest else { return Ok(None) };
-        let (mut chunk, rest) = api.next_chunk(&caller, rest).await?;
+        let (mut chunk, rest) = tokio::select! {
+            next = api.next_chunk(&caller, rest) => next?,
+            () = &mut lost => return Err(refusal::NO_LEADER.into()),
+        };
         chunk.header = chunk.header.map(|header| api.header(header.revision));
-        Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, (api, caller, rest))))
+        Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, (api, caller, lost, rest))))
     });
     Ok(chunks.boxed())
 }
@@ -99,9 +105,13 @@ impl Read for Rest {
         let keys = [(Right::Read, Span::new(&request.key, &request.range_end))];
         let head = store.admit_in(state, caller, &keys).await?;
         let began = self.began.unwrap_or(head);
-        if began.replaced != head.replaced {
+        if (began.replaced, began.is_importing()) != (head.replaced, head.is_importing()) {
             // The revision may have other rows now.
             return Err(refusal::COMPACTED.into());
+        }
+        if head.revision < began.revision && head.revision < request.revision {
+            // A serializable stream has come to a copy that is behind.
+            return Err(refusal::NO_LEADER.into());
         }
         check_revision(head, request.revision)?;
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
@@ -111,15 +121,17 @@ impl Read for Rest {
         let is_full = selection.is_complete();
         let chunk = selection.answer(began.revision);
         let (rows, sent) = (chunk.kvs.len(), self.sent + chunk.kvs.len() as i64);
-        let Some(last) = chunk.kvs.last().filter(|_| is_full) else {
+        if let Some(last) = chunk.kvs.last() {
+            request.key = [&last.key[..], b"\0"].concat();
+        }
+        if !is_full || Span::new(&request.key, &request.range_end).is_empty() {
             return Ok((RangeResponse { count: sent, ..chunk }, None));
-        };
-        request.key = [&last.key[..], b"\0"].concat();
-        request.revision = if request.revision > 0 { request.revision } else { began.revision };
+        }
         if limit == Some(rows) {
             let left = store.count_rest(state, head, &request).await.map_err(|it| failed(&it))?;
             return Ok((RangeResponse { count: sent + left, more: left > 0, ..chunk }, None));
         }
+        request.revision = if request.revision > 0 { request.revision } else { began.revision };
         request.limit = limit.map_or(0, |limit| (limit - rows) as i64);
         let rows = if rows == self.rows { 2 * rows } else { rows + 1 };
         let rest = Rest { request, began: Some(began), sent, rows };
@@ -142,6 +154,7 @@ mod tests {
         PutRequest,
     };
     use crate::services::tests::open;
+    use crate::store::{HEAD, write};
 
     fn key(number: u64) -> Vec<u8> {
         format!("k{number:02}").into()
@@ -242,6 +255,45 @@ mod tests {
         api.auth_enable(Request::new(Default::default())).await.unwrap();
         let refused = api.range(Request::new(all())).await.unwrap_err();
         assert_eq!(stream.next().await.unwrap().unwrap_err().message(), refused.message());
+    }
+
+    /// The import changes rows under the revision of the stream.
+    #[tokio::test]
+    async fn an_import_that_begins_ends_a_stream() {
+        let directory = tempfile::tempdir().unwrap();
+        let (api, _) = filled(&directory).await;
+        let mut stream = api.range_stream(Request::new(all())).await.unwrap().into_inner();
+        stream.next().await.unwrap().unwrap();
+        let head = api.head().await.unwrap();
+        let head = write(&Head { importing: head.revision, ..head }).unwrap();
+        api.store.db.put(&api.store.revisions, typed::encode(&HEAD), head).await.unwrap();
+        assert_eq!(stream.next().await.unwrap().unwrap_err().code(), Code::OutOfRange);
+    }
+
+    /// The next one would be for an empty range, which counts as a key outside a user's rights.
+    #[tokio::test]
+    async fn a_full_chunk_with_the_last_possible_key_is_the_last_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let (api, _) = filled(&directory).await;
+        let put = PutRequest { key: "a".into(), value: vec![7; CHUNK_BYTES], ..Default::default() };
+        api.put(Request::new(put)).await.unwrap();
+        let one = RangeRequest { key: "a".into(), range_end: "a\0".into(), ..all() };
+        let stream = api.range_stream(Request::new(one)).await.unwrap().into_inner();
+        assert_eq!(stream.count().await, 1);
+    }
+
+    /// Its client has named no revision that could be called one of the future.
+    #[tokio::test]
+    async fn an_older_copy_does_not_go_on_with_a_stream() {
+        let directory = tempfile::tempdir().unwrap();
+        let (api, mut random) = filled(&directory).await;
+        let (older, caller) =
+            (api.store.db.snapshot().await.unwrap(), Caller::of(&Request::new(())));
+        change(&api, &mut random).await;
+        let first = Rest { request: all(), began: None, sent: 0, rows: FIRST_ROWS };
+        let (_, rest) = api.next_chunk(&caller, first).await.unwrap();
+        let refusal = rest.unwrap().read_in(&api.store, &older, &caller).await.err().unwrap();
+        assert_eq!(refusal.code(), Code::Unavailable);
     }
 
     #[tokio::test]

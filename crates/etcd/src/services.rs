@@ -293,10 +293,10 @@ impl pb::kv_server::Kv for Api {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Answer<Self::RangeStreamStream> {
-        let caller = Caller::of(&request);
+        let (caller, lost) = (Caller::of(&request), self.contact.lost_for(&request));
         let request = request.into_inner();
         validate::range(&request)?;
-        chunks(self.clone(), caller, request).map(Response::new)
+        chunks(self.clone(), caller, request, lost).map(Response::new)
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
