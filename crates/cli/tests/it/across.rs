@@ -67,7 +67,10 @@ fn a_commit_is_in_no_snapshot_that_its_client_took_before() {
             } else {
                 txn.get(&keys, "j").await
             };
-            read.unwrap();
+            if let Err(error) = read {
+                assert_matches!(error, Error::Conflict(_));
+                continue;
+            }
             written.iter().for_each(|key| txn.put(&keys, key, "1").unwrap());
             let before = if has_lock { db.snapshot().await } else { db.ago(Duration::ZERO).await };
             let before = before.unwrap().timestamp();

@@ -12,11 +12,12 @@ use std::ops::Range;
 
 use env::SeededRandom;
 use holm_client::{Admin, Database};
+use tokio::time::timeout;
 
 use self::runner::Runner;
 use self::steps::{BUCKETS, Call, KEYS, KEYSPACES, Step, pick, program};
 use crate::bed::Bed;
-use crate::cluster::{node, start_again, three_in};
+use crate::cluster::{PATIENCE, node, three_in};
 use crate::served::Served;
 
 /// Number of answers before a wrong one that are shown.
@@ -35,7 +36,7 @@ fn seeds(usual: Range<u64>) -> Range<u64> {
 /// done; many orders are refused.
 async fn change(bed: &Bed, nodes: &mut [Served], random: &mut SeededRandom) -> Option<String> {
     let at = random.below(nodes.len() as u64) as usize;
-    let (admin, node) = (Admin::new(&nodes[at].url()).unwrap(), at as u64 + 1);
+    let (admin, number) = (Admin::new(&nodes[at].url()).unwrap(), at as u64 + 1);
     let (what, done) = match random.below(20) {
         0..5 => ("split", admin.split_shard(KEYSPACES[0], pick(random, KEYS)).await.map(drop)),
         5..7 => {
@@ -49,18 +50,34 @@ async fn change(bed: &Bed, nodes: &mut [Served], random: &mut SeededRandom) -> O
         13..16 => {
             let shard = pick(random, &admin.shards().await.ok()?);
             let to = (1..=nodes.len() as u64).find(|it| !shard.nodes.contains(it))?;
-            ("move", admin.move_shard(shard.shard, node, to).await)
+            ("move", admin.move_shard(shard.shard, number, to).await)
         }
         16 => ("flush", admin.flush().await),
-        17..19 => ("lead", admin.lead(Some(node)).await),
+        17..19 => ("lead", admin.lead(Some(number)).await),
         _ => {
             nodes[at].signal("-KILL");
             nodes[at].wait();
-            start_again(bed, nodes, at + 1);
+            let (name, address) = (format!("n{number}"), nodes[at].address.clone());
+            let commit = pick(random, &["parallel", "two-phase"]);
+            nodes[at] = node(bed, &name, &["--listen", &address, "--commit", commit]);
             ("restart", Ok(()))
         }
     };
     done.ok().map(|()| what.to_string())
+}
+
+/// Returns true if the directory and the shards have answered a lock in different ways that are
+/// both right.
+fn may_differ([directory, shards]: &[Runner; 2], right: &str, found: &str) -> bool {
+    let is_conflict = |answer: &str| answer.starts_with("a conflict");
+    let value = |answer: &str| answer.split(" at moment").next().map(String::from);
+    match (directory.moved(), shards.moved()) {
+        // The snapshot moves only as far as the locked shard is.
+        (_, Some(moved)) => moved.is_short && (is_conflict(right) || value(right) == value(found)),
+        // A call that is sent again takes all locks anew, and in several shards it moves nothing.
+        (Some(moved), None) => moved.had_locks && is_conflict(found),
+        (None, None) => false,
+    }
 }
 
 /// Runs programs on a directory and at the nodes of a database, in turn. Returns all answers.
@@ -74,7 +91,8 @@ async fn compare(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
         let (mut random, mut lines) = (SeededRandom::new(!seed), Vec::new());
         for step in program(seed).iter().chain([&Step::End]) {
             if is_cluster && random.chance(CHANGES_PER_MILLE) {
-                lines.extend(change(bed, nodes, &mut random).await);
+                let changed = timeout(5 * PATIENCE, change(bed, nodes, &mut random)).await;
+                lines.extend(changed.unwrap_or_else(|_| panic!("seed {seed}: an order hangs")));
             }
             let [right, found] = [runners[0].run(step).await, runners[1].run(step).await];
             if runners[1].was_given_up() {
@@ -83,17 +101,13 @@ async fn compare(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
             }
             if let Step::In(slot, _) = step
                 && is_cluster
-                && runners[1].has_moved_short()
+                && may_differ(&runners, &right, &found)
             {
-                // From here on the two read different moments, and both are right.
-                let value = |answer: &str| answer.split(" at moment").next().map(String::from);
-                if right.starts_with("a conflict") || value(&right) == value(&found) {
-                    for runner in &mut runners {
-                        runner.run(&Step::In(*slot, Call::Rollback)).await;
-                    }
-                    lines.push(format!("{step:?}: {found}; rolled back"));
-                    continue;
+                for runner in &mut runners {
+                    runner.run(&Step::In(*slot, Call::Rollback)).await;
                 }
+                lines.push(format!("{step:?}: {found}; rolled back"));
+                continue;
             }
             let before = &lines[lines.len().saturating_sub(SHOWN)..];
             assert!(

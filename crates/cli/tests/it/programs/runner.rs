@@ -27,6 +27,15 @@ struct Open {
     txn: Transaction,
     savepoints: Vec<Savepoint>,
     name: Option<TxnId>,
+    has_locks: bool,
+}
+
+/// How a lock has moved the snapshot of its transaction.
+#[derive(Clone, Copy)]
+pub(super) struct Move {
+    /// Not to the newest commit.
+    pub(super) is_short: bool,
+    pub(super) had_locks: bool,
 }
 
 pub(super) struct Runner {
@@ -37,7 +46,7 @@ pub(super) struct Runner {
     snapshots: Vec<Snapshot>,
     watches: Vec<Watch>,
     was_given_up: bool,
-    has_moved_short: bool,
+    moved: Option<Move>,
 }
 
 fn bytes_of(value: Value) -> Vec<u8> {
@@ -102,17 +111,8 @@ impl Runner {
         for rows in &keyspaces {
             watches.push(db.watch(rows, .., WatchFrom::Now).await.unwrap());
         }
-        let (commits, open, was_given_up, has_moved_short) = Default::default();
-        Runner {
-            db: db.clone(),
-            keyspaces,
-            commits,
-            open,
-            snapshots,
-            watches,
-            was_given_up,
-            has_moved_short,
-        }
+        let (commits, open, was_given_up, moved) = Default::default();
+        Runner { db: db.clone(), keyspaces, commits, open, snapshots, watches, was_given_up, moved }
     }
 
     /// Returns true if a transaction has lost without a winner, because a node was slow. From then
@@ -121,14 +121,13 @@ impl Runner {
         self.was_given_up
     }
 
-    /// Returns true if the last step has moved the snapshot of a transaction, but not to the newest
-    /// commit. A lock in a shard moves it only as far as that shard is.
-    pub(super) fn has_moved_short(&self) -> bool {
-        self.has_moved_short
+    /// Returns how the last step has moved the snapshot of a transaction, if it has.
+    pub(super) fn moved(&self) -> Option<Move> {
+        self.moved
     }
 
     pub(super) async fn run(&mut self, step: &Step) -> String {
-        self.has_moved_short = false;
+        self.moved = None;
         match self.try_run(step).await {
             Ok(answer) => answer,
             // Of several keys and winners, any may be named.
@@ -171,7 +170,8 @@ impl Runner {
                 };
                 // A server would choose it with the first read.
                 let moment = self.moment(txn.read_timestamp().await?);
-                self.open[slot] = Some(Open { txn, savepoints: Vec::new(), name });
+                self.open[slot] =
+                    Some(Open { txn, savepoints: Vec::new(), name, has_locks: false });
                 format!("at moment {moment}")
             }
             Step::In(slot, call) => self.call(slot, call).await?,
@@ -259,7 +259,9 @@ impl Runner {
             return answer;
         }
         let moment = self.moment(open.txn.read_timestamp().await?);
-        self.has_moved_short = self.moment(read_ts) < moment && moment < self.commits.len();
+        let moved = Move { is_short: moment < self.commits.len(), had_locks: open.has_locks };
+        self.moved = Some(moved).filter(|_| self.moment(read_ts) < moment);
+        open.has_locks |= matches!(call, Call::Lock(_) | Call::LockRange(_));
         self.open[slot] = Some(open);
         Ok(format!("{} at moment {moment}", answer?))
     }
