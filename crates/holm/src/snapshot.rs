@@ -319,6 +319,11 @@ impl<'t> Scan<'t> {
     fn start_in_buckets(&self, range: KeyRange, direction: Direction) -> Result<Rows<'t>> {
         let parts = self.keyspace.ranges(&range).map(|part| self.source.part_of(part));
         let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
+        if let (ScanSource::Transaction(txn), []) = (self.source, &parts[..]) {
+            // A range that can have no key counts as a read, as in an ordered keyspace.
+            let prefix = self.keyspace.prefix().to_vec();
+            txn.scan(KeyRange::new(prefix.clone(), prefix), direction)?;
+        }
         // Rows are spread evenly, and one more than expected saves another batch.
         let expected = (self.left.min(self.expected) / parts.len().max(1)).min(ROWS_AT_ONCE) + 1;
         let scan = |part: KeyRange| {

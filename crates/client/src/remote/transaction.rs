@@ -136,7 +136,7 @@ impl Transaction {
                 reads.add_range(range);
                 reads.fit_ranges();
             }
-            false => self.gathered().has_unlisted |= !range.is_empty(),
+            false => self.gathered().has_unlisted = true,
         }
     }
 

@@ -326,7 +326,7 @@ impl Transaction {
         self.check_open()?;
         check_engine_range(&range)?;
         let tracks = self.tracks_reads();
-        if !tracks && !range.is_empty() {
+        if !tracks {
             self.read_untracked.set(true);
         }
         let source = Source::of(&self.pin)
