@@ -260,7 +260,7 @@ impl Runner {
         }
         let moment = self.moment(open.txn.read_timestamp().await?);
         let moved = Move { is_short: moment < self.commits.len(), had_locks: open.has_locks };
-        self.moved = Some(moved).filter(|_| self.moment(read_ts) < moment);
+        self.moved = (self.moment(read_ts) < moment).then_some(moved);
         open.has_locks |= matches!(call, Call::Lock(_) | Call::LockRange(_));
         self.open[slot] = Some(open);
         Ok(format!("{} at moment {moment}", answer?))
