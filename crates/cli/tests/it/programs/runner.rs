@@ -138,9 +138,14 @@ impl Runner {
             }
             Err(error) => {
                 self.was_given_up |= matches!(error, Error::GivenUp);
-                error.to_string()
+                self.text_of(&error)
             }
         }
+    }
+
+    /// Leaves the name of the second keyspace out: new ones have another in each database.
+    fn text_of(&self, error: &Error) -> String {
+        error.to_string().replace(self.keyspaces[1].name(), "second")
     }
 
     fn moment(&self, ts: Timestamp) -> usize {
@@ -282,7 +287,7 @@ impl Runner {
         for call in calls.iter().take_while(|it| !matches!(it, Call::Commit | Call::Rollback)) {
             match call_in(&mut txn, &mut savepoints, &self.keyspaces, *call).await {
                 Err(error) if error.is_retryable() => return Err(error),
-                answer => said.push(answer.unwrap_or_else(|error| error.to_string())),
+                answer => said.push(answer.unwrap_or_else(|error| self.text_of(&error))),
             }
         }
         // With a write, the timestamp is that of a commit.
