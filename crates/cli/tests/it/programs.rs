@@ -1,21 +1,31 @@
 //! Random programs of interleaved transactions get the same answers from a directory, a server and
 //! a cluster. Between the calls, its shards are split, merged and moved, and its nodes killed.
 //!
-//! Each call ends before the next one begins, so the answers follow from the program alone: the
-//! rows, which transactions conflict, and what watches tell. `HOLM_PROGRAM_SEEDS=100..2000` runs
-//! other programs.
+//! In step, each call ends before the next one begins, so the answers follow from the program
+//! alone: the rows, which transactions conflict, and what watches tell. Clients that run at once
+//! are [replayed](replay) in a directory afterwards. `HOLM_PROGRAM_SEEDS=100..2000` runs other
+//! programs.
 
+mod calls;
+mod clients;
+mod replay;
 mod runner;
 mod steps;
 
 use std::ops::Range;
+use std::thread;
+use std::time::Duration;
 
 use env::SeededRandom;
 use holm_client::{Admin, Database};
+use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
+use self::calls::emptied;
+use self::clients::Client;
+use self::replay::Replay;
 use self::runner::Runner;
-use self::steps::{BUCKETS, Call, KEYS, KEYSPACES, Step, pick, program};
+use self::steps::{BUCKETS, Call, KEYS, KEYSPACES, Step, pick, program, programs_of_clients};
 use crate::bed::Bed;
 use crate::cluster::{PATIENCE, node, three_in};
 use crate::served::Served;
@@ -25,6 +35,12 @@ const SHOWN: usize = 150;
 
 /// The chance that the shards change before a step.
 const CHANGES_PER_MILLE: u64 = 25;
+
+/// Number of clients that run at once. Two share each connection.
+const CLIENTS: usize = 6;
+
+/// Pause between two changes of the shards while they do.
+const CHANGE_PAUSE: Duration = Duration::from_millis(50);
 
 fn seeds(usual: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var("HOLM_PROGRAM_SEEDS") else { return usual };
@@ -122,6 +138,45 @@ async fn compare(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
     all
 }
 
+/// Runs programs of several clients at the nodes of a database, and replays them in a directory.
+/// Returns what has happened.
+fn run_at_once(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
+    let runtime = Runtime::new().unwrap();
+    let open = |url: &str| runtime.block_on(Database::open(url)).unwrap();
+    let (directory, mut all) = (open(bed.path.join("embedded").to_str().unwrap()), String::new());
+    for seed in seeds {
+        eprintln!("seed {seed}");
+        let mut random = SeededRandom::new(!seed);
+        let urls = Vec::from_iter(nodes.iter().map(Served::url));
+        let handles = [(); CLIENTS / 2].map(|()| open(&pick(&mut random, &urls)));
+        let rows = runtime.block_on(emptied(&handles[0]));
+        let replay = runtime.block_on(Replay::begin(&directory, &handles[0], &rows));
+        let done = thread::scope(|scope| {
+            let programs = programs_of_clients(seed, CLIENTS).into_iter();
+            let clients =
+                Vec::from_iter(programs.zip(handles.iter().cycle()).map(|(works, db)| {
+                    scope
+                        .spawn(|| runtime.block_on(async { Client::of(db).await.run(works).await }))
+                }));
+            while nodes.len() > 1 && !clients.iter().all(|client| client.is_finished()) {
+                let changed = runtime.block_on(change(bed, nodes, &mut random));
+                all.extend(changed.map(|what| what + "\n"));
+                thread::sleep(CHANGE_PAUSE);
+            }
+            clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+        });
+        all += &runtime.block_on(replay.check(done));
+    }
+    all
+}
+
+/// Starts more nodes than each shard has copies, which commit in different ways.
+fn four(bed: &Bed) -> Vec<Served> {
+    let mut nodes = Vec::from(three_in(bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]));
+    nodes.push(node(bed, "n4", &["--join", &nodes[0].address]));
+    nodes
+}
+
 /// Checks that the programs have met what they are for.
 fn assert_has(answers: &str, parts: &[&str]) {
     for part in parts {
@@ -133,7 +188,7 @@ fn assert_has(answers: &str, parts: &[&str]) {
 fn a_server_answers_random_programs_as_a_directory_does() {
     let bed = Bed::new();
     let server = node(&bed, "alone", &[]);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let runtime = Runtime::new().unwrap();
     let answers = runtime.block_on(compare(&bed, &mut [server], seeds(0..30)));
     assert_has(&answers, &["Commit): committed", "Commit): a conflict"]);
 }
@@ -141,9 +196,21 @@ fn a_server_answers_random_programs_as_a_directory_does() {
 #[test]
 fn changing_shards_answer_random_programs_as_a_directory_does() {
     let bed = Bed::new();
-    let mut nodes = Vec::from(three_in(&bed, ["n1", "n2", "n3"], &["--commit", "two-phase"]));
-    nodes.push(node(&bed, "n4", &["--join", &nodes[0].address]));
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let answers = runtime.block_on(compare(&bed, &mut nodes, seeds(30..50)));
+    let runtime = Runtime::new().unwrap();
+    let answers = runtime.block_on(compare(&bed, &mut four(&bed), seeds(30..50)));
     assert_has(&answers, &["Commit): committed", "Commit): a conflict", "\nsplit\n", "\nmerge\n"]);
+}
+
+#[test]
+fn clients_of_a_server_get_the_answers_of_one_after_the_other() {
+    let bed = Bed::new();
+    let happened = run_at_once(&bed, &mut [node(&bed, "alone", &[])], seeds(0..8));
+    assert_has(&happened, &["tried again", "has ended"]);
+}
+
+#[test]
+fn clients_of_changing_shards_get_the_answers_of_one_after_the_other() {
+    let bed = Bed::new();
+    let happened = run_at_once(&bed, &mut four(&bed), seeds(8..14));
+    assert_has(&happened, &["tried again", "has ended", "split\n"]);
 }

@@ -7,18 +7,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holm_client::{
-    Answer, Batch, Change, Database, Error, KeyRange, Keyspace, KeyspaceOptions, Outcome, Result,
-    Row, Savepoint, Snapshot, Timestamp, Transaction, TxnId, Watch, WatchFrom,
+    Batch, Change, Database, Error, Keyspace, KeyspaceOptions, Outcome, Result, Savepoint,
+    Snapshot, Timestamp, Transaction, TxnId, Watch, WatchFrom,
 };
 
-use super::steps::{
-    BUCKETS, Call, FILLED, KEYSPACES, Keys, Kind, Operation, SLOTS, Scan, Step, Value,
+use super::calls::{
+    answers_of, batch_of, bytes_of, call_in, calls_in, emptied, has_written, range_of, shown,
+    take_rows, text_of,
 };
-
-/// No lifetime ends during a test.
-const LIFETIME: Duration = Duration::from_secs(100_000);
-
-const LONG_BYTES: usize = 200 << 10;
+use super::steps::{BUCKETS, Call, FILLED, Keys, Kind, Operation, SLOTS, Step};
 
 /// Counts the names of transactions and keyspaces.
 static NAMES: AtomicU64 = AtomicU64::new(0);
@@ -49,61 +46,9 @@ pub(super) struct Runner {
     moved: Option<Move>,
 }
 
-fn bytes_of(value: Value) -> Vec<u8> {
-    match value {
-        Value::Number(number) => number.to_string().into(),
-        Value::Word => b"word".into(),
-        Value::Empty => Vec::new(),
-        Value::Long => vec![b'x'; LONG_BYTES],
-    }
-}
-
-fn range_of((_, start, end): Keys) -> KeyRange {
-    end.map_or_else(|| (start..).into(), |end| (start..end).into())
-}
-
-fn shown(bytes: Option<&[u8]>) -> String {
-    match bytes {
-        Some(long) if long.len() > 20 => format!("{} bytes", long.len()),
-        Some(short) => format!("\"{}\"", short.escape_ascii()),
-        None => "nothing".into(),
-    }
-}
-
-fn shown_row(row: &Row) -> String {
-    format!("{} = {}", shown(Some(row.key())), shown(Some(row.value())))
-}
-
-async fn take_rows(mut rows: holm_client::Scan<'_>, scan: Scan) -> Result<String> {
-    if scan.is_reverse {
-        rows = rows.reverse();
-    }
-    if !scan.has_values {
-        rows = rows.keys_only();
-    }
-    if let Some(limit) = scan.limit {
-        rows = rows.limit(limit);
-    }
-    let mut taken = Vec::new();
-    while taken.len() < scan.taken
-        && let Some(row) = rows.try_next().await?
-    {
-        // The values may be there all the same.
-        taken.push(if scan.has_values { shown_row(&row) } else { shown(Some(row.key())) });
-    }
-    Ok(format!("[{}]", taken.join(", ")))
-}
-
 impl Runner {
-    /// Deletes the rows of the last program.
     pub(super) async fn new(db: &Database) -> Runner {
-        let hashed = KeyspaceOptions::new().hashed(BUCKETS);
-        let keyspaces = [
-            db.keyspace(KEYSPACES[0]).await.unwrap(),
-            db.keyspace_with(KEYSPACES[1], hashed).await.unwrap(),
-        ];
-        let clear = keyspaces.iter().fold(Batch::new(), |it, rows| it.delete_range(rows, ..));
-        db.execute(clear).await.unwrap();
+        let keyspaces = emptied(db).await;
         let (mut snapshots, mut watches) = (Vec::new(), Vec::new());
         for _ in 0..SLOTS {
             snapshots.push(db.snapshot().await.unwrap());
@@ -138,14 +83,9 @@ impl Runner {
             }
             Err(error) => {
                 self.was_given_up |= matches!(error, Error::GivenUp);
-                self.text_of(&error)
+                text_of(&error, &self.keyspaces)
             }
         }
-    }
-
-    /// Leaves the name of the second keyspace out: new ones have another in each database.
-    fn text_of(&self, error: &Error) -> String {
-        error.to_string().replace(self.keyspaces[1].name(), "second")
     }
 
     fn moment(&self, ts: Timestamp) -> usize {
@@ -281,54 +221,21 @@ impl Runner {
         Ok(written?.map_or("no writes".into(), |ts| self.committed(ts)))
     }
 
-    /// Runs calls up to the first one that ends a transaction.
     async fn transact(&mut self, calls: &[Call]) -> Result<String> {
-        let (mut txn, mut savepoints, mut said) = (self.db.begin(), Vec::new(), Vec::new());
-        for call in calls.iter().take_while(|it| !matches!(it, Call::Commit | Call::Rollback)) {
-            match call_in(&mut txn, &mut savepoints, &self.keyspaces, *call).await {
-                Err(error) if error.is_retryable() => return Err(error),
-                answer => said.push(answer.unwrap_or_else(|error| self.text_of(&error))),
-            }
-        }
+        let mut txn = self.db.begin();
+        let said = calls_in(&mut txn, &self.keyspaces, calls).await?;
         // With a write, the timestamp is that of a commit.
         txn.put(&self.keyspaces[0], "last", said.len().to_string())?;
         Ok(format!("{}; {}", said.join(", "), self.committed(txn.commit().await?)))
     }
 
     async fn batch(&mut self, operations: &[Operation]) -> Result<String> {
-        let rows = &self.keyspaces;
-        let batch = operations.iter().fold(Batch::new(), |batch, operation| match *operation {
-            Operation::Get((at, key)) => batch.get(&rows[at], key),
-            Operation::Scan(Scan { keys, is_reverse: false, taken, .. }) => {
-                batch.scan(&rows[keys.0], range_of(keys), taken as u32 + 1)
-            }
-            Operation::Scan(Scan { keys, taken, .. }) => {
-                batch.scan_reverse(&rows[keys.0], range_of(keys), taken as u32 + 1)
-            }
-            Operation::Put((at, key), value) => batch.put(&rows[at], key, bytes_of(value)),
-            Operation::Delete((at, key)) => batch.delete(&rows[at], key),
-            Operation::DeleteRange(keys) => batch.delete_range(&rows[keys.0], range_of(keys)),
-            Operation::Add((at, key)) => batch.add(&rows[at], key, 1),
-            Operation::IfMissing((at, key)) => batch.check(&rows[at], key, None),
-        });
-        let done = self.db.execute(batch).await?;
-        let writes = |(operation, answer): (&Operation, &Answer)| match operation {
-            Operation::Put(..) | Operation::Delete(_) | Operation::Add(_) => true,
-            Operation::DeleteRange(_) => *answer != Answer::Deleted(0),
-            _ => false,
-        };
-        let end = match done.is_committed() && operations.iter().zip(&done.answers).any(writes) {
+        let done = self.db.execute(batch_of(&self.keyspaces, operations)).await?;
+        let end = match has_written(operations, &done) {
             true => self.committed(done.timestamp),
             false => format!("at moment {}", self.moment(done.timestamp)),
         };
-        let answers = done.answers.iter().map(|answer| match answer {
-            Answer::Value(value) => shown(value.as_deref()),
-            Answer::Rows(rows) => {
-                format!("[{}]", Vec::from_iter(rows.iter().map(shown_row)).join(", "))
-            }
-            other => format!("{other:?}"),
-        });
-        Ok(format!("{}; {:?}; {end}", Vec::from_iter(answers).join(", "), done.failed_check))
+        Ok(format!("{}; {end}", answers_of(&done)))
     }
 
     async fn changes(&self, keys: Keys, since: Option<&Snapshot>) -> Result<String> {
@@ -353,48 +260,4 @@ async fn told(watch: &mut Watch, commits: &[Timestamp]) -> Result<String> {
         }
     }
     Ok(said.join(" "))
-}
-
-async fn call_in(
-    txn: &mut Transaction,
-    savepoints: &mut Vec<Savepoint>,
-    rows: &[Keyspace],
-    call: Call,
-) -> Result<String> {
-    match call {
-        Call::Do(operation) => return operate(txn, rows, operation).await,
-        Call::SetLifetime((at, key)) => {
-            return Ok(txn.set_lifetime(&rows[at], key, LIFETIME).await?.to_string());
-        }
-        Call::Lock((at, key)) => {
-            return Ok(shown(txn.get_for_update(&rows[at], key).await?.as_deref()));
-        }
-        Call::LockRange(keys) => txn.lock_range(&rows[keys.0], range_of(keys)).await?,
-        Call::Savepoint => savepoints.push(txn.savepoint()),
-        Call::RollbackTo(_) if savepoints.is_empty() => {}
-        Call::RollbackTo(at) => txn.rollback_to(savepoints[at % savepoints.len()])?,
-        Call::Check => txn.check().await?,
-        Call::Commit | Call::Rollback => unreachable!("the caller ends the transaction"),
-    }
-    Ok(String::new())
-}
-
-async fn operate(txn: &mut Transaction, rows: &[Keyspace], operation: Operation) -> Result<String> {
-    Ok(match operation {
-        Operation::Get((at, key)) => shown(txn.get(&rows[at], key).await?.as_deref()),
-        Operation::Scan(scan) => {
-            take_rows(txn.scan(&rows[scan.keys.0], range_of(scan.keys)), scan).await?
-        }
-        Operation::Put((at, key), value) => {
-            txn.put(&rows[at], key, bytes_of(value)).map(|()| String::new())?
-        }
-        Operation::Delete((at, key)) => txn.delete(&rows[at], key).map(|()| String::new())?,
-        Operation::DeleteRange(keys) => {
-            txn.delete_range(&rows[keys.0], range_of(keys)).await?.to_string()
-        }
-        Operation::Add((at, key)) => txn.add(&rows[at], key, 1).await?.to_string(),
-        Operation::IfMissing((at, key)) => {
-            txn.compare_and_set(&rows[at], key, None, Some(b"0")).await?.to_string()
-        }
-    })
 }

@@ -1,5 +1,7 @@
 //! The steps of a program, and the program of a seed.
 
+use std::time::Duration;
+
 use env::SeededRandom;
 
 /// An ordered keyspace and a hashed one.
@@ -16,7 +18,13 @@ pub(super) const SLOTS: usize = 3;
 /// Number of rows of [`Step::Fill`].
 pub(super) const FILLED: usize = 150;
 
+/// A lifetime that does not end during a test.
+pub(super) const LONG_LIFETIME: Duration = Duration::from_secs(100_000);
+
 const STEPS: usize = 150;
+
+/// Number of steps of each client that runs beside others.
+const CLIENT_STEPS: usize = 30;
 
 /// The position of a keyspace, and a key.
 pub(super) type Key = (usize, &'static str);
@@ -70,7 +78,7 @@ pub(super) enum Kind {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Call {
     Do(Operation),
-    SetLifetime(Key),
+    SetLifetime(Key, Duration),
     Lock(Key),
     LockRange(Keys),
     Savepoint,
@@ -115,6 +123,18 @@ pub(super) fn pick<T: Clone>(random: &mut SeededRandom, items: &[T]) -> T {
     items[random.below(items.len() as u64) as usize].clone()
 }
 
+/// What a client does while others run. Each takes place at one timestamp.
+#[derive(Debug, Clone)]
+pub(super) enum Work {
+    /// Begun anew after each conflict.
+    Transaction(Vec<Call>),
+    /// By `transact`, which takes locks of its own.
+    Transact(Vec<Call>),
+    Batch(Vec<Operation>),
+    /// Of a new snapshot.
+    Scans(Vec<Scan>),
+}
+
 struct Dice {
     random: SeededRandom,
     /// The chance of the hashed keyspace: programs that stay in one have more conflicts.
@@ -122,6 +142,11 @@ struct Dice {
 }
 
 impl Dice {
+    fn new(seed: u64) -> Dice {
+        let mut random = SeededRandom::new(seed);
+        Dice { hashed_per_mille: pick(&mut random, &[0, 0, 300, 1000]), random }
+    }
+
     fn below(&mut self, end: usize) -> usize {
         self.random.below(end as u64) as usize
     }
@@ -176,7 +201,7 @@ impl Dice {
 
     fn call(&mut self) -> Call {
         match self.below(32) {
-            0..2 => Call::SetLifetime(self.key()),
+            0..2 => Call::SetLifetime(self.key(), LONG_LIFETIME),
             2..4 => Call::Lock(self.key()),
             4 => Call::LockRange(self.keys()),
             5..7 => Call::Savepoint,
@@ -185,6 +210,25 @@ impl Dice {
             9..15 => Call::Commit,
             15 => Call::Rollback,
             _ => Call::Do(self.operation()),
+        }
+    }
+
+    /// Returns the calls of a transaction, with more locks, and with lifetimes that end soon.
+    fn calls(&mut self) -> Vec<Call> {
+        let call = |dice: &mut Dice| match dice.below(12) {
+            0..2 => Call::Lock(dice.key()),
+            2 => Call::SetLifetime(dice.key(), Duration::from_millis(dice.random.below(40))),
+            _ => dice.call(),
+        };
+        (0..1 + self.below(6)).map(|_| call(self)).collect()
+    }
+
+    fn work(&mut self) -> Work {
+        match self.below(10) {
+            0..4 => Work::Transaction(self.calls()),
+            4..6 => Work::Transact(self.calls()),
+            6..9 => Work::Batch((0..1 + self.below(4)).map(|_| self.operation()).collect()),
+            _ => Work::Scans((0..2).map(|_| self.scan()).collect()),
         }
     }
 
@@ -220,8 +264,7 @@ impl Dice {
 /// Returns a program in which no call has to wait for a later one: while a transaction has locks,
 /// nothing else locks or commits.
 pub(super) fn program(seed: u64) -> Vec<Step> {
-    let mut random = SeededRandom::new(seed);
-    let mut dice = Dice { hashed_per_mille: pick(&mut random, &[0, 0, 300, 1000]), random };
+    let mut dice = Dice::new(seed);
     let (mut steps, mut is_open, mut holder) = (Vec::new(), [false; SLOTS], None);
     let mut written: [Vec<Key>; SLOTS] = Default::default();
     while steps.len() < STEPS {
@@ -257,4 +300,10 @@ pub(super) fn program(seed: u64) -> Vec<Step> {
         steps.push(step);
     }
     steps
+}
+
+/// Returns the programs of clients that run at once, and wait for each other's locks.
+pub(super) fn programs_of_clients(seed: u64, clients: usize) -> Vec<Vec<Work>> {
+    let mut dice = Dice::new(seed);
+    (0..clients).map(|_| (0..CLIENT_STEPS).map(|_| dice.work()).collect()).collect()
 }
