@@ -470,7 +470,7 @@ fn check_is_free(disk: &dyn Disk, path: &Path) -> Result<()> {
     for name in list(disk, path)? {
         match FileName::parse(&name) {
             Some(FileName::WalFolder | FileName::TablesFolder) => {
-                if !list(disk, &path.join(&name))?.is_empty() {
+                if !list_content(disk, &path.join(&name))?.is_empty() {
                     let what = format!("there are files in {name}/, and FORMAT is missing");
                     return Err(not_a_database(path, what));
                 }
@@ -528,7 +528,9 @@ pub fn erase_node(disk: &Arc<dyn Disk>, path: &Path) -> Result<()> {
             None | Some(FileName::Lock | FileName::Node) => {}
             Some(FileName::WalFolder | FileName::TablesFolder) => {
                 let folder = path.join(name);
-                list(&*disk, &folder)?.iter().try_for_each(|file| remove(folder.join(file)))?;
+                list_content(&*disk, &folder)?
+                    .iter()
+                    .try_for_each(|file| remove(folder.join(file)))?;
             }
             Some(_) => remove(path.join(name))?,
         }
@@ -570,6 +572,13 @@ fn has_format(disk: &dyn Disk, path: &Path) -> Result<bool> {
 
 fn list(disk: &dyn Disk, path: &Path) -> Result<Vec<String>> {
     disk.list(path).map_err(Error::io(path, "list"))
+}
+
+/// Returns the names in a folder, without those that a volume or a file server has put there.
+fn list_content(disk: &dyn Disk, folder: &Path) -> Result<Vec<String>> {
+    let mut names = list(disk, folder)?;
+    names.retain(|name| !base::folder::comes_by_itself(name));
+    Ok(names)
 }
 
 /// Returns the names in the folder of tables. Git, object stores and some archives keep no empty
