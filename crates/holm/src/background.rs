@@ -13,7 +13,11 @@
 //! not wait for either. Committers never wait for these threads: a thread that waits for a commit
 //! writes it to the disk itself, and a thread that writes faster than data is flushed is slowed
 //! down.
+//!
+//! After a panic in one of them the database takes no more writes, as after a failed log. It would
+//! otherwise go on without flushes or compactions, and seem well until its memory is full.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -209,7 +213,7 @@ impl Signal {
 }
 
 fn spawn(
-    name: &str,
+    name: &'static str,
     signal: &Arc<Signal>,
     db: &Arc<Inner>,
     every: Option<Duration>,
@@ -219,7 +223,34 @@ fn spawn(
     let (signal, db) = (signal.clone(), db.clone());
     std::thread::Builder::new().name(name.to_string()).spawn(move || {
         while signal.wait(every) {
-            work(&db, &signal);
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(&db, &signal))) {
+                db.shard.engine().fail_log(&format!("the thread {name} has panicked"));
+                resume_unwind(panic);
+            }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use env::{ManualClock, SimDisk};
+
+    use super::*;
+    use crate::{Environment, Options};
+
+    /// Commits went on until the memory was full, and the probes of a server found it alive.
+    #[test]
+    fn a_panic_of_a_thread_ends_all_writes() {
+        let (disk, clock) = (Arc::new(SimDisk::new()), Arc::new(ManualClock::new(1000)));
+        let environment = Environment { disk, clock, seed: 1, has_background: false };
+        let db = Options::new().open_in(environment, "db").unwrap();
+        let (rows, signal) = (db.keyspace("rows").unwrap(), Arc::<Signal>::default());
+        db.put(&rows, "k", "1").unwrap();
+        signal.work();
+        let thread = spawn("holm-flush", &signal, db.inner(), None, |_, _| panic!("a mistake"));
+        assert!(thread.unwrap().join().is_err());
+        let refused = db.put(&rows, "k", "2").unwrap_err().to_string();
+        assert!(refused.contains("the thread holm-flush has panicked"), "{refused}");
+        assert_eq!(db.get(&rows, "k").unwrap().unwrap(), "1");
+    }
 }

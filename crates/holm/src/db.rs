@@ -573,8 +573,8 @@ impl Db {
         }
     }
 
-    pub(crate) fn inner(&self) -> &Inner {
-        &self.inner
+    pub(crate) fn inner(&self) -> &Arc<Inner> {
+        &self.inner.inner
     }
 
     pub(crate) fn of_open(open: Arc<Open>) -> Db {

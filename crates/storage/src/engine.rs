@@ -427,6 +427,11 @@ impl Engine {
         self.wal.failure()
     }
 
+    /// Ends all writes until the next opening, as a failed write of the log does.
+    pub fn fail_log(&self, cause: &str) {
+        self.wal.fail_for(cause);
+    }
+
     /// Returns true if the log's next segment should be prepared, given that the log has reached
     /// `position`.
     pub fn wants_segment(&self, position: Lsn) -> bool {

@@ -544,6 +544,10 @@ impl Wal {
 
     /// Makes the log fail: nothing is appended or reported durable from now on.
     pub fn fail(&self, cause: &Error) {
+        self.fail_for(&cause.to_string());
+    }
+
+    pub(crate) fn fail_for(&self, cause: &str) {
         let mut queue = lock(&self.queue);
         queue.failed.get_or_insert_with(|| cause.to_string());
         wake_all(queue);
