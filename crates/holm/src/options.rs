@@ -78,6 +78,8 @@ impl Environment {
 pub struct Options {
     pub(crate) durability: Durability,
     pub(crate) memory: MemoryOptions,
+    /// False while the size of a memtable follows the budget.
+    is_memtable_set: bool,
     pub(crate) retention: Duration,
     /// False if a retention that the directory has stored comes first.
     is_retention_set: bool,
@@ -106,6 +108,7 @@ impl Options {
         Options {
             durability: Durability::Sync,
             memory: MemoryOptions::of_budget(MEMORY_BYTES_DEFAULT),
+            is_memtable_set: false,
             retention: RETENTION_DEFAULT,
             is_retention_set: false,
             buffered_interval: BUFFERED_INTERVAL_DEFAULT,
@@ -131,8 +134,11 @@ impl Options {
     /// filters. The database may be many times larger. A database smaller than the budget is read
     /// from memory.
     pub fn memory(mut self, bytes: usize) -> Options {
-        let has_row_cache = self.memory.has_row_cache;
+        let MemoryOptions { has_row_cache, memtable_bytes, .. } = self.memory;
         self.memory = MemoryOptions { has_row_cache, ..MemoryOptions::of_budget(bytes) };
+        if self.is_memtable_set {
+            self.memory.memtable_bytes = memtable_bytes;
+        }
         self
     }
 
@@ -147,6 +153,7 @@ impl Options {
     /// memory budget, and at most all of that, or 64 MiB if it is smaller.
     pub fn memtable_bytes(mut self, bytes: usize) -> Options {
         self.memory.memtable_bytes = (bytes as u64).min(BYTES_MAX) as usize;
+        self.is_memtable_set = true;
         self
     }
 
@@ -172,7 +179,8 @@ impl Options {
         self
     }
 
-    /// Sets the layout of tables.
+    /// Sets the whole layout of tables, so call it before [`Options::compression`] and
+    /// [`Options::large_values`].
     pub fn table(mut self, table: TableOptions) -> Options {
         self.table = table;
         self
@@ -384,5 +392,11 @@ mod tests {
         };
         assert_eq!(memtable(1 << 30, usize::MAX), 1 << 30);
         assert_eq!(memtable(4 << 20, 8 << 20), 8 << 20);
+    }
+
+    #[test]
+    fn the_size_of_a_memtable_outlasts_a_later_budget() {
+        let options = Options::new().memtable_bytes(3 << 20).memory(1 << 30);
+        assert_eq!(options.engine(&Environment::system()).memory.memtable_bytes, 3 << 20);
     }
 }
