@@ -44,6 +44,12 @@ fn permit(client: &Client, accounts: &Accounts, keys: &[(Right, Span)]) -> Resul
     }
 }
 
+/// Refuses a hash in place of a password, which would leave the user with an empty one.
+fn refuse_hash(password: &str, hash: &str) -> Result<(), Status> {
+    let what = "hashes of bcrypt are not read here: give the password itself";
+    if password.is_empty() && !hash.is_empty() { Err(Status::unimplemented(what)) } else { Ok(()) }
+}
+
 impl Store {
     /// Returns the head of a state, if the accounts of that state let a caller read these keys.
     pub(crate) async fn admit_in(
@@ -192,9 +198,11 @@ impl pb::auth_server::Auth for Api {
         &self,
         request: Request<pb::AuthUserAddRequest>,
     ) -> Answer<pb::AuthUserAddResponse> {
-        let pb::AuthUserAddRequest { name, password, options, .. } = request.get_ref().clone();
+        let pb::AuthUserAddRequest { name, password, options, hashed_password } =
+            request.get_ref().clone();
         // Hashes take time, which only those get who may change users.
         self.look(&Caller::of(&request)).await?.whole()?;
+        refuse_hash(&password, &hashed_password)?;
         let password = match options.is_some_and(|options| options.no_password) {
             true => None,
             false => Some(hash_password(password).await?),
@@ -210,10 +218,7 @@ impl pb::auth_server::Auth for Api {
         let pb::AuthUserChangePasswordRequest { name, mut password, hashed_password } =
             request.get_ref().clone();
         self.look(&Caller::of(&request)).await?.whole()?;
-        if password.is_empty() && !hashed_password.is_empty() {
-            let what = "hashes of bcrypt are not read here: give the password itself";
-            return Err(Status::unimplemented(what));
-        }
+        refuse_hash(&password, &hashed_password)?;
         if password.is_empty() {
             // As in etcd, no password matches from now on.
             password = format!("{:x}{:x}", new_id(), new_id());

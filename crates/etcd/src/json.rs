@@ -162,7 +162,7 @@ async fn translate(
     let body = body?.to_bytes();
     let _room = crate::http2::room_for(api, body.len())?;
     let mut frames = BytesMut::new();
-    for message in messages(&method.input(), &body)? {
+    for message in messages(method, &body)? {
         let message = message.encode_to_vec();
         crate::http2::check_length(message.len())?;
         frames.put_u8(0);
@@ -232,7 +232,9 @@ async fn lines(
 }
 
 /// Reads the messages of a request: one, or several of a stream; an empty body is an empty one.
-fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage>, Status> {
+/// As in etcd, what follows the only one is ignored.
+fn messages(method: &MethodDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage>, Status> {
+    let (input, most) = (method.input(), if method.is_client_streaming() { usize::MAX } else { 1 });
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let read = |value: Result<Value, serde_json::Error>| {
         let invalid = |error: serde_json::Error| Status::invalid_argument(error.to_string());
@@ -244,7 +246,7 @@ fn messages(input: &MessageDescriptor, body: &[u8]) -> Result<Vec<DynamicMessage
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(vec![DynamicMessage::new(input.clone())]);
     }
-    serde_json::Deserializer::from_slice(body).into_iter::<Value>().map(read).collect()
+    serde_json::Deserializer::from_slice(body).into_iter::<Value>().take(most).map(read).collect()
 }
 
 /// Removes line breaks from fields with bytes: `base64` wraps its output at 76 characters.

@@ -67,6 +67,11 @@ impl Caller {
         let shown_s = token.is_some().then(now_s);
         Caller::Client(Client { token, name, shown_s })
     }
+
+    /// Returns true for a client with a token, or with a name in its certificate.
+    pub(crate) fn is_named(&self) -> bool {
+        matches!(self, Caller::Client(client) if client.token.is_some() || client.name.is_some())
+    }
 }
 
 impl Client {

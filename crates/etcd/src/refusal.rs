@@ -29,6 +29,7 @@ refusals! {
     TOO_MANY_OPERATIONS InvalidArgument "too many operations in txn request"
     DUPLICATE_KEY InvalidArgument "duplicate key given in txn request"
     BAD_SORT InvalidArgument "invalid sort option"
+    BAD_COMPARISON InvalidArgument "unknown target or result of a comparison"
     COMPACTED OutOfRange "mvcc: required revision has been compacted"
     IN_THE_FUTURE OutOfRange "mvcc: required revision is a future revision"
     LEASE_NOT_FOUND NotFound "requested lease not found"
@@ -54,6 +55,7 @@ refusals! {
     IMPORTING FailedPrecondition "an import has not ended: wait for it, or run `holm import` again"
     TOO_MANY_REQUESTS ResourceExhausted "too many requests"
     NO_LEADER Unavailable "no leader"
+    TIMED_OUT Unavailable "request timed out"
     STOPPED Unavailable "server stopped"
 }
 
@@ -83,6 +85,8 @@ pub(crate) fn failed(error: &Error) -> Status {
     match error {
         Error::TooOld { .. } => COMPACTED.into(),
         Error::TooLarge { .. } => REQUEST_TOO_LARGE.into(),
+        // Its own text tells to ask for the outcome, which no client of etcd can.
+        Error::OutcomeUnknown { .. } => TIMED_OUT.into(),
         Error::Denied(_) => Status::permission_denied(format!(
             "{NO_LOGIN}: {error}; HOLM_USER and HOLM_PASSWORD_FILE of the server have to name a \
              user who may administer"
@@ -140,4 +144,19 @@ fn log(error: &Error) {
 /// Returns that a call is not there, and what to do instead.
 pub(crate) fn missing(what: &str) -> Status {
     Status::unimplemented(format!("etcdserver: {what}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use holm_client::{Timestamp, TxnId};
+
+    use super::*;
+
+    #[test]
+    fn a_write_with_an_unknown_outcome_has_timed_out() {
+        let id = TxnId { start: Timestamp::ZERO, home: 1, nonce: 1 };
+        let status = failed(&Error::OutcomeUnknown { id, what: "no leader".into() });
+        assert!(is_unavailable(&status));
+        assert_eq!(status.message(), "etcdserver: request timed out");
+    }
 }

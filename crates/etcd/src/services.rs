@@ -232,8 +232,8 @@ impl Api {
         Ok(pb::TxnResponse { header: self.full(response.header), ..response })
     }
 
-    /// Returns the newest state, if a caller may read these keys in it.
-    async fn now(
+    /// Returns the newest state, if a caller has these rights in it.
+    pub(crate) async fn now(
         &self,
         caller: &Caller,
         keys: &[(Right, Span)],

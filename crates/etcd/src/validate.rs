@@ -6,7 +6,8 @@ use prost::Message;
 use tonic::Status;
 
 use crate::proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, range_request, request_op,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare,
+    range_request, request_op,
 };
 use crate::refusal;
 use crate::span::Span;
@@ -51,11 +52,19 @@ pub(crate) fn txn(request: &TxnRequest) -> Checked {
     written(&request.failure).map(|_| ())
 }
 
+fn comparison(request: &Compare) -> Checked {
+    refuse_if(request.key.is_empty(), refusal::EMPTY_KEY)?;
+    // It would be taken for the first of each, and a transaction would write on a wrong condition.
+    let is_known = compare::CompareResult::try_from(request.result).is_ok()
+        && compare::CompareTarget::try_from(request.target).is_ok();
+    refuse_if(!is_known, refusal::BAD_COMPARISON)
+}
+
 fn operations(request: &TxnRequest, most: usize) -> Checked {
     let lists = [request.compare.len(), request.success.len(), request.failure.len()];
     let longest = lists.into_iter().max().unwrap_or_default();
     refuse_if(longest > most, refusal::TOO_MANY_OPERATIONS)?;
-    refuse_if(request.compare.iter().any(|it| it.key.is_empty()), refusal::EMPTY_KEY)?;
+    request.compare.iter().try_for_each(comparison)?;
     for operation in request.success.iter().chain(&request.failure) {
         match &operation.request {
             Some(request_op::Request::RequestRange(request)) => range(request)?,

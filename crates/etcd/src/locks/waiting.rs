@@ -8,8 +8,9 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
-use super::queue::{LOOK_EVERY, Queue};
+use super::queue::{LOOK_EVERY, Order, Queue};
 use super::{AGAIN_AFTER, is_created, new_id, operation};
+use crate::accounts::Right;
 use crate::login::Caller;
 use crate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, TxnRequest, request_op};
@@ -41,6 +42,7 @@ impl Waiters {
 #[derive(Clone)]
 pub(super) struct Part {
     api: Api,
+    caller: Caller,
     queue: Arc<Queue>,
     pub(super) key: Vec<u8>,
     pub(super) lease: i64,
@@ -86,13 +88,12 @@ impl Api {
         let client = Some(Arc::downgrade(&waits));
         // In a task, so that the key also goes if the caller gives up during the put.
         let queued = tokio::spawn(async move {
-            let Reply::Put(done) = api.writer.ask_for(client, caller, Ask::Put(put)).await? else {
-                return Err(refusal::STOPPED.into());
-            };
+            let reply = api.writer.ask_for(client, caller.clone(), Ask::Put(put)).await?;
+            let Reply::Put(done) = reply else { return Err(refusal::STOPPED.into()) };
             let claim = done.header.map_or(0, |header| header.revision);
             let claim_before = done.prev_kv.map(|row| row.mod_revision);
             Ok(Queued {
-                part: Part { api, queue, key, lease, claim, claim_before, is_stopping },
+                part: Part { api, caller, queue, key, lease, claim, claim_before, is_stopping },
                 has_turn: false,
             })
         });
@@ -117,7 +118,7 @@ impl Part {
     async fn turn(&self) -> Result<(i64, i64), Status> {
         let mut listener = None;
         loop {
-            let (revision, before) = match self.queue.read(&self.api).await {
+            let (revision, before) = match self.order(listener.is_some()).await {
                 Ok(order) => match order.up_to(&self.key) {
                     [] => return Err(Status::unknown("mutex: session is expired")),
                     [own] => return Ok((order.revision, own.create_revision)),
@@ -140,6 +141,16 @@ impl Part {
             }
             _ = timeout_at(self.queue.next_look(), self.deletion(&before, revision)).await;
         }
+    }
+
+    /// Returns the order of the queue. A caller that has waited may have lost its rights meanwhile,
+    /// so they are checked again when it has the turn.
+    async fn order(&self, has_waited: bool) -> Result<Arc<Order>, Status> {
+        let order = self.queue.read(&self.api).await?;
+        if has_waited && self.caller.is_named() && order.up_to(&self.key).len() == 1 {
+            self.api.now(&self.caller, &[(Right::Write, Span::new(&self.key, b""))]).await?;
+        }
+        Ok(order)
     }
 
     /// Waits until this key or the one before it may have been deleted after a revision.

@@ -17,6 +17,34 @@ async fn json_may_have_lines_of_base64_an_earlier_path_or_be_null() {
     assert_eq!(server.post("/v3/lease/leases", "null").await["header"]["revision"], "2");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn what_follows_the_one_request_of_a_call_is_ignored() {
+    let server = Server::start().await;
+    for (rest, revision) in [("\0", "2"), (r#"{"key": "Yg=="}"#, "3")] {
+        let put = server.post("/v3/kv/put", &format!(r#"{{"key": "YQ=="}}{rest}"#)).await;
+        assert_eq!(put["header"]["revision"], revision, "{put}");
+    }
+    assert_eq!(server.call("kv/range", None, json!({ "key": "b" })).await["kvs"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_comparison_is_refused() {
+    let server = Server::start().await;
+    for field in ["result", "target"] {
+        let txn = json!({ "compare": [{ "key": "a", field: 9 }] });
+        let refused = server.call("kv/txn", None, txn).await.to_string();
+        assert!(refused.contains("unknown target or result"), "{refused}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_user_with_only_a_hash_is_refused() {
+    let server = Server::start().await;
+    let user = json!({ "name": "ada", "hashedPassword": "JDJhJDA0JGFiYw==" });
+    let refused = server.call("auth/user/add", None, user).await.to_string();
+    assert!(refused.contains("give the password itself"), "{refused}");
+}
+
 /// A watch with such a bound never caught up, and said nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_are_too_long_for_rows_are_absent_and_can_be_bounds() {

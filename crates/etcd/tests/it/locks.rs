@@ -165,10 +165,8 @@ async fn an_observer_gets_each_value_of_each_leader_in_order() {
     assert_eq!(seen, expected);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_user_who_may_only_write_some_keys_neither_locks_nor_defragments() {
-    let server = Server::start().await;
-    let permission = json!({ "permType": "WRITE", "key": "l", "range_end": "m" });
+/// Turns logins on, and returns the tokens of root and of a user with one permission.
+async fn root_and_ada(server: &Server, permission: Value) -> [String; 2] {
     for name in ["root", "ada"] {
         server.call("auth/user/add", None, json!({ "name": name, "password": "p" })).await;
         server.call("auth/role/add", None, json!({ "name": name })).await;
@@ -176,15 +174,46 @@ async fn a_user_who_may_only_write_some_keys_neither_locks_nor_defragments() {
     }
     server.call("auth/role/grant", None, json!({ "name": "ada", "perm": permission })).await;
     server.call("auth/enable", None, json!({})).await;
-    let login = json!({ "name": "ada", "password": "p" });
-    let login = server.call("auth/authenticate", None, login).await;
+    let log_in = async |name| {
+        let login = json!({ "name": name, "password": "p" });
+        let login = server.call("auth/authenticate", None, login).await;
+        login["token"].as_str().unwrap().to_string()
+    };
+    [log_in("root").await, log_in("ada").await]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_may_only_write_some_keys_neither_locks_nor_defragments() {
+    let server = Server::start().await;
+    let permission = json!({ "permType": "WRITE", "key": "l", "range_end": "m" });
+    let [_, ada] = root_and_ada(&server, permission).await;
     for (path, request, is_denied) in [
         ("kv/put", json!({ "key": "l" }), false),
         ("lock/lock", json!({ "name": "lock" }), true),
         ("election/campaign", json!({ "name": "leader" }), true),
         ("maintenance/defragment", json!({}), true),
     ] {
-        let answer = server.call(path, login["token"].as_str(), request).await.to_string();
+        let answer = server.call(path, Some(&ada), request).await.to_string();
         assert_eq!(answer.contains("permission denied"), is_denied, "{path}: {answer}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_loses_the_right_while_waiting_gets_no_lock() {
+    let server = server_with_leases().await;
+    let permission = json!({ "permType": "READWRITE", "key": "l", "range_end": "m" });
+    let [root, ada] = root_and_ada(&server, permission).await;
+    let lock = |token: &str, lease: &'static str| {
+        let (server, token) = (server.clone(), token.to_string());
+        let request = json!({ "name": "l", "lease": lease });
+        tokio::spawn(async move { server.call("lock/lock", Some(&token), request).await })
+    };
+    lock(&root, "1").await.unwrap();
+    let waits = lock(&ada, "2");
+    server.watch(Some(&root), json!({ "key": "l/2", "start_revision": "1" }), 1).await;
+    let next = lock(&root, "3");
+    server.call("auth/user/revoke", Some(&root), json!({ "name": "ada", "role": "ada" })).await;
+    server.call("lock/unlock", Some(&root), json!({ "key": "l/1" })).await;
+    assert_eq!(waits.await.unwrap()["message"], "etcdserver: permission denied");
+    assert_eq!(next.await.unwrap()["key"], "l/3");
 }
