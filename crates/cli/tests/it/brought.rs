@@ -85,7 +85,10 @@ fn a_script_is_read_as_other_programs_save_it() {
     let tea = [("tea", "3")];
     check_script("# stock\rput tea 3\rget tea\r", &tea, "3\n");
     check_script("put “tea” “3”\nget tea\n", &tea, "3\n");
-    check_script("put\u{a0}tea\u{a0}3\n", &tea, "ok @");
+    for copied in ["put\u{a0}tea\u{a0}3\n", "put tea\u{a0}3\n", "put tea\u{a0} 3\u{a0}\n"] {
+        check_script(copied, &tea, "ok @");
+    }
+    check_script("put tea 3\u{a0}kg\n", &[("tea", "3\u{a0}kg")], "ok @");
     check_script("put u1 '{\"name\":\"Anna\"}'\n", &[("u1", "{\"name\":\"Anna\"}")], "ok @");
     check_script(utf16("\u{feff}put tea 3\r\n", u16::to_le_bytes), &tea, "ok @");
     check_script(

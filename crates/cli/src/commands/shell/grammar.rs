@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::{FromArgMatches, Parser, Subcommand};
 
-use super::words;
+use super::words::{self, NoBreak};
 use crate::commands::scan::What;
 use crate::form::Text;
 use crate::text_input::BYTE_ORDER_MARK;
@@ -121,7 +121,17 @@ impl Grammar {
         if line.trim_start_matches(BYTE_ORDER_MARK).trim_start().starts_with('#') {
             return Ok(None);
         }
-        let mut words = words::split(line)?;
+        // No-break spaces inside a word only separate if the line is no command otherwise.
+        if line.contains(words::is_no_break)
+            && let Ok(command) = self.parse_with(line, NoBreak::Joins)
+        {
+            return Ok(command);
+        }
+        self.parse_with(line, NoBreak::Separates)
+    }
+
+    fn parse_with(&mut self, line: &str, no_break: NoBreak) -> Result<Option<Command>, String> {
+        let mut words = words::split(line, no_break)?;
         let Some(command) = words.first_mut() else { return Ok(None) };
         command.make_ascii_lowercase();
         // A quoted word ends with its quote, so this semicolon is outside of quotes.

@@ -17,6 +17,15 @@ const WORDS_MAX: usize = 100;
 
 type Rest<'a> = Peekable<CharIndices<'a>>;
 
+/// What no-break spaces between two characters of an unquoted word are. Elsewhere they separate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NoBreak {
+    /// Part of the word, as between a number and its unit.
+    Joins,
+    /// Copied text often contains them instead of typed spaces.
+    Separates,
+}
+
 /// Splits a line at spaces and tabs. A word in double quotes may contain spaces, and `\"` for a
 /// quote. Escapes are kept, because each word is in text form.
 ///
@@ -28,7 +37,7 @@ type Rest<'a> = Peekable<CharIndices<'a>>;
 /// # Errors
 /// A sentence with the column of a quote that is not closed or is closed too early, or of a space
 /// in unquoted JSON; or that there are too many words.
-pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
+pub(super) fn split(line: &str, no_break: NoBreak) -> Result<Vec<String>, String> {
     let line = line.trim_prefix(BYTE_ORDER_MARK);
     let mut words = Vec::new();
     let mut chars = line.char_indices().peekable();
@@ -50,7 +59,7 @@ pub(super) fn split(line: &str) -> Result<Vec<String>, String> {
                 Some(rest) => format!(r"\x2d{rest}"),
                 None => word,
             },
-            None => plain(line, &mut chars)?,
+            None => plain(line, &mut chars, no_break)?,
         });
     }
     Ok(words)
@@ -71,23 +80,30 @@ fn column(line: &str, index: usize) -> usize {
     line[..index].chars().count() + 1
 }
 
-fn plain(line: &str, chars: &mut Rest) -> Result<String, String> {
-    if let Some(&(index, '{' | '[')) = chars.peek() {
-        refuse_json_with_spaces(line, index)?;
+fn plain(line: &str, chars: &mut Rest, no_break: NoBreak) -> Result<String, String> {
+    let start = chars.peek().map_or(line.len(), |(index, _)| *index);
+    let ends_word = |c| if no_break == NoBreak::Joins { is_typed_space(c) } else { is_space(c) };
+    if line[start..].starts_with(['{', '[']) {
+        refuse_json_with_spaces(line, start, ends_word)?;
     }
     let mut word = String::new();
-    while let Some((_, c)) = chars.next_if(|&(_, c)| !is_space(c)) {
+    while let Some((_, c)) = chars.next_if(|&(_, c)| !ends_word(c)) {
         word.push(c);
     }
+    word.truncate(word.trim_end_matches(is_space).len());
     Ok(word)
 }
 
 /// Rejects JSON that spaces would split into several words.
-fn refuse_json_with_spaces(line: &str, index: usize) -> Result<(), String> {
+fn refuse_json_with_spaces(
+    line: &str,
+    index: usize,
+    ends_word: impl Fn(char) -> bool,
+) -> Result<(), String> {
     let mut values = serde_json::Deserializer::from_str(&line[index..]).into_iter::<IgnoredAny>();
     let Some(Ok(_)) = values.next() else { return Ok(()) };
     let json = &line[index..index + values.byte_offset()];
-    let Some(space) = json.find(is_space) else { return Ok(()) };
+    let Some(space) = json.find(ends_word) else { return Ok(()) };
     let mut what = format!(
         "column {}: a value with spaces stands in double quotes, and a quote inside is written \
          \\\"",
@@ -164,14 +180,25 @@ fn closing_quotes(opening: char) -> Option<&'static [char]> {
     }
 }
 
-/// Copied text often contains no-break spaces instead of typed ones.
+fn is_typed_space(c: char) -> bool {
+    matches!(c, ' ' | '\t')
+}
+
+pub(super) fn is_no_break(c: char) -> bool {
+    matches!(c, '\u{a0}' | '\u{2007}' | '\u{202f}')
+}
+
 fn is_space(c: char) -> bool {
-    matches!(c, ' ' | '\t' | '\u{a0}' | '\u{2007}' | '\u{202f}')
+    is_typed_space(c) || is_no_break(c)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn split(line: &str) -> Result<Vec<String>, String> {
+        super::split(line, NoBreak::Separates)
+    }
 
     fn check(line: &str, expected: &[&str]) {
         assert_eq!(split(line).unwrap(), expected, "{line}");
