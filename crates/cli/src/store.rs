@@ -562,7 +562,7 @@ impl Span {
     }
 
     /// Rejects bounds above the size limit of keys, as a server does.
-    fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         check_range(&self.range)
     }
 }

@@ -64,6 +64,9 @@ pub(crate) fn refuse(error: &clap::Error) -> ExitCode {
     exit::code_of(Err(Failure::usage(format!("{said}; {help}"))))
 }
 
+/// Replaces the tip of the library, which cuts the value off after its first letter.
+const DASH_TIP: &str = "tip: put `--` before a key or a value that begins with '-'";
+
 /// Returns the error in one line.
 pub(crate) fn usage_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::InvalidUtf8 {
@@ -85,10 +88,12 @@ pub(crate) fn usage_line(error: &clap::Error) -> String {
         if line.starts_with("Usage:") || line.starts_with("For more information") {
             break;
         }
+        let is_tip_with = |part| line.starts_with("tip:") && line.contains(part);
         // A long flag is rarely meant as a value.
-        if line.starts_with("tip:") && line.contains("'-- --") {
+        if is_tip_with("'-- --") {
             continue;
         }
+        let line = if is_tip_with("'-- -") { DASH_TIP } else { line };
         said.push_str(if said.is_empty() {
             ""
         } else if line.starts_with("tip:") {
@@ -158,7 +163,7 @@ mod tests {
     #[test]
     fn a_flag_that_is_not_there_is_no_value() {
         check(&["scan", "--from", "a"], "unexpected argument '--from' found");
-        let value = "unexpected argument '-f' found; tip: to pass '-f' as a value, use '-- -f'";
-        check(&["put", "a", "-five"], value);
+        let value = format!("unexpected argument '-f' found; {DASH_TIP}");
+        check(&["put", "a", "-five"], &value);
     }
 }

@@ -229,8 +229,11 @@ impl Backups {
             return invalid(format!(
                 "there was no keyspace {:?} then: there were {}",
                 only.keyspace,
-                text::some_of(&known)
+                if known.is_empty() { "none".into() } else { text::some_of(&known) }
             ));
+        }
+        if options.only.as_ref().is_some_and(|only| only.into == NOTES) {
+            return invalid(format!("restores keep their notes in {NOTES:?}: choose another name"));
         }
         let wanted = buckets.into_iter().filter_map(|(name, buckets)| match &options.only {
             Some(only) if only.keyspace == name => {

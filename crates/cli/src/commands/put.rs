@@ -9,7 +9,7 @@ use base::quantity;
 use holm::Timestamp;
 use holm::limits::VALUE_BYTES_MAX;
 use serde_json::json;
-use transaction::check::{check_key_bytes, check_value};
+use transaction::check::{check_key_bytes, check_lifetime_key, check_value};
 
 use super::Context;
 use crate::exit::{Failure, Result};
@@ -51,6 +51,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     // A put that is refused leaves no new keyspace behind.
     check_key_bytes(args.key.0.len())?;
     check_value(value.len())?;
+    args.lifetime.map_or(Ok(()), |_| check_lifetime_key(&args.key.0))?;
     let db = context.target.open_or_create()?;
     let keyspace = context.target.keyspace_to_write(&db)?;
     let mut txn = db.begin(Manner::of("put"));

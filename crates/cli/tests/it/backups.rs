@@ -574,3 +574,18 @@ fn options_may_stand_before_a_task() {
         assert!(!bed.path.join(task).exists());
     }
 }
+
+#[test]
+fn a_restore_of_one_keyspace_says_which_names_it_cannot_take() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "db", "shell"]);
+    let refusal = |into| {
+        bed.ok(&["--db", "db", "backup", "target"]);
+        bed.holm(&["--db", "db", "restore", "target", "--only", "default", "--into", into], b"").err
+    };
+    let said = refusal("copy");
+    assert!(said.contains("there were none"), "{said}");
+    bed.ok(&["--db", "db", "put", "a", "1"]);
+    let said = refusal("holm.restores");
+    assert!(said.contains("choose another name"), "{said}");
+}

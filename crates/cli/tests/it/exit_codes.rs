@@ -108,3 +108,12 @@ fn a_target_for_backups_that_can_never_work_is_an_invalid_setting() {
         assert!(said.code == 2 && said.err.contains("s3://BUCKET"), "{said:?}");
     }
 }
+
+#[test]
+fn a_key_that_is_too_long_for_a_lifetime_leaves_no_keyspace() {
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    let key = "k".repeat(base::limits::KEY_BYTES_MAX);
+    assert_eq!(bed.holm(&["--keyspace", "new", "put", &key, "1", "--lifetime", "1h"], b"").code, 1);
+    assert!(!bed.ok(&["keyspaces"]).contains("new"));
+}

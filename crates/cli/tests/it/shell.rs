@@ -113,3 +113,18 @@ fn a_transaction_reads_one_moment_of_a_keyspace_that_is_created_meanwhile() {
         shell.wait().unwrap();
     }
 }
+
+#[test]
+fn a_keyspace_that_does_not_exist_refuses_the_reads_that_another_one_does() {
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    let (future, long) = ("--at 2999-01-01T00:00:00Z", "k".repeat(20_000));
+    for read in ["get", "scan"] {
+        let wrong =
+            format!("{read} a {future}\n{read} {long}\nbegin\n{read} a --at -1s\nrollback\n");
+        for keyspace in ["default", "missing"] {
+            let out = text(bed.holm(&["--keyspace", keyspace, "shell"], wrong.as_bytes()).out);
+            assert_eq!(out.matches("error: ").count(), 3, "{keyspace}: {out}");
+        }
+    }
+}

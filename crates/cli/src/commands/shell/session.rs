@@ -197,9 +197,19 @@ impl Session {
         }
     }
 
+    /// Reads in a keyspace that does not exist. The moment has to be right all the same.
+    fn read_missing(&mut self, unread: Unread, at: Option<When>) -> Result {
+        match at.or(self.at) {
+            _ if self.open.is_some() => refuse_past(at).map(|()| self.note_unread(unread)),
+            Some(at) => when::snapshot(&self.db, Some(at)).map(drop),
+            None => Ok(()),
+        }
+    }
+
     fn get(&mut self, key: &[u8], at: Option<When>) -> Result<Option<holm::Bytes>> {
+        check_key_bytes(key.len())?;
         let Some(keyspace) = self.find_keyspace()? else {
-            self.note_unread(Unread::Key(key.to_vec()));
+            self.read_missing(Unread::Key(key.to_vec()), at)?;
             return Ok(None);
         };
         match &self.open {
@@ -221,8 +231,9 @@ impl Session {
 
     fn scan(&mut self, what: &What, at: Option<When>, screen: &mut dyn Screen) -> Result {
         let span = what.span();
+        span.check()?;
         let Some(keyspace) = self.find_keyspace()? else {
-            self.note_unread(Unread::Rows(span));
+            self.read_missing(Unread::Rows(span), at)?;
             return screen.rows(&mut std::iter::empty(), what.keys_only);
         };
         match &self.open {
