@@ -82,8 +82,8 @@ impl Snapshot {
     /// Returns the rows of a range that have changed since an earlier snapshot: those written, with
     /// their value here, and those deleted. A key that was written several times comes once.
     ///
-    /// Without an earlier snapshot these are all rows of the range. In a hashed keyspace, keys come
-    /// in the order in which they are stored.
+    /// Without an earlier snapshot these are all rows of the range, and with a later one there are
+    /// none. In a hashed keyspace, keys come in the order in which they are stored.
     ///
     /// ```
     /// # #[tokio::main]
