@@ -9,18 +9,19 @@
 //! run only when they are named: `holm-defaults` has default settings except for the memory,
 //! `holm-norow` answers hot reads without the row cache, `holm-cached` does not sync the log
 //! unless a commit asks for it, as the peers, and `holm-mapped` maps its tables, as LMDB.
+//! `holm-mapped-2k` also has smaller blocks.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use holm::{Compression, Db, Keyspace, Options, PendingCommit};
+use holm::{Compression, Db, Keyspace, Options, PendingCommit, TableOptions};
 
 use crate::lane::Lane;
 use crate::peer::{Peer, Role};
 use crate::store::{Change, Durability, Reader, Result, Row, Session, Setup, Store};
 
-pub(crate) const PEERS: [Peer; 5] = [
+pub(crate) const PEERS: [Peer; 6] = [
     Peer {
         name: "holm",
         role: Role::Ours,
@@ -51,6 +52,12 @@ pub(crate) const PEERS: [Peer; 5] = [
         settings: "as holm, with tables that are mapped into memory",
         open: |setup| open(setup, plain(setup).mapped_tables(true)),
     },
+    Peer {
+        name: "holm-mapped-2k",
+        role: Role::Variant,
+        settings: "as holm-mapped, with blocks of 2 KiB",
+        open: |setup| open(setup, with_small_blocks(setup).mapped_tables(true)),
+    },
 ];
 
 fn defaults(setup: &Setup<'_>) -> Options {
@@ -63,6 +70,11 @@ fn defaults(setup: &Setup<'_>) -> Options {
 
 fn plain(setup: &Setup<'_>) -> Options {
     defaults(setup).retention(Duration::ZERO).compression(Compression::None)
+}
+
+fn with_small_blocks(setup: &Setup<'_>) -> Options {
+    let compression = Compression::None;
+    plain(setup).table(TableOptions { block_bytes: 2 << 10, compression, ..Default::default() })
 }
 
 fn without_row_cache(setup: &Setup<'_>) -> Options {
