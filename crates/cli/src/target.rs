@@ -102,6 +102,17 @@ impl Target {
         }
     }
 
+    /// Returns true if other users of this machine can read the database.
+    pub(crate) fn is_public(&self) -> bool {
+        match self.place() {
+            Ok(Place::Directory(path)) => {
+                path.metadata().is_ok_and(|it| it.mode() & 0o005 == 0o005)
+            }
+            Ok(Place::Servers(_)) => self.user.is_none() && self.certs.is_none(),
+            Err(_) => false,
+        }
+    }
+
     /// Returns the URL of the server.
     ///
     /// # Errors

@@ -81,10 +81,11 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     } else if db.half_restored(snapshot.timestamp()).contains(&context.target.keyspace) {
         super::restore::warn_of_part(&context.target.keyspace, "export");
     }
-    let rows = write_file(&args.file, format, rows)?;
+    let readers = if context.target.is_public() { Readers::All } else { Readers::Owner };
+    let rows = write_file(&args.file, readers, format, rows)?;
     tell(context, rows, snapshot.timestamp());
-    // The reason would be looked for in the lost shards.
-    let needs_reason = rows == 0 && !args.skip_lost;
+    // The reason would be looked for in the lost shards, and programs read standard error as JSON.
+    let needs_reason = rows == 0 && !args.skip_lost && !context.output.is_json();
     if needs_reason && !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), None)? {
         explain_empty(context, &db, &snapshot);
     }
@@ -109,6 +110,7 @@ fn tell(context: &Context, rows: u64, timestamp: Timestamp) {
 /// Writes all rows to a file, which gets its name once it is complete; returns their number.
 fn write_file(
     path: &Path,
+    readers: Readers,
     format: FileFormat,
     rows: impl Iterator<Item = holm::Result<Row>>,
 ) -> Result<u64> {
@@ -119,7 +121,7 @@ fn write_file(
             _ => Failure::of_io("standard output", "write", &error),
         });
     }
-    file_output::write(path, Readers::Owner, |file| {
+    file_output::write(path, readers, |file| {
         write_rows(file, format, rows, |error| Failure::io(path, "write")(error))
     })
 }

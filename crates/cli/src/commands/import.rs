@@ -271,17 +271,16 @@ struct Imported {
 
 fn report(context: &mut Context, imported: &Imported, already: u64) -> Result {
     let Imported { note, replaced } = imported;
-    let records = note.records - replaced;
     if context.output.is_json() {
         return context.output.json(&json!({
-            "records": records,
+            "records": note.records,
             "continued_after": already,
             "bad": note.bad,
             "keyspace": context.target.keyspace,
             "replaced": replaced,
         }));
     }
-    let keyspace = &context.target.keyspace;
+    let (keyspace, records) = (&context.target.keyspace, note.records - replaced);
     let mut line = format!("imported {} into {keyspace}", count(records, "record"));
     if already > 0 {
         line.push_str(&format!(", {} of them before it was interrupted", grouped(already)));

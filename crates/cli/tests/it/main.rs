@@ -37,6 +37,7 @@ mod raw_calls;
 mod readme;
 mod recover;
 mod released;
+mod released_files;
 mod removals;
 #[path = "../../../client/tests/it/runner.rs"]
 mod runner;

@@ -61,6 +61,10 @@ impl Delimited {
                 source.read_more()?;
                 continue;
             };
+            let fault = match fault {
+                Err(rows::Fault::Encoding(_)) if self.split_what_is_stored(&text[..end]) => Ok(()),
+                fault => fault,
+            };
             let line = source.place().line;
             let (line, record) = match fault {
                 // It may be cut where the buffer ends, so the next row cannot be found.
@@ -106,6 +110,16 @@ impl Delimited {
         }
     }
 
+    /// Splits a row that is not UTF-8. Returns true if that only concerns columns which are left out.
+    fn split_what_is_stored(&mut self, text: &[u8]) -> bool {
+        let Roles::Asked { key, value: Some(value) } = self.roles else { return false };
+        let text = String::from_utf8_lossy(text);
+        let (_, fault) = self.header.dialect.split(text.as_bytes(), true, &mut self.row);
+        let is_text = |field: &str| !field.contains(char::REPLACEMENT_CHARACTER);
+        let is_whole = fault.is_ok() && self.row.len() == self.header.columns.len();
+        is_whole && [key, value].into_iter().all(|at| self.row.get(at).is_some_and(is_text))
+    }
+
     /// Returns true if the text of a row has several lines, each with the tabs of a whole row.
     fn are_rows(&self, text: &[u8]) -> bool {
         let tabs = self.header.columns.len() - 1;
@@ -135,7 +149,7 @@ impl Delimited {
 
     fn is_header(&self) -> bool {
         let first = self.row.get(0).unwrap_or_default();
-        let is_separator = first.eq_ignore_ascii_case("sep=") && self.row.len() == 2;
+        let is_separator = first.eq_ignore_ascii_case("sep=") && self.row.iter().skip(1).eq([""]);
         is_separator || self.header.is_repeated_by(self.row.iter())
     }
 

@@ -194,15 +194,15 @@ impl Head<'_> {
         while at < self.text.len() && rows.len() < ROWS_MAX {
             let rest = &self.text[at..];
             let is_comment = rest.starts_with(b"#");
-            // Quotes in a comment have no meaning.
+            // Quotes in a comment have no meaning. But `#` alone is the heading of many tables.
             let line_end = rest.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
             let (text, is_last) = match line_end {
-                Some(end) if is_comment => (&rest[..=end], true),
+                Some(end) if is_comment && rest[1] != delimiter => (&rest[..=end], true),
                 _ => (rest, self.is_last),
             };
             let mut dialect = Dialect { has_quotes: self.has_quotes, ..Dialect::of(delimiter) };
             let (mut end, mut fault) = dialect.split(text, is_last, &mut row);
-            if is_spaced(&row) {
+            if matches!(end, End::After(end) if is_spaced(&row, &text[..end], delimiter)) {
                 dialect.is_spaced = true;
                 (end, fault) = dialect.split(text, is_last, &mut row);
             }
@@ -292,10 +292,12 @@ fn line_below_title(rows: &[HeadRow], shape: &Shape) -> Option<u64> {
     rows[..index].iter().all(is_title).then_some(header.line)
 }
 
-/// Returns true if every delimiter of a row is followed by a space.
-fn is_spaced(row: &Row) -> bool {
+/// Returns true if every delimiter of a row is followed by a space, and not only inside of quotes.
+fn is_spaced(row: &Row, text: &[u8], delimiter: u8) -> bool {
     let mut behind = row.iter().skip(1).filter(|field| !field.is_empty()).peekable();
-    behind.peek().is_some() && behind.all(|field| field.starts_with(' '))
+    behind.peek().is_some()
+        && behind.all(|field| field.starts_with(' '))
+        && text.windows(2).any(|pair| pair == [delimiter, b' '])
 }
 
 /// Returns the delimiter of a first line `sep=;`, and the end of that line.

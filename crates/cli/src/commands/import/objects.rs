@@ -127,7 +127,7 @@ impl Objects {
                 }
                 // Some programs write a record separator (the last of these) before each record
                 // (RFC 7464).
-                b' ' | b'\t' | b',' | b'\x1e' => 1,
+                b' ' | b'\t' | b'\x0c' | b',' | b'\x1e' => 1,
                 _ if ahead.starts_with(mark) => mark.len(),
                 _ if mark.starts_with(ahead) && source.read_more()? => continue,
                 _ => return Ok(true),

@@ -43,6 +43,8 @@ pub(super) struct Row {
     text: String,
     /// The end of each field in the text.
     ends: Vec<usize>,
+    /// Some of the text was in quotes.
+    has_quoted_text: bool,
 }
 
 /// The end of a row.
@@ -95,6 +97,7 @@ impl Dialect {
         let mut fields = std::mem::take(&mut row.text).into_bytes();
         fields.clear();
         row.ends.clear();
+        row.has_quoted_text = false;
         let (mut place, mut opened, mut followed) = (Place::FieldStart, 0, None);
         let mut at = 0;
         let end = loop {
@@ -120,6 +123,7 @@ impl Dialect {
                     let rest = &text[at..];
                     let run = rest.iter().position(|&it| it == b'"').unwrap_or(rest.len());
                     fields.extend_from_slice(&rest[..run]);
+                    row.has_quoted_text = true;
                     at += run;
                     continue;
                 }
@@ -211,9 +215,9 @@ impl Row {
         (0..self.len()).filter_map(|index| self.get(index))
     }
 
-    /// Returns true if all fields are blank.
+    /// Returns true if all fields are blank. Spaces in quotes are meant.
     pub(super) fn is_blank(&self) -> bool {
-        self.text.trim().is_empty()
+        !self.has_quoted_text && self.text.trim().is_empty()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Finds the end of an invalid JSON object, so that an import can go on behind it.
 //!
 //! If its brackets match within its line, it ends there. Otherwise it ends at the first later line
-//! that is not indented further, and begins with its closing brace or with another object.
+//! that is not indented further, and begins with its closing brace or with another object. It also
+//! ends with its first line if an object follows that cannot be a part of it.
 //! If other records seem to begin before that, the import is told, because they would be lost.
 
 use super::source::Source;
@@ -71,10 +72,12 @@ pub(super) fn pass_over_record(source: &mut Source) -> Result<Passed> {
     let (is_object, indent) = (source.ahead().starts_with(b"{"), source.column());
     // Lines such as `}, {` are those of a nested list if the object's own brace comes after them.
     let (mut open, mut has_others, mut may_have_others) = (0, false, false);
-    pass_over_line(source, &mut open)?;
-    if !is_object {
+    let mut line = pass_over_line(source, &mut open)?;
+    if !is_object || line.takes_no_object() && matches!(first_of_line(source)?, Some((_, b'{'))) {
         return Ok(Passed::Lines);
     }
+    // In a nested list, a comma or a bracket follows an object on a line of its own.
+    let mut was_object = false;
     while let Some((blanks, first)) = first_of_line(source)? {
         let is_outer = blanks < indent;
         if is_outer && first == b'{' {
@@ -85,27 +88,52 @@ pub(super) fn pass_over_record(source: &mut Source) -> Result<Passed> {
             return Ok(Passed::ToItsEnd);
         }
         let before = open;
-        has_others |= pass_over_line(source, &mut open)?;
-        may_have_others |= is_outer && first == b'}' && open >= before;
+        line = pass_over_line(source, &mut open)?;
+        has_others |= line.begins_another;
+        may_have_others |=
+            is_outer && first == b'}' && open >= before || was_object && first == b'{';
+        was_object = first == b'{' && open == before && line.last == b'}';
     }
-    Ok(if has_others || may_have_others { Passed::Others } else { Passed::Lines })
+    Ok(if has_others || may_have_others || was_object { Passed::Others } else { Passed::Lines })
 }
 
-/// Passes over a line, and counts the braces that are open. Returns true if one opens after all
-/// were closed.
-fn pass_over_line(source: &mut Source, open: &mut i64) -> Result<bool> {
-    let (mut begins_another, mut strings) = (false, Strings::default());
+/// What a line that was passed over has.
+#[derive(Default)]
+struct Line {
+    /// A brace opens after all were closed.
+    begins_another: bool,
+    /// How many more square brackets open than close.
+    lists: i64,
+    /// The last byte that is no space.
+    last: u8,
+    ends_in_string: bool,
+}
+
+impl Line {
+    /// Returns true if no object can follow as a value, after the first line of a record.
+    fn takes_no_object(&self) -> bool {
+        self.ends_in_string || self.lists == 0 && !matches!(self.last, b':' | b'{')
+    }
+}
+
+/// Passes over a line, and counts the braces that are open.
+fn pass_over_line(source: &mut Source, open: &mut i64) -> Result<Line> {
+    let (mut line, mut strings) = (Line::default(), Strings::default());
     loop {
         let ahead = source.ahead();
         let length = line_length(ahead);
-        for byte in ahead[..length].iter().filter(|byte| !strings.has(**byte)) {
-            begins_another |= *byte == b'{' && *open == 0;
-            *open += i64::from(*byte == b'{') - i64::from(*byte == b'}');
+        for &byte in &ahead[..length] {
+            line.last = if byte.is_ascii_whitespace() { line.last } else { byte };
+            if !strings.has(byte) {
+                line.begins_another |= byte == b'{' && *open == 0;
+                *open += i64::from(byte == b'{') - i64::from(byte == b'}');
+                line.lists += i64::from(byte == b'[') - i64::from(byte == b']');
+            }
         }
         let has_end = length < ahead.len();
         source.advance(length + usize::from(has_end));
         if has_end || !source.read_more()? {
-            return Ok(begins_another);
+            return Ok(Line { ends_in_string: strings.is_text, ..line });
         }
     }
 }

@@ -1,0 +1,87 @@
+//! Imports and exports give what they gave at 414cc3b, where that was right.
+
+use serde_json::Value;
+
+use crate::bed::Bed;
+
+/// Imports a file with a key and a value, and compares what a scan shows.
+fn check(name: &str, content: &[u8], rows: &str) {
+    let bed = Bed::new();
+    bed.write(name, content);
+    let said = bed.holm(&["import", name, "--key", "id", "--value", "v", "--skip-bad"], b"");
+    assert_eq!(said.code, 0, "{}: {}", content.escape_ascii(), said.err);
+    assert_eq!(bed.ok(&["scan"]), rows, "{}", content.escape_ascii());
+}
+
+#[test]
+fn columns_that_are_not_stored_may_have_any_encoding() {
+    check("a.csv", b"id,name,v\n1,M\xfcller,x\n2,\"a,\xe4\",y\n", "1\tx\n2\ty\n");
+    let bed = Bed::new();
+    bed.write("a.csv", b"id,name,v\n1,M\xfcller,\xe4\n");
+    for value in [&["--value", "v"][..], &[]] {
+        let said = bed.holm(&[&["import", "a.csv", "--key", "id"], value].concat(), b"");
+        assert!(said.code == 1 && said.err.contains("not UTF-8"), "{}", said.err);
+    }
+}
+
+#[test]
+fn a_header_may_begin_with_the_mark_of_a_comment_and_have_several_lines() {
+    check("a.csv", b"#,\"Price\n(EUR)\",id,v\n7,3,1,x\n", "1\tx\n");
+}
+
+#[test]
+fn spaces_in_quotes_are_data() {
+    check("a.csv", b"id,v\n\"\t\",\" \"\n", "\\t\t \n");
+    let bed = Bed::new();
+    bed.write("a.csv", "id,\" v\"\n1,  x\n");
+    bed.ok(&["import", "a.csv", "--key", "id", "--value", " v"]);
+    assert_eq!(bed.ok(&["get", "1"]), "  x\n");
+}
+
+#[test]
+fn a_row_that_begins_as_the_line_of_a_delimiter_is_data() {
+    check("a.csv", b"id,v\nsep=,x\n", "sep=\tx\n");
+}
+
+#[test]
+fn form_feeds_between_objects_are_ignored() {
+    check("a.jsonl", b"\x0c{\"id\":1,\"v\":2}\x0c\n", "1\t2\n");
+}
+
+#[test]
+fn indented_records_behind_a_line_that_is_cut_are_not_lost() {
+    let file = |cut| {
+        format!("{{\"id\":1,\"v\":1}}\n{cut}\n {{\"id\":3,\"v\":3}}\n {{\"id\":4,\"v\":4}}\n")
+    };
+    check("a.jsonl", file(r#"{"id":2,"v":"x"#).as_bytes(), "1\t1\n3\t3\n4\t4\n");
+    check("a.jsonl", file(r#"{"id":2,"#).as_bytes(), "1\t1\n3\t3\n4\t4\n");
+    // Here they might be parts of the record that is cut.
+    let import = ["import", "-", "--key", "id", "--skip-bad"];
+    let said = Bed::new().holm(&import, file(r#"{"id":2,"v":["#).as_bytes());
+    assert!(said.code == 1 && said.err.contains("mend the line"), "{said:?}");
+}
+
+#[test]
+fn the_records_of_an_import_in_json_include_those_that_were_replaced() {
+    let lines = br#"{"key":"a","value":"1"} {"key":"a","value":"2"}"#;
+    let said = Bed::new().holm(&["import", "-", "-o", "json"], lines);
+    let told: Value = serde_json::from_slice(&said.out).unwrap();
+    assert_eq!((&told["records"], &told["replaced"]), (&2.into(), &1.into()));
+}
+
+#[test]
+fn an_export_without_rows_tells_only_json_if_that_is_asked_for() {
+    let bed = Bed::new();
+    bed.ok(&["--keyspace", "other", "put", "a", "1"]);
+    let said = bed.holm(&["export", "a.jsonl", "-o", "json"], b"");
+    assert_eq!(serde_json::from_str::<Value>(&said.err).unwrap()["rows"], 0);
+}
+
+/// Directories of 414cc3b can be read by all.
+#[test]
+fn a_new_export_is_as_private_as_its_directory() {
+    let bed = Bed::new();
+    bed.ok(&["put", "a", "1"]);
+    bed.sh("umask 022; holm export private.jsonl; chmod 755 holm-data; holm export open.jsonl");
+    assert_eq!(bed.sh("stat -c %a private.jsonl open.jsonl").stdout, b"600\n644\n");
+}
