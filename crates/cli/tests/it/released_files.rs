@@ -49,16 +49,18 @@ fn form_feeds_between_objects_are_ignored() {
 }
 
 #[test]
-fn indented_records_behind_a_line_that_is_cut_are_not_lost() {
-    let file = |cut| {
-        format!("{{\"id\":1,\"v\":1}}\n{cut}\n {{\"id\":3,\"v\":3}}\n {{\"id\":4,\"v\":4}}\n")
-    };
-    check("a.jsonl", file(r#"{"id":2,"v":"x"#).as_bytes(), "1\t1\n3\t3\n4\t4\n");
-    check("a.jsonl", file(r#"{"id":2,"#).as_bytes(), "1\t1\n3\t3\n4\t4\n");
-    // Here they might be parts of the record that is cut.
-    let import = ["import", "-", "--key", "id", "--skip-bad"];
-    let said = Bed::new().holm(&import, file(r#"{"id":2,"v":["#).as_bytes());
-    assert!(said.code == 1 && said.err.contains("mend the line"), "{said:?}");
+fn indented_records_behind_a_line_that_is_cut_are_imported_or_refused() {
+    let whole = r#"{"id":2,"w":[1,{"a":"b"}],"v":{}}"#;
+    for (len, end) in (1..whole.len()).zip(["\n", "\r\n", "\n\n"].into_iter().cycle()) {
+        let lines = [r#"{"id":1}"#, &whole[..len], r#" {"id":3}"#, r#" {"id":4}"#, ""].join(end);
+        let bed = Bed::new();
+        let said = bed.holm(&["import", "-", "--key", "id", "--skip-bad"], lines.as_bytes());
+        // Inside of a list, or as a value, they might be parts of the record that is cut.
+        let may_be_parts = len >= whole.find('[').unwrap() || whole[..len].ends_with([':', '{']);
+        if !(may_be_parts && said.code == 1 && said.err.contains("mend the line")) {
+            assert_eq!(bed.ok(&["scan", "--keys-only"]), "1\n3\n4\n", "{lines}: {said:?}");
+        }
+    }
 }
 
 #[test]

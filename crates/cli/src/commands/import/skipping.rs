@@ -138,16 +138,17 @@ fn pass_over_line(source: &mut Source, open: &mut i64) -> Result<Line> {
     }
 }
 
-/// Returns the indent of a line and its first byte after that; `None` at the end of the input.
+/// Returns the indent of the next line that is not blank, and its first byte after that; `None` at
+/// the end of the input.
 fn first_of_line(source: &mut Source) -> Result<Option<(usize, u8)>> {
     loop {
         let ahead = source.ahead();
         let blanks = ahead.iter().take_while(|byte| b" \t,[\xef\xbb\xbf".contains(byte)).count();
-        if let Some(byte) = ahead.get(blanks) {
-            return Ok(Some((blanks, *byte)));
-        }
-        if !source.read_more()? {
-            return Ok(None);
+        match ahead.get(blanks).copied() {
+            Some(b'\n' | b'\r') => source.advance(blanks + 1),
+            Some(byte) => return Ok(Some((blanks, byte))),
+            None if source.read_more()? => {}
+            None => return Ok(None),
         }
     }
 }
