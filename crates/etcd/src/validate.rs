@@ -54,7 +54,7 @@ pub(crate) fn txn(request: &TxnRequest) -> Checked {
 
 fn comparison(request: &Compare) -> Checked {
     refuse_if(request.key.is_empty(), refusal::EMPTY_KEY)?;
-    // It would be taken for the first of each, and a transaction would write on a wrong condition.
+    // An unknown value would be read as EQUAL or VERSION.
     let is_known = compare::CompareResult::try_from(request.result).is_ok()
         && compare::CompareTarget::try_from(request.target).is_ok();
     refuse_if(!is_known, refusal::BAD_COMPARISON)

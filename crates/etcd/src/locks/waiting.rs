@@ -118,7 +118,7 @@ impl Part {
     async fn turn(&self) -> Result<(i64, i64), Status> {
         let mut listener = None;
         loop {
-            let (revision, before) = match self.order(listener.is_some()).await {
+            let (revision, before) = match self.order().await {
                 Ok(order) => match order.up_to(&self.key) {
                     [] => return Err(Status::unknown("mutex: session is expired")),
                     [own] => return Ok((order.revision, own.create_revision)),
@@ -145,8 +145,9 @@ impl Part {
 
     /// Returns the order of the queue. A caller that has waited may have lost its rights meanwhile,
     /// so they are checked again when it has the turn.
-    async fn order(&self, has_waited: bool) -> Result<Arc<Order>, Status> {
+    async fn order(&self) -> Result<Arc<Order>, Status> {
         let order = self.queue.read(&self.api).await?;
+        let has_waited = order.revision > self.claim;
         if has_waited && self.caller.is_named() && order.up_to(&self.key).len() == 1 {
             self.api.now(&self.caller, &[(Right::Write, Span::new(&self.key, b""))]).await?;
         }
