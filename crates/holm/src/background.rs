@@ -15,7 +15,7 @@
 //! down.
 //!
 //! After a panic in one of them the database takes no more writes, as after a failed log. It would
-//! otherwise go on without flushes or compactions, and seem well until its memory is full.
+//! otherwise go on without flushes or compactions, and pass its probes until its memory is full.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;

@@ -82,6 +82,14 @@ async fn change(bed: &Bed, nodes: &mut [Served], random: &mut SeededRandom) -> O
     done.ok().map(|()| what.to_string())
 }
 
+async fn change_in_time(
+    bed: &Bed,
+    nodes: &mut [Served],
+    random: &mut SeededRandom,
+) -> Option<String> {
+    timeout(5 * PATIENCE, change(bed, nodes, random)).await.expect("an order ends")
+}
+
 /// Returns true if the directory and the shards have answered a lock in different ways that are
 /// both right.
 fn may_differ([directory, shards]: &[Runner; 2], right: &str, found: &str) -> bool {
@@ -102,13 +110,13 @@ async fn compare(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
     let directory = Database::open(bed.path.join("embedded").to_str().unwrap()).await.unwrap();
     let mut all = String::new();
     for seed in seeds {
+        eprintln!("seed {seed}");
         let served = Database::open(&nodes[seed as usize % nodes.len()].url()).await.unwrap();
         let mut runners = [Runner::new(&directory).await, Runner::new(&served).await];
         let (mut random, mut lines) = (SeededRandom::new(!seed), Vec::new());
         for step in program(seed).iter().chain([&Step::End]) {
             if is_cluster && random.chance(CHANGES_PER_MILLE) {
-                let changed = timeout(5 * PATIENCE, change(bed, nodes, &mut random)).await;
-                lines.extend(changed.unwrap_or_else(|_| panic!("seed {seed}: an order hangs")));
+                lines.extend(change_in_time(bed, nodes, &mut random).await);
             }
             let [right, found] = [runners[0].run(step).await, runners[1].run(step).await];
             if runners[1].was_given_up() {
@@ -159,7 +167,7 @@ fn run_at_once(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
                         .spawn(|| runtime.block_on(async { Client::of(db).await.run(works).await }))
                 }));
             while nodes.len() > 1 && !clients.iter().all(|client| client.is_finished()) {
-                let changed = runtime.block_on(change(bed, nodes, &mut random));
+                let changed = runtime.block_on(change_in_time(bed, nodes, &mut random));
                 all.extend(changed.map(|what| what + "\n"));
                 thread::sleep(CHANGE_PAUSE);
             }
