@@ -104,10 +104,10 @@ impl Target {
 
     /// Returns true if other users of this machine can read the database.
     pub(crate) fn is_public(&self) -> bool {
+        let is_open = |path: &Path| path.metadata().is_ok_and(|it| it.mode() & 0o005 == 0o005);
         match self.place() {
-            Ok(Place::Directory(path)) => {
-                path.metadata().is_ok_and(|it| it.mode() & 0o005 == 0o005)
-            }
+            // A folder that was there before keeps its mode, and those inside are private.
+            Ok(Place::Directory(path)) => is_open(&path) && is_open(&path.join("tables")),
             Ok(Place::Servers(_)) => self.user.is_none() && self.certs.is_none(),
             Err(_) => false,
         }

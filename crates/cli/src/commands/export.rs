@@ -28,7 +28,7 @@ use crate::when::{self, When};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The file; `-` is standard output. It appears under its name when it is whole, and a new one
-    /// is for its owner alone.
+    /// is for its owner alone unless all can read the database.
     #[arg(default_value = "-", value_parser = paths::parser())]
     file: PathBuf,
 

@@ -89,6 +89,7 @@ fn a_script_is_read_as_other_programs_save_it() {
         check_script(copied, &tea, "ok @");
     }
     check_script("put tea 3\u{a0}kg\n", &[("tea", "3\u{a0}kg")], "ok @");
+    check_script("put tea\u{a0}\"3 kg\"\n", &[("tea", "3 kg")], "ok @");
     check_script("put u1 '{\"name\":\"Anna\"}'\n", &[("u1", "{\"name\":\"Anna\"}")], "ok @");
     check_script(utf16("\u{feff}put tea 3\r\n", u16::to_le_bytes), &tea, "ok @");
     check_script(

@@ -15,7 +15,7 @@ fn check(name: &str, content: &[u8], rows: &str) {
 
 #[test]
 fn columns_that_are_not_stored_may_have_any_encoding() {
-    check("a.csv", b"id,name,v\n1,M\xfcller,x\n2,\"a,\xe4\",y\n", "1\tx\n2\ty\n");
+    check("a.csv", b"id,name,v\n1,M\xfcller,x\n2,\"a,\xe4\",y,\n", "1\tx\n2\ty\n");
     let bed = Bed::new();
     bed.write("a.csv", b"id,name,v\n1,M\xfcller,\xe4\n");
     for value in [&["--value", "v"][..], &[]] {
@@ -64,6 +64,23 @@ fn indented_records_behind_a_line_that_is_cut_are_imported_or_refused() {
 }
 
 #[test]
+fn what_follows_a_bad_line_is_neither_lost_nor_taken_out_of_its_record() {
+    let record = |id, v| format!(r#"{{"id":{id},"v":"{v}"}}"#);
+    let (first, nested, third) = (record(1, "a"), record(1, "nested"), record(3, "c"));
+    let with_list = format!("{first}\n{{\"size\":\"5\"\", \"list\":[\n  {nested}\n]}}\n");
+    let in_array = format!("[\n{first},\n{{\"list\":[1,\n {third},\n {third}\n]\n");
+    for (file, may_succeed) in [(with_list, true), (in_array, false)] {
+        let (bed, import) = (Bed::new(), ["import", "-", "--key", "id", "--skip-bad"]);
+        let said = bed.holm(&import, file.as_bytes());
+        assert!(said.code == 1 || may_succeed && bed.ok(&["get", "1"]).trim() == first, "{said:?}");
+    }
+    for mark in ['\x0c', '\x1e'] {
+        let file = format!("{mark}{first}\n{mark}{{\"id\":2,\n{mark}{third}\n");
+        check("a.jsonl", file.as_bytes(), "1\ta\n3\tc\n");
+    }
+}
+
+#[test]
 fn the_records_of_an_import_in_json_include_those_that_were_replaced() {
     let lines = br#"{"key":"a","value":"1"} {"key":"a","value":"2"}"#;
     let said = Bed::new().holm(&["import", "-", "-o", "json"], lines);
@@ -84,6 +101,8 @@ fn an_export_without_rows_tells_only_json_if_that_is_asked_for() {
 fn a_new_export_is_as_private_as_its_directory() {
     let bed = Bed::new();
     bed.ok(&["put", "a", "1"]);
-    bed.sh("umask 022; holm export private.jsonl; chmod 755 holm-data; holm export open.jsonl");
-    assert_eq!(bed.sh("stat -c %a private.jsonl open.jsonl").stdout, b"600\n644\n");
+    for (name, opened) in [("1", ""), ("2", "holm-data"), ("3", "holm-data/tables")] {
+        bed.sh(&format!("chmod 755 . {opened}; umask 022; holm export {name}.jsonl"));
+    }
+    assert_eq!(bed.sh("stat -c %a ?.jsonl").stdout, b"600\n600\n644\n");
 }

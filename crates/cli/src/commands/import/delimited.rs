@@ -110,13 +110,13 @@ impl Delimited {
         }
     }
 
-    /// Splits a row that is not UTF-8. Returns true if that only concerns columns which are left out.
+    /// Splits a row that is not UTF-8. Returns true if the key and the value are.
     fn split_what_is_stored(&mut self, text: &[u8]) -> bool {
         let Roles::Asked { key, value: Some(value) } = self.roles else { return false };
         let text = String::from_utf8_lossy(text);
         let (_, fault) = self.header.dialect.split(text.as_bytes(), true, &mut self.row);
         let is_text = |field: &str| !field.contains(char::REPLACEMENT_CHARACTER);
-        let is_whole = fault.is_ok() && self.row.len() == self.header.columns.len();
+        let is_whole = fault.is_ok() && self.row.len() >= self.header.columns.len();
         is_whole && [key, value].into_iter().all(|at| self.row.get(at).is_some_and(is_text))
     }
 

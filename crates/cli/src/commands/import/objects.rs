@@ -20,7 +20,7 @@ use super::keys;
 use super::record::{
     Fault, Item, RECORD_BYTES_MAX, Record, Shape, either, listed, one_more, within_limits,
 };
-use super::skipping::{Passed, line_length, matched, pass_over_record};
+use super::skipping::{Passed, SEPARATORS, line_length, matched, pass_over_record};
 use super::source::{Source, line_ends};
 use crate::exit::Result;
 use crate::file_format::CSV_COLUMNS;
@@ -125,9 +125,7 @@ impl Objects {
                     self.shares_line = false;
                     1
                 }
-                // Some programs write a record separator (the last of these) before each record
-                // (RFC 7464).
-                b' ' | b'\t' | b'\x0c' | b',' | b'\x1e' => 1,
+                _ if SEPARATORS.contains(&byte) => 1,
                 _ if ahead.starts_with(mark) => mark.len(),
                 _ if mark.starts_with(ahead) && source.read_more()? => continue,
                 _ => return Ok(true),

@@ -215,7 +215,7 @@ impl Row {
         (0..self.len()).filter_map(|index| self.get(index))
     }
 
-    /// Returns true if all fields are blank. Spaces in quotes are meant.
+    /// Returns true if all fields are blank. Spaces in quotes are data.
     pub(super) fn is_blank(&self) -> bool {
         !self.has_quoted_text && self.text.trim().is_empty()
     }

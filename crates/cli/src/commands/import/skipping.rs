@@ -3,10 +3,14 @@
 //! If its brackets match within its line, it ends there. Otherwise it ends at the first later line
 //! that is not indented further, and begins with its closing brace or with another object. It also
 //! ends with its first line if an object follows that cannot be a part of it.
-//! If other records seem to begin before that, the import is told, because they would be lost.
+//! If other records seem to begin before its end, the import stops, because they would be lost.
 
 use super::source::Source;
 use crate::exit::Result;
+
+/// What may stand between objects on a line, beside brackets and byte-order marks. Some programs
+/// write a record separator (the last of these) before each record (RFC 7464).
+pub(super) const SEPARATORS: &[u8] = b" \t\x0c,\x1e";
 
 /// How far the text of an invalid record was passed over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,14 +74,13 @@ pub(super) fn matched(text: &[u8]) -> Option<usize> {
 /// Passes over an object whose brackets do not match within its line, or over a line without one.
 pub(super) fn pass_over_record(source: &mut Source) -> Result<Passed> {
     let (is_object, indent) = (source.ahead().starts_with(b"{"), source.column());
-    // Lines such as `}, {` are those of a nested list if the object's own brace comes after them.
+    // Lines such as `}, {`, and whole objects, are those of a nested list if the object's own brace
+    // comes after them.
     let (mut open, mut has_others, mut may_have_others) = (0, false, false);
-    let mut line = pass_over_line(source, &mut open)?;
+    let line = pass_over_line(source, &mut open)?;
     if !is_object || line.takes_no_object() && matches!(first_of_line(source)?, Some((_, b'{'))) {
         return Ok(Passed::Lines);
     }
-    // In a nested list, a comma or a bracket follows an object on a line of its own.
-    let mut was_object = false;
     while let Some((blanks, first)) = first_of_line(source)? {
         let is_outer = blanks < indent;
         if is_outer && first == b'{' {
@@ -88,16 +91,14 @@ pub(super) fn pass_over_record(source: &mut Source) -> Result<Passed> {
             return Ok(Passed::ToItsEnd);
         }
         let before = open;
-        line = pass_over_line(source, &mut open)?;
-        has_others |= line.begins_another;
-        may_have_others |=
-            is_outer && first == b'}' && open >= before || was_object && first == b'{';
-        was_object = first == b'{' && open == before && line.last == b'}';
+        has_others |= pass_over_line(source, &mut open)?.begins_another;
+        may_have_others |= is_outer && first == b'}' && open >= before;
+        may_have_others |= first == b'{' && open == before;
     }
-    Ok(if has_others || may_have_others || was_object { Passed::Others } else { Passed::Lines })
+    Ok(if has_others || may_have_others { Passed::Others } else { Passed::Lines })
 }
 
-/// What a line that was passed over has.
+/// The summary of a line that was passed over.
 #[derive(Default)]
 struct Line {
     /// A brace opens after all were closed.
@@ -112,7 +113,7 @@ struct Line {
 impl Line {
     /// Returns true if no object can follow as a value, after the first line of a record.
     fn takes_no_object(&self) -> bool {
-        self.ends_in_string || self.lists == 0 && !matches!(self.last, b':' | b'{')
+        !matches!(self.last, b':' | b'{' | b'[') && (self.ends_in_string || self.lists == 0)
     }
 }
 
@@ -143,7 +144,8 @@ fn pass_over_line(source: &mut Source, open: &mut i64) -> Result<Line> {
 fn first_of_line(source: &mut Source) -> Result<Option<(usize, u8)>> {
     loop {
         let ahead = source.ahead();
-        let blanks = ahead.iter().take_while(|byte| b" \t,[\xef\xbb\xbf".contains(byte)).count();
+        let is_blank = |byte: &&u8| SEPARATORS.contains(byte) || b"[\xef\xbb\xbf".contains(byte);
+        let blanks = ahead.iter().take_while(is_blank).count();
         match ahead.get(blanks).copied() {
             Some(b'\n' | b'\r') => source.advance(blanks + 1),
             Some(byte) => return Ok(Some((blanks, byte))),

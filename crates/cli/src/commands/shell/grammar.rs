@@ -121,11 +121,15 @@ impl Grammar {
         if line.trim_start_matches(BYTE_ORDER_MARK).trim_start().starts_with('#') {
             return Ok(None);
         }
-        // No-break spaces inside a word only separate if the line is no command otherwise.
-        if line.contains(words::is_no_break)
-            && let Ok(command) = self.parse_with(line, NoBreak::Joins)
+        // No-break spaces in a key or value only separate if the line is no command otherwise.
+        if words::may_join(line)
+            && let Ok(Some(command)) = self.parse_with(line, NoBreak::Joins)
+            && let Command::Get { .. }
+            | Command::Put { .. }
+            | Command::Delete { .. }
+            | Command::Scan { .. } = command
         {
-            return Ok(command);
+            return Ok(Some(command));
         }
         self.parse_with(line, NoBreak::Separates)
     }

@@ -197,7 +197,7 @@ impl Session {
         }
     }
 
-    /// Reads in a keyspace that does not exist. The moment has to be right all the same.
+    /// Reads in a keyspace that does not exist, and still checks `--at`.
     fn read_missing(&mut self, unread: Unread, at: Option<When>) -> Result {
         match at.or(self.at) {
             _ if self.open.is_some() => refuse_past(at).map(|()| self.note_unread(unread)),

@@ -180,11 +180,18 @@ fn closing_quotes(opening: char) -> Option<&'static [char]> {
     }
 }
 
+/// Returns true if a line has no-break spaces, and none of them is before a quote or an option.
+pub(super) fn may_join(line: &str) -> bool {
+    let is_quote = |c| c == '"' || closing_quotes(c).is_some();
+    let mut behind = line.split(is_no_break).skip(1).peekable();
+    behind.peek().is_some() && behind.all(|it| !it.starts_with(is_quote) && !it.starts_with("--"))
+}
+
 fn is_typed_space(c: char) -> bool {
     matches!(c, ' ' | '\t')
 }
 
-pub(super) fn is_no_break(c: char) -> bool {
+fn is_no_break(c: char) -> bool {
     matches!(c, '\u{a0}' | '\u{2007}' | '\u{202f}')
 }
 
