@@ -29,7 +29,7 @@ refusals! {
     TOO_MANY_OPERATIONS InvalidArgument "too many operations in txn request"
     DUPLICATE_KEY InvalidArgument "duplicate key given in txn request"
     BAD_SORT InvalidArgument "invalid sort option"
-    BAD_COMPARISON InvalidArgument "unknown target or result of a comparison"
+    BAD_COMPARISON InvalidArgument "unknown target or result of a comparison: see rpc.proto"
     COMPACTED OutOfRange "mvcc: required revision has been compacted"
     IN_THE_FUTURE OutOfRange "mvcc: required revision is a future revision"
     LEASE_NOT_FOUND NotFound "requested lease not found"
@@ -85,7 +85,7 @@ pub(crate) fn failed(error: &Error) -> Status {
     match error {
         Error::TooOld { .. } => COMPACTED.into(),
         Error::TooLarge { .. } => REQUEST_TOO_LARGE.into(),
-        // Its own text tells to ask for the outcome, which no client of etcd can.
+        // Its own text advises to ask for the outcome, and etcd has no call for that.
         Error::OutcomeUnknown { .. } => TIMED_OUT.into(),
         Error::Denied(_) => Status::permission_denied(format!(
             "{NO_LOGIN}: {error}; HOLM_USER and HOLM_PASSWORD_FILE of the server have to name a \

@@ -84,7 +84,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let readers = if context.target.is_public() { Readers::All } else { Readers::Owner };
     let rows = write_file(&args.file, readers, format, rows)?;
     tell(context, rows, snapshot.timestamp());
-    // The reason would be looked for in the lost shards, and programs read standard error as JSON.
+    // Finding the reason would read the lost shards. With JSON, standard error has nothing else.
     let needs_reason = rows == 0 && !args.skip_lost && !context.output.is_json();
     if needs_reason && !when::explain_nothing(&db, &snapshot, args.at, keyspace.as_ref(), None)? {
         explain_empty(context, &db, &snapshot);

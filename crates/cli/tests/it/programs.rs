@@ -1,10 +1,10 @@
 //! Random programs of interleaved transactions get the same answers from a directory, a server and
 //! a cluster. Between the calls, its shards are split, merged and moved, and its nodes killed.
 //!
-//! In step, each call ends before the next one begins, so the answers follow from the program
-//! alone: the rows, which transactions conflict, and what watches tell. Clients that run at once
-//! are [replayed](replay) in a directory afterwards. `HOLM_PROGRAM_SEEDS=100..2000` runs other
-//! programs.
+//! In the first kind of test each call ends before the next one begins, so the answers follow from
+//! the program alone: the rows, which transactions conflict, and what watches tell. In the second,
+//! clients run at once, and a directory [replays](replay) them afterwards.
+//! `HOLM_PROGRAM_SEEDS=100..2000` runs other programs.
 
 mod calls;
 mod clients;
@@ -13,8 +13,8 @@ mod runner;
 mod steps;
 
 use std::ops::Range;
+use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
 use env::SeededRandom;
 use holm_client::{Admin, Database};
@@ -39,8 +39,8 @@ const CHANGES_PER_MILLE: u64 = 25;
 /// Number of clients that run at once. Two share each connection.
 const CLIENTS: usize = 6;
 
-/// Pause between two changes of the shards while they do.
-const CHANGE_PAUSE: Duration = Duration::from_millis(50);
+/// Number of steps that they finish between two changes of the shards, at least.
+const STEPS_BETWEEN_CHANGES: usize = 6;
 
 fn seeds(usual: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var("HOLM_PROGRAM_SEEDS") else { return usual };
@@ -160,16 +160,19 @@ fn run_at_once(bed: &Bed, nodes: &mut [Served], seeds: Range<u64>) -> String {
         let rows = runtime.block_on(emptied(&handles[0]));
         let replay = runtime.block_on(Replay::begin(&directory, &handles[0], &rows));
         let done = thread::scope(|scope| {
-            let programs = programs_of_clients(seed, CLIENTS).into_iter();
-            let clients =
-                Vec::from_iter(programs.zip(handles.iter().cycle()).map(|(works, db)| {
-                    scope
-                        .spawn(|| runtime.block_on(async { Client::of(db).await.run(works).await }))
-                }));
-            while nodes.len() > 1 && !clients.iter().all(|client| client.is_finished()) {
+            let ((finished, steps), mut clients) = (mpsc::channel(), Vec::new());
+            let programs = programs_of_clients(seed, CLIENTS);
+            for (program, db) in programs.into_iter().zip(handles.iter().cycle()) {
+                let (finished, runtime) = (finished.clone(), &runtime);
+                let run = async move || Client::of(db).await.run(program, finished).await;
+                clients.push(scope.spawn(move || runtime.block_on(run())));
+            }
+            drop(finished);
+            while nodes.len() > 1 && steps.iter().nth(STEPS_BETWEEN_CHANGES - 1).is_some() {
                 let changed = runtime.block_on(change_in_time(bed, nodes, &mut random));
                 all.extend(changed.map(|what| what + "\n"));
-                thread::sleep(CHANGE_PAUSE);
+                // Steps that ended during the change do not count.
+                steps.try_iter().for_each(drop);
             }
             clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
         });

@@ -121,7 +121,7 @@ impl Grammar {
         if line.trim_start_matches(BYTE_ORDER_MARK).trim_start().starts_with('#') {
             return Ok(None);
         }
-        // No-break spaces in a key or value only separate if the line is no command otherwise.
+        // No-break spaces inside a key or a value are data, if the command is valid that way.
         if words::may_join(line)
             && let Ok(Some(command)) = self.parse_with(line, NoBreak::Joins)
             && let Command::Get { .. }

@@ -1,6 +1,7 @@
 //! A client that runs its program beside others, and notes what took place at which timestamp.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::Sender;
 
 use holm_client::{Database, Error, Keyspace, Result, Timestamp, Transaction};
 use tokio::time::timeout;
@@ -44,11 +45,12 @@ impl Client {
         Client { db: db.clone(), rows, marks: open("marks").await }
     }
 
-    /// Leaves out batches that add to a word, because they have no timestamp.
+    /// Sends a message after each step. The result leaves out batches that add to a word: they
+    /// fail, and have no timestamp.
     ///
     /// # Panics
     /// On any other error: a directory would have had none.
-    pub(super) async fn run(&self, program: Vec<Work>) -> Vec<Done> {
+    pub(super) async fn run(&self, program: Vec<Work>, finished: Sender<()>) -> Vec<Done> {
         let mut all = Vec::new();
         for work in program {
             match timeout(5 * PATIENCE, self.work(&work)).await {
@@ -57,6 +59,8 @@ impl Client {
                 Ok(Err(error)) => panic!("{work:?}: {error}"),
                 Err(_) => panic!("{work:?} hangs"),
             }
+            // Fails only if the test has failed already.
+            let _ = finished.send(());
         }
         all
     }

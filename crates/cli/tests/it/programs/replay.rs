@@ -131,7 +131,11 @@ impl Replay {
         for (at, key, value) in told.difference(&written) {
             writeln!(self.lines, "{ts} {:?} has ended", (at, shown(Some(key)))).unwrap();
             let is_due = self.is_marked(*at, key).await && *value == shown(None);
-            assert!(is_due, "{}without a short lifetime, or to the value {value}", self.lines);
+            assert!(
+                is_due,
+                "{}but it had no short lifetime, or was not deleted: {value}",
+                self.lines
+            );
             self.directory.db.delete(&self.rows[*at], key).await.unwrap();
         }
         self.directory.take().await;
