@@ -11,6 +11,7 @@
 //! writes into it took a quarter longer. An idle database goes on in a short segment, so that the
 //! long one can be released.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use base::{Timestamp, checksum};
@@ -46,8 +47,14 @@ impl Wal {
                     self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
                 }
                 let bytes = (SEGMENT_HEADER_BYTES + bytes).next_multiple_of(WRITE_ALIGN as u64);
-                let bytes = bytes.max(self.next_segment_bytes(queue));
-                Segment::create(&*self.disk, &self.folder, number, bytes)?
+                // All commits wait while a new one is filled with zeros.
+                match queue.take_spare(bytes) {
+                    Some(old) => Segment::reuse(&*self.disk, &self.folder, number, &old)?,
+                    None => {
+                        let bytes = bytes.max(self.next_segment_bytes(queue));
+                        Segment::create(&*self.disk, &self.folder, number, bytes)?
+                    }
+                }
             }
         };
         // A segment written by an earlier version may have no room left for this record.
@@ -225,6 +232,13 @@ impl Queue {
     fn forget_oldest(&mut self) {
         self.older.pop_front();
         self.stats.segments -= 1;
+    }
+
+    /// Takes the shortest spare whose file has at least so many bytes.
+    fn take_spare(&mut self, bytes: u64) -> Option<PathBuf> {
+        let fitting = self.spares.iter().enumerate().filter(|(_, (_, has))| *has >= bytes);
+        let (at, _) = fitting.min_by_key(|(_, (_, has))| *has)?;
+        Some(self.spares.remove(at).0)
     }
 
     fn wants_segment(&self) -> bool {
