@@ -62,9 +62,8 @@ impl ReadPin {
             Stored::Apart(_) => bytes_max.is_some(),
             Stored::Tombstone => false,
         };
-        let newer = view.version.tables().filter(|table| table.meta.ts_max() > after);
-        let parts = newer.flat_map(|table| ranges.iter().map(move |range| (table, range)));
-        let mut parts: Vec<_> = parts.filter(|(table, range)| may_have(table, range)).collect();
+        let newer = |range| view.tables_after(range, after).map(move |table| (table, range));
+        let mut parts: Vec<_> = ranges.iter().flat_map(newer).collect();
         parts.sort_by_key(|(table, _)| table.meta.ts_min());
         for (table, range) in parts {
             if table.meta.ts_min() > through {
@@ -114,13 +113,10 @@ impl View {
         range: &'a KeyRange,
         after: Timestamp,
     ) -> impl Iterator<Item = &'a LiveTable> {
-        let tables = self.version.tables().map(|table| &**table);
-        tables.filter(move |table| table.meta.ts_max() > after && may_have(table, range))
+        let runs = self.version.trees().iter().flat_map(|tree| tree.runs());
+        let tables = runs.flat_map(|run| run.overlapping(range)).map(|table| &**table);
+        tables.filter(move |table| table.meta.ts_max() > after)
     }
-}
-
-fn may_have(LiveTable { meta, .. }: &LiveTable, range: &KeyRange) -> bool {
-    range.end.as_ref().is_none_or(|end| meta.first_key() < end) && meta.last_key() >= &range.start
 }
 
 /// Visits the versions of a range in a table that are newer than `after`, until `visit` breaks.
