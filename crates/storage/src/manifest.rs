@@ -18,7 +18,8 @@
 //! because nothing after the last edit vouches for it. The price: a table costs some hundred bytes,
 //! so with ten thousand tables each edit writes one megabyte. Tables get longer, up to a limit,
 //! before that outweighs a flush (`compaction/growth.rs`). Should that not be enough, edits can be
-//! appended behind this same interface.
+//! appended behind this same interface. That would help most with large values under random keys:
+//! each table then refers to nearly each value file, at some 8 bytes for each pair.
 //!
 //! # Invariants
 //! * A table is named only after its file and its folder are durable: see [`Manifest::apply`].

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Plan;
 use crate::manifest::TableMeta;
-use crate::version::{Style, TreeId, Version, arrange, uses_of};
+use crate::version::{Style, TreeId, Version, arrange};
 
 /// The metadata of a version.
 #[derive(Debug, Clone, Default)]
@@ -122,11 +122,9 @@ impl From<&Version> for Shape {
                 .filter_map(|table| Some((table.meta.number, *table.hidden_bytes.get()?)))
                 .collect(),
         });
-        let uses = uses_of(version.tables().map(|table| &*table.meta));
         let values = version.values().iter().map(|file| {
             let meta = file.meta();
-            let at = uses.binary_search_by_key(&meta.number, |of| of.file);
-            let live_bytes = at.map_or(0, |at| uses[at].bytes);
+            let live_bytes = version.values().live_bytes(meta.number);
             ValuesShape { number: meta.number, bytes: meta.record_bytes(), live_bytes }
         });
         Shape { trees: trees.collect(), values: values.collect() }

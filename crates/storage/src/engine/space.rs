@@ -91,7 +91,7 @@ impl Engine {
 
     /// Returns the bytes of large values that tables refer to.
     pub(super) fn apart_bytes(&self) -> u64 {
-        self.version().tables().map(|table| table.meta.apart_bytes()).sum()
+        self.version().values().all_live_bytes()
     }
 
     pub(super) fn append_to_log(

@@ -243,9 +243,13 @@ impl ManifestState {
     /// may only rise; if a table refers to a missing value file.
     pub fn apply(&mut self, edit: &Edit) {
         self.styles.extend(edit.styles.iter().copied());
+        // The value files that may be without a table afterwards.
+        let mut unused: BTreeSet<u64> = edit.added_values.iter().map(|it| it.number).collect();
         for number in &edit.removed {
-            let removed = self.tables.remove(number);
-            assert!(removed.is_some(), "an edit removes table {number}, which is not live");
+            let Some(removed) = self.tables.remove(number) else {
+                panic!("an edit removes table {number}, which is not live");
+            };
+            unused.extend(removed.values.iter().map(|of| of.file));
         }
         for table in &edit.added {
             // Runs and files share one numbering, and a run may have the highest number.
@@ -262,10 +266,17 @@ impl ManifestState {
             let old = self.values.insert(values.number, *values);
             assert!(old.is_none(), "an edit adds value file {}, which is live", values.number);
         }
-        let used = self.used_values();
-        self.values.retain(|number, _| used.contains(number));
-        let is_there = used.iter().all(|number| self.values.contains_key(number));
+        let mut of_added = edit.added.iter().flat_map(|table| &table.values);
+        let is_there = of_added.all(|of| self.values.contains_key(&of.file));
         assert!(is_there, "an edit leaves a table without its value file");
+        // The added tables come first: they mostly have all the files of the removed ones.
+        for table in edit.added.iter().chain(self.tables.values()) {
+            if unused.is_empty() {
+                break;
+            }
+            table.values.iter().for_each(|of| _ = unused.remove(&of.file));
+        }
+        self.values.retain(|number, _| !unused.contains(number));
         raise(&mut self.checkpoint_ts, edit.checkpoint_ts, "the checkpoint timestamp");
         raise(&mut self.log_start, edit.log_start, "the log start");
         raise(&mut self.log_index, edit.log_index, "the log index");
@@ -274,11 +285,6 @@ impl ManifestState {
         self.next_file_number = self.next_file_number.max(edit.next_file_number.unwrap_or(0));
         self.last_ts = self.last_ts.max(edit.last_ts.unwrap_or(Timestamp::ZERO));
         debug_assert_eq!(self.check_invariants(), Ok(()));
-    }
-
-    /// Returns the numbers of the value files that tables refer to.
-    fn used_values(&self) -> BTreeSet<u64> {
-        self.tables.values().flat_map(|table| &table.values).map(|of| of.file).collect()
     }
 
     /// Returns the files of all tables and values.
@@ -292,7 +298,8 @@ impl ManifestState {
     /// # Errors
     /// A description of the violated invariant.
     pub fn check_invariants(&self) -> std::result::Result<(), String> {
-        let used = self.used_values();
+        let uses = self.tables.values().flat_map(|table| &table.values);
+        let used: BTreeSet<u64> = uses.map(|of| of.file).collect();
         if let Some(number) = used.iter().find(|number| !self.values.contains_key(number)) {
             return Err(format!("a table refers to value file {number}, which is not listed"));
         }

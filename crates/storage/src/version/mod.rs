@@ -26,7 +26,7 @@
 //! dropped it, the file moves to the [`Graveyard`], which the engine empties at a time of its
 //! choice. A value file is removed in the same way, with the last table that refers to it: a
 //! version has the value files that its tables refer to, and the live bytes of each are a sum over
-//! the tables ([`uses_of`]).
+//! the tables.
 //!
 //! # Not here
 //! The choice of tables to compact ([`crate::compaction`]), and durability ([`crate::manifest`]).
@@ -285,12 +285,10 @@ impl Version {
                 (cut_keys.remove(&id)).or_else(|| Some(old?.cut_keys.clone())).unwrap_or_default();
             Arc::new(tree)
         });
-        let mut version = Version { trees: trees.collect(), ..self.clone() };
-        version.values = if version.tables().any(|table| !table.meta.values.is_empty()) {
-            self.values.next(opened_values, version.tables().map(|table| &*table.meta))
-        } else {
-            ValueFiles::default()
-        };
+        let gone = moved.values().map(|table| &*table.meta);
+        let values = self.values.next(opened_values, gone, edit.added.iter());
+        let version = Version { trees: trees.collect(), values, graveyard: self.graveyard.clone() };
+        debug_assert!(version.values.are_used_by(version.tables().map(|table| &*table.meta)));
         debug_assert_eq!(version.check_invariants(), Ok(()));
         version
     }

@@ -1,5 +1,6 @@
 //! The live value files, and how many bytes of each are in use.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -50,12 +51,32 @@ impl LiveValues {
 #[derive(Clone, Default)]
 pub struct ValueFiles {
     files: Vec<Arc<LiveValues>>,
+    /// By the numbers of the files. With random keys each table refers to nearly each file, so an
+    /// edit changes these sums, and does not add them up anew.
+    used: BTreeMap<u64, Used>,
+}
+
+/// How many tables refer to a value file, and to how many of its bytes.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Used {
+    tables: u64,
+    bytes: u64,
 }
 
 impl ValueFiles {
     /// Returns the files.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<LiveValues>> {
         self.files.iter()
+    }
+
+    /// Returns the bytes of a file that tables refer to.
+    pub(crate) fn live_bytes(&self, file: u64) -> u64 {
+        self.used.get(&file).map_or(0, |used| used.bytes)
+    }
+
+    /// Returns the same for all files together.
+    pub(crate) fn all_live_bytes(&self) -> u64 {
+        self.used.values().map(|used| used.bytes).sum()
     }
 
     /// Returns the value of a key from the form in a table; `None` for a tombstone.
@@ -115,18 +136,34 @@ impl ValueFiles {
         found.map(|at| &*self.files[at]).map_err(missing)
     }
 
-    /// Returns the files, old and new, that these tables refer to.
+    /// Returns the files, old and new, that are referred to once some tables have replaced others.
     pub(super) fn next<'t>(
         &self,
         opened: Vec<LiveValues>,
-        tables: impl Iterator<Item = &'t TableMeta>,
+        removed: impl Iterator<Item = &'t TableMeta>,
+        added: impl Iterator<Item = &'t TableMeta>,
     ) -> ValueFiles {
-        let used = uses_of(tables);
+        let mut used = self.used.clone();
+        // The sums wrap, because a manifest may claim any lengths.
+        for of in added.flat_map(|table| &table.values) {
+            let Used { tables, bytes } = used.entry(of.file).or_default();
+            (*tables, *bytes) = (*tables + 1, bytes.wrapping_add(of.bytes));
+        }
+        for of in removed.flat_map(|table| &table.values) {
+            let Used { tables, bytes } = used.get_mut(&of.file).expect("its table was added");
+            (*tables, *bytes) = (*tables - 1, bytes.wrapping_sub(of.bytes));
+        }
+        used.retain(|_, used| used.tables > 0);
         let new = opened.into_iter().map(Arc::new);
         let mut files: Vec<_> = self.files.iter().cloned().chain(new).collect();
-        files.retain(|file| used.binary_search_by_key(&file.meta().number, |of| of.file).is_ok());
+        files.retain(|file| used.contains_key(&file.meta().number));
         files.sort_by_key(|file| file.meta().number);
-        ValueFiles { files }
+        ValueFiles { files, used }
+    }
+
+    /// Returns true if the sums are those of these tables.
+    pub(super) fn are_used_by<'t>(&self, tables: impl Iterator<Item = &'t TableMeta>) -> bool {
+        ValueFiles::default().next(Vec::new(), std::iter::empty(), tables).used == self.used
     }
 
     /// Marks the files that `kept` does not have: each moves to the graveyard once no reader has it
@@ -143,7 +180,7 @@ impl ValueFiles {
 
 /// Returns the references of tables to value files, in the order of the files.
 pub fn uses_of<'t>(tables: impl Iterator<Item = &'t TableMeta>) -> Vec<ValueUse> {
-    let mut uses = std::collections::BTreeMap::<u64, ValueUse>::new();
+    let mut uses = BTreeMap::<u64, ValueUse>::new();
     for more in tables.flat_map(|table| &table.values) {
         let of =
             uses.entry(more.file).or_insert(ValueUse { file: more.file, ..ValueUse::default() });
