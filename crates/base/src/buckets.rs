@@ -43,7 +43,7 @@ const NUMBER_BITS: u32 = 20;
 const HASH_FUNCTION: u8 = 1;
 
 /// Bytes of the bucket in a key.
-const BUCKET_BYTES: usize = 2;
+pub const BUCKET_BYTES: usize = 2;
 
 /// The bytes in front of a user key: those of its keyspace, and of its bucket if it has one.
 #[derive(Debug, Clone, Copy)]

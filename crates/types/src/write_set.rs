@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use base::KeyRange;
+use base::key::PREFIX_BYTES;
 use base::limits::TRANSACTION_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
 
@@ -41,6 +42,8 @@ pub struct WriteSet {
     chunked_bytes: usize,
     /// Bytes of all keys and values.
     bytes: usize,
+    /// The beginnings of keys that count as longer than they are here, and by how many bytes.
+    longer: Vec<([u8; PREFIX_BYTES], usize)>,
     /// What writes since the first savepoint replaced, oldest first.
     undo: Vec<(Bytes, Option<Option<Bytes>>)>,
     /// Keys with an overwritten value in `undo` behind the newest savepoint. No rollback needs
@@ -75,12 +78,21 @@ impl WriteSet {
         self.write_within(TRANSACTION_BYTES_MAX + RECORD_BYTES, key, value)
     }
 
+    /// Has the keys with a prefix count as longer, before the first of them is written. A client
+    /// buffers keys without their buckets, and must refuse what its server would.
+    pub fn count_longer(&mut self, prefix: [u8; PREFIX_BYTES], by: usize) {
+        if let Err(place) = self.longer.binary_search_by_key(&prefix, |(known, _)| *known) {
+            self.longer.insert(place, (prefix, by));
+        }
+    }
+
     fn write_within(&mut self, limit: usize, key: Bytes, value: Option<Bytes>) -> Result<()> {
         let value_bytes = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         let place = self.writes.find(&key);
         let old = place.ok().map(|place| &self.writes.at(place).1);
-        let replaced = old.map_or(0, |old| key.len() + value_bytes(old));
-        let bytes = self.bytes - replaced + key.len() + value_bytes(&value);
+        let len = counted_len(&self.longer, &key);
+        let replaced = old.map_or(0, |old| len + value_bytes(old));
+        let bytes = self.bytes - replaced + len + value_bytes(&value);
         if bytes > limit {
             return Err(Error::TooLarge {
                 what: "transaction".into(),
@@ -249,7 +261,7 @@ impl WriteSet {
         self.overwritten.clear();
         let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         for (key, old) in self.undo.drain(undo_len..).rev() {
-            let len = key.len();
+            let len = counted_len(&self.longer, &key);
             let place = self.writes.find(&key).expect("what may be undone was written");
             let replaced = match old {
                 Some(old) => {
@@ -264,6 +276,12 @@ impl WriteSet {
         // answer.
         Ok(())
     }
+}
+
+#[inline]
+fn counted_len(longer: &[([u8; PREFIX_BYTES], usize)], key: &[u8]) -> usize {
+    let found = |prefix| longer.binary_search_by_key(prefix, |(known, _)| *known).ok();
+    key.len() + key.first_chunk().and_then(found).map_or(0, |place| longer[place].1)
 }
 
 #[inline]

@@ -11,6 +11,7 @@ mod locks;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::buckets::BUCKET_BYTES;
 use base::key::{self, PREFIX_BYTES};
 use base::range::prefix_end;
 use base::{KeyRange, KeyspaceId, Timestamp};
@@ -151,6 +152,9 @@ impl Transaction {
         self.begin_checks();
         let has_lifetimes = self.has_lifetimes;
         let Gathered { writes, emptied, .. } = self.gathered_mut();
+        if keyspace.buckets().is_some() {
+            writes.count_longer(prefix, BUCKET_BYTES);
+        }
         // The earlier lifetime was that of the earlier value.
         let lifetime = has_lifetimes.then(|| lifetime_row(keyspace, key));
         let lifetime = lifetime.filter(|row| writes.get(row).is_some_and(Option::is_some));

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use holm_client::{Batch, Error, KeyRange, Options, Touched, WatchFrom, limits};
+use holm_client::{Batch, Error, KeyRange, KeyspaceOptions, Options, Touched, WatchFrom, limits};
 use server::Server;
 
 use crate::world::{Target, World, local};
@@ -72,6 +72,27 @@ async fn a_range_with_more_keys_than_a_transaction_holds_is_not_deleted_in_part(
     assert_eq!(db.get(&rows, key(3)).await.unwrap().unwrap(), "value");
     drop((rows, local));
     world.end().await;
+}
+
+/// A server's client did not count the buckets, so the commit failed instead of the last put.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_in_a_hashed_keyspace_is_full_at_the_same_put_everywhere() {
+    for target in [Target::Embedded, Target::Server] {
+        let world = World::new(target).await;
+        let db = &world.client;
+        let rows = db.keyspace_with("rows", KeyspaceOptions::new().hashed(4)).await.unwrap();
+        // With its key, each row counts as a 64th of the limit.
+        let value = vec![7; limits::TRANSACTION_BYTES_MAX / 64 - 8];
+        let mut txn = db.begin();
+        let empty = txn.savepoint();
+        txn.put(&rows, "taken back", "").unwrap();
+        txn.rollback_to(empty).unwrap();
+        (0..64).for_each(|key: u8| txn.put(&rows, [key], &value).unwrap());
+        let refused = txn.put(&rows, "", "").unwrap_err();
+        assert_matches!(refused, Error::TooLarge { bytes, limit, .. } if bytes == limit + 7);
+        drop((txn, rows));
+        world.end().await;
+    }
 }
 
 /// A program may watch a range for each of its users.
