@@ -148,12 +148,17 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
 /// Says which keyspaces are left of a restore that has not ended, if the user may know that.
 pub(super) async fn warn_if_half_restored(db: &holm_client::Database) {
     for name in holm_backup::half_restored(db).await.unwrap_or_default() {
-        say(&format!(
-            "the keyspace {name:?} is only restored in part: unless the restore is still running, \
-             run it again before the rows are used. To give that up, delete them (with \
-             --keyspace, `delete --all`), and its name in the keyspace holm.restores"
-        ));
+        say(&half_restored(&name));
     }
+}
+
+/// Returns what to do about a keyspace that is left of a restore.
+pub(super) fn half_restored(name: &str) -> String {
+    format!(
+        "the keyspace {name:?} is only restored in part: unless the restore is still running, run \
+         it again before the rows are used. To give that up, delete them (with --keyspace, `delete \
+         --all`), and its name in the keyspace holm.restores"
+    )
 }
 
 /// Says that a copy was made of a keyspace while that was being restored.

@@ -5,11 +5,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Arg;
-use holm_client::{Admin, ClusterStatus, ServerStatus};
+use holm_client::{Admin, ClusterStatus, Options, ServerStatus};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Context, cluster};
+use super::{Context, cluster, restore};
 use crate::exit::{Failure, Result};
 use crate::table::{self, count, grouped};
 
@@ -42,7 +42,7 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// With `--watch`: time without an answer after which the server is shown as silent.
+/// How long `--watch` waits before it shows the server as silent, and how long rows are waited for.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(context: &mut Context, args: Args) -> Result {
@@ -57,8 +57,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             context.target.db
         )));
     };
+    let options = context.target.client_options()?;
+    let complete = |status| admin.wait(with_restores(status, &admin, &options));
     if !args.watch {
-        let status = admin.wait(admin.status())?;
+        let status = complete(admin.wait(admin.status())?);
         show(context, &status, admin.wait(cluster_of(&admin)))?;
         return if status.problems.is_empty() { Ok(()) } else { Err(Failure::Silent) };
     }
@@ -71,7 +73,7 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         match status {
             Ok(status) => {
                 answered = Instant::now();
-                show(context, &status, admin.wait(cluster_of(&admin)))?;
+                show(context, &complete(status), admin.wait(cluster_of(&admin)))?;
             }
             // The server may come back, so watching continues.
             Err(error) => show_silence(context, answered.elapsed(), &error)?,
@@ -86,6 +88,21 @@ async fn status_in_time(admin: &Admin) -> holm::Result<ServerStatus> {
         let what = format!("no answer within {} s", PATIENCE.as_secs());
         Err(holm::Error::Unreachable { address: admin.address().to_string(), what })
     })
+}
+
+/// Adds the keyspaces that are only restored in part, if the server knows of no other problem. It
+/// does not look at rows itself, and these may be in a shard of other nodes.
+async fn with_restores(mut status: ServerStatus, admin: &Admin, options: &Options) -> ServerStatus {
+    let read = async {
+        let db = options.clone().open(&format!("holm://{}", admin.address())).await.ok()?;
+        let names = holm_backup::half_restored(&db).await.ok();
+        db.close().await.ok().and(names)
+    };
+    if status.problems.is_empty() {
+        let names = timeout(PATIENCE, read).await.ok().flatten().unwrap_or_default();
+        status.problems.extend(names.iter().map(|name| restore::half_restored(name)));
+    }
+    status
 }
 
 /// Returns the cluster of the server, if it is a node and tells.

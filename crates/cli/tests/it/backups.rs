@@ -55,6 +55,20 @@ fn copies_of_a_keyspace_that_is_being_restored_warn() {
     assert_eq!(warn("part"), [true; 2]);
 }
 
+/// It said "all is well" after a restore was killed.
+#[test]
+fn the_status_names_a_keyspace_that_is_restored_in_part() {
+    let bed = Bed::new();
+    let served = Served::start(&bed, &[]);
+    let ask = |command: &[&str]| bed.holm(&[&["--db", &served.url()], command].concat(), b"");
+    assert_eq!(ask(&["--keyspace", "holm.restores", "put", "orders", "{}"]).code, 0);
+    let said = ask(&["status"]);
+    let out = String::from_utf8_lossy(&said.out);
+    assert!(said.code == 1 && out.contains("\"orders\" is only restored in part"), "{out}");
+    assert_eq!(ask(&["--keyspace", "holm.restores", "delete", "orders"]).code, 0);
+    assert_eq!(ask(&["status"]).code, 0);
+}
+
 /// It got the rows of the backup as changes, and kept those that were written later.
 #[test]
 fn a_watch_of_the_original_does_not_go_on_in_a_restored_directory() {
