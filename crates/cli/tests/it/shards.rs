@@ -11,7 +11,7 @@ use holm_client::{
 use tokio::task::JoinSet;
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, can_lose, node, three, until, wait_for};
+use crate::cluster::{PATIENCE, can_lose, node, three, until, until_true, wait_for};
 use crate::served::Served;
 use crate::sharded::{in_three_shards, leaders, spread, three_with_shards};
 use crate::steady::{commit, in_steady_shards};
@@ -55,7 +55,14 @@ fn a_database_in_shards_answers_at_every_node_as_a_whole_one() {
     std::fs::create_dir_all(bed.path.join("copy/lost+found")).unwrap();
     std::fs::write(bed.path.join("copy.unfinished"), "").unwrap();
     let copy = bed.path.join("copy").display().to_string();
+    // The holds of a copy that was killed, and of a user.
+    let holds = |words: &[&str]| bed.ok(&[&["--db", &nodes[0].url(), "holds"], words].concat());
+    let set = holds(&["set", "copy-1", "--for", "1ms", "-o", "json"]);
+    let from = serde_json::from_str::<serde_json::Value>(&set).unwrap()["from"].to_string();
+    holds(&["set", &format!("copy-{from}-0000abcd"), "--at", &format!("@{from}"), "--for", "1ms"]);
+    until_true("both have ended", || holds(&[]).matches("has ended").count() == 2);
     let copied = bed.ok(&["--db", &nodes[0].url(), "checkpoint", &copy]);
+    holds(&["release", "copy-1"]);
     assert!(!bed.path.join("copy/.unfinished").exists());
     assert!(copied.contains("everything up to @"), "{copied}");
     assert_eq!(bed.ok(&["--db", &copy, "scan"]), bed.ok(&["--db", &nodes[1].url(), "scan"]));

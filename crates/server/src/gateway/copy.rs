@@ -103,9 +103,11 @@ pub(crate) async fn copy_to(
     let mut source = Source { host, head: Head::default(), failing_since: None };
     let ts = ask!(source, gateway => gateway.now(&source.head));
     // Copies that begin together may get the same timestamp.
-    let name = format!("copy-{}-{:08x}", ts.raw(), RandomState::new().hash_one(ts.raw()) as u32);
+    let name = hold_name(ts, RandomState::new().hash_one(ts.raw()) as u32);
     let mut hold = Hold { name, ts, count: 0, set: Instant::now() };
     source.hold(&mut hold).await?;
+    // If this fails, the next copy does it.
+    let _ = source.release_ended(ts).await;
     let (parts, receiver) = mpsc::channel(AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
         claim(&unfinished)?;
@@ -162,6 +164,16 @@ impl Source {
         hold.count += 1;
         let asked = v1::ReleaseHoldRequest { id: hold.id(), name: hold.name, route: None };
         ask!(self, gateway => gateway.ask_first(&self.head, asked.clone()));
+        Ok(())
+    }
+
+    /// Releases the holds that interrupted copies have left, once they keep nothing any more.
+    async fn release_ended(&mut self, now: Timestamp) -> Answered<()> {
+        let all = v1::ListHoldsRequest::default();
+        let listed = ask!(self, gateway => gateway.ask_first(&self.head, all.clone()));
+        for left in listed.into_inner().holds.into_iter().filter(is_left_of_copy) {
+            self.release(Hold { name: left.name, ts: now, count: 0, set: Instant::now() }).await?;
+        }
         Ok(())
     }
 
@@ -267,6 +279,17 @@ impl Rows {
             }
         }
     }
+}
+
+fn hold_name(ts: Timestamp, random: u32) -> String {
+    format!("copy-{}-{random:08x}", ts.raw())
+}
+
+/// Returns true for the hold of a copy that has ended. A user's hold may begin with the same word.
+fn is_left_of_copy(hold: &v1::Hold) -> bool {
+    let random = hold.name.rsplit('-').next().and_then(|it| u32::from_str_radix(it, 16).ok());
+    let from = Timestamp::from_raw(hold.from_ts);
+    !hold.is_kept && random.is_some_and(|random| hold.name == hold_name(from, random))
 }
 
 impl Hold {
