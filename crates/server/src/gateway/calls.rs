@@ -402,9 +402,10 @@ impl Database for Gateway {
         if asked.route.is_none_or(|route| route.shard == 0) {
             self.lockers.rolled_back().add(id, u32::MAX);
         }
-        let concerns = |led: &Led| {
-            self.node.may_have_locks(led.place.shard) || led.service.sessions.has_any(&[id])
-        };
+        // Before the sessions: a call that has ended by now has made its own.
+        let locking = self.lockers.locking_in(&id);
+        let concerns =
+            |led: &Led| locking.contains(&led.place.shard) || led.service.sessions.has_any(&[id]);
         self.ask_any(&head, asked, concerns).await?;
         Ok(Response::new(RollbackResponse {}))
     }

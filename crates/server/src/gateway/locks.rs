@@ -6,6 +6,7 @@
 //! If a locked key has changed, its shard moves the read timestamp forward. The shards with the
 //! other reads then confirm that those are the same at the new timestamp, or it is a conflict.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -42,7 +43,30 @@ pub(crate) struct Lockers {
     known: Mutex<HashMap<TxnId, Instant>>,
     /// Transactions that were rolled back, for the shards that were not told: they had no locks.
     rolled_back: Mutex<Ended>,
+    /// The shards of this node in which each has a lock call running, and perhaps no session yet.
+    locking: Mutex<HashMap<TxnId, Vec<u64>>>,
     pub(super) search: waits::Search,
+}
+
+/// A lock call that is running in a shard of this node.
+struct Locking<'l> {
+    lockers: &'l Lockers,
+    id: TxnId,
+    shard: u64,
+}
+
+impl Drop for Locking<'_> {
+    fn drop(&mut self) {
+        let mut all = self.lockers.locking();
+        let Entry::Occupied(mut shards) = all.entry(self.id) else { return };
+        // A repeated call is in the list twice.
+        if let Some(own) = shards.get().iter().position(|shard| *shard == self.shard) {
+            shards.get_mut().swap_remove(own);
+        }
+        if shards.get().is_empty() {
+            shards.remove();
+        }
+    }
 }
 
 impl Lockers {
@@ -57,6 +81,20 @@ impl Lockers {
 
     pub(super) fn rolled_back(&self) -> MutexGuard<'_, Ended> {
         self.rolled_back.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn locking(&self) -> MutexGuard<'_, HashMap<TxnId, Vec<u64>>> {
+        self.locking.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin_locking(&self, id: TxnId, shard: u64) -> Locking<'_> {
+        self.locking().entry(id).or_default().push(shard);
+        Locking { lockers: self, id, shard }
+    }
+
+    /// Returns the shards in which a transaction has a lock call running.
+    pub(super) fn locking_in(&self, id: &TxnId) -> Vec<u64> {
+        self.locking().get(id).cloned().unwrap_or_default()
     }
 
     fn remove(&self, id: &TxnId) -> bool {
@@ -274,8 +312,10 @@ impl Gateway {
         asked: LockKeysRequest,
     ) -> Answered<Response<LockKeysResponse>> {
         let id = txn_id(asked.id);
-        if let At::Here(_) = shard.at {
-            // First, so that a rollback is either known here, or told to the shard.
+        let is_here = matches!(shard.at, At::Here(_));
+        // First, so that a rollback is either known here, or told to the shard.
+        let _locking = is_here.then(|| self.lockers.begin_locking(id, shard.place.shard));
+        if is_here {
             self.node.note_locks(shard.place.shard);
             if !asked.may_reuse_id && self.lockers.rolled_back().has(&id) {
                 return Err(to_status(&Error::Finished));
@@ -369,5 +409,22 @@ impl Gateway {
         let answers = join_all(shards.iter().map(|shard| self.ask(shard, &head, asked))).await;
         let failed = shards.iter().zip(answers).filter(|(_, answer)| answer.is_err());
         failed.map(|(shard, _)| shard.place.shard).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_call_is_known_until_it_ends() {
+        let lockers = Lockers::default();
+        let [id, other] = [1, 2].map(|nonce| TxnId { start: Timestamp::ZERO, home: 1, nonce });
+        let [first, repeated, elsewhere] = [7, 7, 9].map(|shard| lockers.begin_locking(id, shard));
+        assert_eq!((lockers.locking_in(&id), lockers.locking_in(&other)), (vec![7, 7, 9], vec![]));
+        drop((first, elsewhere));
+        assert_eq!(lockers.locking_in(&id), [7]);
+        drop(repeated);
+        assert!(lockers.locking().is_empty());
     }
 }

@@ -486,3 +486,50 @@ async fn a_transaction_that_writes_is_refused_in_too_many_shards() {
     })
     .await;
 }
+
+/// Each shard in which any transaction had locks was told, and kept the name for a minute.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_goes_to_the_shards_of_its_own_locks() {
+    in_two_shards("rollback", Limits::default(), async |world| {
+        let mut id = None;
+        for key in ["a", "z"] {
+            id = world.transaction(Vec::new()).await.id;
+            let keys = vec![Keys { keyspace: "k".into(), keys: vec![bytes(key)] }];
+            let asked = LockKeysRequest { id, keys, number: 1, ..Default::default() };
+            world.database.clone().lock_keys(asked).await.unwrap();
+        }
+        world.database.clone().rollback(RollbackRequest { id, route: None }).await.unwrap();
+        let TxnId { start, home, nonce } = id.unwrap();
+        let id = holm::TxnId { start: base::Timestamp::from_raw(start), home, nonce };
+        let gateway = world.local.host().gateway().unwrap();
+        let were_told = gateway.services().map(|it| it.sessions.ended().has(&id));
+        assert_eq!(were_told.collect::<Vec<_>>(), [false, true]);
+    })
+    .await;
+}
+
+/// Watches that began between changes of shards kept a map of all shards each.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_keeps_nothing_of_other_shards() {
+    in_two_shards("maps", Limits::default(), async |world| {
+        world.split("t").await;
+        world.commit(vec![put("n", "0"), put("z", "1")]).await;
+        let range = Some(KeyRange { start: bytes("a"), end: Some(bytes("p")) });
+        let asked = WatchRequest { keyspace: "k".into(), range, ..Default::default() };
+        let mut watch = led(async || world.database.clone().watch(asked.clone()).await).await;
+        let last = match &world.local.host().gateway().unwrap().shards()[2].at {
+            crate::gateway::At::Here(led) => Arc::downgrade(led),
+            _ => panic!("it has just committed"),
+        };
+        world.split("x").await;
+        let is_dropped = async {
+            while last.strong_count() > 0 {
+                world.commit(vec![put("z", "2")]).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), is_dropped).await.expect("it is kept");
+        world.commit(vec![put("a", "1")]).await;
+        while watch.get_mut().message().await.unwrap().unwrap().changes.is_empty() {}
+    })
+    .await;
+}

@@ -14,8 +14,9 @@ use tonic::{Code, Status};
 use super::of_node::NUMBER;
 use crate::gateway::asked::{Asked, Messages};
 use crate::gateway::{At, Gateway, Head, in_turns};
+use crate::host::Host;
 use crate::route::Leader;
-use crate::service::{Answered, Place};
+use crate::service::{Answered, Place, moved};
 
 /// The positions of some shards, and what is watched in each.
 type Parts = Vec<(usize, v1::WatchRequest)>;
@@ -28,13 +29,14 @@ enum Source {
     Here(u64),
     /// Another node, and one of its shards for messages.
     There { leader: Arc<Leader>, feed: u64, place: Place },
-    /// The shard at a position.
-    Shard { at: usize, keyspace: String },
+    /// One shard.
+    Shard { place: Place, keyspace: String },
 }
 
 /// The sources of one watch.
 pub(super) struct Sources {
-    gateway: Gateway,
+    /// Not the gateway: each watch would keep the map of all shards from when it began.
+    host: Arc<Host>,
     all: Vec<Source>,
 }
 
@@ -54,7 +56,7 @@ impl Sources {
         let opened = by_node.into_values().map(|parts| gateway.open_at_node(head, parts));
         let opened: Vec<_> = in_turns(opened).try_collect().await?;
         let (all, feeds) = opened.into_iter().flatten().unzip();
-        Ok((Sources { gateway: gateway.clone(), all }, feeds))
+        Ok((Sources { host: gateway.host.clone(), all }, feeds))
     }
 
     /// Asks some feeds to advance to a timestamp, or to the newest one. Returns that timestamp.
@@ -63,11 +65,12 @@ impl Sources {
         some: Vec<usize>,
         ts: Option<u64>,
     ) -> Answered<u64> {
+        let gateway = self.host.gateway().ok_or_else(moved)?;
         let ts = match ts {
             Some(ts) => ts,
-            None => self.gateway.now(&Head::default()).await?.raw(),
+            None => gateway.now(&Head::default()).await?.raw(),
         };
-        let asked = some.into_iter().map(|at| self.gateway.advance_feed(&self.all[at], ts));
+        let asked = some.into_iter().map(|at| gateway.advance_feed(&self.all[at], ts));
         in_turns(asked).try_collect::<()>().await?;
         Ok(ts)
     }
@@ -93,8 +96,9 @@ impl Gateway {
             At::There(_) | At::Nowhere => {}
         }
         let opened = parts.into_iter().map(|(at, part)| async move {
-            let source = Source::Shard { at, keyspace: part.keyspace.clone() };
-            Ok((source, self.ask(&self.shards()[at], head, part).await?.into_inner()))
+            let shard = &self.shards()[at];
+            let source = Source::Shard { place: shard.place, keyspace: part.keyspace.clone() };
+            Ok((source, self.ask(shard, head, part).await?.into_inner()))
         });
         in_turns(opened).try_collect().await
     }
@@ -122,13 +126,14 @@ impl Gateway {
                 let asked = client.advance_feed(v1::AdvanceFeedRequest { feed: *feed, ts });
                 self.await_feed(leader, *place, asked).await?;
             }
-            Source::Shard { at, keyspace } => {
+            Source::Shard { place, keyspace } => {
+                let shard = self.numbered(place.shard).filter(|shard| shard.place == *place);
                 // A read has the shard reach the timestamp. It may have none of the keyspace's
                 // lower keys, so no key is read.
                 let range = Some(v1::KeyRange { start: Bytes::new(), end: Some(Bytes::new()) });
                 let keyspace = keyspace.clone();
                 let read = v1::ScanRequest { keyspace, range, read_ts: ts, ..Default::default() };
-                self.ask(&self.shards()[*at], &Head::default(), read).await?;
+                self.ask(shard.ok_or_else(moved)?, &Head::default(), read).await?;
             }
         }
         Ok(())
