@@ -297,14 +297,15 @@ impl Host {
             verifying: _,
             compacting: _,
         } = &self.semaphores;
+        let lock_waits = lock_waits.inside();
         Holding {
             connections: connections.inside(),
             requests: requests.inside(),
             open_calls: self.open_calls.load(Ordering::Relaxed),
             request_bytes: request_bytes.inside(),
             response_bytes: response_bytes.inside(),
-            waiting_threads: waiting_threads.inside(),
-            lock_waits: lock_waits.inside(),
+            waiting_threads: waiting_threads.inside() + lock_waits,
+            lock_waits,
             throttled: throttled.inside(),
             sessions: 0,
             watches: watches.inside(),

@@ -84,7 +84,7 @@ pub(crate) enum Caller {
 
 /// The users of a server.
 #[derive(Default)]
-pub(crate) struct Users {
+pub struct Users {
     table: ArcSwap<Table>,
     /// Held from reading the accounts to taking them over, so that older ones never come last.
     reading: Mutex<()>,

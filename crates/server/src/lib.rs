@@ -24,9 +24,11 @@
 
 #![forbid(unsafe_code)]
 
+#[deprecated(note = "use settings: it has those of clusters, TLS, backups and etcd, too")]
 pub mod config;
 pub mod paths;
 pub mod process;
+pub mod settings;
 pub mod users;
 
 mod options;

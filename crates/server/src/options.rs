@@ -26,8 +26,10 @@ pub struct ServerOptions {
     pub observer: Option<Arc<dyn Observe>>,
     /// The certificates for TLS; `None` for connections without it.
     pub certs: Option<Arc<NodeCerts>>,
-    /// What is known of the users: one process may start several servers.
-    pub(crate) users: Arc<Users>,
+    /// What is known of the users: one process may start several servers. It is public only so
+    /// that `..ServerOptions::new()` compiles elsewhere.
+    #[doc(hidden)]
+    pub users: Arc<Users>,
 }
 
 impl ServerOptions {
@@ -171,7 +173,7 @@ pub struct Holding {
     pub request_bytes: usize,
     /// Bytes of answers that wait for their clients.
     pub response_bytes: usize,
-    /// Threads with calls that wait for the disk or take long.
+    /// Calls that wait: on a thread, for the disk or for long work, and those of `lock_waits`.
     pub waiting_threads: usize,
     /// Calls that wait for locks of other transactions.
     pub lock_waits: usize,

@@ -37,13 +37,13 @@ use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
 use crate::Signals;
-use crate::config::{self, Config};
 use crate::console::Console;
 use crate::health::Health;
 use crate::local::LocalCalls;
 use crate::options::FOR_EVER;
 use crate::pages::{AdminPages, Figures};
 use crate::server::{Running, StartError};
+use crate::settings::{self, Config};
 use crate::telemetry::Telemetry;
 use crate::{Limits, ServerOptions, http, logging, notify, system};
 
@@ -90,32 +90,25 @@ pub enum ProcessError {
     System(#[from] io::Error),
 }
 
+/// As [`run_with_calls`], with the settings of a single server, on the system's disk and clock.
+///
+/// # Errors
+/// As [`run_with_calls`].
+#[deprecated(note = "use run_with_calls: it takes all settings")]
+#[expect(deprecated)]
+pub fn run(
+    config: &crate::config::Config,
+    announce: impl FnOnce(Addresses),
+) -> Result<(), ProcessError> {
+    run_with_calls(&config.complete(), Environment::system(), |addresses, _| announce(addresses))
+}
+
 /// Serves a directory until the process gets a signal to stop. Calls `announce` once clients can
-/// connect.
+/// connect, with the way for calls from this process.
 ///
 /// # Errors
 /// If the server cannot start, or if commits with a lower durability could not be written at the
 /// end.
-pub fn run(config: &Config, announce: impl FnOnce(Addresses)) -> Result<(), ProcessError> {
-    run_in(config, Environment::system(), announce)
-}
-
-/// As [`run`], on the given disk and clock.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_in(
-    config: &Config,
-    environment: Environment,
-    announce: impl FnOnce(Addresses),
-) -> Result<(), ProcessError> {
-    run_with_calls(config, environment, |addresses, _| announce(addresses))
-}
-
-/// As [`run_in`], and gives `announce` the way for calls from this process.
-///
-/// # Errors
-/// As [`run`].
 pub fn run_with_calls(
     config: &Config,
     environment: Environment,
@@ -132,7 +125,7 @@ fn run_logged(
     environment: Environment,
     announce: impl FnOnce(Addresses, LocalCalls),
 ) -> Result<(), ProcessError> {
-    for (name, meant) in config::misspelt(env::vars_os()) {
+    for (name, meant) in settings::misspelt(env::vars_os()) {
         tracing::warn!(event = "misspelt_variable", name, meant, "a variable sets nothing");
     }
     // Before the directory is opened, so that an address in use leaves no new database behind.

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, FromArgMatches};
 use serde_json::{Map, Value, json};
-use server::config::{self, Config, ConfigError, Effective, SETTINGS};
 use server::process::{self, Addresses, ProcessError};
+use server::settings::{self, Config, ConfigError, Effective, SETTINGS};
 
 use super::Context;
 use super::cluster_test::faults;
@@ -162,7 +162,7 @@ impl Settings {
             found.map(|(_, text)| text.clone())
         };
         let file = file.as_ref().map(|(path, text)| (*path, &**text));
-        Ok(config::collect(flag, variable, file)?)
+        Ok(settings::collect(flag, variable, file)?)
     }
 }
 

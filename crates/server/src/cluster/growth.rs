@@ -21,9 +21,9 @@ use tonic::Status;
 use super::busy::{Busy, Done};
 use super::shards;
 use super::usage::{Led, Meter};
-use crate::config::{SHARD_CALLS_DEFAULT, ShardSize};
 use crate::gateway::At;
 use crate::route::{Route, Served, no_leader};
+use crate::settings::{SHARD_CALLS_DEFAULT, ShardSize};
 
 /// How often a node looks at the sizes of its shards.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);

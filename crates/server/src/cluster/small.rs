@@ -127,7 +127,7 @@ impl Small {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ShardSize;
+    use crate::settings::ShardSize;
 
     #[test]
     fn merges_wait_for_holds_from_before_a_replacement() {

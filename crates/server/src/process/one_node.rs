@@ -46,7 +46,7 @@ async fn in_two_shards(name: &str, limits: Limits, test: impl AsyncFnOnce(World)
         "listen" | "admin" => Some("127.0.0.1:0".into()),
         _ => None,
     };
-    let config = Config::read(&config::collect(flag, |_| None, None).unwrap()).unwrap();
+    let config = Config::read(&settings::collect(flag, |_| None, None).unwrap()).unwrap();
     let (environment, ports) = (Environment::system(), Ports::bind(&config).unwrap());
     let address = ports.listen.local_addr().unwrap().to_string();
     let (disk, clock) = (&environment.disk, &*environment.clock);

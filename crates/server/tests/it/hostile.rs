@@ -239,7 +239,8 @@ async fn thousands_of_calls_that_are_given_up_leave_nothing_behind() {
         }
         call.abort();
     }
-    assert!(world.server.holding().waiting_threads <= 256);
+    let holding = world.server.holding();
+    assert!(holding.waiting_threads - holding.lock_waits <= 256);
     // Cancelled calls in the queue for the lock end once they get it.
     world.client.clone().rollback(RollbackRequest { id, route: None }).await.unwrap();
     until(|| {

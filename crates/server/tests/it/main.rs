@@ -15,6 +15,7 @@ mod locks;
 mod long_lived;
 mod observing;
 mod reading;
+mod released;
 mod starting;
 mod users;
 mod watching;

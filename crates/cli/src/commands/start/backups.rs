@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use holm_backup::{Backups, Key, Kind, SaveOptions, Set, time};
 use holm_client::{Admin, Database};
 use server::LocalCalls;
-use server::config::Config;
+use server::settings::Config;
 use tracing::{info, warn};
 
 use super::own::{self, Failing};

@@ -13,7 +13,7 @@ use etcd::{Member, Waiters};
 use futures_util::future::{BoxFuture, join};
 use holm_client::{Admin, Database, Error};
 use server::LocalCalls;
-use server::config::Config;
+use server::settings::Config;
 use tls::NodeCerts;
 use tokio::sync::watch;
 use tracing::{info, warn};

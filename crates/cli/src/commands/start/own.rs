@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use base::quantity;
 use holm_client::Options;
 use server::LocalCalls;
-use server::config::Config;
+use server::settings::Config;
 use tokio::runtime::Runtime;
 
 use crate::args::variable;

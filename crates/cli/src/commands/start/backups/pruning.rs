@@ -8,7 +8,7 @@ use std::time::Duration;
 use holm_backup::{Backups, Pruned, SaveOptions};
 use holm_client::Database;
 use server::LocalCalls;
-use server::config::Config;
+use server::settings::Config;
 use tracing::{info, warn};
 
 use super::{LOOK_EVERY, key, open_if_leading, tell, until_deposed};
