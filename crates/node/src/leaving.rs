@@ -66,8 +66,11 @@ impl Node {
         let stands_by = is_one_of_two(&status);
         if stands_by {
             if status.leader == Some(node) {
-                let what = format!("node {node} leads: run `holm cluster lead` first");
-                return Err(Error::Refused(what));
+                return Err(Error::Refused(match without(&status, node) {
+                    Ok(_) => format!("node {node} leads: run `holm cluster lead` first"),
+                    // The other one has no vote, so it cannot lead.
+                    Err(why) => why,
+                }));
             }
             // One of two copies. No node could take it, so it cannot be drained.
             self.stand_by(node, at_most).map_err(|error| half_way(node, error))?;
@@ -322,7 +325,10 @@ pub(crate) fn without(status: &Status, node: NodeId) -> std::result::Result<Memb
     let voters = ids(true);
     let (there, away): (Vec<NodeId>, Vec<_>) = voters.iter().partition(|it| answers(status, **it));
     match away.first() {
-        _ if voters.is_empty() => Err(format!("node {node} is the only one that has all the data")),
+        _ if voters.is_empty() => Err(format!(
+            "node {node} is the only one that has all the data: start others with `holm start \
+             --join` until three nodes vote"
+        )),
         Some(other) if 2 * away.len() >= voters.len() => Err(format!(
             "the cluster would stop without node {node}, because node {other} does not answer: \
              start that one again, or remove it first"

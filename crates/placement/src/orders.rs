@@ -148,7 +148,8 @@ impl Placement {
             Some(left.iter().find_map(|shard| blocker(layout, *shard)).unwrap_or_else(|| {
                 format!(
                     "node {node} is drained, and still has {count} of the shards: `holm cluster \
-                     explain {first}` says what one of them waits for"
+                     explain {first}` says what one of them waits for. If the node is to stay, \
+                     restart it"
                 )
             }))
         });

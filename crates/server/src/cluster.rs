@@ -39,6 +39,7 @@ use self::recovery::Recovery;
 pub(crate) use self::small::merge_the_small;
 pub(crate) use self::watches::move_watches;
 use crate::deadlocks::keep_last;
+use crate::health::JOINING;
 use crate::host::Host;
 use crate::observe::Operation;
 use crate::relay;
@@ -93,7 +94,11 @@ impl ClusterCalls {
                 described.advice.extend(backup.map(|why| format!("at node {}, {why}", node.id())));
                 described
             }
-            Part::Alone => alone(&self.host.address),
+            Part::Alone => {
+                let mut described = alone(&self.host.address);
+                described.advice.splice(..0, self.host.health.failure(JOINING));
+                described
+            }
             Part::Joining(joining) => {
                 let advice = match joining.member.get() {
                     Some(member) => format!(
@@ -107,6 +112,15 @@ impl ClusterCalls {
                 v1::MembersResponse { advice: vec![advice], ..Default::default() }
             }
         }
+    }
+
+    /// Returns the refusal of a call that only a node of a cluster can answer.
+    fn no_node(&self) -> Status {
+        let advice = match self.part {
+            Part::Joining(_) => self.members_here().advice.concat(),
+            _ => "start another one with --join, and it becomes the first".into(),
+        };
+        to_status(&holm::Error::Invalid(format!("this server is no node of a cluster: {advice}")))
     }
 
     /// Returns all shards, or those that this node leads.
@@ -146,7 +160,7 @@ impl ClusterCalls {
     }
 
     fn recovery(&self) -> Result<Recovery, Status> {
-        let Part::Node(node) = &self.part else { return Err(no_node()) };
+        let Part::Node(node) = &self.part else { return Err(self.no_node()) };
         let (certs, users) = (self.host.certs.clone(), self.host.users.clone());
         Ok(Recovery { node: node.clone(), certs, users, route: self.route.clone() })
     }
@@ -156,7 +170,7 @@ impl ClusterCalls {
         &self,
         work: impl FnOnce(&Node) -> node::Result<R> + Send + 'static,
     ) -> Result<R, Status> {
-        let Part::Node(node) = &self.part else { return Err(no_node()) };
+        let Part::Node(node) = &self.part else { return Err(self.no_node()) };
         let asked = node.clone();
         let done = tokio::task::spawn_blocking(move || work(&asked)).await;
         let done = done.map_err(|failed| Status::internal(failed.to_string()))?;
@@ -250,14 +264,14 @@ impl Cluster for ClusterCalls {
         if request.shard > 0 && !is_of_node {
             return Err(shards::wrong_number(request.shard));
         }
-        let Part::Node(node) = &self.part else { return Err(no_node()) };
+        let Part::Node(node) = &self.part else { return Err(self.no_node()) };
         let shard = shards::split(&self.route, node, request).await?;
         Ok(Response::new(v1::SplitResponse { shard }))
     }
 
     async fn merge(&self, request: Request<v1::MergeRequest>) -> Answered<v1::MergeResponse> {
         let v1::MergeRequest { shard, next } = self.host.admit(Operation::Merge, request)?;
-        let Part::Node(node) = &self.part else { return Err(no_node()) };
+        let Part::Node(node) = &self.part else { return Err(self.no_node()) };
         let is_done = merges::merge(&self.route, node, shard, next).await?;
         Ok(Response::new(v1::MergeResponse { is_done }))
     }
@@ -363,10 +377,4 @@ impl Cluster for ClusterCalls {
         let asked = self.host.admit(Operation::Relay, request)?;
         relay::answer(&self.host, asked).await.map_err(|error| to_status(&error))
     }
-}
-
-fn no_node() -> Status {
-    let what = "this server is no node of a cluster: start another one with --join, and it becomes \
-                the first";
-    to_status(&holm::Error::Invalid(what.into()))
 }

@@ -19,6 +19,7 @@
 //! | `place` | the directory was moved or replaced (a warning) | yes | yes |
 //! | `certificates` | one ends within a month (a warning) | yes | until its own has ended |
 //! | `backup`, `etcd` | these fail again and again (a warning) | yes | yes |
+//! | `join` | `--join` was not followed (a warning) | yes | yes |
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -38,6 +39,9 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::identity::OUTDATED;
 use crate::service::Service;
+
+/// The name of the warning that `--join` was not followed.
+pub(crate) const JOINING: &str = "join";
 
 /// Age of the last check after which the disk is considered hanging.
 const LOOK_AGE_MAX: Duration = Duration::from_secs(15);

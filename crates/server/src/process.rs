@@ -38,7 +38,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::Signals;
 use crate::console::Console;
-use crate::health::Health;
+use crate::health::{Health, JOINING};
 use crate::local::LocalCalls;
 use crate::options::FOR_EVER;
 use crate::pages::{AdminPages, Figures};
@@ -52,6 +52,9 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 /// The exit code after a second signal: running transactions were cut off.
 const EXIT_AT_ONCE: i32 = 1;
+
+const NOT_JOINED: &str = "this server has not followed --join, because its directory has a \
+    database: that is right if others are to join this one; otherwise start it on an empty one";
 
 /// The addresses of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -277,10 +280,12 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
                 directory = %directory.display(),
                 "the directory has a database, which is served; only an empty one can join",
             );
+            self.health.set_failure(JOINING, Some(NOT_JOINED.into()));
         }
         match self.serve_alone().await? {
             Ended::Stopped => Ok(()),
             Ended::Wanted(address) => {
+                self.health.set_failure(JOINING, None);
                 self.found(address).await?;
                 self.serve_clustered().await
             }

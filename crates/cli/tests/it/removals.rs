@@ -186,3 +186,16 @@ fn a_learner_that_is_replaced_at_once_gets_no_vote_beside_its_successor() {
     let status = until(&bed, &first, |it| it["members"][1]["node"] == 3);
     assert_eq!(status["members"][1]["votes"], false, "{status}");
 }
+
+/// The advice was `holm cluster lead`, which the second node cannot follow without a vote.
+#[test]
+fn the_first_of_two_nodes_cannot_leave_before_a_third_has_come() {
+    let bed = Bed::new();
+    let first = node(&bed, "n1", &[]);
+    let _second = node(&bed, "n2", &["--join", &first.address]);
+    until(&bed, &first, |status| status["leader"] == 1);
+    bed.ok(&["--db", &first.url(), "put", "a", "1"]);
+    bed.ok(&["--db", &first.url(), "cluster", "split", "m"]);
+    let said = bed.holm(&["--db", &first.url(), "cluster", "remove", "1"], b"");
+    assert!(said.code != 0 && said.err.contains("until three nodes vote"), "{said:?}");
+}

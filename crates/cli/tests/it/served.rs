@@ -153,24 +153,43 @@ pub(crate) fn page(admin: &str, path: &str) -> (u16, String) {
     (head.split(' ').nth(1).unwrap().parse().unwrap(), text.to_string())
 }
 
+/// Only the log said so, and `holm cluster` advised to join others to this server.
+#[test]
+fn a_server_that_keeps_its_own_database_in_spite_of_join_warns_until_others_join_it() {
+    let bed = Bed::new();
+    bed.ok(&["--db", "n1", "put", "a", "1"]);
+    let first = crate::cluster::node(&bed, "n1", &["--join", &bed.address()]);
+    let warns = |command| {
+        let said = bed.holm(&["--db", &first.url(), command], b"");
+        String::from_utf8_lossy(&said.out).contains("has not followed --join")
+    };
+    assert_eq!(["status", "cluster"].map(warns), [true; 2]);
+    assert_eq!(first.page("/readyz").0, 200);
+    let _second = crate::cluster::node(&bed, "n2", &["--join", &first.address]);
+    crate::cluster::until(&bed, &first, |status| status["leader"] == 1);
+    assert_eq!(["status", "cluster"].map(warns), [false; 2]);
+}
+
 /// A script runs `holm cluster init` after the service has started.
 #[test]
 fn a_node_that_waits_to_join_has_started_and_says_why_it_is_not_ready() {
     let bed = Bed::new();
-    let (socket, admin) = (bed.path.join("notify"), bed.address());
+    let (socket, listen, admin) = (bed.path.join("notify"), bed.address(), bed.address());
     let manager = UnixDatagram::bind(&socket).unwrap();
     manager.set_read_timeout(Some(crate::cluster::PATIENCE)).unwrap();
     let mut command = bed.command(HOLM);
-    command.args(["start", "--listen", "127.0.0.1:0", "--admin", &admin, "--join", &bed.address()]);
+    command.args(["start", "--listen", &listen, "--admin", &admin, "--join", &bed.address()]);
     let mut node = command.env("NOTIFY_SOCKET", &socket).stderr(Stdio::null()).spawn().unwrap();
     let mut told = [0; 7];
     let pages = manager.recv(&mut told).map(|_| ["/readyz", "/metrics"].map(|it| page(&admin, it)));
+    let plan = bed.holm(&["--db", &format!("holm://{listen}"), "cluster", "recover", "plan"], b"");
     node.kill().unwrap();
     node.wait().unwrap();
     let [ready, metrics] = pages.unwrap();
     assert_eq!(&told, b"READY=1");
     assert!(ready.0 == 503 && ready.1.contains("[-] starting"), "{ready:?}");
     assert!(metrics.1.contains("serves no data yet"), "{metrics:?}");
+    assert!(plan.err.contains("`holm cluster init`"), "{plan:?}");
 }
 
 #[test]

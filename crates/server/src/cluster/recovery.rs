@@ -195,7 +195,10 @@ impl Recovery {
             match waits_for {
                 None => break surveys,
                 Some(what) if tokio::time::Instant::now() >= until => {
-                    return Err(refused(format!("{what}: apply the plan again")));
+                    return Err(refused(format!(
+                        "{what}: apply the plan again, or make a new one if more nodes were lost \
+                         since"
+                    )));
                 }
                 Some(_) => tokio::time::sleep(PAUSE).await,
             }
