@@ -379,6 +379,19 @@ impl Feed {
         }
     }
 
+    /// The same without stopping early. Others get the lock in between.
+    pub(crate) fn pass_quiet(&self, span: &Span, mut revision: i64) -> i64 {
+        // Commits that keep coming are not waited for.
+        let last = *self.news.borrow();
+        loop {
+            let next = self.quiet_until(span, revision);
+            if next == revision || next >= last {
+                return next;
+            }
+            revision = next;
+        }
+    }
+
     /// Returns a receiver of the last revision.
     pub(crate) fn news(&self) -> watch::Receiver<i64> {
         self.news.subscribe()
@@ -423,6 +436,17 @@ mod tests {
     use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use crate::turn::Ask;
     use crate::writer::Writer;
+
+    #[test]
+    fn commits_of_other_keys_are_passed_up_to_the_next_change() {
+        let feed = Feed::default();
+        for last in 1..=10_000 {
+            let events = Events::new(vec![Event::put(if last == 9000 { "x" } else { "other" })]);
+            feed.add(Commit::new(events, last, Timestamp::ZERO, 1));
+        }
+        let passed = [0, 8999, 9000].map(|seen| feed.pass_quiet(&Span::new(b"x", b""), seen));
+        assert_eq!(passed, [8999, 8999, 10_000]);
+    }
 
     #[tokio::test]
     async fn streams_are_woken_before_changes_of_other_keys_are_given_up() {

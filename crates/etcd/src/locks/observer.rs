@@ -104,6 +104,7 @@ impl Api {
                 if let Some(revision) = changes.next(request.revision, key) {
                     break revision;
                 }
+                seen = self.feed.pass_quiet(&span, seen);
                 let Some(commits) = self.feed.after(seen) else { break NEWEST };
                 for commit in commits {
                     let rows = commit.events.in_order(&span).map(|event| &event.row);

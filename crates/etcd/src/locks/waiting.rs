@@ -156,12 +156,14 @@ impl Part {
 
     /// Waits until this key or the one before it may have been deleted after a revision.
     async fn deletion(&self, before: &[u8], mut seen: i64) {
-        let (feed, wake, keys) = (&self.api.feed, Arc::default(), [before, &self.key]);
-        let _interests = keys.map(|key| feed.interests.add(&Span::new(key, b""), &wake));
+        let (feed, wake) = (&self.api.feed, Arc::default());
+        let keys = [before, &self.key].map(|key| Span::new(key, b""));
+        let _interests = keys.each_ref().map(|key| feed.interests.add(key, &wake));
         loop {
+            seen = keys.iter().map(|key| feed.pass_quiet(key, seen)).fold(i64::MAX, i64::min);
             let Some(commits) = feed.after(seen) else { return sleep(AGAIN_AFTER).await };
             for commit in commits {
-                if commit.events.iter().any(|it| it.is_delete && keys.contains(&&it.row.key[..])) {
+                if keys.iter().any(|key| commit.events.in_order(key).any(|it| it.is_delete)) {
                     return;
                 }
                 seen = commit.last;
