@@ -328,18 +328,22 @@ impl Layout {
     /// Moves a copy to a zone that has at least two fewer.
     fn next_for_zones(&self, group: u64, voters: &[NodeId]) -> Next {
         let most = voters.iter().map(|node| self.in_zone_of(*node, voters)).max().unwrap_or(0);
-        let mut usable =
-            self.nodes.iter().filter(|(node, it)| it.is_usable() && !voters.contains(node));
         if most < 2
             || cfg!(mutant = "stays_in_few_zones")
             || self.without_zone(voters).next().is_some()
-            || !usable.any(|(node, _)| self.in_zone_of(*node, voters) + 1 < most)
         {
             return Next::Stay;
         }
+        let usable = || self.nodes.iter().filter(|(_, it)| it.is_usable());
+        let most_room = usable().map(|(_, it)| it.room).min();
+        let may_take = |node: &NodeId| !self.hangs(*node) && Some(self.room(*node)) <= most_room;
+        // First, because the targets take a pass over all shards, and this may last for each.
+        let mut others = usable().map(|(node, _)| node).filter(|node| !voters.contains(node));
+        if !others.any(|node| may_take(node) && self.in_zone_of(*node, voters) + 1 < most) {
+            return Next::Stay;
+        }
         let (mut targets, has_busy) = self.targets(voters, voters, true);
-        targets.retain(|node| !self.hangs(*node));
-        targets.retain(|node| self.has_most_room(*node) && self.is_small_for(group, *node));
+        targets.retain(|node| may_take(node) && self.is_small_for(group, *node));
         match self.other_zone(group, voters, targets, None) {
             Some((from, to)) => Next::Go(replaced(voters, from, to, Reason::Zone)),
             None if has_busy => Next::Wait,
@@ -415,6 +419,10 @@ impl Layout {
     /// Adds nodes until there are as many as copies: those in zones with the fewest first, then
     /// by their broken links, then the partners, and then the ones with the highest hashes.
     fn spread(&self, group: u64, mut nodes: Vec<NodeId>, mut from: Vec<NodeId>) -> Vec<NodeId> {
+        // The partners take a pass over all shards.
+        if nodes.len() >= self.copies {
+            return nodes;
+        }
         from.sort_by_key(|node| Reverse((hash(group, node.0), *node)));
         if nodes.is_empty() {
             sort_along_ring(group, &mut from);
@@ -432,11 +440,6 @@ impl Layout {
             nodes.push(from.remove(at.unwrap_or(0)));
         }
         nodes
-    }
-
-    /// Returns true if no node that can take copies has more room.
-    fn has_most_room(&self, node: NodeId) -> bool {
-        self.nodes.values().all(|other| !other.is_usable() || self.room(node) <= other.room)
     }
 
     /// Returns true if a shard takes half of a node's free space at most. Otherwise it may fill the
