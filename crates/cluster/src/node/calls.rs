@@ -16,7 +16,7 @@
 //! A request that gets no answer is sent again. So only those are sent that may arrive twice.
 //! Messages have the number [`CALLS`] in place of a group, and [`crate::codec`] has their contents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::codec::{Reader, put_bytes, put_varint};
 use base::{KeyRange, Timestamp};
@@ -74,11 +74,38 @@ pub(super) enum Purpose {
     Notice,
 }
 
+/// The transaction by which a request is found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    /// One that this node commits, by its number.
+    Commit(u64),
+    Named(TxnId),
+}
+
+impl Purpose {
+    /// Returns `None` for requests that are only found by their ids.
+    fn subject(&self) -> Option<Subject> {
+        match *self {
+            Purpose::Commit { txn, .. } => Some(Subject::Commit(txn)),
+            Purpose::Outcome { txn, .. }
+            | Purpose::Part { txn, .. }
+            | Purpose::Confirm { txn, .. }
+            | Purpose::Ending { txn, .. } => Some(Subject::Named(txn)),
+            Purpose::OutcomeSoFar { .. }
+            | Purpose::Merge { .. }
+            | Purpose::Order { .. }
+            | Purpose::Notice => None,
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Calls {
     /// Begins at a random number, so that no answer to an earlier process is taken for one to this.
     next: u64,
     open: BTreeMap<u64, Open>,
+    /// Their ids by their subjects. In a stall thousands wait, and each is asked for.
+    by_subject: BTreeSet<(Subject, u64)>,
     /// The nodes that wait for answers of this node's replicas, and their numbers.
     served: BTreeMap<u64, (Way, u64)>,
     /// True once there was any.
@@ -169,37 +196,62 @@ impl Calls {
         self.leaders.get(count.checked_sub(1)?).map(|(_, leader)| *leader)
     }
 
+    fn add(&mut self, open: Open) -> u64 {
+        let id = self.next;
+        self.next += 1;
+        self.by_subject.extend(open.purpose.subject().map(|subject| (subject, id)));
+        self.open.insert(id, open);
+        id
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Open> {
+        let open = self.open.remove(&id)?;
+        if let Some(subject) = open.purpose.subject() {
+            self.by_subject.remove(&(subject, id));
+        }
+        debug_assert!(self.by_subject.len() <= self.open.len());
+        Some(open)
+    }
+
+    /// Returns the open requests about a subject, in the order of their ids.
+    fn about(&self, subject: Subject) -> impl Iterator<Item = (u64, &Open)> {
+        let ids = self.by_subject.range((subject, 0)..=(subject, u64::MAX));
+        ids.filter_map(|(_, id)| Some((*id, self.open.get(id)?)))
+    }
+
+    /// Returns the ids of some of those.
+    fn ids_about(&self, subject: Subject, is_wanted: impl Fn(&Open) -> bool) -> Vec<u64> {
+        self.about(subject).filter(|(_, open)| is_wanted(open)).map(|(id, _)| id).collect()
+    }
+
     /// Returns true if a group waits for the outcome of a transaction already.
     pub(super) fn asks_for(&self, group: u64, txn: &TxnId) -> bool {
-        self.open.values().any(|open| match &open.purpose {
-            Purpose::Outcome { group: by, txn: of } | Purpose::Part { group: by, txn: of } => {
-                (*by, of) == (group, txn)
-            }
+        self.about(Subject::Named(*txn)).any(|(_, open)| match open.purpose {
+            Purpose::Outcome { group: by, .. } | Purpose::Part { group: by, .. } => by == group,
             _ => false,
         })
     }
 
     /// Forgets the questions whether the parts of a transaction are promised.
     pub(super) fn forget_confirmations(&mut self, of: u64, txn: &TxnId) {
-        self.open.retain(|_, open| match &open.purpose {
-            Purpose::Confirm { group, txn: asked } => (*group, asked) != (of, txn),
-            _ => true,
-        });
+        let is_one =
+            |open: &Open| matches!(open.purpose, Purpose::Confirm { group, .. } if group == of);
+        for id in self.ids_about(Subject::Named(*txn), is_one) {
+            self.remove(id);
+        }
     }
 
     /// Returns a group that has not answered a request of a transaction; a busy one, if one is.
     pub(super) fn awaited_by(&self, txn: u64) -> Option<Awaited> {
-        let is_of_it =
-            |open: &&Open| matches!(open.purpose, Purpose::Commit { txn: of, .. } if of == txn);
-        let open = self.open.values().filter(is_of_it).min_by_key(|open| !open.is_busy)?;
+        let (_, open) = self.about(Subject::Commit(txn)).min_by_key(|(_, open)| !open.is_busy)?;
         Some(Awaited { key: open.key.clone(), is_busy: open.is_busy })
     }
 
     /// Forgets the requests of a transaction.
     pub(super) fn forget(&mut self, txn: u64) {
-        self.open.retain(
-            |_, open| !matches!(open.purpose, Purpose::Commit { txn: of, .. } if of == txn),
-        );
+        for id in self.ids_about(Subject::Commit(txn), |_| true) {
+            self.remove(id);
+        }
     }
 }
 
@@ -212,8 +264,6 @@ impl Node {
         purpose: Purpose,
         out: &mut Vec<Output>,
     ) {
-        let id = self.calls.next;
-        self.calls.next += 1;
         let open = Open {
             key,
             request,
@@ -229,12 +279,13 @@ impl Node {
             due: self.now,
             underway: None,
         };
-        self.calls.open.insert(id, open);
+        let id = self.calls.add(open);
         self.send_call(id, out);
     }
 
     fn send_call(&mut self, id: u64, out: &mut Vec<Output>) {
         let Some(mut open) = self.calls.open.remove(&id) else { return };
+        // Those that end here have no subject.
         match open.purpose {
             Purpose::Notice | Purpose::OutcomeSoFar { .. } if open.tries >= NOTICES_MAX => return,
             Purpose::Order { id } if open.tries >= ORDERS_MAX => {
@@ -337,10 +388,8 @@ impl Node {
     fn take_reminder(&mut self, key: &[u8], txn: TxnId, out: &mut Vec<Output>) {
         self.ends.note_wanted(self.now);
         // Its end may be waiting for another message to go with.
-        let is_its =
-            |open: &Open| matches!(open.purpose, Purpose::Ending { txn: of, .. } if of == txn);
-        let waiting = self.calls.open.iter().filter(|(_, open)| open.may_wait && is_its(open));
-        let waiting: Vec<u64> = waiting.map(|(id, _)| *id).collect();
+        let is_end = |open: &Open| open.may_wait && matches!(open.purpose, Purpose::Ending { .. });
+        let waiting = self.calls.ids_about(Subject::Named(txn), is_end);
         waiting.into_iter().for_each(|id| self.send_call(id, out));
         let group = self.group_for(key, &Request::Begin);
         if let Some(replica) = group.and_then(|group| self.touch(group)) {
@@ -502,8 +551,7 @@ impl Node {
                 open.due = self.now.after(pause + pause * (longer / 4));
             }
             response => {
-                let Some(Open { purpose, request, is_repeated, .. }) = self.calls.open.remove(&id)
-                else {
+                let Some(Open { purpose, request, is_repeated, .. }) = self.calls.remove(id) else {
                     return;
                 };
                 match purpose {

@@ -39,8 +39,8 @@
 //! * "Not committed" is answered only if it can never commit under this name. "Nothing was done"
 //!   may be answered to an attempt in two rounds, if some group has not promised its part.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{KeyRange, Timestamp, key};
 use bytes::Bytes;
@@ -64,6 +64,8 @@ const PATIENCE: u64 = 12;
 pub(super) struct Commits {
     next: u64,
     open: BTreeMap<u64, Open>,
+    /// Their numbers by their names. A name may have several attempts.
+    by_name: BTreeSet<(TxnId, u64)>,
     /// Transactions with their record in a group of this node, which finds out how they end.
     in_doubt: BTreeMap<(u64, TxnId), Promised>,
     /// Number of those that have committed after one round, and after more.
@@ -157,7 +159,7 @@ impl Node {
 
     /// Returns a group whose answer is missing for a transaction that this node commits.
     pub fn awaited_by(&self, txn: &TxnId) -> Option<Awaited> {
-        let (number, _) = self.commits.open.iter().rfind(|(_, open)| open.parts[0].txn == *txn)?;
+        let (_, number) = self.commits.by_name.range((*txn, 0)..=(*txn, u64::MAX)).next_back()?;
         self.calls.awaited_by(*number)
     }
 
@@ -202,6 +204,7 @@ impl Node {
         let patience = PATIENCE + 2 * longer;
         let until = self.now.after(patience * self.options.raft.election_timeout_ticks);
         let step = Step::Promises(Promised { missing: asked.len(), since: Timestamp::ZERO });
+        self.commits.by_name.insert((parts[0].txn, number));
         let open = Open { id, parts, rounds, is_unsure: false, step, longer, until };
         self.commits.open.insert(number, open);
         self.announce(number, out);
@@ -351,6 +354,7 @@ impl Node {
     ) -> Option<Open> {
         self.calls.forget(number);
         let open = self.commits.open.remove(&number)?;
+        self.commits.by_name.remove(&(open.parts[0].txn, number));
         self.pairs.set_partner(None, self.now);
         if let Response::Committed { .. } = response {
             self.commits.rounds[usize::from(!matches!(open.step, Step::Promises(_)))] += 1;
