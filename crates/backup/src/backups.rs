@@ -7,8 +7,8 @@
 //!   unfinished/ID.json       how far a backup has come that is not a set yet
 //! ```
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base::Timestamp;
@@ -22,7 +22,7 @@ use crate::description::{decode, encode};
 use crate::error::{Error, Result, invalid};
 use crate::hex::{from_digits, to_digits};
 use crate::key::Key;
-use crate::listing::Listings;
+use crate::listing::{Listings, Remembered};
 use crate::part::{Record, Records, unpack};
 use crate::place::Place;
 use crate::replaced::split_off_replaced;
@@ -70,6 +70,7 @@ pub struct Backups {
     pub(crate) place: Place,
     pub(crate) key: Option<Arc<Key>>,
     pub(crate) id: String,
+    pub(crate) remembered: Mutex<Remembered>,
 }
 
 /// What [`Backups::verify`] has read.
@@ -153,7 +154,12 @@ impl Backups {
         let key_check = key_check.as_deref().map(to_digits);
         let about = About { format: FORMAT, sealed: key.is_some(), key_check, id };
         match place.create(ABOUT, encode(&about)?).await? {
-            true => Ok(Backups { place, key: key.map(Arc::new), id: about.id }),
+            true => Ok(Backups {
+                place,
+                key: key.map(Arc::new),
+                id: about.id,
+                remembered: Mutex::default(),
+            }),
             // Another program was faster.
             false => match Backups::find(&place, key).await? {
                 Ok(found) => Ok(found),
@@ -192,7 +198,12 @@ impl Backups {
             }
             _ => {}
         }
-        Ok(Ok(Backups { place: place.clone(), key: key.map(Arc::new), id: about.id }))
+        Ok(Ok(Backups {
+            place: place.clone(),
+            key: key.map(Arc::new),
+            id: about.id,
+            remembered: Mutex::default(),
+        }))
     }
 
     /// Runs some work with these backups. `tell` is called again and again while a request to the
@@ -272,7 +283,21 @@ impl Backups {
 
     /// The same with the logs that longer ones have replaced.
     pub(crate) async fn stored_sets(&self) -> Result<Vec<Set>> {
-        let named = self.named_sets().await?;
+        self.in_order(self.named_sets(BTreeMap::new()).await?)
+    }
+
+    /// As [`Backups::sets`], for backups that are made again and again: most descriptions that the
+    /// last call has read are not read again.
+    pub(crate) async fn sets_to_build_on(&self) -> Result<Vec<Set>> {
+        let remembered = || self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = remembered().take();
+        let named = self.named_sets(known).await?;
+        remembered().sets = named.iter().cloned().collect();
+        Ok(split_off_replaced(self.in_order(named)?).0)
+    }
+
+    /// Sorts sets by their ends; fails unless they are of one database.
+    fn in_order(&self, named: Vec<(String, Set)>) -> Result<Vec<Set>> {
         // Two databases that begin on an empty place at the same time do not notice each other.
         let others = named.iter().filter(|(_, set)| set.database != named[0].1.database);
         let others: Vec<&str> = others.map(|(name, _)| &name[..]).collect();
@@ -289,9 +314,9 @@ impl Backups {
         Ok(sets)
     }
 
-    /// Returns all sets, with the names of their files.
-    async fn named_sets(&self) -> Result<Vec<(String, Set)>> {
-        let mut known = Listings::default();
+    /// Returns all sets, with the names of their files. Those that are `known` are not read.
+    async fn named_sets(&self, known: BTreeMap<String, Set>) -> Result<Vec<(String, Set)>> {
+        let mut known = Listings::knowing(known);
         for _ in 0..ATTEMPTS {
             let names = self.place.description_names(SETS).await?;
             // The newest log first, before it is replaced.
@@ -304,7 +329,10 @@ impl Backups {
                 }
                 Ok::<_, Error>(set.map(|set| (file, set)))
             });
-            let (mut read, mut last) = (stream::iter(read).buffered(AT_ONCE), Arc::default());
+            // Most sets have the same keyspaces, and share the list.
+            let newest = known.sets.values().next_back();
+            let mut last = newest.map(|set| Arc::clone(&set.keyspaces)).unwrap_or_default();
+            let mut read = stream::iter(read).buffered(AT_ONCE);
             while let Some(found) = read.try_next().await? {
                 let Some((file, mut set)) = found else { continue };
                 if set.keyspaces != last {

@@ -98,7 +98,8 @@ impl Backups {
         mut told: impl FnMut(std::result::Result<&Set, &Error>),
     ) -> Result<()> {
         let place = self.place.without_patience();
-        let backups = Backups { place, key: self.key.clone(), id: self.id.clone() };
+        let (key, id) = (self.key.clone(), self.id.clone());
+        let backups = Backups { place, key, id, remembered: Default::default() };
         let mut stop = pin!(stop.fuse());
         let (mut is_stopping, mut can_watch) = (false, true);
         let mut begin = options.clone();
@@ -219,7 +220,7 @@ impl Backups {
     ) -> Result<Option<Follower<'f>>> {
         let mut saves = 0;
         loop {
-            let sets = self.sets().await?;
+            let sets = self.sets_to_build_on().await?;
             let since = if options.is_full { None } else { self.since(db, &sets).await? };
             let is_small = *can_watch && spaces(db).await?.len() <= WATCHED_MAX;
             let since = since.filter(|since| is_small && *since >= time::ago(AWAY_MAX));

@@ -11,6 +11,9 @@ use base::Timestamp;
 
 use crate::set::Set;
 
+/// Known descriptions that a backup reads again.
+const READ_AGAIN: usize = if cfg!(test) { 2 } else { 200 };
+
 /// What the listings so far have shown.
 #[derive(Default)]
 pub(crate) struct Listings {
@@ -23,6 +26,11 @@ pub(crate) struct Listings {
 }
 
 impl Listings {
+    /// Begins with sets that need not be read, if they are still listed.
+    pub(crate) fn knowing(sets: BTreeMap<String, Set>) -> Listings {
+        Listings { sets, ..Listings::default() }
+    }
+
     /// Takes a listing whose files have been read, unless they were gone. Returns true if
     /// [`Listings::sets`] has all that were there before the first listing, or later ones for them.
     pub(crate) fn confirm(&mut self, names: &BTreeSet<String>) -> bool {
@@ -41,6 +49,29 @@ impl Listings {
     }
 }
 
+/// The sets that the last backup has found. One that is made each minute for a month would read
+/// tens of thousands of descriptions each time.
+#[derive(Default)]
+pub(crate) struct Remembered {
+    pub(crate) sets: BTreeMap<String, Set>,
+    /// The name from which on descriptions are read again next.
+    turn: String,
+}
+
+impl Remembered {
+    /// Takes the sets out, but for some that are read again, so that damage is noticed in time.
+    pub(crate) fn take(&mut self) -> BTreeMap<String, Set> {
+        let mut sets = std::mem::take(&mut self.sets);
+        let turn = std::mem::take(&mut self.turn);
+        let in_turn = sets.range(turn.clone()..).chain(sets.range(..turn));
+        let mut names = in_turn.map(|(name, _)| name.clone());
+        let again = Vec::from_iter(names.by_ref().take(READ_AGAIN));
+        self.turn = names.next().unwrap_or_default();
+        again.iter().for_each(|name| _ = sets.remove(name));
+        sets
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,6 +86,17 @@ mod tests {
             known.sets.extend(read.map(|end| (end.to_string(), set(Kind::Log, 0, *end))));
             known.confirm(&ends.iter().map(u64::to_string).collect())
         })
+    }
+
+    #[test]
+    fn remembered_sets_are_read_again_in_turn() {
+        let mut remembered = Remembered::default();
+        let mut left_of = |names: &str| {
+            remembered.sets = names.chars().map(|it| (it.into(), set(Kind::Log, 0, 1))).collect();
+            String::from_iter(remembered.take().into_keys())
+        };
+        let left = ["abcde", "abcde", "abcde", "acde", "ab"].map(&mut left_of);
+        assert_eq!(left, ["cde", "abe", "bcd", "ae", ""]);
     }
 
     /// A restore ended well, without all that was in the newest log.

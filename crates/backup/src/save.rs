@@ -109,7 +109,7 @@ impl Backups {
     /// # Errors
     /// `Invalid` if the place has backups of another database; errors of both.
     pub async fn save(&self, db: &Database, options: &SaveOptions) -> Result<Set> {
-        let sets = self.sets().await?;
+        let sets = self.sets_to_build_on().await?;
         let wants_full = options.is_full || is_full_due(&sets);
         let since = self.since(db, &sets).await?.filter(|_| !wants_full);
         let is_too_old = |saved: &Result<(Set, bool)>| {
@@ -594,6 +594,40 @@ impl Backups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each read all descriptions, so a month of backups took time with its square.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_backup_reads_some_known_descriptions_and_meets_damage_in_time() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name).to_str().unwrap().to_string();
+        let db = Database::open(&path("db")).await.unwrap();
+        let rows = db.keyspace("rows").await.unwrap();
+        let backups = Backups::open_or_create(&path("backups"), None).await.unwrap();
+        let save = async || {
+            db.put(&rows, "k", "v").await.unwrap();
+            backups.save(&db, &SaveOptions::default()).await
+        };
+        let mut made = Vec::new();
+        for _ in 0..10 {
+            made.push(save().await.unwrap());
+        }
+        let mut unnoticed = 0;
+        for set in &made[..8] {
+            let file = path(&format!("backups/{SETS}/{}.json", set.id));
+            let whole = std::fs::read(&file).unwrap();
+            std::fs::write(&file, "damaged").unwrap();
+            assert!(backups.sets().await.is_err());
+            let mut before = 0;
+            while backups.sets_to_build_on().await.is_ok() {
+                before += 1;
+                assert!(before < 6, "it is never read again");
+            }
+            unnoticed += before;
+            std::fs::write(&file, whole).unwrap();
+            assert_eq!(backups.sets_to_build_on().await.unwrap().len(), 10);
+        }
+        assert!(unnoticed > 0, "all are read each time");
+    }
 
     /// The note lists all files, so one after each file took time and space with their square.
     #[tokio::test(flavor = "multi_thread")]

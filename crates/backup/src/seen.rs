@@ -44,7 +44,13 @@ impl Seen {
 
     /// Records that this program has written a set.
     pub(crate) fn add(&mut self, set: &Set) {
-        self.sets.insert(name_of(set), set.clone());
+        let mut set = set.clone();
+        // A list of its own for each log would be most of the memory.
+        let newest = self.sets.values().next_back().map(|it| &it.keyspaces);
+        if let Some(same) = newest.filter(|it| **it == set.keyspaces) {
+            set.keyspaces = same.clone();
+        }
+        self.sets.insert(name_of(&set), set);
     }
 
     /// Records that it has deleted one.
