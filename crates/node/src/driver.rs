@@ -344,7 +344,11 @@ impl Driver {
             }
             Event::WroteTables(write) => {
                 self.step(now);
+                let is_last = write.is_last();
                 self.node.end_write(now, write, &mut self.out);
+                if is_last {
+                    self.disk.compact();
+                }
             }
             Event::Digested(read, digest) => {
                 self.step(now);

@@ -49,6 +49,12 @@ enum Work {
 }
 
 impl TableWrite {
+    /// Returns true if the keys of a group are replaced after it, which stops running compactions
+    /// and adds tables.
+    pub fn is_last(&self) -> bool {
+        matches!(self.0, Work::Divide { .. })
+    }
+
     /// Writes the tables. Then call [`Node::end_write`], which also handles a failure.
     pub fn run(&mut self) {
         match &mut self.0 {
