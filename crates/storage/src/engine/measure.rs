@@ -39,7 +39,7 @@ impl Engine {
     pub fn bytes_in(&self, range: &KeyRange) -> Result<u64> {
         let view = self.view.load_full();
         let mut bytes = 0;
-        for table in view.version.tables().filter(|table| overlaps(table, range)) {
+        for table in view.version.overlapping(range) {
             bytes += bytes_of(table, range)?;
         }
         Ok(bytes)
@@ -52,7 +52,7 @@ impl Engine {
     /// Disk errors.
     pub fn middle(&self, range: &KeyRange) -> Result<Option<Bytes>> {
         let view = self.view.load_full();
-        let tables: Vec<_> = view.version.tables().filter(|table| overlaps(table, range)).collect();
+        let tables: Vec<_> = view.version.overlapping(range).collect();
         let mut parts = parts(&tables, range, Parts::Partitions)?;
         if parts.len() < PARTITIONS_MIN {
             parts = self::parts(&tables, range, Parts::Blocks)?;
@@ -91,13 +91,6 @@ struct Part {
     bytes: u64,
     /// The number of its table.
     table: usize,
-}
-
-fn overlaps(table: &LiveTable, range: &KeyRange) -> bool {
-    table.meta.bounds.as_ref().is_some_and(|bounds| {
-        let is_before_end = range.end.as_ref().is_none_or(|end| bounds.first_key < *end);
-        bounds.last_key >= range.start && is_before_end
-    })
 }
 
 fn bytes_of(table: &LiveTable, range: &KeyRange) -> Result<u64> {

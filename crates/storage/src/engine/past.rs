@@ -113,8 +113,7 @@ impl View {
         range: &'a KeyRange,
         after: Timestamp,
     ) -> impl Iterator<Item = &'a LiveTable> {
-        let runs = self.version.trees().iter().flat_map(|tree| tree.runs());
-        let tables = runs.flat_map(|run| run.overlapping(range)).map(|table| &**table);
+        let tables = self.version.overlapping(range).map(|table| &**table);
         tables.filter(move |table| table.meta.ts_max() > after)
     }
 }

@@ -334,6 +334,14 @@ impl Version {
         self.trees.iter().flat_map(|tree| tree.tables())
     }
 
+    /// Returns the tables that may have keys in a range, in the same order.
+    pub(crate) fn overlapping<'v>(
+        &'v self,
+        range: &'v KeyRange,
+    ) -> impl Iterator<Item = &'v Arc<LiveTable>> {
+        self.trees.iter().flat_map(|tree| tree.runs()).flat_map(|run| run.overlapping(range))
+    }
+
     /// Returns the value files.
     pub fn values(&self) -> &ValueFiles {
         &self.values
