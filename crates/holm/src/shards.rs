@@ -112,6 +112,11 @@ impl Db {
         self.inner().shard.locking()
     }
 
+    /// Returns those that wait.
+    pub fn waiting_for_locks(&self) -> Vec<transaction::Locking> {
+        self.inner().shard.waiting_for_locks()
+    }
+
     /// Returns the parts of commits in several shards that should have ended by now.
     pub fn late_promises(&self) -> Vec<transaction::Promise> {
         self.inner().shard.late_promises()

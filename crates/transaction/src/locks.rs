@@ -224,7 +224,7 @@ impl LockTable {
                 None => return Vec::new(),
                 Some(next) if next == id => return path,
                 // A cycle further on does not go through `id`; it was found when it closed.
-                Some(next) if path.contains(&next) => return Vec::new(),
+                Some(_) if path.len() > self.parties.len() => return Vec::new(),
                 Some(next) => {
                     path.push(next);
                     at = next;
@@ -406,10 +406,21 @@ impl Locks {
 
     /// Returns the transactions that hold locks or wait for one.
     pub fn all(&self) -> Vec<Locking> {
+        self.listed(|_| true)
+    }
+
+    /// Returns those that wait. The search for deadlocks asks many times a second.
+    pub fn waiting(&self) -> Vec<Locking> {
+        let mut waiting = self.listed(|party| party.waits_for.is_some());
+        waiting.retain(|it| it.waits_for.is_some());
+        waiting
+    }
+
+    fn listed(&self, is_wanted: impl Fn(&Party) -> bool) -> Vec<Locking> {
         let table = lock(&self.table);
         let lockers = lock(&self.lockers);
         let known = |id: &TransactionId| lockers.get(id).cloned().unwrap_or_default();
-        let all = table.parties.iter().map(|(id, party)| {
+        let all = table.parties.iter().filter(|(_, party)| is_wanted(party)).map(|(id, party)| {
             let wanted = party.waits_for.clone().filter(|_| party.victim_of.is_none());
             let waits_for =
                 wanted.and_then(|key| Some((known(&table.locks.get(&key)?.holder), key)));

@@ -477,6 +477,11 @@ impl Shard {
         self.locks.all()
     }
 
+    /// Returns those that wait.
+    pub fn waiting_for_locks(&self) -> Vec<Locking> {
+        self.locks.waiting()
+    }
+
     /// Returns true if any lock is held.
     pub fn has_locks(&self) -> bool {
         !self.locks.is_empty()

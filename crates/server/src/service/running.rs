@@ -16,9 +16,8 @@ impl Service {
     /// block keys with an undecided commit.
     pub(crate) fn running(&self, only_waiting: bool) -> Vec<v1::RunningTransaction> {
         let shard = self.place.shard;
-        let locking =
-            self.db.locking().into_iter().filter(|it| !only_waiting || it.waits_for.is_some());
-        let locking = locking.map(|Locking { who, held, waits_for }| {
+        let locking = if only_waiting { self.db.waiting_for_locks() } else { self.db.locking() };
+        let locking = locking.into_iter().map(|Locking { who, held, waits_for }| {
             let waits = waits_for.map(|(key, holder)| v1::LockWait {
                 key: self.named(&key),
                 holder: to_wire(&holder),
