@@ -16,20 +16,26 @@ use crate::service::Answered;
 /// The keyspaces that this node has met. A keyspace keeps its number, unless a recovery loses it.
 #[derive(Default)]
 pub(crate) struct Names {
-    ids: RwLock<HashMap<String, KeyspaceId>>,
+    known: RwLock<Known>,
     all_made_at: AtomicU64,
     /// The last plan of a recovery that this node has accepted.
     recovery: AtomicU64,
     were_forgotten: AtomicBool,
 }
 
+#[derive(Default)]
+struct Known {
+    ids: HashMap<Arc<str>, KeyspaceId>,
+    names: HashMap<KeyspaceId, Arc<str>>,
+}
+
 impl Names {
     /// Forgets all names if this is a new plan: the first shard may lose some by it.
     pub(crate) fn note_recovery(&self, plan: u64) {
         if self.recovery.swap(plan, Ordering::Relaxed) != plan {
-            let mut ids = self.ids.write().unwrap_or_else(PoisonError::into_inner);
-            self.were_forgotten.fetch_or(!ids.is_empty(), Ordering::Relaxed);
-            ids.clear();
+            let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+            self.were_forgotten.fetch_or(!known.ids.is_empty(), Ordering::Relaxed);
+            *known = Known::default();
         }
     }
 
@@ -39,12 +45,11 @@ impl Names {
     }
 
     pub(super) fn find(&self, name: &str) -> Option<KeyspaceId> {
-        self.ids.read().unwrap_or_else(PoisonError::into_inner).get(name).copied()
+        self.known.read().unwrap_or_else(PoisonError::into_inner).ids.get(name).copied()
     }
 
     pub(super) fn name_of(&self, id: KeyspaceId) -> Option<Arc<str>> {
-        let names = self.ids.read().unwrap_or_else(PoisonError::into_inner);
-        names.iter().find(|(_, known)| **known == id).map(|(name, _)| Arc::from(&**name))
+        self.known.read().unwrap_or_else(PoisonError::into_inner).names.get(&id).cloned()
     }
 
     /// Returns a timestamp at which all of them were there.
@@ -55,7 +60,14 @@ impl Names {
     /// Adds a keyspace that was there at a timestamp.
     pub(super) fn insert(&self, name: &str, id: KeyspaceId, made_at: Timestamp) {
         self.all_made_at.fetch_max(made_at.raw(), Ordering::SeqCst);
-        self.ids.write().unwrap_or_else(PoisonError::into_inner).insert(name.to_string(), id);
+        let Known { ids, names } = &mut *self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let name = Arc::<str>::from(name);
+        // An answer from before a recovery may have given it another number.
+        if let Some(before) = ids.insert(name.clone(), id).filter(|it| names.get(it) == Some(&name))
+        {
+            names.remove(&before);
+        }
+        names.insert(id, name);
     }
 }
 
@@ -121,7 +133,11 @@ mod tests {
         names.insert("events", KeyspaceId(7), Timestamp::ZERO);
         names.note_recovery(5);
         assert_eq!((names.find("events"), names.were_forgotten()), (Some(KeyspaceId(7)), false));
+        assert_eq!(names.name_of(KeyspaceId(7)).as_deref(), Some("events"));
         names.note_recovery(6);
         assert_eq!((names.find("events"), names.were_forgotten()), (None, true));
+        assert_eq!(names.name_of(KeyspaceId(7)), None);
+        [7, 8].into_iter().for_each(|id| names.insert("events", KeyspaceId(id), Timestamp::ZERO));
+        assert_eq!([7, 8].map(|id| names.name_of(KeyspaceId(id)).is_some()), [false, true]);
     }
 }
