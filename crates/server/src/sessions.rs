@@ -287,10 +287,21 @@ impl Sessions {
         }
     }
 
-    /// Returns true if anything is kept for one of some transactions.
-    pub(crate) fn has_any(&self, ids: &[TxnId]) -> bool {
+    /// Returns true if anything is kept for a transaction.
+    pub(crate) fn has(&self, id: &TxnId) -> bool {
+        self.lock().contains_key(id)
+    }
+
+    /// Returns the positions of those among some transactions for which anything is kept.
+    pub(crate) fn kept_of(&self, positions: &HashMap<TxnId, usize>) -> Vec<usize> {
         let by_id = self.lock();
-        !by_id.is_empty() && ids.iter().any(|id| by_id.contains_key(id))
+        match by_id.len() < positions.len() {
+            true => by_id.keys().filter_map(|id| positions.get(id).copied()).collect(),
+            false => {
+                let kept = positions.iter().filter(|(id, _)| by_id.contains_key(id));
+                kept.map(|(_, position)| *position).collect()
+            }
+        }
     }
 
     /// Rolls back a transaction, even if its lock call has not arrived yet.

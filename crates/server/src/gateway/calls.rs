@@ -21,7 +21,7 @@ use super::locks::Unanswered;
 use super::map::Touched;
 use super::rows::{Parts, part};
 use super::several::txn_id;
-use super::{Gateway, Head, Led, Shard, in_turns};
+use super::{Gateway, Head, Led, Shard, Told, in_turns};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader, of_greeting};
 use crate::service::{Answer, Answered, is_blind, key_range};
@@ -381,15 +381,7 @@ impl Database for Gateway {
         request: Request<KeepAliveRequest>,
     ) -> Result<Response<KeepAliveResponse>, Status> {
         let (head, asked) = self.enter(Operation::KeepAlive, request)?;
-        // All but the first shard only have locks to keep.
-        let ids: Vec<_> = asked.transactions.iter().map(|live| txn_id(live.id)).collect();
-        let concerns =
-            |led: &Led| led.place.shard == node::FIRST_SHARD || led.service.sessions.has_any(&ids);
-        let mut is_alive = vec![true; ids.len()];
-        for answer in self.ask_any(&head, asked, concerns).await? {
-            is_alive.iter_mut().zip(answer.is_alive).for_each(|(all, here)| *all &= here);
-        }
-        Ok(Response::new(KeepAliveResponse { is_alive }))
+        self.keep_in_shards(&head, asked).await.map(Response::new)
     }
 
     async fn rollback(
@@ -402,11 +394,11 @@ impl Database for Gateway {
         if asked.route.is_none_or(|route| route.shard == 0) {
             self.lockers.rolled_back().add(id, u32::MAX);
         }
-        // Before the sessions: a call that has ended by now has made its own.
+        // Read before the sessions: a lock call that is no longer listed has created its session.
         let locking = self.lockers.locking_in(&id);
-        let concerns =
-            |led: &Led| locking.contains(&led.place.shard) || led.service.sessions.has_any(&[id]);
-        self.ask_any(&head, asked, concerns).await?;
+        let is_its =
+            |led: &Led| locking.contains(&led.place.shard) || led.service.sessions.has(&id);
+        self.ask_any(&head, asked, |led| is_its(led).then_some(Told::All)).await?;
         Ok(Response::new(RollbackResponse {}))
     }
 

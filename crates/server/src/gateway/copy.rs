@@ -170,7 +170,7 @@ impl Source {
     /// Releases the holds that interrupted copies have left, once they keep nothing any more.
     async fn release_ended(&mut self, now: Timestamp) -> Answered<()> {
         let all = v1::ListHoldsRequest::default();
-        let listed = ask!(self, gateway => gateway.ask_first(&self.head, all.clone()));
+        let listed = ask!(self, gateway => gateway.ask_first(&self.head, all));
         for left in listed.into_inner().holds.into_iter().filter(is_left_of_copy) {
             self.release(Hold { name: left.name, ts: now, count: 0, set: Instant::now() }).await?;
         }

@@ -21,8 +21,9 @@ use protocol::error::{to_status, with_cycle};
 use protocol::ids;
 use protocol::v1::database_server::Database;
 use protocol::v1::{
-    Anchor, CheckRequest, Keys, LockKeysRequest, LockKeysResponse, LockedRange, MaybeValue,
-    ReadSet, RollbackRequest, RunningTransaction, Waiter,
+    Anchor, CheckRequest, KeepAliveRequest, KeepAliveResponse, Keys, LockKeysRequest,
+    LockKeysResponse, LockedRange, MaybeValue, ReadSet, RollbackRequest, RunningTransaction,
+    Waiter,
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
@@ -31,7 +32,7 @@ use transaction::check::check_locked_ranges;
 use super::calls::range_of;
 use super::several::txn_id;
 use super::waits::Circle;
-use super::{At, Gateway, Head, Shard, unless_silent, waits};
+use super::{At, Gateway, Head, Led, Shard, Told, unless_silent, waits};
 use crate::service::{Answer, Answered, moved};
 use crate::sessions::Ended;
 
@@ -43,7 +44,8 @@ pub(crate) struct Lockers {
     known: Mutex<HashMap<TxnId, Instant>>,
     /// Transactions that were rolled back, for the shards that were not told: they had no locks.
     rolled_back: Mutex<Ended>,
-    /// The shards of this node in which each has a lock call running, and perhaps no session yet.
+    /// By transaction: the shards of this node in which a lock call is running. It may have no
+    /// session yet.
     locking: Mutex<HashMap<TxnId, Vec<u64>>>,
     pub(super) search: waits::Search,
 }
@@ -150,6 +152,36 @@ impl Gateway {
         self.lockers.note(txn_id(id), LEASES * self.host.limits.lease);
     }
 
+    /// Renews the leases of transactions. All shards but the first only have locks to keep, and are
+    /// told of their own transactions only.
+    pub(super) async fn keep_in_shards(
+        &self,
+        head: &Head,
+        asked: KeepAliveRequest,
+    ) -> Answered<KeepAliveResponse> {
+        let all = asked.transactions.clone();
+        let positions = all.iter().map(|live| txn_id(live.id)).zip(0..).collect();
+        let mut parts = HashMap::new();
+        let told = |led: &Led| {
+            if led.place.shard == node::FIRST_SHARD {
+                return Some(Told::All);
+            }
+            let own = Some(led.service.sessions.kept_of(&positions)).filter(|it| !it.is_empty())?;
+            let transactions = own.iter().map(|at| all[*at]).collect();
+            parts.insert(led.place.shard, own);
+            Some(Told::Part(KeepAliveRequest { transactions, ..Default::default() }))
+        };
+        let mut is_alive = vec![true; all.len()];
+        for (shard, answer) in self.ask_any(head, asked, told).await? {
+            let part = shard.and_then(|shard| parts.get(&shard));
+            let ended = answer.is_alive.iter().enumerate().filter(|(_, is_alive)| !**is_alive);
+            for at in ended.filter_map(|(at, _)| part.map_or(Some(at), |it| it.get(at).copied())) {
+                is_alive.get_mut(at).into_iter().for_each(|is_alive| *is_alive = false);
+            }
+        }
+        Ok(KeepAliveResponse { is_alive })
+    }
+
     /// Tells the other nodes that lead shards of a precedence. One that misses it costs time.
     pub(crate) async fn tell_leaders(&self, told: LockKeysRequest) {
         let others = self.other_leaders().into_iter();
@@ -194,13 +226,13 @@ impl Gateway {
         // One call for each shard: a second one with the same number would count as late.
         let mut parts: Vec<(usize, Vec<Wanted<'_>>)> =
             ranged.into_iter().map(|at| (at, Vec::new())).collect();
+        let mut part_of: HashMap<_, _> = parts.iter().map(|(at, _)| *at).zip(0..).collect();
         let mut count = 0;
         for Keys { keyspace, keys } in &asked.keys {
             let keyspace_id = self.keyspace(keyspace).await?;
             for key in keys {
                 let at = self.map.find(&keyspace_id.encode(key))?;
-                let known = parts.iter().position(|(of, _)| *of == at);
-                let known = known.unwrap_or_else(|| {
+                let known = *part_of.entry(at).or_insert_with(|| {
                     parts.push((at, Vec::new()));
                     parts.len() - 1
                 });

@@ -48,9 +48,9 @@ use std::time::Duration;
 use std::vec::IntoIter;
 
 use base::{KeyspaceId, Timestamp};
-use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::{self, Buffered, Iter};
+use futures_util::{FutureExt, StreamExt};
 use holm::Error;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use node::{Node, NodeId};
@@ -109,6 +109,12 @@ pub(crate) struct Led {
     place: Place,
     /// Reads at or below this timestamp give what they will always give.
     sure: AtomicU64,
+}
+
+/// What a shard gets of a call that is for any of them.
+enum Told<M> {
+    All,
+    Part(M),
 }
 
 /// What comes with a message: the headers of the call, and the data of its connection.
@@ -454,35 +460,44 @@ impl Gateway {
     }
 
     /// As [`Gateway::ask_all`], for a call that does not need all of them: a shard without a leader
-    /// must not hold up the others. Each node gets it once, for the shards that it leads and that
-    /// it `concerns`.
+    /// must not hold up the others. Each node gets it once, and gives each shard that it leads what
+    /// `told` returns. The answers of those come with the numbers of their shards.
     async fn ask_any<M: Asked>(
         &self,
         head: &Head,
         mut message: M,
-        concerns: impl Fn(&Led) -> bool,
-    ) -> Answered<Vec<M::Answer>> {
+        mut told: impl FnMut(&Led) -> Option<Told<M>>,
+    ) -> Answered<Vec<(Option<u64>, M::Answer)>> {
         // Earlier programs send a call for each shard.
         let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
-        let mut has_unled = false;
-        let is_wanted = |shard: &&Shard| match &shard.at {
-            _ if named != 0 => true,
-            At::Here(led) => concerns(led),
-            At::There(_) => false,
-            // All of these fail alike, so only the first is asked.
-            At::Nowhere => !std::mem::replace(&mut has_unled, true),
-        };
-        let shards: Vec<_> = self.named(named).iter().filter(is_wanted).collect();
-        let here = join_all(shards.into_iter().map(|shard| self.ask(shard, head, message.clone())));
+        let (mut has_unled, mut asked) = (false, Vec::new());
+        for shard in self.named(named) {
+            let part = match &shard.at {
+                _ if named != 0 => Some(Told::All),
+                At::Here(led) => told(led),
+                At::There(_) => None,
+                // All of these fail alike, so only the first is asked.
+                At::Nowhere => (!std::mem::replace(&mut has_unled, true)).then_some(Told::All),
+            };
+            let part = match part {
+                Some(Told::All) => message.clone(),
+                Some(Told::Part(part)) => part,
+                None => continue,
+            };
+            let number = Some(shard.place.shard);
+            asked.push(self.ask(shard, head, part).map(move |answer| (number, answer)));
+        }
+        let here = join_all(asked);
         let is_for_all = named == 0 && !head.was_forwarded();
         let others = if is_for_all { self.other_leaders() } else { Vec::new() };
         let there = others.into_iter().map(|it| unless_silent(it, head.clone(), message.clone()));
         let there = join_all(there);
         let (here, there) = tokio::join!(here, there);
         let (mut answers, mut failed) = (Vec::new(), None);
-        for answer in here.into_iter().chain(there.into_iter().flatten()) {
+        let there = there.into_iter().flatten().map(|answer| (None, answer));
+        for (shard, answer) in here.into_iter().chain(there) {
             match answer {
-                Ok(answer) => answers.push(answer.into_inner()),
+                Ok(answer) => answers.push((shard, answer.into_inner())),
                 Err(status) => failed = Some(status),
             }
         }

@@ -61,7 +61,10 @@ impl Table {
         let Some((now, before)) = self.users.get(name).zip(before.users.get(name)) else {
             return false;
         };
-        now.secret == before.secret && before.grants.iter().all(|it| now.grants.contains(it))
+        // Mostly nothing has changed, or rights were added.
+        let has_all = now.grants.starts_with(&before.grants)
+            || before.grants.iter().all(|it| now.grants.contains(it));
+        now.secret == before.secret && has_all
     }
 
     /// Returns the user that a client's certificate names.

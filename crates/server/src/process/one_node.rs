@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use protocol::error::kind_of;
 use protocol::local::LocalServer;
 use protocol::v1::cluster_client::ClusterClient;
@@ -530,6 +530,54 @@ async fn a_watch_keeps_nothing_of_other_shards() {
         tokio::time::timeout(Duration::from_secs(60), is_dropped).await.expect("it is kept");
         world.commit(vec![put("a", "1")]).await;
         while watch.get_mut().message().await.unwrap().unwrap().changes.is_empty() {}
+    })
+    .await;
+}
+
+/// The call waits for a precedence: it has passed the gateway, and its shard does not know it yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_ends_a_lock_call_that_has_no_session_yet() {
+    in_two_shards("late-lock", Limits::default(), async |world| {
+        let [batch, id] =
+            [world.transaction(Vec::new()).await.id, world.transaction(Vec::new()).await.id];
+        let host = world.local.host();
+        let precede = |ranges| {
+            let told = LockKeysRequest { id: batch, ranges, ..Default::default() };
+            host.precedences.hear(&told).unwrap();
+        };
+        precede(vec![LockedRange { keyspace: "k".into(), range: None }]);
+        let keys = vec![Keys { keyspace: "k".into(), keys: vec![bytes("z")] }];
+        let asked = LockKeysRequest { id, keys, number: 1, ..Default::default() };
+        let gateway = host.gateway().unwrap();
+        let mut request = tonic::Request::new(asked);
+        request.extensions_mut().insert(crate::identity::Caller::Node);
+        let mut lock = database_server::Database::lock_keys(&*gateway, request);
+        // It cannot go on unless it is polled.
+        assert!((&mut lock).now_or_never().is_none());
+        world.database.clone().rollback(RollbackRequest { id, route: None }).await.unwrap();
+        precede(Vec::new());
+        assert!(matches!(kind_of(&lock.await.unwrap_err()), Some(Kind::Finished(_))));
+    })
+    .await;
+}
+
+/// Each shard gets only its own transactions, and its answer is put back in their places.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_says_which_transaction_has_lost_its_locks_in_another_shard() {
+    in_two_shards("report", Limits::default(), async |world| {
+        let mut transactions = Vec::new();
+        for (key, lease_ms) in [("a", 0), ("x", 0), ("y", 1), ("z", 0)] {
+            let id = world.transaction(Vec::new()).await.id;
+            let keys = vec![Keys { keyspace: "k".into(), keys: vec![bytes(key)] }];
+            let asked = LockKeysRequest { id, keys, number: 1, lease_ms, ..Default::default() };
+            let read_ts = world.database.clone().lock_keys(asked).await.unwrap().get_ref().read_ts;
+            transactions.push(LiveTransaction { id, read_ts });
+        }
+        // It waits until the short lease has ended.
+        world.commit(vec![put("y", "1")]).await;
+        let asked = KeepAliveRequest { transactions, ..Default::default() };
+        let answer = world.database.clone().keep_alive(asked).await.unwrap().into_inner();
+        assert_eq!(answer.is_alive, [true, true, false, true]);
     })
     .await;
 }

@@ -171,7 +171,7 @@ impl Service {
         let is_alive = request.transactions.iter().map(|live| {
             let id = txn_id(live.id)?;
             // The first shard keeps old versions for all.
-            if self.place.shard > node::FIRST_SHARD && !self.sessions.has_any(&[id]) {
+            if self.place.shard > node::FIRST_SHARD && !self.sessions.has(&id) {
                 return Ok(true);
             }
             self.sessions.is_alive(id, || {
@@ -180,7 +180,9 @@ impl Service {
                 self.db.keep_past(id.start.min(read_ts)).or_else(|_| self.db.keep_past(read_ts))
             })
         });
-        Ok(v1::KeepAliveResponse { is_alive: is_alive.collect::<Result<_>>()? })
+        // All first: those behind a transaction that finds no room must keep their locks.
+        let is_alive: Vec<_> = is_alive.collect();
+        Ok(v1::KeepAliveResponse { is_alive: is_alive.into_iter().collect::<Result<_>>()? })
     }
 
     pub(super) fn forget(&self, request: &v1::RollbackRequest) -> Result<v1::RollbackResponse> {

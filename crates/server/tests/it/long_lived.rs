@@ -58,3 +58,23 @@ async fn a_transaction_commits_under_an_id_from_before_its_reads() {
     pass(&world, &clock, 1).await;
     world.client.clone().commit(commit).await.unwrap();
 }
+
+/// The refusal of the first one ended the report, so the second one lost its locks.
+#[tokio::test(start_paused = true)]
+async fn a_full_server_renews_the_leases_behind_a_reader_that_it_refuses() {
+    let _still = stand_still();
+    let world = World::with(|options| options.limits.sessions = 1).await;
+    let [reader, holder] = [world.id(), world.id()];
+    let keys = vec![Keys { keyspace: "k".into(), keys: vec!["a".into()] }];
+    let lock = LockKeysRequest { id: holder, keys, ..Default::default() };
+    world.client.clone().lock_keys(lock).await.unwrap();
+    let read_ts = world.db.now();
+    let both = [reader, holder].map(|id| LiveTransaction { id, read_ts: read_ts.raw() });
+    for _ in 0..30 {
+        tokio::time::advance(Duration::from_secs(1)).await;
+        let report = KeepAliveRequest { transactions: both.into(), ..Default::default() };
+        let refused = world.client.clone().keep_alive(report).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+    }
+    assert!(is_alive(&world, holder, read_ts).await);
+}
