@@ -42,6 +42,9 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 
 const EVERY: Duration = Duration::from_secs(1);
 
+/// How often `--watch` looks for restores, which takes a connection of its own.
+const RESTORES_EVERY: Duration = Duration::from_secs(30);
+
 /// How long `--watch` waits before it shows the server as silent, and how long rows are waited for.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -58,13 +61,14 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         )));
     };
     let options = context.target.client_options()?;
-    let complete = |status| admin.wait(with_restores(status, &admin, &options));
+    let restores = |status: &ServerStatus| admin.wait(restored_in_part(status, &admin, &options));
     if !args.watch {
-        let status = complete(admin.wait(admin.status())?);
-        show(context, &status, admin.wait(cluster_of(&admin)))?;
+        let status = admin.wait(admin.status())?;
+        show(context, &status, admin.wait(cluster_of(&admin)), &restores(&status))?;
         return if status.problems.is_empty() { Ok(()) } else { Err(Failure::Silent) };
     }
-    let mut answered = Instant::now();
+    let (mut answered, mut in_part) = (Instant::now(), Vec::new());
+    let mut restores_due = answered;
     loop {
         let status = admin.wait(status_in_time(&admin));
         if !context.output.is_json() && io::stdout().is_terminal() {
@@ -73,7 +77,10 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
         match status {
             Ok(status) => {
                 answered = Instant::now();
-                show(context, &complete(status), admin.wait(cluster_of(&admin)))?;
+                if restores_due <= answered {
+                    (in_part, restores_due) = (restores(&status), answered + RESTORES_EVERY);
+                }
+                show(context, &status, admin.wait(cluster_of(&admin)), &in_part)?;
             }
             // The server may come back, so watching continues.
             Err(error) => show_silence(context, answered.elapsed(), &error)?,
@@ -90,19 +97,19 @@ async fn status_in_time(admin: &Admin) -> holm::Result<ServerStatus> {
     })
 }
 
-/// Adds the keyspaces that are only restored in part, if the server knows of no other problem. It
-/// does not look at rows itself, and these may be in a shard of other nodes.
-async fn with_restores(mut status: ServerStatus, admin: &Admin, options: &Options) -> ServerStatus {
+/// Returns the keyspaces whose restore has not ended. They are no problem of the server: the exit
+/// code is a container's health check, and a restart would interrupt a restore that is running.
+async fn restored_in_part(status: &ServerStatus, admin: &Admin, options: &Options) -> Vec<String> {
+    // Its rows may not answer.
+    if !status.problems.is_empty() {
+        return Vec::new();
+    }
     let read = async {
         let db = options.clone().open(&format!("holm://{}", admin.address())).await.ok()?;
         let names = holm_backup::half_restored(&db).await.ok();
         db.close().await.ok().and(names)
     };
-    if status.problems.is_empty() {
-        let names = timeout(PATIENCE, read).await.ok().flatten().unwrap_or_default();
-        status.problems.extend(names.iter().map(|name| restore::half_restored(name)));
-    }
-    status
+    timeout(PATIENCE, read).await.ok().flatten().unwrap_or_default()
 }
 
 /// Returns the cluster of the server, if it is a node and tells.
@@ -122,19 +129,34 @@ fn show_silence(context: &mut Context, since: Duration, error: &holm::Error) -> 
     context.output.line(&format!("{db}: has not answered for {since}; it is asked again ({error})"))
 }
 
-fn show(context: &mut Context, status: &ServerStatus, cluster: Option<ClusterStatus>) -> Result {
+fn show(
+    context: &mut Context,
+    status: &ServerStatus,
+    cluster: Option<ClusterStatus>,
+    in_part: &[String],
+) -> Result {
     if context.output.is_json() {
         let mut object = to_json(status);
         if let Some(cluster) = &cluster {
             object["cluster"] = cluster::to_json(cluster);
         }
+        if !in_part.is_empty() {
+            object["restored_in_part"] = in_part.into();
+        }
         return context.output.json(&object);
     }
     let up = age(Duration::from_millis(status.uptime_ms));
     let ServerStatus { state, version, problems, .. } = status;
-    let health = if problems.is_empty() { "all is well" } else { "something is wrong" };
+    let health = match (&problems[..], in_part) {
+        ([], []) => "all is well",
+        ([], _) => "a restore has not ended",
+        _ => "something is wrong",
+    };
     let db = &context.target.db;
     context.output.line(&format!("{db}: {state}, {health}; holm {version}, up {up}"))?;
+    for name in in_part {
+        context.output.line(&format!("  {}", restore::half_restored(name)))?;
+    }
     if let Some(cluster) = cluster {
         context.output.line(&format!("\nCluster\n  {}", cluster::headline(&cluster)))?;
         for advice in &cluster.advice {

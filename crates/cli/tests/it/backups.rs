@@ -64,9 +64,13 @@ fn the_status_names_a_keyspace_that_is_restored_in_part() {
     assert_eq!(ask(&["--keyspace", "holm.restores", "put", "orders", "{}"]).code, 0);
     let said = ask(&["status"]);
     let out = String::from_utf8_lossy(&said.out);
-    assert!(said.code == 1 && out.contains("\"orders\" is only restored in part"), "{out}");
+    assert!(out.contains("\"orders\" is only restored in part"), "{out}");
+    // A failing health check could have a running restore interrupted.
+    assert!(said.code == 0 && !out.contains("all is well"), "{out}");
+    let json: Value = serde_json::from_slice(&ask(&["status", "-o", "json"]).out).unwrap();
+    assert_eq!(json["restored_in_part"][0], "orders");
     assert_eq!(ask(&["--keyspace", "holm.restores", "delete", "orders"]).code, 0);
-    assert_eq!(ask(&["status"]).code, 0);
+    assert!(String::from_utf8_lossy(&ask(&["status"]).out).contains("all is well"));
 }
 
 /// It got the rows of the backup as changes, and kept those that were written later.
