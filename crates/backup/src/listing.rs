@@ -49,8 +49,8 @@ impl Listings {
     }
 }
 
-/// The sets that the last backup has found. One that is made each minute for a month would read
-/// tens of thousands of descriptions each time.
+/// The sets that the last backup has found. With a backup each minute, a month leaves tens of
+/// thousands of descriptions: too many to read each time.
 #[derive(Default)]
 pub(crate) struct Remembered {
     pub(crate) sets: BTreeMap<String, Set>,

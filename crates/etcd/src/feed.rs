@@ -379,7 +379,8 @@ impl Feed {
         }
     }
 
-    /// The same without stopping early. Others get the lock in between.
+    /// Repeats [`Feed::quiet_until`] up to the next change of `span`, and releases the lock between
+    /// the calls.
     pub(crate) fn pass_quiet(&self, span: &Span, mut revision: i64) -> i64 {
         // Commits that keep coming are not waited for.
         let last = *self.news.borrow();

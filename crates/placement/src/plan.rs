@@ -337,7 +337,7 @@ impl Layout {
         let usable = || self.nodes.iter().filter(|(_, it)| it.is_usable());
         let most_room = usable().map(|(_, it)| it.room).min();
         let may_take = |node: &NodeId| !self.hangs(*node) && Some(self.room(*node)) <= most_room;
-        // First, because the targets take a pass over all shards, and this may last for each.
+        // Checked first, because `targets` passes over all shards, and each may be in this state.
         let mut others = usable().map(|(node, _)| node).filter(|node| !voters.contains(node));
         if !others.any(|node| may_take(node) && self.in_zone_of(*node, voters) + 1 < most) {
             return Next::Stay;

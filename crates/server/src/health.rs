@@ -19,7 +19,7 @@
 //! | `place` | the directory was moved or replaced (a warning) | yes | yes |
 //! | `certificates` | one ends within a month (a warning) | yes | until its own has ended |
 //! | `backup`, `etcd` | these fail again and again (a warning) | yes | yes |
-//! | `join` | `--join` was not followed (a warning) | yes | yes |
+//! | `join` | `--join` was ignored (a warning) | yes | yes |
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -40,7 +40,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use crate::identity::OUTDATED;
 use crate::service::Service;
 
-/// The name of the warning that `--join` was not followed.
+/// The name of the warning that `--join` was ignored.
 pub(crate) const JOINING: &str = "join";
 
 /// Age of the last check after which the disk is considered hanging.

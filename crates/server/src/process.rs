@@ -53,8 +53,8 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// The exit code after a second signal: running transactions were cut off.
 const EXIT_AT_ONCE: i32 = 1;
 
-const NOT_JOINED: &str = "this server has not followed --join, because its directory has a \
-    database: that is right if others are to join this one; otherwise start it on an empty one";
+const NOT_JOINED: &str = "--join was ignored, because the directory has a database. To join a \
+    cluster, start with an empty directory. If others are to join this server, nothing needs doing";
 
 /// The addresses of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

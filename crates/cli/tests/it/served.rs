@@ -161,7 +161,7 @@ fn a_server_that_keeps_its_own_database_in_spite_of_join_warns_until_others_join
     let first = crate::cluster::node(&bed, "n1", &["--join", &bed.address()]);
     let warns = |command| {
         let said = bed.holm(&["--db", &first.url(), command], b"");
-        String::from_utf8_lossy(&said.out).contains("has not followed --join")
+        String::from_utf8_lossy(&said.out).contains("--join was ignored")
     };
     assert_eq!(["status", "cluster"].map(warns), [true; 2]);
     assert_eq!(first.page("/readyz").0, 200);

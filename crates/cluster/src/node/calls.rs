@@ -104,7 +104,7 @@ pub(super) struct Calls {
     /// Begins at a random number, so that no answer to an earlier process is taken for one to this.
     next: u64,
     open: BTreeMap<u64, Open>,
-    /// Their ids by their subjects. In a stall thousands wait, and each is asked for.
+    /// An index of `open` by transaction, because thousands are open during a stall.
     by_subject: BTreeSet<(Subject, u64)>,
     /// The nodes that wait for answers of this node's replicas, and their numbers.
     served: BTreeMap<u64, (Way, u64)>,
@@ -285,7 +285,7 @@ impl Node {
 
     fn send_call(&mut self, id: u64, out: &mut Vec<Output>) {
         let Some(mut open) = self.calls.open.remove(&id) else { return };
-        // Those that end here have no subject.
+        // Requests that are dropped here are not in `by_subject`.
         match open.purpose {
             Purpose::Notice | Purpose::OutcomeSoFar { .. } if open.tries >= NOTICES_MAX => return,
             Purpose::Order { id } if open.tries >= ORDERS_MAX => {

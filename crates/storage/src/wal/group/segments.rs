@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   zeros ──► prepared ──► active ──► older ──► released by a flush ──► removed
-//!                ▲                                 │                       ▲ when idle
-//!                └──────────── renamed ───────── spare ────────────────────┘
+//!                ▲           ▲                     │                       ▲ when idle
+//!                └───────────┴─ renamed ──────── spare ────────────────────┘
 //! ```
 //!
 //! A new segment is written twice, first with zeros. So a database under load keeps as many spares
@@ -47,7 +47,7 @@ impl Wal {
                     self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
                 }
                 let bytes = (SEGMENT_HEADER_BYTES + bytes).next_multiple_of(WRITE_ALIGN as u64);
-                // All commits wait while a new one is filled with zeros.
+                // A spare is preferred: all commits wait while a new file is filled with zeros.
                 match queue.take_spare(bytes) {
                     Some(old) => Segment::reuse(&*self.disk, &self.folder, number, &old)?,
                     None => {
