@@ -340,7 +340,10 @@ fn a_value_file_is_live_as_long_as_a_table_refers_to_it() {
     assert_eq!(live(&manifest), [10]);
     let named: Vec<_> = manifest.state().files().collect();
     assert_eq!(named, [FileId::table(1), FileId::table(3), FileId::values(10)]);
-    manifest.apply(&Edit { removed: vec![1, 3], ..Edit::default() }).unwrap();
+    // A table that the edit does not name keeps the file.
+    manifest.apply(&Edit { removed: vec![3], ..Edit::default() }).unwrap();
+    assert_eq!(live(&manifest), [10]);
+    manifest.apply(&Edit { removed: vec![1], ..Edit::default() }).unwrap();
     assert_eq!(live(&manifest), []);
     let mut state =
         ManifestState { next_file_number: 99, last_ts: Timestamp::MAX, ..ManifestState::default() };
