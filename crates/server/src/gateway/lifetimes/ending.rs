@@ -122,7 +122,7 @@ impl Gateway {
             undecided.forget_oldest();
         }
         let mut stuck = Stuck { keys: 0, shards: HashSet::new(), undecided, why: None };
-        let mut is_more = false;
+        let (mut is_more, mut has_read_all) = (false, true);
         for shard in self.shards()[within].iter().filter(led) {
             let At::Here(led) = &shard.at else { continue };
             let db = led.service.db.clone();
@@ -132,7 +132,14 @@ impl Gateway {
                 let (db, among, left) = (db.clone(), keys.clone(), stuck.keys);
                 let looking = tokio::task::spawn_blocking(move || db.find_due(among, now_ms));
                 let looked = looking.await.map_err(|error| Status::internal(error.to_string()))?;
-                let (due, next_ms) = looked.map_err(|error| failed(&error))?;
+                let (due, next_ms) = match looked {
+                    Ok(found) => found,
+                    // Keys in the other shards still end.
+                    Err(error) => {
+                        (stuck.why, has_read_all) = (Some(failed(&error)), false);
+                        break;
+                    }
+                };
                 // The clock may have been set since. Nothing is deleted by an old reading.
                 if remembered.is_some() && !due.is_empty() {
                     known.clock = None;
@@ -150,7 +157,7 @@ impl Gateway {
                 keys.start = successor(&rows.encode(&row_by_time(last.until_ms, &last.key)));
             }
         }
-        if looks_at_all && !is_more {
+        if looks_at_all && has_read_all && !is_more {
             known.looked_at_all = Some(Instant::now());
         }
         stuck.why.filter(|_| !is_more).map_or(Ok(is_more), Err)
