@@ -112,7 +112,7 @@ impl Db {
         self.inner().shard.locking()
     }
 
-    /// Returns those that wait.
+    /// Returns the transactions that wait for a lock.
     pub fn waiting_for_locks(&self) -> Vec<transaction::Locking> {
         self.inner().shard.waiting_for_locks()
     }

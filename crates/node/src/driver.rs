@@ -344,9 +344,9 @@ impl Driver {
             }
             Event::WroteTables(write) => {
                 self.step(now);
-                let is_last = write.is_last();
+                let replaces_keys = write.replaces_keys();
                 self.node.end_write(now, write, &mut self.out);
-                if is_last {
+                if replaces_keys {
                     self.disk.compact();
                 }
             }

@@ -409,7 +409,7 @@ impl Locks {
         self.listed(|_| true)
     }
 
-    /// Returns those that wait. The search for deadlocks asks many times a second.
+    /// Returns the transactions that wait for a lock. The search for deadlocks asks often.
     pub fn waiting(&self) -> Vec<Locking> {
         let mut waiting = self.listed(|party| party.waits_for.is_some());
         waiting.retain(|it| it.waits_for.is_some());

@@ -477,7 +477,7 @@ impl Shard {
         self.locks.all()
     }
 
-    /// Returns those that wait.
+    /// Returns the transactions that wait for a lock.
     pub fn waiting_for_locks(&self) -> Vec<Locking> {
         self.locks.waiting()
     }

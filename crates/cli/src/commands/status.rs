@@ -64,7 +64,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
     let restores = |status: &ServerStatus| admin.wait(restored_in_part(status, &admin, &options));
     if !args.watch {
         let status = admin.wait(admin.status())?;
-        show(context, &status, admin.wait(cluster_of(&admin)), &restores(&status))?;
+        let in_part = restores(&status).unwrap_or_default();
+        show(context, &status, admin.wait(cluster_of(&admin)), &in_part)?;
         return if status.problems.is_empty() { Ok(()) } else { Err(Failure::Silent) };
     }
     let (mut answered, mut in_part) = (Instant::now(), Vec::new());
@@ -78,7 +79,8 @@ pub(crate) fn run(context: &mut Context, args: Args) -> Result {
             Ok(status) => {
                 answered = Instant::now();
                 if restores_due <= answered {
-                    (in_part, restores_due) = (restores(&status), answered + RESTORES_EVERY);
+                    in_part = restores(&status).unwrap_or(in_part);
+                    restores_due = answered + RESTORES_EVERY;
                 }
                 show(context, &status, admin.wait(cluster_of(&admin)), &in_part)?;
             }
@@ -97,19 +99,24 @@ async fn status_in_time(admin: &Admin) -> holm::Result<ServerStatus> {
     })
 }
 
-/// Returns the keyspaces whose restore has not ended. They are no problem of the server: the exit
-/// code is a container's health check, and a restart would interrupt a restore that is running.
-async fn restored_in_part(status: &ServerStatus, admin: &Admin, options: &Options) -> Vec<String> {
-    // Its rows may not answer.
+/// Returns the keyspaces whose restore has not ended, if that can be read. They are no problem of
+/// the server: the exit code is a container's health check, and a restart would interrupt a restore
+/// that is running.
+async fn restored_in_part(
+    status: &ServerStatus,
+    admin: &Admin,
+    options: &Options,
+) -> Option<Vec<String>> {
+    // Reads may hang at a server that has a problem.
     if !status.problems.is_empty() {
-        return Vec::new();
+        return None;
     }
     let read = async {
         let db = options.clone().open(&format!("holm://{}", admin.address())).await.ok()?;
         let names = holm_backup::half_restored(&db).await.ok();
         db.close().await.ok().and(names)
     };
-    timeout(PATIENCE, read).await.ok().flatten().unwrap_or_default()
+    timeout(PATIENCE, read).await.ok()?
 }
 
 /// Returns the cluster of the server, if it is a node and tells.

@@ -51,7 +51,7 @@ enum Work {
 impl TableWrite {
     /// Returns true if the keys of a group are replaced after it, which stops running compactions
     /// and adds tables.
-    pub fn is_last(&self) -> bool {
+    pub fn replaces_keys(&self) -> bool {
         matches!(self.0, Work::Divide { .. })
     }
 

@@ -21,7 +21,7 @@ use super::locks::Unanswered;
 use super::map::Touched;
 use super::rows::{Parts, part};
 use super::several::txn_id;
-use super::{Gateway, Head, Led, Shard, Told, in_turns};
+use super::{Gateway, Head, Led, Shard, Share, in_turns};
 use crate::observe::Operation;
 use crate::route::{elsewhere, no_leader, of_greeting};
 use crate::service::{Answer, Answered, is_blind, key_range};
@@ -398,7 +398,7 @@ impl Database for Gateway {
         let locking = self.lockers.locking_in(&id);
         let is_its =
             |led: &Led| locking.contains(&led.place.shard) || led.service.sessions.has(&id);
-        self.ask_any(&head, asked, |led| is_its(led).then_some(Told::All)).await?;
+        self.ask_any(&head, asked, |led| is_its(led).then_some(Share::Whole)).await?;
         Ok(Response::new(RollbackResponse {}))
     }
 

@@ -32,8 +32,8 @@ use transaction::check::check_locked_ranges;
 use super::calls::range_of;
 use super::several::txn_id;
 use super::waits::Circle;
-use super::{At, Gateway, Head, Led, Shard, Told, unless_silent, waits};
-use crate::service::{Answer, Answered, moved};
+use super::{At, Gateway, Head, Led, Shard, Share, unless_silent, waits};
+use crate::service::{Answer, Answered, check_report, moved};
 use crate::sessions::Ended;
 
 /// The transactions that have taken locks, and when they took the last one: if they commit in
@@ -152,27 +152,29 @@ impl Gateway {
         self.lockers.note(txn_id(id), LEASES * self.host.limits.lease);
     }
 
-    /// Renews the leases of transactions. All shards but the first only have locks to keep, and are
-    /// told of their own transactions only.
+    /// Renews the leases of transactions. All shards but the first only have locks to keep, and get
+    /// only their own transactions.
     pub(super) async fn keep_in_shards(
         &self,
         head: &Head,
         asked: KeepAliveRequest,
     ) -> Answered<KeepAliveResponse> {
+        // Here, too: a shard that gets a part would accept it.
+        check_report(&asked).map_err(|error| to_status(&error))?;
         let all = asked.transactions.clone();
         let positions = all.iter().map(|live| txn_id(live.id)).zip(0..).collect();
         let mut parts = HashMap::new();
-        let told = |led: &Led| {
+        let share_of = |led: &Led| {
             if led.place.shard == node::FIRST_SHARD {
-                return Some(Told::All);
+                return Some(Share::Whole);
             }
             let own = Some(led.service.sessions.kept_of(&positions)).filter(|it| !it.is_empty())?;
             let transactions = own.iter().map(|at| all[*at]).collect();
             parts.insert(led.place.shard, own);
-            Some(Told::Part(KeepAliveRequest { transactions, ..Default::default() }))
+            Some(Share::Part(KeepAliveRequest { transactions, ..Default::default() }))
         };
         let mut is_alive = vec![true; all.len()];
-        for (shard, answer) in self.ask_any(head, asked, told).await? {
+        for (shard, answer) in self.ask_any(head, asked, share_of).await? {
             let part = shard.and_then(|shard| parts.get(&shard));
             let ended = answer.is_alive.iter().enumerate().filter(|(_, is_alive)| !**is_alive);
             for at in ended.filter_map(|(at, _)| part.map_or(Some(at), |it| it.get(at).copied())) {

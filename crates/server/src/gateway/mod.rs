@@ -111,9 +111,9 @@ pub(crate) struct Led {
     sure: AtomicU64,
 }
 
-/// What a shard gets of a call that is for any of them.
-enum Told<M> {
-    All,
+/// What one shard gets of a message in [`Gateway::ask_any`].
+enum Share<M> {
+    Whole,
     Part(M),
 }
 
@@ -461,27 +461,27 @@ impl Gateway {
 
     /// As [`Gateway::ask_all`], for a call that does not need all of them: a shard without a leader
     /// must not hold up the others. Each node gets it once, and gives each shard that it leads what
-    /// `told` returns. The answers of those come with the numbers of their shards.
+    /// `share_of` returns. The answers of those come with the numbers of their shards.
     async fn ask_any<M: Asked>(
         &self,
         head: &Head,
         mut message: M,
-        mut told: impl FnMut(&Led) -> Option<Told<M>>,
+        mut share_of: impl FnMut(&Led) -> Option<Share<M>>,
     ) -> Answered<Vec<(Option<u64>, M::Answer)>> {
         // Earlier programs send a call for each shard.
         let named = message.route().and_then(|route| route.as_ref()).map_or(0, |it| it.shard);
         let (mut has_unled, mut asked) = (false, Vec::new());
         for shard in self.named(named) {
             let part = match &shard.at {
-                _ if named != 0 => Some(Told::All),
-                At::Here(led) => told(led),
+                _ if named != 0 => Some(Share::Whole),
+                At::Here(led) => share_of(led),
                 At::There(_) => None,
                 // All of these fail alike, so only the first is asked.
-                At::Nowhere => (!std::mem::replace(&mut has_unled, true)).then_some(Told::All),
+                At::Nowhere => (!std::mem::replace(&mut has_unled, true)).then_some(Share::Whole),
             };
             let part = match part {
-                Some(Told::All) => message.clone(),
-                Some(Told::Part(part)) => part,
+                Some(Share::Whole) => message.clone(),
+                Some(Share::Part(part)) => part,
                 None => continue,
             };
             let number = Some(shard.place.shard);

@@ -566,7 +566,7 @@ async fn a_rollback_ends_a_lock_call_that_has_no_session_yet() {
 async fn a_report_says_which_transaction_has_lost_its_locks_in_another_shard() {
     in_two_shards("report", Limits::default(), async |world| {
         let mut transactions = Vec::new();
-        for (key, lease_ms) in [("a", 0), ("x", 0), ("y", 1), ("z", 0)] {
+        for (key, lease_ms) in [("a", 0), ("x", 0), ("z", 0), ("y", 1)] {
             let id = world.transaction(Vec::new()).await.id;
             let keys = vec![Keys { keyspace: "k".into(), keys: vec![bytes(key)] }];
             let asked = LockKeysRequest { id, keys, number: 1, lease_ms, ..Default::default() };
@@ -577,7 +577,7 @@ async fn a_report_says_which_transaction_has_lost_its_locks_in_another_shard() {
         world.commit(vec![put("y", "1")]).await;
         let asked = KeepAliveRequest { transactions, ..Default::default() };
         let answer = world.database.clone().keep_alive(asked).await.unwrap().into_inner();
-        assert_eq!(answer.is_alive, [true, true, false, true]);
+        assert_eq!(answer.is_alive, [true, true, true, false]);
     })
     .await;
 }

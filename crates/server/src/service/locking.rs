@@ -163,8 +163,7 @@ impl Service {
     }
 
     pub(super) fn keep(&self, request: &v1::KeepAliveRequest) -> Result<v1::KeepAliveResponse> {
-        check_items("transactions", request.transactions.len())?;
-        check_items("watches", request.watch_positions.len())?;
+        check_report(request)?;
         if self.place.shard <= node::FIRST_SHARD {
             self.sessions.keep_watches(&self.db, &request.watch_positions);
         }
@@ -180,7 +179,7 @@ impl Service {
                 self.db.keep_past(id.start.min(read_ts)).or_else(|_| self.db.keep_past(read_ts))
             })
         });
-        // All first: those behind a transaction that finds no room must keep their locks.
+        // Collected before errors are checked, so that a refused one does not stop later renewals.
         let is_alive: Vec<_> = is_alive.collect();
         Ok(v1::KeepAliveResponse { is_alive: is_alive.into_iter().collect::<Result<_>>()? })
     }
@@ -189,6 +188,12 @@ impl Service {
         self.sessions.roll_back(&txn_id(request.id)?);
         Ok(v1::RollbackResponse {})
     }
+}
+
+/// Refuses a report of too many transactions or watches.
+pub(crate) fn check_report(report: &v1::KeepAliveRequest) -> Result<()> {
+    check_items("transactions", report.transactions.len())?;
+    check_items("watches", report.watch_positions.len())
 }
 
 /// Returns the approximate memory for a read set, in bytes.

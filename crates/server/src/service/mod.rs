@@ -53,6 +53,7 @@ use crate::throttle::Throttle;
 
 pub(crate) use self::admin::to_verified;
 pub(crate) use self::execute::{answer_lost, is_blind};
+pub(crate) use self::locking::check_report;
 pub(crate) use self::reading::{ANSWER_BYTES_MAX, Answer, key_range};
 pub(crate) use self::scanning::{IS_LEFT_OUT, LEAVE_OUT};
 pub(crate) use self::watching::{Announced, EAGER, Reached, enter_watch};
