@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   zeros ──► prepared ──► active ──► older ──► released by a flush ──► removed
-//!                ▲           ▲                     │                       ▲ when idle
-//!                └───────────┴─ renamed ──────── spare ────────────────────┘
+//!                ▲                                 │                       ▲ when idle
+//!                └──────────── renamed ───────── spare ────────────────────┘
 //! ```
 //!
 //! A new segment is written twice, first with zeros. So a database under load keeps as many spares
@@ -11,7 +11,6 @@
 //! writes into it took a quarter longer. An idle database goes on in a short segment, so that the
 //! long one can be released.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use base::{Timestamp, checksum};
@@ -41,20 +40,15 @@ impl Wal {
             Some(prepared) if prepared.capacity() >= bytes => prepared,
             unfit => {
                 // The background did not keep up, or the record is longer than a normal segment.
+                // No spare is taken here: `Engine::verify` may be reading the files by their names.
                 let number = queue.active.number + 1;
                 if let Some(unfit) = unfit {
                     let path = unfit.path.clone();
                     self.disk.remove(&path).map_err(Error::io(&path, "remove"))?;
                 }
                 let bytes = (SEGMENT_HEADER_BYTES + bytes).next_multiple_of(WRITE_ALIGN as u64);
-                // A spare is preferred: all commits wait while a new file is filled with zeros.
-                match queue.take_spare(bytes) {
-                    Some(old) => Segment::reuse(&*self.disk, &self.folder, number, &old)?,
-                    None => {
-                        let bytes = bytes.max(self.next_segment_bytes(queue));
-                        Segment::create(&*self.disk, &self.folder, number, bytes)?
-                    }
-                }
+                let bytes = bytes.max(self.next_segment_bytes(queue));
+                Segment::create(&*self.disk, &self.folder, number, bytes)?
             }
         };
         // A segment written by an earlier version may have no room left for this record.
@@ -232,13 +226,6 @@ impl Queue {
     fn forget_oldest(&mut self) {
         self.older.pop_front();
         self.stats.segments -= 1;
-    }
-
-    /// Takes the shortest spare whose file has at least so many bytes.
-    fn take_spare(&mut self, bytes: u64) -> Option<PathBuf> {
-        let fitting = self.spares.iter().enumerate().filter(|(_, (_, has))| *has >= bytes);
-        let (at, _) = fitting.min_by_key(|(_, (_, has))| *has)?;
-        Some(self.spares.remove(at).0)
     }
 
     fn wants_segment(&self) -> bool {

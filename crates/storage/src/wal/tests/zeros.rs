@@ -62,27 +62,3 @@ fn a_part_of_a_segment_that_a_crash_has_left_is_not_used() {
     assert_eq!(open(&disk, Lsn(0)).unwrap().1.len(), 1);
     assert_eq!(disk.files().len(), 1);
 }
-
-/// Each commit that was longer than the prepared segment held up all others while it wrote zeros.
-#[test]
-fn a_long_record_takes_a_spare_segment_that_is_long_enough() {
-    let disk = new_disk();
-    let (wal, _) = open_with(&disk, Lsn(0), WalOptions { spares_max: 9, ..options() }).unwrap();
-    let write = |number: u64, bytes| {
-        let payload = vec![number as u8; bytes];
-        let end = wal.append(Timestamp::from_raw(number), &payload, checksum::of(&[&payload]));
-        end.and_then(|end| wal.sync_to(end).map(|()| end)).unwrap()
-    };
-    for (number, bytes) in (1..).zip([90_000, 50_000, 20_000]) {
-        write(number, bytes);
-    }
-    let start = write(4, 15_000);
-    wal.release_before(start).unwrap();
-    let lengths = || Vec::from_iter(disk.files().into_iter().map(|(_, bytes)| bytes >> 12));
-    let before = lengths();
-    write(5, 40_000);
-    // In the order of their numbers: the second one has become the newest.
-    assert_eq!(lengths(), [before[0], before[2], before[3], before[1]]);
-    let (_, found) = open(&disk.crash(CrashMode::LoseUnsynced), start).unwrap();
-    assert_eq!(found, [vec![5; 40_000]]);
-}
