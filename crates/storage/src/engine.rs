@@ -193,7 +193,7 @@ pub struct Engine {
     flushes_next: Mutex<()>,
     compacting: Mutex<Compactions>,
     merge_pauses: Mutex<merge_pauses::MergePauses>,
-    /// Stops compactions and prevents new ones while a snapshot is installed.
+    /// True while a snapshot is installed: see [`Engine::hold_compactions`].
     holds_compactions: AtomicBool,
     compaction_ended: Condvar,
     counters: Counters,

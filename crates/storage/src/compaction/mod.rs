@@ -99,6 +99,7 @@ pub use picker::{END_OF_TIME_MS, bulk_level, debt_bytes, flush_plan, pick};
 pub(crate) use picker::{RISEN_PART, Scope, is_share, pick_unsettled, pick_within, unmeasured};
 pub(crate) use run::write_keys;
 pub use run::{Done, Failed, PROGRESS_BYTES, Progress, RunOptions, run, write};
+pub(crate) use shape::touches;
 pub use shape::{InProgress, Shape, TreeShape, ValuesShape};
 pub(crate) use sweep::Sweeps;
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base::KeyRange;
 use bytes::Bytes;
 
 use super::Plan;
@@ -131,6 +132,13 @@ impl From<&Version> for Shape {
     }
 }
 
+/// Returns true if one of the ranges overlaps some keys, both ends included.
+pub(crate) fn touches((first, last): &(Bytes, Bytes), ranges: &[KeyRange]) -> bool {
+    ranges
+        .iter()
+        .any(|range| range.start <= *last && range.end.as_ref().is_none_or(|it| first < it))
+}
+
 /// The plans in progress, and the tables that no plan may take because they are damaged.
 #[derive(Debug, Clone, Default)]
 pub struct InProgress {
@@ -178,6 +186,11 @@ impl InProgress {
     /// Returns the number of plans in progress.
     pub fn len(&self) -> usize {
         self.plans.len()
+    }
+
+    /// Returns true if a plan in progress may have keys in one of the ranges.
+    pub(crate) fn touches(&self, ranges: &[KeyRange]) -> bool {
+        self.plans.iter().any(|span| touches(&span.keys, ranges))
     }
 
     /// Keeps plans from taking a table.

@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use base::{KeyspaceId, Timestamp};
+use base::{KeyRange, KeyspaceId, Timestamp};
 
 use super::Engine;
 use super::by_hand::Settled;
@@ -45,6 +45,8 @@ const ROUND_PAUSE_MS: u64 = 10_000;
 #[derive(Default)]
 pub(super) struct Compactions {
     in_progress: InProgress,
+    /// The ranges that a snapshot is replacing: compactions with keys in them have to stop.
+    held: Vec<KeyRange>,
     sweeps: Sweeps,
     /// A merge has found no space, and not all sweeps were done since.
     lacks_space: bool,
@@ -101,7 +103,7 @@ fn giving_up(watermark: Timestamp, edit: Edit) -> Edit {
     Edit { gc_watermark: Some(watermark), last_ts: Some(watermark), ..edit }
 }
 
-/// Guard: no compaction runs while this lives.
+/// Guard: while this lives no compaction begins, and none runs in some ranges.
 pub(super) struct HeldCompactions<'e>(&'e Engine);
 
 impl Drop for HeldCompactions<'_> {
@@ -208,7 +210,6 @@ impl Engine {
         }
         let watermark = self.pins.watermark();
         let is_held = || self.holds_compactions.load(Ordering::Acquire);
-        let mut pace = |progress| if is_held() { ControlFlow::Break(()) } else { pace(progress) };
         let (version, choice) = loop {
             let mut compactions = lock(&self.compacting);
             if is_held() {
@@ -238,6 +239,7 @@ impl Engine {
                 break (version, choice);
             }
             drop((compactions, version));
+            let mut pace = |done| if is_held() { ControlFlow::Break(()) } else { pace(done) };
             let measured = self.measure_hidden(&unmeasured, &mut pace);
             lock(&self.compacting).end_measuring(measured.is_err().then_some(now_ms));
             if measured?.is_break() {
@@ -249,6 +251,10 @@ impl Engine {
             // use.
             self.tables.remove_obsolete();
             return Ok(Compacted::Nothing);
+        };
+        let mut pace = |progress| {
+            self.give_way(plan)?;
+            pace(progress)
         };
         let done = match &choice {
             Choice::Move(plan) => self.name_compacted(plan, plan.edit(true)),
@@ -332,14 +338,24 @@ impl Engine {
         self.debt_hint.store(self.debt_bytes(), Ordering::Relaxed);
     }
 
-    /// Stops the running compactions, and prevents new ones until the returned guard is dropped.
-    pub(super) fn hold_compactions(&self) -> HeldCompactions<'_> {
-        self.holds_compactions.store(true, Ordering::Release);
+    /// Stops the compactions that may have keys in `ranges`, and prevents new ones until the
+    /// returned guard is dropped. The others go on: a node that receives one shard after another
+    /// would never end a long one. The caller holds `flushing`, so there is one guard at most.
+    pub(super) fn hold_compactions(&self, ranges: &[KeyRange]) -> HeldCompactions<'_> {
         let mut compactions = lock(&self.compacting);
-        while !compactions.in_progress.is_empty() {
+        compactions.held = ranges.to_vec();
+        self.holds_compactions.store(true, Ordering::Release);
+        while compactions.in_progress.touches(ranges) {
             compactions = wait(&self.compaction_ended, compactions);
         }
         HeldCompactions(self)
+    }
+
+    /// Returns whether a running compaction has to stop for [`Engine::hold_compactions`].
+    pub(super) fn give_way(&self, plan: &Plan) -> ControlFlow<()> {
+        let is_held = self.holds_compactions.load(Ordering::Acquire)
+            && compaction::touches(&plan.keys, &lock(&self.compacting).held);
+        if is_held { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     /// Gives a keyspace a tree of its own with the compaction style `style`. Must be called before

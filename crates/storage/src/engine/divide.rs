@@ -22,7 +22,6 @@ use crate::Result;
 use crate::compaction::{self, Failed, Plan, RISEN_PART, Reason};
 use crate::iterator::Cursor;
 use crate::manifest::TableMeta;
-use crate::sync::Ordering;
 use crate::version::{LiveTable, Version};
 
 impl Engine {
@@ -47,13 +46,9 @@ impl Engine {
             if !self.begin_compaction(&plan) {
                 continue;
             }
-            let go_on = |_| match self.holds_compactions.load(Ordering::Acquire) {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
-            };
             let watermark = self.pins.watermark();
             // Not with the reserve of a full disk: this only saves time.
-            let done = self.merge(&plan, &version, watermark, go_on);
+            let done = self.merge(&plan, &version, watermark, |_| self.give_way(&plan));
             self.end_compaction(&plan);
             done?;
         }

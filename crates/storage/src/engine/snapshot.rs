@@ -87,11 +87,11 @@ impl Engine {
         floor: Timestamp,
     ) -> Result<()> {
         let _flushing = lock(&self.flushing);
-        let _held = self.hold_compactions();
+        let _held = self.hold_compactions(ranges);
         let replaces_all = ranges == [KeyRange::all()];
         let mut removed = self.cut_out(&self.version(), ranges, &mut snapshot.written)?;
         let mut manifest = lock(&self.manifest);
-        // It has the same tables, but a tree may have been added meanwhile.
+        // It has the same tables in the ranges. Others may have been compacted meanwhile.
         let old = self.version();
         let state = manifest.state();
         if replaces_all {
@@ -207,15 +207,16 @@ impl std::fmt::Debug for IncomingSnapshot {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::ControlFlow;
     use std::slice::from_ref;
 
     use env::{CrashMode, SimDisk};
 
     use super::*;
-    use crate::Visit;
     use crate::engine::replicated::tests::{get, open, put};
     use crate::memtable::Direction;
     use crate::wal::RecordKind;
+    use crate::{Compacted, Visit};
 
     /// Fills the engine with flushed tables, and one key in memory.
     fn filled(engine: &Arc<Engine>, keys: &[&str]) {
@@ -278,9 +279,9 @@ mod tests {
         engine.seal_applied(Timestamp::from_raw(newest + 1), engine.log_next());
         engine.flush_next(Timestamp::MAX).unwrap();
         assert_eq!(get(&engine, "key"), Some(newest + 1));
-        while engine.compact_next(0, |_| std::ops::ControlFlow::Continue(())).unwrap()
-            == crate::Compacted::Something
-        {}
+        while engine.compact_next(0, |_| ControlFlow::Continue(())).unwrap() == Compacted::Something
+        {
+        }
         check();
     }
 
@@ -341,6 +342,67 @@ mod tests {
         let deleted = Vec::from_iter(keys.iter().map(|key| (&key[..], 5, Value::Tombstone)));
         assert_eq!(install(&deleted), 0);
         assert_eq!(install(&[("k100", 7, Value::Put(b"1"))]), 1);
+    }
+
+    /// Returns an engine in which a merge of keys that begin with `k` is due.
+    fn due_for_a_merge(disk: &SimDisk) -> Arc<Engine> {
+        let (engine, _) = open(disk);
+        let mut random = env::SeededRandom::new(1);
+        for ts in 1..=2 * engine.compaction.l0_runs_max as u64 {
+            // Enough for the merge to report its progress.
+            let value = Vec::from_iter((0..1000).map(|_| random.below(256) as u8));
+            let keys = Vec::from_iter((0..100).map(|n| format!("k{n:02}")));
+            let rows = keys.iter().map(|key| (key.as_bytes(), Value::Put(&value)));
+            engine.put_applied(Timestamp::from_raw(ts), rows);
+            engine.seal_applied(Timestamp::from_raw(ts), engine.log_next());
+            engine.flush_next(Timestamp::MAX).unwrap();
+        }
+        engine
+    }
+
+    #[test]
+    fn a_compaction_of_other_keys_goes_on() {
+        let disk = SimDisk::new();
+        let engine = due_for_a_merge(&disk);
+        let newest = get(&engine, "k07");
+        let last = Timestamp::from_raw(99);
+        // The table of the snapshot begins before the keys of the merge, and ends behind them.
+        let ranges = [KeyRange::new("a", "k"), KeyRange::new("l", "z")];
+        let rows = [("b", 98, Value::Put(b"1")), ("m", 99, Value::Put(b"2"))];
+        let mut incoming = Some(snapshot(&engine, &rows));
+        let compacted = engine.compact_next(0, |_| {
+            if let Some(incoming) = incoming.take() {
+                incoming.install(&ranges, last, Timestamp::ZERO).unwrap();
+            }
+            ControlFlow::Continue(())
+        });
+        assert!(incoming.is_none() && compacted.unwrap() == Compacted::Something);
+        let state = |engine: &Arc<Engine>| ["b", "k07", "m"].map(|key| get(engine, key));
+        assert_eq!(state(&engine), [Some(98), newest, Some(99)]);
+        drop(engine);
+        let (engine, _) = open(&disk.crash(CrashMode::LoseUnsynced));
+        assert_eq!(state(&engine), [Some(98), newest, Some(99)]);
+    }
+
+    #[test]
+    fn a_compaction_does_not_bring_replaced_keys_back() {
+        let engine = due_for_a_merge(&SimDisk::new());
+        let (range, last) = (KeyRange::new("k01", "l"), Timestamp::from_raw(99));
+        let mut nothing = Some(snapshot(&engine, &[]));
+        std::thread::scope(|scope| {
+            let compacted = engine.compact_next(0, |_| {
+                if let Some(nothing) = nothing.take() {
+                    scope.spawn(|| nothing.install(from_ref(&range), last, Timestamp::ZERO));
+                    while !engine.holds_compactions.load(Ordering::Acquire) {
+                        std::thread::yield_now();
+                    }
+                }
+                ControlFlow::Continue(())
+            });
+            compacted.unwrap();
+        });
+        assert!(nothing.is_none());
+        assert_eq!((get(&engine, "k00").is_some(), get(&engine, "k01")), (true, None));
     }
 
     /// Tables of one run may not overlap.
