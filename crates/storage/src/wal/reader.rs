@@ -129,7 +129,8 @@ pub fn read_log(
     damage.map_or(Ok(recovered), |damage| Err(damage.into_error()))
 }
 
-/// Checks by the headers of the segments that the log is there from `start` on.
+/// Checks that the log is there from `start` on, by the headers of the segments and the records of
+/// the last one.
 ///
 /// # Errors
 /// `Damaged`; the system's errors.
@@ -141,12 +142,15 @@ pub(crate) fn check_headers(
 ) -> Result<()> {
     let recovered = &mut Recovered::default();
     let (mut used, damaged) = list_used(disk, folder, database_id, None, recovered)?;
-    let damage = cut_at_damage(&mut used, damaged, folder, start, recovered);
-    if damage.is_none() && used.iter().any(|segment| segment.is_early) {
-        // In a cached log, a header says nothing of the records.
-        return read_log(disk, folder, database_id, start, |_| Ok(())).map(drop);
+    let part = Part { start, ..Part::default() };
+    let damage = cut_at_damage(&mut used, damaged, folder, part, recovered)?;
+    if let Some(damage) = damage {
+        return Err(damage.into_error());
     }
-    damage.map_or(Ok(()), |damage| Err(damage.into_error()))
+    // In a cached log, a header says nothing of the records. The last ones may name a lost segment.
+    let last = used.last().filter(|_| !used.iter().any(|segment| segment.is_early));
+    let start = last.map_or(start, |last| start.max(last.base));
+    read_log(disk, folder, database_id, start, |_| Ok(())).map(drop)
 }
 
 /// Returns the segments of the log, up to the first damaged one.
@@ -203,7 +207,7 @@ pub(crate) fn read_part(
     let end = LogEnd { next: start, vouched: start, ..LogEnd::default() };
     let mut recovered = Recovered { end, ..Recovered::default() };
     let (mut used, damaged) = list_used(disk, folder, database_id, last, &mut recovered)?;
-    let unreadable = cut_at_damage(&mut used, damaged, folder, start, &mut recovered);
+    let unreadable = cut_at_damage(&mut used, damaged, folder, part, &mut recovered)?;
     for (position, segment) in used.iter().enumerate() {
         let next_base = used.get(position + 1).map(|next| next.base);
         recovered.segments.push(SegmentSummary {

@@ -114,7 +114,7 @@ pub struct Record<'a> {
 pub(super) struct Header {
     pub(super) payload_len: usize,
     payload_crc: u32,
-    kind: RecordKind,
+    pub(super) kind: RecordKind,
     group: u64,
     term: u64,
     pub(super) index: u64,

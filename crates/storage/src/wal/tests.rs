@@ -2,6 +2,7 @@
 //! and shared by threads.
 
 mod cached;
+mod spares;
 mod threads;
 mod window;
 mod zeros;

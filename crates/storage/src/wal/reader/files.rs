@@ -2,15 +2,20 @@
 //!
 //! Files below the segment with the start are not needed, whatever is in them. From there on, the
 //! first segment that is missing or has a damaged header ends the log like a damaged record.
+//!
+//! A spare segment keeps its header. So the newest one that begins below the start need not be the
+//! one with the start: that may be lost.
 
 use std::path::{Path, PathBuf};
 
 use env::{Disk, File, OpenMode};
 
 use super::window::Window;
-use super::{DamagedSpan, Recovered};
-use crate::wal::Lsn;
-use crate::wal::segment::{HeaderState, list_segments, read_segment_header, segment_name};
+use super::{DamagedSpan, Part, Recovered};
+use crate::wal::segment::{
+    HeaderState, SEGMENT_HEADER_BYTES, list_segments, read_segment_header, segment_name,
+};
+use crate::wal::{Lsn, RecordKind, record};
 use crate::{Error, Result};
 
 /// A segment in use, before its records are read.
@@ -31,6 +36,30 @@ pub(super) struct Used {
 impl Used {
     pub(super) fn window(&self) -> Window<'_> {
         Window::new(&*self.file, &self.path, self.base, self.file_bytes)
+    }
+
+    /// Returns true if the log has left this segment below a position. Reads all of it if no record
+    /// is at that position.
+    fn ends_below(&self, position: Lsn) -> Result<bool> {
+        let bytes = self.file_bytes.max(self.made_bytes).saturating_sub(SEGMENT_HEADER_BYTES);
+        if position.0 - self.base.0 > bytes {
+            return Ok(true);
+        }
+        let mut window = self.window();
+        // Records may follow the one that names the next segment, if an opening began behind it. In
+        // a cached log they may be lost, although tables have them.
+        if self.is_cached || self.is_early || window.record_at(position)?.is_some() {
+            return Ok(false);
+        }
+        let (mut end, mut is_left) = (self.base, false);
+        while let Some((lsn, header)) = window.find_header(end)? {
+            end = Lsn(lsn.0.saturating_add(record::record_bytes(header.payload_len)));
+            is_left = header.kind == RecordKind::Next;
+            if end >= position {
+                return Ok(false);
+            }
+        }
+        Ok(is_left)
     }
 }
 
@@ -84,11 +113,11 @@ pub(super) fn cut_at_damage(
     used: &mut Vec<Used>,
     damaged: Vec<DamagedHeader>,
     folder: &Path,
-    start: Lsn,
+    Part { start, last, .. }: Part,
     recovered: &mut Recovered,
-) -> Option<DamagedSpan> {
+) -> Result<Option<DamagedSpan>> {
     // Segments before this one end at or below the start.
-    let first = used.iter().rposition(|segment| segment.base <= start);
+    let mut first = used.iter().rposition(|segment| segment.base <= start);
     let first_number = first.map_or(0, |first| used[first].number);
     let (needed, unneeded): (Vec<_>, Vec<_>) =
         damaged.into_iter().partition(|(number, _)| *number > first_number);
@@ -97,20 +126,26 @@ pub(super) fn cut_at_damage(
         used.retain(|segment| segment.number < number);
         damage
     });
+    // With later segments, that is a gap. Beside a writer, the start may be in one that is left out.
+    if let Some(newest) = first.filter(|first| first + 1 == used.len() && last.is_none())
+        && used[newest].ends_below(start)?
+    {
+        first = None;
+    }
     // The log may have been created, and the manifest not updated yet.
     let is_new = start == Lsn(0) && used.first().is_none_or(|first| first.number == 1);
     if first.is_none() && !is_new {
         let what = format!("the segment with position {start} is missing");
         let missing = DamagedSpan { lsn: Lsn(0), path: folder.to_path_buf(), offset: 0, what };
-        let header = header.filter(|_| used.is_empty());
+        let header = header.filter(|_| used.iter().all(|segment| segment.base <= start));
         used.clear();
-        return Some(header.unwrap_or(missing));
+        return Ok(Some(header.unwrap_or(missing)));
     }
     let from = first.unwrap_or(0);
-    let Some((at, what)) = find_gap(&used[from..]) else { return header };
+    let Some((at, what)) = find_gap(&used[from..]) else { return Ok(header) };
     let path = used[from + at].path.clone();
     used.truncate(from + at);
-    Some(DamagedSpan { lsn: Lsn(0), path, offset: 0, what })
+    Ok(Some(DamagedSpan { lsn: Lsn(0), path, offset: 0, what }))
 }
 
 /// Returns the first segment that does not continue the one before it, and why.

@@ -14,6 +14,9 @@ use crate::wal::Lsn;
 use crate::wal::segment::{SEGMENT_HEADER_BYTES, segment_name};
 use crate::{Error, Result};
 
+/// Bytes that are written again at once. A segment may be longer than the memory of an opening.
+const PIECE_BYTES: usize = 4 << 20;
+
 /// Removes the segments beyond the end of the log, durably. The last goes first: a gap is damage.
 pub(in crate::wal) fn remove_torn_segments(
     disk: &dyn Disk,
@@ -83,10 +86,13 @@ fn write_again(disk: &dyn Disk, segment: &SegmentSummary, vouched: Lsn) -> Resul
     let file = disk
         .open(&segment.path, OpenMode::WriteDurable)
         .map_err(Error::io(&segment.path, "open"))?;
-    let mut bytes = vec![0; (until - from) as usize];
-    let read = file.read_at(&mut bytes, from).map_err(Error::io(&segment.path, "read"))?;
-    let mut buffer = AlignedBuffer::with_capacity(bytes.len());
-    buffer.extend_from_slice(&bytes[..read]);
-    buffer.pad_to(bytes.len());
-    file.write_durable(&buffer, from).map_err(Error::io(&segment.path, "write"))
+    for from in (from..until).step_by(PIECE_BYTES) {
+        let mut bytes = vec![0; (until - from).min(PIECE_BYTES as u64) as usize];
+        let read = file.read_at(&mut bytes, from).map_err(Error::io(&segment.path, "read"))?;
+        let mut buffer = AlignedBuffer::with_capacity(bytes.len());
+        buffer.extend_from_slice(&bytes[..read]);
+        buffer.pad_to(bytes.len());
+        file.write_durable(&buffer, from).map_err(Error::io(&segment.path, "write"))?;
+    }
+    Ok(())
 }
