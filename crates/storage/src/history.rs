@@ -6,7 +6,8 @@
 //!
 //! So the file HISTORY records its own inode number and time of creation, which no copy shares. If
 //! they differ from the actual ones, the directory was copied, and new timestamps continue from the
-//! present, above any that the other copy can have assigned.
+//! present, above any that the other copy can have assigned. Each opening writes a new file: a copy
+//! that is put back may overwrite the old one in place, or pass over it as unchanged.
 //!
 //! ```text
 //!  holm history 1
@@ -22,7 +23,8 @@
 //!
 //! # Not here
 //! Images of whole disks and virtual machines keep both numbers, and so do copies by hard links:
-//! they are not detected.
+//! they are not detected. Nor is a copy of an open directory that is put back in place before the
+//! next opening.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -69,10 +71,8 @@ impl History {
                 let own = file.identity().map_err(Error::io(&path, "look at"))?;
                 let bytes = file.read_all().map_err(Error::io(&path, "read"))?;
                 match decode(&bytes) {
-                    Some((history, identity)) if own.is_none_or(|own| own == identity) => {
-                        return Ok(history);
-                    }
-                    Some((history, _)) => (history, true),
+                    Some((history, _)) if own.is_none() => return Ok(history),
+                    Some((history, identity)) => (history, own != Some(identity)),
                     // The content is unusable; beginning a branch is always safe.
                     None => (History::default(), true),
                 }
@@ -254,6 +254,17 @@ mod tests {
         assert_eq!(last(&[]), Gap::default());
         assert_eq!(last(&[(0, 20), (20, 30), (20, 40)]), gap((0, 40)));
         assert_eq!(last(&[(0, 20), (20, 30), (35, 40)]), gap((35, 40)));
+    }
+
+    /// As `cp` and `rsync --inplace` do it: the file keeps its inode.
+    #[test]
+    fn a_copy_that_is_written_over_its_original_begins_a_branch() {
+        let (disk, path) = (SimDisk::new(), Path::new("db").join(HISTORY_NAME));
+        take_up(&disk, 0, 10);
+        let copy = disk.read_file(&path).unwrap();
+        assert_eq!(take_up(&disk, 20, 30), History::default());
+        disk.write_file(&path, &copy).unwrap();
+        assert_eq!(take_up(&disk, 20, 50).resumed().raw(), 50);
     }
 
     #[test]
