@@ -79,7 +79,7 @@ impl Identity {
         Ok(write_node(disk, directory, self.to_text().as_bytes())?)
     }
 
-    fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let database = u128::from_be_bytes(self.database);
         let made = if self.is_made { "made" } else { "missing" };
         let mut text =

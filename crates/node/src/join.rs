@@ -28,6 +28,7 @@ use cluster::ReplicaOptions;
 use env::{Clock, Disk};
 use placement::{Addresses, NodeId, Place};
 use raft::ReplicaId;
+use storage::directory::{check_node_is, read_node, replace_node};
 use tls::NodeCerts;
 
 use crate::error::{Error, Result};
@@ -44,6 +45,9 @@ const FOUNDER: NodeId = NodeId(1);
 
 /// Pause before a joining node asks again.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// For so many pauses, a reader of a damaged node's data may still hold its directory.
+const LOCKED_PAUSES_MAX: u32 = 20;
 
 /// Interval of the log line that says why the node cannot join yet.
 const TELL_EVERY: Duration = Duration::from_secs(10);
@@ -211,7 +215,7 @@ pub enum Doubt {
 /// round has left.
 ///
 /// # Errors
-/// `Refused` if asking again would not help; those of the disk.
+/// `Refused` if asking again would not help, or the directory has other files; those of the disk.
 pub fn join(
     disk: &Arc<dyn Disk>,
     clock: &dyn Clock,
@@ -221,6 +225,7 @@ pub fn join(
     seeds: &[impl ToSocketAddrs + Display],
     mut goes_on: impl FnMut(Option<&str>, Option<Doubt>) -> bool,
 ) -> Result<Option<Identity>> {
+    let file = read_node(&**disk, directory)?;
     // A damaged node erases what it has, and must get that from its own cluster.
     let before = Identity::read(&**disk, directory)?;
     let earlier = before.as_ref().map(|identity| identity.database);
@@ -230,6 +235,12 @@ pub fn join(
     let (mut ask, mut member): (Option<String>, Option<String>) = (None, None);
     let mut doubt = None;
     while goes_on(member.as_deref(), doubt.take()) {
+        // In each round, and before the cluster counts this node: the wait has no limit.
+        if let Err(error @ storage::Error::NotADatabase { .. }) =
+            check_node_is(&**disk, directory, file.as_deref())
+        {
+            return Err(not_free(error));
+        }
         let (mut own, mut failures) = (Vec::new(), Vec::new());
         let asked = ask.take();
         let found: Vec<_> = seeds.iter().map(addresses_of).collect();
@@ -254,7 +265,7 @@ pub fn join(
                 Ok(Frame::Joined { node, database, addresses, recovery, .. }) => {
                     let is_made = false;
                     let identity = Identity { database, node, is_made, addresses, recovery };
-                    identity.write(&**disk, directory)?;
+                    note_joined(&**disk, clock, directory, file.as_deref(), &identity)?;
                     return Ok(Some(identity));
                 }
                 Ok(Frame::Refused(what) | Frame::GivenUp { what, .. }) => {
@@ -287,9 +298,12 @@ pub fn join(
             }
         }
         if member.is_none() && found.iter().all(|addresses| is_only_own(addresses, &own)) {
+            let otherwise = match earlier {
+                Some(_) => "restore a backup, because its own data is lost or damaged",
+                None => "leave --join out to found a cluster here",
+            };
             return Err(Error::Refused(format!(
-                "--join names this node itself ({}): name another one, or leave --join out to \
-                 found a cluster here",
+                "--join names this node itself ({}): name another one, or {otherwise}",
                 seeds.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             )));
         }
@@ -304,6 +318,30 @@ pub fn join(
         }
     }
     Ok(None)
+}
+
+/// Writes NODE in place of the file that was `found`.
+fn note_joined(
+    disk: &dyn Disk,
+    clock: &dyn Clock,
+    directory: &Path,
+    found: Option<&[u8]>,
+    identity: &Identity,
+) -> Result<()> {
+    let mut pauses = 0..LOCKED_PAUSES_MAX;
+    loop {
+        match replace_node(disk, directory, found, identity.to_text().as_bytes()) {
+            Err(storage::Error::Locked { .. }) if pauses.next().is_some() => clock.pause(PAUSE),
+            written => return written.map_err(not_free),
+        }
+    }
+}
+
+/// Adds what to do if the directory of a joining node has other files.
+fn not_free(error: storage::Error) -> Error {
+    let storage::Error::NotADatabase { path, what } = error else { return error.into() };
+    let path = path.display();
+    Error::Refused(format!("{path}: {what}; only an empty directory can join: name one with --db"))
 }
 
 /// Asks one node; fails without a reason if it is this node itself.
@@ -406,6 +444,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use env::SimDisk;
+    use storage::directory::{CreateMode, Directory};
 
     use super::*;
     use crate::wire::PREFACE;
@@ -425,11 +464,58 @@ mod tests {
 
     /// Tells the next node that connects to ask later.
     fn put_off(listener: &TcpListener, what: &str, ask: Option<String>) {
+        answer(&mut greeted(listener), &Frame::Later { what: what.into(), ask }).unwrap();
+    }
+
+    fn greeted(listener: &TcpListener) -> Link {
         let (mut socket, _) = listener.accept().unwrap();
         socket.read_exact(&mut [0; PREFACE.len()]).unwrap();
         let mut link = Link::plain(socket);
         read_hello(&mut link).unwrap().unwrap();
-        answer(&mut link, &Frame::Later { what: what.into(), ask }).unwrap();
+        link
+    }
+
+    /// Joins at a listener, and returns why that fails.
+    fn refusal(disk: &SimDisk, listener: &TcpListener) -> String {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let listening = Listening { listen: "127.0.0.1:9".parse().unwrap(), advertised: None };
+        let (clock, seeds) = (Pauses::default(), [listener.local_addr().unwrap()]);
+        let mut rounds = 0..2;
+        let goes_on = |_: Option<&str>, _| rounds.next().is_some();
+        let joined = join(&disk, &clock, Path::new("db"), None, &listening, &seeds, goes_on);
+        assert_eq!(Identity::read(&*disk, Path::new("db")).unwrap(), None);
+        joined.unwrap_err().to_string()
+    }
+
+    /// The node erased them at its start, also those of a database that had only lost FORMAT.
+    #[test]
+    fn a_directory_with_other_files_does_not_join() {
+        let (disk, listener) = (SimDisk::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        disk.create_dir_all(Path::new("db/tables")).unwrap();
+        disk.write_file("db/tables/prices.csv", b"1").unwrap();
+        let said = refusal(&disk, &listener);
+        assert!(said.contains("files in tables/") && said.contains("--db"), "{said}");
+        listener.set_nonblocking(true).unwrap();
+        assert!(listener.accept().is_err(), "the cluster was asked");
+    }
+
+    /// Two processes had the same directory, and the next start erased the database of the other.
+    #[test]
+    fn a_database_that_is_made_while_a_node_waits_stays() {
+        let (disk, listener) = (SimDisk::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let said = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut link = greeted(&listener);
+                let (disk, mode) = (Arc::new(disk.clone()), CreateMode::MustBeNew);
+                Directory::open_or_create(disk, Path::new("db"), mode, "another", [7; 16]).unwrap();
+                let (node, database, voters) = (NodeId(2), [7; 16], vec![1]);
+                let (addresses, recovery) = Default::default();
+                answer(&mut link, &Frame::Joined { node, database, voters, addresses, recovery })
+                    .unwrap();
+            });
+            refusal(&disk, &listener)
+        });
+        assert!(said.contains("another process has changed it"), "{said}");
     }
 
     struct Name([SocketAddr; 3]);

@@ -14,7 +14,7 @@ use cluster::{FIRST_GROUP, NodeOptions, Request, Response};
 use env::{Clock, Disk};
 use placement::{NodeId, Place, ShardView};
 use raft::{ReadMode, ReplicaId, Ticks};
-use storage::directory::{Directory, erase_node};
+use storage::directory::{DatabaseId, Directory, erase_node};
 use storage::memtable::Direction;
 use storage::{Engine, EngineStats, Visit};
 use tls::NodeCerts;
@@ -171,7 +171,7 @@ impl Node {
         replica_options.read_mode = options.read_mode;
         if !identity.is_made {
             // Files in the directory are from an earlier replica, or from an unfinished attempt.
-            erase_node(disk, directory)?;
+            erase_node(disk, directory, DatabaseId(identity.database))?;
             cluster::Node::join(disk.clone(), directory, &replica_options, identity.database)?;
             identity.is_made = true;
             identity.write(&**disk, directory)?;
@@ -215,7 +215,9 @@ impl Node {
         let now = || Ticks(clock.passed_ms());
         let replicas = cluster::Node::open(disk.clone(), directory, node_options, now())?;
         let witness = Witness::open(&identity, replicas.engine(), now())?;
-        let shared = Shared::new(identity, place, witness, &options);
+        // The directory may be moved, and another one take its path.
+        let disk = replicas.engine().directory().disk().clone();
+        let shared = Shared::new(identity, place, witness, &Options { disk, ..options.clone() });
         // The server asks before the first step.
         let has_data =
             replicas.replica(cluster::FIRST_GROUP).is_some_and(cluster::Replica::has_data);

@@ -50,6 +50,7 @@
 mod files;
 mod format;
 mod names;
+mod node;
 mod seen;
 
 use std::collections::BTreeSet;
@@ -71,6 +72,8 @@ pub(crate) use self::format::{with_checksum, without_checksum};
 pub(crate) use self::names::{FORMAT_NAME, TABLES_FOLDER, WAL_FOLDER};
 pub use self::names::{FileId, FileKind, FileName, NODE_NAME, table_name, values_name};
 use self::names::{LOCK_NAME, is_side_file};
+pub(crate) use self::node::check_is_no_empty_node;
+pub use self::node::{check_node_is, erase_node, read_node, replace_node, write_node};
 use crate::manifest::{Manifest, ManifestState, TableMeta};
 use crate::table::Table;
 use crate::{Error, Result};
@@ -426,11 +429,20 @@ pub(crate) fn begin(
 ) -> Result<(Arc<dyn Disk>, Box<dyn LockGuard>)> {
     create_folder(&**disk, path)?;
     let disk = hold(disk.clone(), path)?;
-    if has_format(&*disk, path)? {
-        return Err(not_a_database(path, "a database is in it already, and nothing is replaced"));
-    }
-    check_is_free(&*disk, path)?;
+    let check = || {
+        if has_format(&*disk, path)? {
+            return Err(not_a_database(
+                path,
+                "a database is in it already, and nothing is replaced",
+            ));
+        }
+        check_is_no_empty_node(&*disk, path)?;
+        check_is_free(&*disk, path)
+    };
+    // Locking leaves a file behind. Before it, another process may still fill the directory.
+    check()?;
     let lock = lock(&*disk, path, owner)?;
+    check()?;
     create_folders(&*disk, path)?;
     Ok((disk, lock))
 }
@@ -505,64 +517,6 @@ pub(crate) fn lock(disk: &dyn Disk, path: &Path, owner: &str) -> Result<Box<dyn 
 /// Writes FORMAT, replacing an old one.
 pub(crate) fn write_format(disk: &dyn Disk, path: &Path, id: DatabaseId) -> Result<()> {
     Replacement::write(disk, path, FORMAT_NAME, format_text(id).as_bytes())?.switch()
-}
-
-/// Removes the database in a directory except for NODE, for a node that receives all its data
-/// again.
-///
-/// # Errors
-/// [`Error::Locked`] if it is open; [`Error::Io`], after which the call can be repeated.
-pub fn erase_node(disk: &Arc<dyn Disk>, path: &Path) -> Result<()> {
-    let disk = hold(disk.clone(), path)?;
-    let _lock = lock(&*disk, path, "a node that begins anew")?;
-    let remove = |path: PathBuf| disk.remove(&path).map_err(Error::io(&path, "remove"));
-    // FORMAT is removed first: without it the rest is not a database, so a crash leaves nothing
-    // that can be opened.
-    if has_format(&*disk, path)? {
-        remove(path.join(FORMAT_NAME))?;
-        disk.sync_dir(path).map_err(Error::io(path, "sync"))?;
-    }
-    for name in list(&*disk, path)? {
-        match FileName::parse(&name) {
-            None if is_side_file(&name) => remove(path.join(name))?,
-            None | Some(FileName::Lock | FileName::Node) => {}
-            Some(FileName::WalFolder | FileName::TablesFolder) => {
-                let folder = path.join(name);
-                list_content(&*disk, &folder)?
-                    .iter()
-                    .try_for_each(|file| remove(folder.join(file)))?;
-            }
-            Some(_) => remove(path.join(name))?,
-        }
-    }
-    disk.sync_dir(path).map_err(Error::io(path, "sync"))
-}
-
-/// Writes NODE, replacing an old one, and creates the folder if there is none.
-///
-/// # Errors
-/// [`Error::DiskFull`] and [`Error::Io`].
-///
-/// # Durability
-/// It is durable once this returns; a crash before that leaves the old one or the new one.
-pub fn write_node(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<()> {
-    create_folder(disk, path)?;
-    Replacement::write(disk, path, NODE_NAME, bytes)?.switch()
-}
-
-/// Returns the content of NODE, if there is one.
-///
-/// # Errors
-/// [`Error::Io`].
-pub fn read_node(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>> {
-    let path = path.join(NODE_NAME);
-    match disk.open(&path, OpenMode::Read) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        opened => {
-            let bytes = opened.and_then(|file| file.read_all());
-            bytes.map(Some).map_err(Error::io(&path, "read"))
-        }
-    }
 }
 
 fn has_format(disk: &dyn Disk, path: &Path) -> Result<bool> {

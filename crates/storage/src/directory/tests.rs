@@ -286,7 +286,7 @@ fn a_node_that_has_served_alone_with_a_long_retention_can_begin_anew() {
     let directory = open_or_create(&disk, CreateMode::MustBeNew, OLD_ID).unwrap();
     directory.set_retention(Some(std::time::Duration::MAX)).unwrap();
     drop(directory);
-    erase_node(&(Arc::new(disk.clone()) as Arc<dyn Disk>), root()).unwrap();
+    erase_node(&(Arc::new(disk.clone()) as Arc<dyn Disk>), root(), DatabaseId(OLD_ID)).unwrap();
     let directory = open_or_create(&disk, CreateMode::MustBeNew, NEW_ID).unwrap();
     assert_eq!(directory.retention().unwrap(), None);
 }
@@ -301,7 +301,7 @@ fn what_comes_by_itself_in_its_folders_hinders_no_creation_and_no_erasing() {
     drop(open_or_create(&disk, CreateMode::MustBeNew, OLD_ID).unwrap());
     let files = ["wal/0000000001.wal", "tables/0000000002.table"].map(|it| root().join(it));
     files.iter().for_each(|file| drop(disk.open(file, OpenMode::CreateNew).unwrap()));
-    erase_node(&(Arc::new(disk.clone()) as Arc<dyn Disk>), root()).unwrap();
+    erase_node(&(Arc::new(disk.clone()) as Arc<dyn Disk>), root(), DatabaseId(OLD_ID)).unwrap();
     assert_eq!(files.map(|file| disk.exists(&file).unwrap()), [false; 2]);
     open_or_create(&disk, CreateMode::MustBeNew, NEW_ID).unwrap();
 }

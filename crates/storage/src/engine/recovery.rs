@@ -197,6 +197,9 @@ pub(super) fn open(
         compaction,
         log_bytes_max,
     } = options;
+    if visitor.is_none() {
+        crate::directory::check_is_no_empty_node(&*disk, path)?;
+    }
     let directory = if create {
         Directory::open_or_create(disk, path, CreateMode::IfMissing, &owner, new_id)?
     } else {
