@@ -78,6 +78,10 @@ impl File {
     /// Why it cannot be read, in words.
     pub(crate) fn open(path: &Path) -> Result<File, String> {
         let file = fs::File::open(path).map_err(|error| error.to_string())?;
+        // A running etcd has it locked, and reuses pages while they are read.
+        if let Err(fs::TryLockError::WouldBlock) = file.try_lock_shared() {
+            return Err("etcd has it open: import from etcd://HOST:PORT, or save a snapshot".into());
+        }
         let bytes = file.metadata().map_err(|error| error.to_string())?.len();
         // The first meta may be the damaged one. Then the second one is behind a page of some size.
         let places = std::iter::successors(Some(PAGE_BYTES_MIN), |place| Some(2 * place));

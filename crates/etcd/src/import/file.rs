@@ -132,6 +132,13 @@ mod tests {
         look_through(file.path()).map(|found| (found.last.len(), found.revision))
     }
 
+    #[test]
+    fn the_file_of_a_running_etcd_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().lock().unwrap();
+        assert!(look_through(file.path()).err().unwrap().contains("etcd has it open"));
+    }
+
     fn revision(number: i64) -> Vec<u8> {
         [&number.to_be_bytes()[..], b"_", &[0; 8]].concat()
     }

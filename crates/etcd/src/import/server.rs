@@ -3,6 +3,7 @@
 mod changes;
 
 use std::collections::{BTreeMap, HashSet};
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -34,6 +35,10 @@ const PROBES: u32 = 3;
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 const NOT_ENDED: &str = "the import has not ended: run it again";
+
+/// The most revisions that a watch is asked for: as many as there are keys, within these bounds.
+/// For each 1,000 that it sends, etcd reads all the others again, and keeps writes waiting.
+const REPLAYED_MAX: RangeInclusive<i64> = 20_000..=100_000;
 
 /// Rows of the first answer, and bytes that later ones should have.
 const ROWS_FIRST: i64 = 200;
@@ -322,10 +327,10 @@ pub(super) async fn import(
     let first = etcd.count().await?;
     let header = first.header.unwrap_or_default();
     let (cluster, mut revision, mut keys) = (header.cluster_id, header.revision, first.count);
-    let known = origin
-        .filter(|origin| origin.cluster == cluster && origin.revision == target.head.revision);
+    let origin = origin.filter(|origin| origin.cluster == cluster);
+    let known = origin.clone().filter(|origin| origin.revision == target.head.revision);
     // An etcd that starts on an empty directory has the same id.
-    if let Some(origin) = &known
+    if let Some(origin) = origin.filter(|_| known.is_some() || target.head.is_importing())
         && keys * 2 < origin.last_keys()
         && (revision < origin.revision
             || etcd.count_at(origin.revision).await?.is_some_and(|keys| keys != origin.last_keys()))
@@ -334,6 +339,7 @@ pub(super) async fn import(
         return Err(ImportError::SourceLost { keys, revision, keys_before, revision_before });
     }
     target.look(known.is_some()).await?;
+    let database = Some(target.store.db.id() as u64);
     if let Some(origin) = known.as_ref().filter(|origin| origin.revision <= revision)
         && is_same_history(&etcd, target, origin).await?
     {
@@ -341,9 +347,13 @@ pub(super) async fn import(
         target.is_continued = changes_since(&etcd, target, origin, revision).await?;
     }
     if !target.is_continued {
-        if let Some(origin) = known {
-            target.break_with(origin).await?;
+        // Also before the first rows of all: they may soon be the only ones.
+        let first = Origin { cluster, revision, keys, newest: Newest::default(), database };
+        if known.is_none() {
+            // Or clients could write until the head has that revision, and pass for an import.
+            target.begin().await?;
         }
+        target.break_with(known.unwrap_or(first)).await?;
         // First, for a snapshot of what there is if the source is lost half way.
         let leases = etcd.leases().await?;
         if !leases.is_empty() {
@@ -354,7 +364,6 @@ pub(super) async fn import(
         (revision, keys) = all_rows(&etcd, target, revision).await?;
     }
     let newest = target.take_newest().await?;
-    let database = Some(target.store.db.id() as u64);
     let origin = Origin { cluster, revision, keys, newest, database };
     target.end(revision, &etcd.leases().await?, Some(origin)).await
 }
@@ -382,7 +391,9 @@ async fn is_same_history(etcd: &Etcd<'_>, target: &Target<'_>, origin: &Origin) 
             return Ok(false);
         }
     }
-    let Some(changes) = changes_between(etcd, last_put, revision).await? else { return Ok(false) };
+    let Some(changes) = changes_between(etcd, last_put, revision, origin.keys).await? else {
+        return Ok(false);
+    };
     for (key, there) in changes {
         if there != here(&key).await? {
             return Ok(false);
@@ -433,7 +444,7 @@ fn revision_of(answer: &RangeResponse) -> i64 {
     answer.header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// Takes over what has changed since an import; returns false if some of it is compacted.
+/// Takes over what has changed since an import; returns false if everything has to be read.
 async fn changes_since(
     etcd: &Etcd<'_>,
     target: &mut Target<'_>,
@@ -443,7 +454,9 @@ async fn changes_since(
     if origin.revision == to {
         return Ok(true);
     }
-    let Some(changes) = changes_between(etcd, origin.revision, to).await? else { return Ok(false) };
+    let Some(changes) = changes_between(etcd, origin.revision, to, origin.keys).await? else {
+        return Ok(false);
+    };
     // The source may be restored before the next import, and not have these changes then.
     target.break_with(origin.clone()).await?;
     target.apply(changes).await?;
@@ -451,10 +464,18 @@ async fn changes_since(
 }
 
 /// Returns the last change of each key after a revision, up to another; `None` if some may be
-/// compacted.
-async fn changes_between(etcd: &Etcd<'_>, after: i64, to: i64) -> Result<Option<Vec<Change>>> {
+/// compacted, or if it is cheaper to read all of so many `keys`.
+async fn changes_between(
+    etcd: &Etcd<'_>,
+    after: i64,
+    to: i64,
+    keys: i64,
+) -> Result<Option<Vec<Change>>> {
     if after == to {
         return Ok(Some(Vec::new()));
+    }
+    if to - after > keys.clamp(*REPLAYED_MAX.start(), *REPLAYED_MAX.end()) {
+        return Ok(None);
     }
     // Also before: the watch would wait in vain for a deletion that is left out.
     if !etcd.keeps(after).await? {

@@ -246,11 +246,14 @@ async fn restored(lost: usize, new: usize) -> (Server, Target) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_that_has_lost_its_data_does_not_empty_the_copy() {
     // After many writes it has the revision of the copy again.
-    for (has_died_in_an_import, writes) in [(false, 1), (true, 1), (false, 60), (true, 60)] {
+    let cases = [(true, false), (true, true), (false, true)].map(|it| [(it, 1), (it, 60)]);
+    for ((has_ended_one, has_died_in_an_import), writes) in cases.into_iter().flatten() {
         let (before, emptied) = (Server::start().await, Server::start().await);
         let (source, target) = (from(&before), Target::new().await);
         fill(&before).await;
-        target.import(&source).await.unwrap();
+        if has_ended_one {
+            target.import(&source).await.unwrap();
+        }
         if has_died_in_an_import {
             put(&before, "k1", "later", 0).await;
             let mut stop = |_| panic!("interrupted");
