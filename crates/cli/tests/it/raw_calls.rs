@@ -1,19 +1,22 @@
 //! Calls of the protocol that the client of Rust never makes, on clusters with several shards.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use holm_client::{Admin, Database};
+use holm_client::{Admin, Database, Error};
 use protocol::ids::home_of_client;
 use protocol::v1;
 use protocol::v1::cluster_client::ClusterClient;
 use protocol::v1::database_client::DatabaseClient;
 use protocol::v1::operation::Action;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::bed::Bed;
-use crate::cluster::{PATIENCE, three, wait_for};
+use crate::cluster::{PATIENCE, node, three, wait_for};
 use crate::locks::{holding, until_waiting};
 use crate::served::Served;
 use crate::sharded::{leaders, three_with_shards};
@@ -98,9 +101,10 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
         };
         patiently(async || client.commit(asked.clone()).await).await.unwrap();
 
-        // A commit that has not read renews what is there now, whatever its `read_ts` is.
+        // A commit that has not read renews what is there now, whatever its `read_ts` and name.
         let keys = Vec::from_iter((0..40).map(|n| n.to_string()));
         bed.ok(&["--db", &url, "keyspaces", "create", "more"]);
+        let named_at = now(&mut client).await;
         let mut commit = async |nonce, keyspace: &str, prefix, keys: &[String]| {
             let write = |key| v1::Write {
                 key: format!("{prefix}{key}").into(),
@@ -108,7 +112,7 @@ fn rare_calls_of_the_protocol_are_answered_as_in_one_shard() {
             };
             let writes = keys.iter().map(write).collect();
             let asked = v1::CommitRequest {
-                id: Some(v1::TxnId { start: now(&mut client).await, home: 7, nonce }),
+                id: Some(v1::TxnId { start: named_at, home: 7, nonce }),
                 read_ts: start,
                 writes: vec![v1::WriteSet { keyspace: keyspace.into(), writes }],
                 ..Default::default()
@@ -460,4 +464,62 @@ async fn until_unlocked(channel: &Channel, id: Option<v1::TxnId>) {
         }
     };
     timeout(PATIENCE, ended).await.expect("it has its locks");
+}
+
+/// It was applied twice: the repetition looked for the first attempt in another shard.
+#[test]
+fn a_commit_of_unknown_outcome_can_be_repeated_under_its_name() {
+    let bed = Bed::new();
+    let (runtime, address) = (tokio::runtime::Runtime::new().unwrap(), bed.address());
+    // The answers are held back while this is locked.
+    let answers = Arc::new(tokio::sync::Mutex::new(()));
+    let relay = runtime.block_on(relay(&address, answers.clone()));
+    // Of two nodes only the first votes, and the client knows no way around the relay.
+    let served = node(&bed, "n1", &["--listen", &address, "--advertise", &relay]);
+    let _second = node(&bed, "n2", &["--join", &address]);
+    bed.ok(&["--db", &served.url(), "put", "z", "0"]);
+    bed.ok(&["--db", &served.url(), "cluster", "split", "h"]);
+    runtime.block_on(async {
+        let url = format!("holm://{relay}");
+        let options = holm_client::Options::new().timeout(Duration::from_secs(5));
+        let db = options.open(&url).await.unwrap();
+        let direct = Database::open(&served.url()).await.unwrap();
+        let (keys, seen) = (db.keyspace("default").await, direct.keyspace("default").await);
+        let (keys, seen) = (keys.unwrap(), seen.unwrap());
+        let mut txn = db.begin();
+        txn.get(&keys, "z").await.unwrap();
+        txn.put(&keys, "z", "1").unwrap();
+        let held = answers.lock().await;
+        let Err(Error::OutcomeUnknown { id, .. }) = txn.commit().await else { panic!("answered") };
+        drop(held);
+        let first = direct.get(&seen, "z").await.unwrap().unwrap();
+        let mut txn = db.transaction().id(id).begin();
+        txn.put(&keys, "z", "2").unwrap();
+        txn.commit().await.unwrap();
+        let last = direct.get(&seen, "z").await.unwrap().unwrap();
+        assert!(last == "1" || first == "0", "{first:?}, then {last:?}");
+    });
+}
+
+/// Passes connections on to a server; returns its address. Each answer waits for `answers`.
+async fn relay(server: &str, answers: Arc<tokio::sync::Mutex<()>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, server) = (listener.local_addr().unwrap().to_string(), server.to_string());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut asked, mut told) = client.into_split();
+            let Ok(server) = TcpStream::connect(&server).await else { continue };
+            let (mut from, mut to) = server.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut asked, &mut to).await });
+            let answers = answers.clone();
+            tokio::spawn(async move {
+                let mut bytes = vec![0; 4096];
+                while let Ok(read @ 1..) = from.read(&mut bytes).await {
+                    drop(answers.lock().await);
+                    let Ok(()) = told.write_all(&bytes[..read]).await else { break };
+                }
+            });
+        }
+    });
+    address
 }

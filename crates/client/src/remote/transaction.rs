@@ -385,6 +385,8 @@ impl Transaction {
     }
 
     fn to_wire(&self, id: TxnId, read_ts: Option<Timestamp>) -> v1::CommitRequest {
+        // The outcome of a name that the program has chosen is asked for by this alone.
+        let anchored = self.settings.id.is_none() || self.anchor().is_some();
         let gathered = self.gathered();
         v1::CommitRequest {
             route: None,
@@ -395,8 +397,7 @@ impl Transaction {
             durability: durability_to_wire(self.settings.durability),
             label: self.settings.label.as_deref().unwrap_or_default().to_string(),
             has_read: gathered.has_unlisted,
-            // The outcome of a name that the program has chosen is asked for by this alone.
-            anchored: self.settings.id.is_none(),
+            anchored,
             is_first: false,
             has_locks: self.may_have_locks(),
             after_ts: 0,
@@ -406,7 +407,10 @@ impl Transaction {
     /// Returns the first key that the transaction writes, if it may ask for its outcome with that.
     fn anchor(&self) -> Option<v1::Anchor> {
         let (id, key) = self.first_written()?;
-        self.settings.id.is_none().then(|| v1::Anchor { keyspace: self.name_of(id), key })
+        let anchor = v1::Anchor { keyspace: self.name_of(id), key };
+        // A program may repeat a commit under the name that `OutcomeUnknown` has told it.
+        let is_repeated = |id| self.moment.remote().anchors.find(id).as_ref() == Some(&anchor);
+        self.settings.id.is_none_or(is_repeated).then_some(anchor)
     }
 
     fn first_written(&self) -> Option<(KeyspaceId, Bytes)> {

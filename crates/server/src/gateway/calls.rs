@@ -169,6 +169,23 @@ impl Gateway {
         is_anchored && id.is_none_or(|id| Timestamp::from_raw(id.start) > self.split_at)
     }
 
+    /// Refuses a program's commit under a name that a client library has made, and told it with
+    /// `OutcomeUnknown`. It would look for the first attempt in the first shard, and commit again.
+    fn check_is_no_repetition(&self, asked: &CommitRequest) -> Answered<()> {
+        let is_elsewhere =
+            |id: &TxnId| ids::is_of_client(id.home) && self.is_anchored(Some(id), true);
+        if !asked.anchored
+            && asked.route.is_none_or(|route| route.shard == 0)
+            && asked.id.as_ref().is_some_and(is_elsewhere)
+            && asked.writes.iter().any(|set| !set.writes.is_empty())
+        {
+            let what = "the outcome of a transaction with this name is recorded beside a key that \
+                        it wrote: settle it through the client that ran it, and use a new name";
+            return Err(to_status(&Error::Invalid(what.into())));
+        }
+        Ok(())
+    }
+
     /// Returns true if the outcome of a transaction that only touches this shard is recorded in it.
     fn records_in(&self, shard: &Shard, id: Option<&TxnId>, is_anchored: bool) -> Answered<bool> {
         let is_first = shard.place == self.map.first()?.place;
@@ -295,6 +312,7 @@ impl Database for Gateway {
         request: Request<CommitRequest>,
     ) -> Result<Response<CommitResponse>, Status> {
         let (head, mut asked) = self.enter(Operation::Commit, request)?;
+        self.check_is_no_repetition(&asked)?;
         let is_lifetimes = |set: &WriteSet| set.keyspace == LIFETIMES;
         if asked.writes.iter().any(is_lifetimes) {
             self.write_lifetimes(&head, &mut asked).await?;

@@ -19,6 +19,7 @@ use std::task::{Context, Poll};
 
 use base::{KeyRange, key};
 use futures_util::{FutureExt, StreamExt, stream};
+use protocol::MESSAGE_BYTES_MAX;
 use protocol::error::to_status;
 use protocol::v1;
 use tokio::time::{Duration, Instant, Interval};
@@ -100,7 +101,8 @@ impl Gateway {
                 false => Some(part(keys, &self.shards()[at].keys)),
             };
             let Place { shard, epoch } = self.shards()[at].place;
-            let route = asked.route.filter(|it| it.shard > 0).or(Some(v1::Route { shard, epoch }));
+            let route =
+                asked.route.filter(|it| it.shard == shard).or(Some(v1::Route { shard, epoch }));
             (at, v1::WatchRequest { route, after: told, range, progress_ms: 0, ..asked.clone() })
         };
         let least = (PROGRESS_PER_SHARD * shards.len() as u32).max(PROGRESS_EVERY_MIN);
@@ -134,6 +136,12 @@ impl Feeds {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Next> {
         if let Poll::Ready(next) = self.changes.poll_next(cx)? {
             if let Some(changes) = &next {
+                // Each shard has only checked its part.
+                let bytes = prost::Message::encoded_len(changes);
+                if bytes > MESSAGE_BYTES_MAX {
+                    let error = transaction::too_large_to_watch(bytes, MESSAGE_BYTES_MAX);
+                    return Poll::Ready(Some(Err(to_status(&error))));
+                }
                 self.told = changes.ts;
                 self.owed = self.owed.max(changes.ts + 1);
             }

@@ -177,7 +177,9 @@ impl Gateway {
         }
         let none = || Ok(Response::new(GetResponse::default()));
         let Some(rows) = self.find_lifetimes().await? else { return none() };
-        if asked.route.is_some_and(|route| route.shard != 0) {
+        // The rights of a user were checked for KEYSPACE/KEY, and not for a row as it is stored.
+        let is_user = matches!(head.caller, crate::identity::Caller::User { .. });
+        if asked.route.is_some_and(|route| route.shard != 0) && !is_user {
             return self.ask(self.find(&rows.encode(&asked.key))?, head, asked).await;
         }
         let (keyspace, key) = lifetimes::named_key(&asked.key).map_err(|error| failed(&error))?;

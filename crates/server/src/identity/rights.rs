@@ -148,6 +148,10 @@ fn refuse(name: &str, touch: &Touch<'_>) -> String {
         None if keys.start.is_empty() => format!("all of {keyspace}"),
         None => format!("{keyspace} from {} on", shown(&keys.start)),
     };
+    // In a grant, such a name would stand for all keyspaces.
+    if keyspace.is_empty() || keyspace.starts_with('/') {
+        return format!("user {name} may not {right} {place}: check the name of the keyspace");
+    }
     format!(
         "user {name} may not {right} {place}: `holm grant {name} {right} {}`, by a user who may \
          administer, allows it for the whole keyspace",

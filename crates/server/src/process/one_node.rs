@@ -228,6 +228,44 @@ async fn the_longest_start_of_a_deleted_range_can_be_an_anchor() {
     .await;
 }
 
+/// It looked for the first attempt in the first shard, and committed again.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_client_is_not_repeated_without_its_anchor() {
+    in_two_shards("repeated", Limits::default(), async |world| {
+        let home = protocol::ids::home_of_client(7);
+        let id = world.transaction(Vec::new()).await.id.map(|id| TxnId { home, ..id });
+        let commit = async |value, anchored| {
+            let writes = vec![Write { key: bytes("z"), value: Some(bytes(value)) }];
+            let writes = vec![WriteSet { keyspace: "k".into(), writes }];
+            let asked = CommitRequest { id, writes, anchored, ..Default::default() };
+            answered(async || world.database.clone().commit(asked.clone()).await).await
+        };
+        commit("1", true).await.unwrap();
+        assert_eq!(commit("2", false).await.unwrap_err().code(), Code::InvalidArgument);
+        assert_eq!(world.get("z").await, Some(bytes("1")));
+    })
+    .await;
+}
+
+/// The shard of the route served all parts, and the changes of the others never came.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_with_the_route_of_one_shard_has_the_changes_of_all() {
+    in_two_shards("routed", Limits::default(), async |world| {
+        let route = Some(Route { shard: node::FIRST_SHARD, epoch: 0 });
+        let asked = WatchRequest { keyspace: "k".into(), route, ..Default::default() };
+        let mut watch = world.database.clone().watch(asked).await.unwrap().into_inner();
+        world.commit(vec![put("z", "1")]).await;
+        world.commit(vec![put("a", "1")]).await;
+        let first = loop {
+            if let Some(change) = watch.message().await.unwrap().unwrap().changes.pop() {
+                break change;
+            }
+        };
+        assert_eq!(first.key, "z");
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadlock_over_shards_is_kept_with_its_cycle() {
     in_two_shards("deadlock", Limits::default(), async |world| {

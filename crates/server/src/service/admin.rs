@@ -68,7 +68,10 @@ impl Admin for Service {
                 // Goes on to its end, or to a clean failure, if the client leaves.
                 let (host, retention) = (self.host.clone(), self.db.retention());
                 let copying = tokio::spawn(copy_to(host, request.directory.into(), retention));
-                Ok(copying.await.map_err(|error| Status::internal(error.to_string()))??)
+                match copying.await.map_err(|error| Status::internal(error.to_string())).flatten() {
+                    Ok(made) => Ok(made),
+                    Err(status) => return call.end_with(Err(status)),
+                }
             }
             false => {
                 let db = self.db.clone();
@@ -100,6 +103,10 @@ impl Admin for Service {
         let (request, call) = self.enter(Operation::ChangeUser, Needs::New, request)?;
         let mut call = self.confirmed(call).await?;
         let answer = self.change_account(request, &mut call).await;
+        if answer.is_err() && self.db.confirm_newest().await.is_err() {
+            // The next leader may commit it.
+            return call.end_unknown();
+        }
         call.end(answer)
     }
 

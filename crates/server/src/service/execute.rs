@@ -363,6 +363,13 @@ impl Trial {
         if !locked.is_empty() && txn.may_be_unsettled() {
             txn.wait_settled(&self.ranges()?)?;
         }
+        // Also behind the commit of an earlier attempt, whose writes the steps would see.
+        if let Some(id) = self.id.filter(|_| !locked.is_empty())
+            && let Some(Outcome::Committed(ts)) =
+                self.db.outcome_beside(id, self.anchor.as_ref())?
+        {
+            return Ok(Attempt::Known(ts));
+        }
         let outcome = self.steps(&mut txn)?;
         if outcome.failed_check.is_some() {
             return Ok(Attempt::Failed(outcome, txn.read_timestamp()));
@@ -479,13 +486,16 @@ enum Step {
 
 /// Returns the size of an operation's keys and values.
 fn bytes_of(operation: &v1::Operation) -> usize {
+    let of_range = |it: &v1::KeyRange| it.start.len() + it.end.as_ref().map_or(0, Bytes::len);
     match &operation.action {
         Some(Action::Get(key) | Action::Delete(key)) => key.len(),
         Some(Action::Put(Write { key, value }) | Action::Check(Check { key, expected: value })) => {
             key.len() + value.as_ref().map_or(0, Bytes::len)
         }
         Some(Action::Add(add)) => add.key.len(),
-        Some(Action::Scan(_) | Action::DeleteRange(_)) | None => 0,
+        Some(Action::Scan(scan)) => scan.range.as_ref().map_or(0, of_range),
+        Some(Action::DeleteRange(range)) => of_range(range),
+        None => 0,
     }
 }
 

@@ -135,7 +135,11 @@ impl Service {
                 // A transaction that has not read anything can start at the timestamp of its id, so
                 // that an earlier attempt since then is found. After a crash, commits up to that
                 // timestamp may be lost.
-                let blind = || id.start.min(self.db.now());
+                // A lifetime is for the row that is there now, which may be newer than the id.
+                let blind = || match request.writes.iter().any(|set| set.keyspace == LIFETIMES) {
+                    true => self.db.now(),
+                    false => id.start.min(self.db.now()),
+                };
                 builder.begin_at(if has_read { read_ts } else { blind() })?
             }
         };
