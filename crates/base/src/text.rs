@@ -94,6 +94,13 @@ pub fn shell_word(text: &str) -> String {
     }
 }
 
+/// Returns an address for a message, without what stands before an `@`: that may be a password.
+pub fn without_login(address: &str) -> String {
+    let Some((login, rest)) = address.rsplit_once('@') else { return address.to_string() };
+    let scheme = login.find("://").map_or("", |at| &login[..at + 3]);
+    format!("{scheme}...@{rest}")
+}
+
 /// Returns the lines of a small file in ASCII, such as a key, however an editor has saved it: with
 /// a byte-order mark, in UTF-16, indented, or with other line ends. Each ends with a line feed.
 pub fn ascii_lines(file: &[u8]) -> String {

@@ -264,13 +264,19 @@ impl Admin {
         call: impl Fn() -> F,
         again: impl Fn(&Meaning, Duration) -> bool,
     ) -> Result<A> {
-        let began = Instant::now();
+        let (began, mut may_log_in) = (Instant::now(), true);
         loop {
             let sent = Instant::now();
             let failure = match call().await {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) => meaning(&status, self.address()),
             };
+            // Its token has ended, so nothing was done. The next attempt begins with a login.
+            if matches!(failure, Meaning::Busy(Error::Denied(_), _))
+                && std::mem::take(&mut may_log_in)
+            {
+                continue;
+            }
             let (goes_on, server) = (again(&failure, began.elapsed()), self.in_use());
             // Another service hangs up at once. Of several servers the next may still answer.
             if matches!(failure, Meaning::Lost(_))

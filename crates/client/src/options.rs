@@ -19,8 +19,8 @@ use crate::remote::session::Session;
 /// Default of [`Options::timeout`]: long enough for a server to restart.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Default of [`Options::answer_timeout`]. Repeating a call is safe if the server is only slow, or
-/// if the transaction is queued for a lock: the repetition joins the work in progress.
+/// Default of [`Options::answer_timeout`]. Repeating a call is safe if the server is only slow: a
+/// commit takes place once at most.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Default of [`Options::connect_timeout`].
@@ -114,7 +114,8 @@ impl Options {
     }
 
     /// Sets how long to wait for one answer before the call is sent again. A large commit gets a
-    /// second more for each 2 MiB, within [`Options::timeout`].
+    /// second more for each 2 MiB, within [`Options::timeout`]. A batch that deletes a range gets
+    /// two thirds of that time at least, and a call for a lock all of it.
     pub fn answer_timeout(mut self, timeout: Duration) -> Options {
         self.answer_timeout = timeout;
         self

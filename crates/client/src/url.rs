@@ -58,9 +58,10 @@ pub fn parse(url: &str) -> Result<Place> {
     if let Some(path) = types::file_url::path_of(url).map_err(Error::Invalid)? {
         return Ok(Place::Directory(path));
     }
-    if let Some((scheme, rest)) = url.split_once("://") {
+    let shown = base::text::without_login(url);
+    if let Some((scheme, rest)) = shown.split_once("://") {
         return invalid(format!(
-            "{url:?} begins with {scheme}://, and a server of Holm is {SCHEME}HOST:PORT: write \
+            "{shown:?} begins with {scheme}://, and a server of Holm is {SCHEME}HOST:PORT: write \
              {SCHEME}{rest} if it is one"
         ));
     }
@@ -92,7 +93,8 @@ fn looks_like_server(text: &str) -> bool {
 
 fn addresses(url: &str, servers: &str) -> Result<Vec<String>> {
     let servers = servers.trim_suffix('/');
-    let invalid = |what: &str| Err(Error::Invalid(format!("{url:?}: {what}")));
+    let shown = base::text::without_login(url);
+    let invalid = |what: &str| Err(Error::Invalid(format!("{shown:?}: {what}")));
     if servers.contains(['/', '?', '#']) {
         return invalid("a server has one database, so nothing follows its address: leave it out");
     }

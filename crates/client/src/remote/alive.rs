@@ -263,6 +263,23 @@ impl Remote {
         let _ = timeout(self.options.answer_timeout, rolled_back).await;
     }
 
+    /// Reports all readers now, also young ones, before a hold that keeps their past ends or moves.
+    pub(super) async fn report_young_readers(&self) {
+        let mut has_young = false;
+        for reader in self.alive.state().readers.values_mut() {
+            has_young |= !reader.was_reported;
+            reader.is_known = true;
+        }
+        if has_young {
+            let told = self.call("keep_alive", |node| {
+                let (mut client, request) = (node.client(), self.alive.report());
+                async move { client.keep_alive(request).await }
+            });
+            // A full server must still release holds. Reads tell if their past is gone.
+            let _ = timeout(KEEP_FROM, told).await;
+        }
+    }
+
     /// Waits a moment for the rollbacks of all that was dropped, because the program may end next.
     /// The server would keep their locks and old versions until their leases end.
     pub(crate) async fn close(&self) {

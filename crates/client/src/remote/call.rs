@@ -60,6 +60,12 @@ impl Pending<'_> {
         self.patience = self.patience.saturating_add(longer);
     }
 
+    /// Gives an attempt most of the call's time, for work whose length the request does not show. A
+    /// repetition would begin it anew. The rest is for asking what has become of it.
+    pub(super) fn allow_long_work(&mut self) {
+        self.patience = self.patience.max(self.remote.options.timeout / 3 * 2);
+    }
+
     pub(super) fn begin_attempt(&mut self) {
         self.progress.attempts += 1;
         self.progress.is_short = self.left() < self.patience;

@@ -64,14 +64,18 @@ impl Remote {
     where
         F: Future<Output = std::result::Result<Response<A>, Status>>,
     {
-        let mut was_committed = false;
+        let mut committed_at = None;
         loop {
             let answer = self.attempt(pending, &mut send).await;
             let ts = answer.as_ref().ok().and_then(&unsure);
             if !pending.progress.is_in_doubt || answer.is_ok() && ts.is_none() {
                 return answer;
             }
-            let unknown = |what: String| {
+            let anchor = &anchor;
+            let unknown = move |what: String| {
+                if let Some(timestamp) = committed_at {
+                    return Err(Error::AnswerLost { timestamp, what });
+                }
                 anchor.iter().for_each(|anchor| self.anchors.remember(id, anchor.clone()));
                 Err(Error::OutcomeUnknown { id, what })
             };
@@ -92,10 +96,9 @@ impl Remote {
                     }
                     // The transaction has committed, so a repetition gets the answer of the first
                     // attempt. If that fails again, the answer itself is what does not get through.
-                    if was_committed || pending.left().is_zero() {
+                    if committed_at.replace(timestamp).is_some() || pending.left().is_zero() {
                         return Err(Error::AnswerLost { timestamp, what: what() });
                     }
-                    was_committed = true;
                 }
                 Ok(None) => return unknown(what()),
                 Err(error) => return unknown(error.to_string()),

@@ -76,6 +76,9 @@ impl Remote {
             let mut pending = self.begin_call("execute");
             pending.near = near();
             pending.allow_for(operations.iter().map(written_bytes).sum());
+            if operations.iter().any(|step| matches!(step.action, Some(Action::DeleteRange(_)))) {
+                pending.allow_long_work();
+            }
             let named = (name, anchor.clone());
             // After a conflict it takes two rounds, as a commit that was given up does.
             let mut is_first = !has_lost;

@@ -33,6 +33,7 @@ impl Remote {
                 let (mut client, request) = (node.client(), request.clone());
                 async move { client.set_hold(request).await }
             };
+            self.report_young_readers().await;
             let pending = self.begin_call("set_hold");
             self.commit(pending, (id, None), send, |_| v1::SetHoldResponse {}).await.map(|_| ())
         }))
@@ -52,6 +53,7 @@ impl Remote {
             };
             // A release that found no hold leaves no commit.
             let answer_at = |_| v1::ReleaseHoldResponse { was_there: true };
+            self.report_young_readers().await;
             let pending = self.begin_call("release_hold");
             Ok(self.commit(pending, (id, None), send, answer_at).await?.was_there)
         }))

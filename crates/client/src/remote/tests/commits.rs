@@ -100,6 +100,30 @@ async fn a_commit_whose_answer_never_comes_is_told_as_such() {
     assert!(what.contains("too large"), "{what}");
 }
 
+/// The server had said that it committed, and the program got `OutcomeUnknown`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_stays_known_if_the_server_is_gone_before_it_answers_again() {
+    let (server, remote) = serve(Options::new().reconnect_timeout(Duration::ZERO)).await;
+    let id = remote.new_name().await.unwrap();
+    let (id_sent, operations) = (Some(to_wire(id)), vec![put("a")]);
+    let request = v1::ExecuteRequest { id: id_sent, operations, ..Default::default() };
+    let mut servers = [None, Some(server)].into_iter();
+    let send = |node: &Node| {
+        let (mut client, request, ending) = (node.client(), request.clone(), servers.next());
+        async move {
+            match ending.flatten() {
+                Some(server) => server.shutdown().await.unwrap(),
+                None => drop(client.execute(request).await?),
+            }
+            Err(Status::out_of_range("the message is too large"))
+        }
+    };
+    let mut pending = remote.begin_call("execute");
+    let answer: Result<v1::ExecuteResponse> =
+        remote.commit_once(&mut pending, (id, None), send, |_| None, |_| None).await;
+    assert_matches!(answer, Err(Error::AnswerLost { .. }));
+}
+
 /// The first attempt arrives after the second one has found nothing to write.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_answered_with_nothing_written_does_not_happen_later() {

@@ -233,6 +233,11 @@ impl Transaction {
         }
         let (Wanted::Key(key) | Wanted::Range(_, key)) = wanted;
         let own = || [self.own_keys(), vec![key.slice(PREFIX_BYTES..)]].concat();
+        let given_up = || -> Result<Error> {
+            let (keyspace, _) = key::decode(key).ok_or(Error::Finished)?;
+            let key = (keyspace, key::user_key(key));
+            Ok(self.given_up(key, Touched::Read, read_ts.unwrap_or(id.start)))
+        };
         let mut repeats = 0..if request.may_reuse_id { OVERTAKEN_MAX } else { 0 };
         let answer = loop {
             match remote.lock_keys(&mut request, &all, &own).await {
@@ -240,10 +245,10 @@ impl Transaction {
                     ((request.ranges, request.keys), request.anew) = (all(), true);
                 }
                 // Its lease has ended, or the answer with its conflict was lost.
-                Err(Error::Finished) if !request.may_reuse_id => {
-                    let (keyspace, _) = key::decode(key).ok_or(Error::Finished)?;
-                    let key = (keyspace, key::user_key(key));
-                    break Err(self.given_up(key, Touched::Read, read_ts.unwrap_or(id.start)));
+                Err(Error::Finished) if !request.may_reuse_id => break Err(given_up()?),
+                // A repetition asks for all locks with their values, which may not fit in one call.
+                Err(Error::TooLarge { .. } | Error::Invalid(_)) if request.keys.len() > 1 => {
+                    break Err(given_up()?);
                 }
                 answer => break answer,
             }
