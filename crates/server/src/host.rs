@@ -28,7 +28,7 @@ use crate::health::Health;
 use crate::identity::{Asks, Users};
 use crate::idle::IdleTimeouts;
 use crate::observe::{Observe, Operation};
-use crate::options::{Holding, Limits, ServerOptions};
+use crate::options::{Access, Holding, Limits, ServerOptions};
 use crate::precedence::Precedences;
 use crate::relay::Relayed;
 use crate::service::Service;
@@ -150,9 +150,9 @@ impl Semaphores {
             request_bytes: Semaphore::new("bytes of large requests", limits.request_bytes),
             response_bytes: Semaphore::new("bytes of large answers", limits.response_bytes),
             waiting_threads: Semaphore::new("calls that need a thread", limits.waiting_threads),
-            lock_waits: Semaphore::new("calls that wait for locks", limits.lock_waits),
+            lock_waits: Semaphore::new("calls that wait for locks", limits.lock_waits()),
             logins: Semaphore::new("logins at once", LOGINS_MAX),
-            throttled: Semaphore::new("writes that wait for the disk", limits.throttled),
+            throttled: Semaphore::new("writes that wait for the disk", limits.throttled()),
             watches: Semaphore::new("watches", limits.watches),
             feed_bytes: Semaphore::new(
                 "bytes of feeds for watches of several shards",
@@ -194,6 +194,7 @@ impl Host {
     /// Returns the host, and a receiver that resolves after its last call.
     pub(crate) fn new(
         options: &ServerOptions,
+        Access { certs, users }: Access,
         address: String,
         health: Arc<Health>,
     ) -> (Arc<Host>, oneshot::Receiver<()>) {
@@ -209,8 +210,8 @@ impl Host {
             open_calls: AtomicUsize::new(0),
             address,
             observer: options.observer.clone(),
-            certs: options.certs.clone(),
-            users: options.users.clone(),
+            certs,
+            users,
             started: Instant::now(),
             counts: Counts::default(),
             deadlocks: Deadlocks::default(),
@@ -288,8 +289,8 @@ impl Host {
             response_bytes,
             waiting_threads,
             lock_waits,
-            throttled,
             watches,
+            throttled: _,
             logins: _,
             feed_bytes: _,
             spare_room: _,
@@ -297,16 +298,13 @@ impl Host {
             verifying: _,
             compacting: _,
         } = &self.semaphores;
-        let lock_waits = lock_waits.inside();
         Holding {
             connections: connections.inside(),
             requests: requests.inside(),
             open_calls: self.open_calls.load(Ordering::Relaxed),
             request_bytes: request_bytes.inside(),
             response_bytes: response_bytes.inside(),
-            waiting_threads: waiting_threads.inside() + lock_waits,
-            lock_waits,
-            throttled: throttled.inside(),
+            waiting_threads: waiting_threads.inside() + lock_waits.inside(),
             sessions: 0,
             watches: watches.inside(),
         }

@@ -84,7 +84,7 @@ pub(crate) enum Caller {
 
 /// The users of a server.
 #[derive(Default)]
-pub struct Users {
+pub(crate) struct Users {
     table: ArcSwap<Table>,
     /// Held from reading the accounts to taking them over, so that older ones never come last.
     reading: Mutex<()>,

@@ -379,8 +379,12 @@ mod tests {
     /// Fifty idle watches kept 800 MB after one commit of 16 MiB.
     #[tokio::test]
     async fn a_stream_does_not_keep_the_buffer_of_a_long_message() {
-        let (host, _gone) =
-            Host::new(&ServerOptions::new(), String::new(), Arc::new(Health::new()));
+        let (host, _gone) = Host::new(
+            &ServerOptions::new(),
+            Default::default(),
+            String::new(),
+            Arc::new(Health::new()),
+        );
         let write = |len| Ok(Write { key: vec![1; len].into(), value: Some("1".into()) });
         let messages = tokio_stream::iter([1 << 20, 1].map(write));
         let encoded = EncodeBody::new_client(Fitted::<_, Write>::default(), messages, None, None);
@@ -398,7 +402,8 @@ mod tests {
     async fn an_answer_without_memory_denies_no_commit() {
         let mut options = ServerOptions::new();
         options.limits.response_bytes = 0;
-        let (host, _gone) = Host::new(&options, String::new(), Arc::new(Health::new()));
+        let (host, _gone) =
+            Host::new(&options, Default::default(), String::new(), Arc::new(Health::new()));
         let refused = async |operation| {
             let body = Body::new(Full::new(Bytes::from(vec![0; 2 * SMALL_ANSWER_BYTES])));
             let body = ResponseBody::new(body, None, host.clone()).of(Some(operation));

@@ -24,12 +24,6 @@ pub struct ServerOptions {
     pub limits: Limits,
     /// An observer that is called for each call.
     pub observer: Option<Arc<dyn Observe>>,
-    /// The certificates for TLS; `None` for connections without it.
-    pub certs: Option<Arc<NodeCerts>>,
-    /// What is known of the users: one process may start several servers. It is public only so
-    /// that `..ServerOptions::new()` compiles elsewhere.
-    #[doc(hidden)]
-    pub users: Arc<Users>,
 }
 
 impl ServerOptions {
@@ -40,8 +34,6 @@ impl ServerOptions {
             advertised: None,
             limits: Limits::default(),
             observer: None,
-            certs: None,
-            users: Arc::default(),
         }
     }
 
@@ -62,6 +54,14 @@ impl Default for ServerOptions {
     fn default() -> ServerOptions {
         ServerOptions::new()
     }
+}
+
+/// What decides who may call. A process keeps it for all the servers that it starts in turn.
+#[derive(Clone, Default)]
+pub(crate) struct Access {
+    /// The certificates for TLS; `None` for connections without it.
+    pub(crate) certs: Option<Arc<NodeCerts>>,
+    pub(crate) users: Arc<Users>,
 }
 
 /// Limits on the resources that a server holds, for all clients together unless stated otherwise.
@@ -91,12 +91,9 @@ pub struct Limits {
     /// Size of the headers of one call, in bytes.
     pub header_bytes: u32,
     /// Threads for calls that wait for the disk or take long. No call waits for a lock here,
-    /// because the holder of the lock may need a thread to release it.
+    /// because the holder of the lock may need a thread to release it. [`Limits::lock_waits`] and
+    /// [`Limits::throttled`] follow from this number.
     pub waiting_threads: usize,
-    /// Calls that wait for locks of other transactions.
-    pub lock_waits: usize,
-    /// Writes that are delayed because their clients write faster than the disk.
-    pub throttled: usize,
     /// Transactions that hold locks or are kept alive.
     pub sessions: usize,
     /// Open watches. Each may hold 8 MiB for a client that reads too slowly. A watch of several
@@ -128,8 +125,6 @@ impl Default for Limits {
             connection_window_bytes: 1 << 20,
             header_bytes: 16 << 10,
             waiting_threads: 256,
-            lock_waits: 4096,
-            throttled: 1024,
             sessions: 16_384,
             watches: 1024,
             lease: Duration::from_secs(10),
@@ -144,6 +139,18 @@ impl Default for Limits {
 pub(crate) const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 impl Limits {
+    /// Returns how many calls may wait for locks of other transactions. They take no thread, so
+    /// there are 16 for each of [`Limits::waiting_threads`].
+    pub fn lock_waits(&self) -> usize {
+        self.waiting_threads.saturating_mul(16)
+    }
+
+    /// Returns how many writes may be delayed because their clients write faster than the disk:
+    /// 4 for each of [`Limits::waiting_threads`].
+    pub fn throttled(&self) -> usize {
+        self.waiting_threads.saturating_mul(4)
+    }
+
     /// Replaces numbers that stand for "no limit" by some that can be calculated with.
     pub(crate) fn within_bounds(self) -> Limits {
         Limits {
@@ -173,12 +180,9 @@ pub struct Holding {
     pub request_bytes: usize,
     /// Bytes of answers that wait for their clients.
     pub response_bytes: usize,
-    /// Calls that wait: on a thread, for the disk or for long work, and those of `lock_waits`.
+    /// Calls that wait: on a thread, for the disk or for long work, or for locks
+    /// ([`Running::lock_waits`](crate::Running::lock_waits)).
     pub waiting_threads: usize,
-    /// Calls that wait for locks of other transactions.
-    pub lock_waits: usize,
-    /// Writes that are delayed.
-    pub throttled: usize,
     /// Transactions that hold locks or are kept alive.
     pub sessions: usize,
     /// Open watches.

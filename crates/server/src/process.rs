@@ -21,6 +21,7 @@ mod handing_over;
 #[cfg(test)]
 mod one_node;
 mod opening;
+mod released;
 mod shards;
 
 use std::net::{SocketAddr, TcpListener};
@@ -40,12 +41,15 @@ use crate::Signals;
 use crate::console::Console;
 use crate::health::{Health, JOINING};
 use crate::local::LocalCalls;
-use crate::options::FOR_EVER;
+use crate::options::{Access, FOR_EVER};
 use crate::pages::{AdminPages, Figures};
 use crate::server::{Running, StartError};
 use crate::settings::{self, Config};
 use crate::telemetry::Telemetry;
 use crate::{Limits, ServerOptions, http, logging, notify, system};
+
+#[expect(deprecated)]
+pub use released::{ProcessError, run};
 
 /// Interval of the checks for renewed certificate files.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
@@ -67,7 +71,8 @@ pub struct Addresses {
 
 /// Why a server failed.
 #[derive(Debug, Error)]
-pub enum ProcessError {
+#[non_exhaustive]
+pub enum RunError {
     /// The database cannot be opened, or cannot be closed in order.
     #[error(transparent)]
     Database(#[from] holm::Error),
@@ -93,19 +98,6 @@ pub enum ProcessError {
     System(#[from] io::Error),
 }
 
-/// As [`run_with_calls`], with the settings of a single server, on the system's disk and clock.
-///
-/// # Errors
-/// As [`run_with_calls`].
-#[deprecated(note = "use run_with_calls: it takes all settings")]
-#[expect(deprecated)]
-pub fn run(
-    config: &crate::config::Config,
-    announce: impl FnOnce(Addresses),
-) -> Result<(), ProcessError> {
-    run_with_calls(&config.complete(), Environment::system(), |addresses, _| announce(addresses))
-}
-
 /// Serves a directory until the process gets a signal to stop. Calls `announce` once clients can
 /// connect, with the way for calls from this process.
 ///
@@ -116,7 +108,7 @@ pub fn run_with_calls(
     config: &Config,
     environment: Environment,
     announce: impl FnOnce(Addresses, LocalCalls),
-) -> Result<(), ProcessError> {
+) -> Result<(), RunError> {
     logging::begin(config.log)?;
     let ended = run_logged(config, environment, announce);
     logging::flush();
@@ -127,7 +119,7 @@ fn run_logged(
     config: &Config,
     environment: Environment,
     announce: impl FnOnce(Addresses, LocalCalls),
-) -> Result<(), ProcessError> {
+) -> Result<(), RunError> {
     for (name, meant) in settings::misspelt(env::vars_os()) {
         tracing::warn!(event = "misspelt_variable", name, meant, "a variable sets nothing");
     }
@@ -154,7 +146,7 @@ struct Ports {
 }
 
 impl Ports {
-    fn bind(config: &Config) -> Result<Ports, ProcessError> {
+    fn bind(config: &Config) -> Result<Ports, RunError> {
         let bind = |address| {
             let listener = TcpListener::bind(address)?;
             // The runtime requires it.
@@ -163,7 +155,7 @@ impl Ports {
         let (address, admin) = (config.listen, config.admin);
         Ok(Ports {
             listen: bind(address).map_err(|cause| StartError::Listen { address, cause })?,
-            admin: bind(admin).map_err(|cause| ProcessError::Admin { address: admin, cause })?,
+            admin: bind(admin).map_err(|cause| RunError::Admin { address: admin, cause })?,
         })
     }
 }
@@ -176,6 +168,7 @@ struct Process<'c, A> {
     listener: Option<TcpListener>,
     addresses: Addresses,
     options: ServerOptions,
+    access: Access,
     health: Arc<Health>,
     telemetry: Arc<Telemetry>,
     figures: Arc<Figures>,
@@ -208,7 +201,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     ports: Ports,
     limits: Limits,
     announce: A,
-) -> Result<(), ProcessError> {
+) -> Result<(), RunError> {
     let signals = Signals::new()?;
     let addresses =
         Addresses { listen: ports.listen.local_addr()?, admin: ports.admin.local_addr()? };
@@ -224,7 +217,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     let telemetry = Arc::new(telemetry);
     let mut options = ServerOptions::new().address(config.listen).observer(telemetry.clone());
     options.advertised = config.advertise.clone();
-    options.certs = certs.clone();
+    let access = Access { certs: certs.clone(), users: Arc::default() };
     options.limits = limits;
     if let Some(certs) = certs.clone() {
         tokio::spawn(renew(certs));
@@ -233,7 +226,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
     options.limits.connections = options.limits.connections.min(sockets.clients);
     tokio::spawn(return_memory(config.memory_bytes as u64));
     let figures = Arc::<Figures>::default();
-    let (seen, users) = ((telemetry.clone(), health.clone()), options.users.clone());
+    let (seen, users) = ((telemetry.clone(), health.clone()), access.users.clone());
     let console = Arc::new(Console::new(seen, figures.clone(), users, certs.is_some()));
     let pages =
         AdminPages::new(telemetry.clone(), health.clone(), figures.clone(), console.clone());
@@ -247,6 +240,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
         listener: Some(ports.listen),
         addresses,
         options,
+        access,
         local: LocalCalls::new(health.clone()),
         health,
         telemetry,
@@ -263,7 +257,7 @@ async fn serve<A: FnOnce(Addresses, LocalCalls)>(
 
 impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     /// Serves the directory as a single database or as a replica, until the process gets a signal.
-    async fn serve(&mut self) -> Result<(), ProcessError> {
+    async fn serve(&mut self) -> Result<(), RunError> {
         let directory = &self.config.db;
         if Identity::read(self.disk(), directory)?.is_some() {
             return self.serve_clustered().await;
@@ -389,7 +383,7 @@ async fn return_memory(budget_bytes: u64) {
 /// Runs work that blocks on the disk or on other machines.
 async fn run_blocking<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
-) -> Result<R, ProcessError> {
+) -> Result<R, RunError> {
     tokio::task::spawn_blocking(work).await.map_err(|failed| io::Error::other(failed).into())
 }
 

@@ -31,7 +31,7 @@ use crate::connection::{Phase, TakeNode, refuse, serve};
 use crate::health::{GrpcHealth, Health};
 use crate::host::Host;
 use crate::http_call::{CLUSTER, Dispatch, other};
-use crate::options::{Holding, ServerOptions};
+use crate::options::{Access, Holding, ServerOptions};
 use crate::route::{Here, Route, Served};
 use crate::service::{Place, Service};
 
@@ -83,33 +83,33 @@ impl Server {
     /// `Listen` if the address is in use or does not belong to this machine, and if the users
     /// cannot be read.
     pub async fn start(db: Db, options: ServerOptions) -> Result<Running, StartError> {
+        Server::start_with(db, options, Access::default()).await
+    }
+
+    /// As [`Server::start`], with users and certificates that the caller also has.
+    pub(crate) async fn start_with(
+        db: Db,
+        options: ServerOptions,
+        access: Access,
+    ) -> Result<Running, StartError> {
         let fail = |cause| StartError::Listen { address: options.address, cause };
-        options.users.learn_from(&db).map_err(|error| {
+        access.users.learn_from(&db).map_err(|error| {
             let what = format!("the users cannot be read, so everyone would be let in: {error}");
             fail(io::Error::new(io::ErrorKind::InvalidData, what))
         })?;
         let listener = TcpListener::bind(options.address).await.map_err(fail)?;
-        Server::start_on(listener, db, options, Arc::new(Health::new())).await
-    }
-
-    /// As [`Server::start`], on a socket that already listens. `health` answers the health checks
-    /// of clients.
-    pub(crate) async fn start_on(
-        listener: TcpListener,
-        db: Db,
-        options: ServerOptions,
-        health: Arc<Health>,
-    ) -> Result<Running, StartError> {
-        let running = Server::listen(listener, options, health, Part::Alone, None)?;
+        let health = Arc::new(Health::new());
+        let running = Server::listen(listener, options, access, health, Part::Alone, None)?;
         running.serve(db);
         Ok(running)
     }
 
     /// Accepts clients before there is a database: calls wait until this node or another one has
-    /// it. `nodes` receives the connections of other nodes.
+    /// it. `health` answers their health checks, `nodes` receives the connections of other nodes.
     pub(crate) fn listen(
         listener: TcpListener,
         mut options: ServerOptions,
+        access: Access,
         health: Arc<Health>,
         part: Part,
         nodes: Option<TakeNode>,
@@ -118,7 +118,7 @@ impl Server {
         let fail = |cause| StartError::Listen { address: options.address, cause };
         let address = listener.local_addr().map_err(fail)?;
         let advertised = options.advertised.clone().unwrap_or_else(|| address.to_string());
-        let (host, gone) = Host::new(&options, advertised, health.clone());
+        let (host, gone) = Host::new(&options, access, advertised, health.clone());
         if let Part::Node(node) = &part {
             host.node.get_or_init(|| Arc::downgrade(node));
         }
@@ -190,6 +190,11 @@ impl Running {
     pub fn holding(&self) -> Holding {
         let sessions = self.route.service().map_or(0, |service| service.sessions.open());
         Holding { sessions, ..self.host.holding() }
+    }
+
+    /// Returns how many calls wait for locks of other transactions.
+    pub fn lock_waits(&self) -> usize {
+        self.host.semaphores.lock_waits.inside()
     }
 
     /// Returns the route of calls, as a weak reference.

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base::quantity::show;
+use base::text::without_login;
 use holm::Durability;
 use node::{CommitMode, ReadMode};
 use toml::de::{DeTable, DeValue};
@@ -270,7 +271,12 @@ impl Config {
             etcd_keep: Duration::ZERO,
         };
         for value in values {
+            // A variable of the shell that is not set would turn them off without a word.
+            let is_lost = value.origin == Origin::Flag
+                && value.text.is_empty()
+                && ["join", "backup", "backup-key"].contains(&value.setting.name);
             let read = match (&value.setting.set, value.text.to_str()) {
+                _ if is_lost => Err("it is empty: give it a value, or leave it out".to_string()),
                 (Set::Path(set), _) => set(&mut config, &value.text),
                 (Set::Text(set), Some(text)) => set(&mut config, text, address),
                 (Set::Text(_), None) => Err("this is not UTF-8".to_string()),
@@ -279,7 +285,10 @@ impl Config {
                 let name = value.setting.name;
                 ConfigError(match value.origin {
                     Origin::File(..) => format!("{}: {name}: {what}", value.place()),
-                    _ => format!("{} {:?}: {what}", value.place(), value.text),
+                    _ => match value.text.to_str().map(without_login) {
+                        Some(text) => format!("{} {text:?}: {what}", value.place()),
+                        None => format!("{} {:?}: {what}", value.place(), value.text),
+                    },
                 })
             })?;
         }
@@ -379,8 +388,9 @@ fn without_quotes(line: &str) -> Option<String> {
     let (name, value) = (name.trim(), value.split(" #").next()?.trim());
     let is_bare = !value.is_empty() && !value.contains(['"', '\'']);
     let is_setting = SETTINGS.iter().any(|setting| setting.name == name);
-    (is_bare && is_setting)
-        .then(|| format!("{name}: a value stands in quotes: {name} = {}", Quoted(value)))
+    (is_bare && is_setting).then(|| {
+        format!("{name}: a value stands in quotes: {name} = {}", Quoted(&without_login(value)))
+    })
 }
 
 /// Returns the setting with the name most similar to a word, if any is similar enough.

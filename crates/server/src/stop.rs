@@ -128,8 +128,12 @@ mod tests {
     /// With 44 scans that were not read, large values were refused for ever.
     #[tokio::test(start_paused = true)]
     async fn a_call_that_is_not_read_ends_only_if_the_memory_for_answers_is_short() {
-        let (host, _gone) =
-            Host::new(&ServerOptions::new(), String::new(), Arc::new(Health::new()));
+        let (host, _gone) = Host::new(
+            &ServerOptions::new(),
+            Default::default(),
+            String::new(),
+            Arc::new(Health::new()),
+        );
         let mut stop = Stop::new("/holm.v1.Database/Scan", &host, None);
         let mut ends = async |sent, seconds| {
             let ended = poll_fn(|cx| stop.poll(Some(Stall { sent, left_bytes: 4 << 20 }), cx));

@@ -47,8 +47,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_walk_that_is_given_up_does_not_run_and_one_that_is_not_polled_keeps_no_turn() {
-        let (host, _gone) =
-            Host::new(&ServerOptions::new(), String::new(), Arc::new(Health::new()));
+        let (host, _gone) = Host::new(
+            &ServerOptions::new(),
+            Default::default(),
+            String::new(),
+            Arc::new(Health::new()),
+        );
         let mut turns = host.semaphores.walks.acquire_many(WALKS_MAX as u32).await.unwrap();
         let (run, have_run) = std::sync::mpsc::channel();
         let [given_up, _not_polled, last] = [1, 2, 3].map(|number| {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, FromArgMatches};
 use serde_json::{Map, Value, json};
-use server::process::{self, Addresses, ProcessError};
+use server::process::{self, Addresses, RunError};
 use server::settings::{self, Config, ConfigError, Effective, SETTINGS};
 
 use super::Context;
@@ -177,14 +177,14 @@ impl From<ConfigError> for Failure {
     }
 }
 
-impl From<ProcessError> for Failure {
-    fn from(error: ProcessError) -> Failure {
+impl From<RunError> for Failure {
+    fn from(error: RunError) -> Failure {
         match error {
-            ProcessError::Database(error) => error.into(),
-            ProcessError::Node(error) if error.has_left() => {
+            RunError::Database(error) => error.into(),
+            RunError::Node(error) if error.has_left() => {
                 Failure::with_code(crate::exit::Code::Left, error.to_string())
             }
-            ProcessError::Node(error) => match error.into_storage() {
+            RunError::Node(error) => match error.into_storage() {
                 Ok(error) => holm::Error::from(error).into(),
                 Err(other) => Failure::new(other.to_string()),
             },
@@ -258,7 +258,7 @@ pub(crate) fn run_config(context: &mut Context, args: ConfigArgs) -> Result {
     let ConfigCommand::Print { settings, effective, origin } = args.command;
     let output = &mut context.output;
     if !effective && !origin {
-        if !settings.flags.is_empty() {
+        if !settings.flags.is_empty() || settings.config.is_some() {
             crate::exit::say(
                 "these are the defaults: add --effective to see what the flags change",
             );
@@ -273,6 +273,10 @@ pub(crate) fn run_config(context: &mut Context, args: ConfigArgs) -> Result {
     Config::check(&values)?;
     for backup in values.iter().filter(|value| value.setting.name == "backup") {
         backups::check_target(&backup.value().to_string_lossy())?;
+    }
+    let mut keys = values.iter().filter(|value| value.setting.name == "backup-key");
+    if keys.any(|file| holm_backup::Key::parse(&file.text.to_string_lossy()).is_ok()) {
+        return Err(Failure::usage("backup-key: name a file with the key, not the key itself"));
     }
     if output.is_json() {
         let shown = values.iter().map(|value| {

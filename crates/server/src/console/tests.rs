@@ -44,8 +44,9 @@ impl World {
         let telemetry = Arc::new(Telemetry::new(Duration::from_secs(1), health.clone(), None));
         let address = "127.0.0.1:0".parse().unwrap();
         let options = ServerOptions::new().address(address).observer(telemetry.clone());
-        let users = options.users.clone();
-        let running = Server::start(db.clone(), options).await.unwrap();
+        let access = crate::options::Access::default();
+        let users = access.users.clone();
+        let running = Server::start_with(db.clone(), options, access).await.unwrap();
         let figures = Arc::<Figures>::default();
         let route = running.route();
         figures.show(move || {

@@ -7,7 +7,7 @@ use holm::{Db, Options};
 use node::{Caller, Identity, Link, answer_alone};
 use tokio::sync::mpsc;
 
-use super::{Addresses, Ended, Process, ProcessError, run_blocking};
+use super::{Addresses, Ended, Process, RunError, run_blocking};
 use crate::cluster::Part;
 use crate::connection::TakeNode;
 use crate::local::LocalCalls;
@@ -35,10 +35,10 @@ const STRAY: &str = "a node of another database expects a node of its cluster at
 
 impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     /// Serves the directory until the process gets a signal to stop, or another node wants to join.
-    pub(super) async fn serve_alone(&mut self) -> Result<Ended, ProcessError> {
+    pub(super) async fn serve_alone(&mut self) -> Result<Ended, RunError> {
         let db = self.open()?;
         // If the users were unknown, every caller could do everything.
-        self.options.users.learn(&db.accounts()?);
+        self.access.users.learn(&db.accounts()?);
         let (wants, mut wanted) = mpsc::unbounded_channel();
         let (listening, database) = (self.listening(), db.id());
         let warned = Arc::new(Once::new());
@@ -59,8 +59,14 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             });
         });
         let (options, health) = (self.options.clone(), self.health.clone());
-        let running =
-            Server::listen(self.tokio_listener()?, options, health, Part::Alone, Some(take))?;
+        let running = Server::listen(
+            self.tokio_listener()?,
+            options,
+            self.access.clone(),
+            health,
+            Part::Alone,
+            Some(take),
+        )?;
         running.serve(db);
         self.console.show(running.calls());
         self.local.lead_to(&running, None);
@@ -106,7 +112,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         Ok(Ended::Wanted(address))
     }
 
-    fn open(&self) -> Result<Db, ProcessError> {
+    fn open(&self) -> Result<Db, RunError> {
         let config = self.config;
         let options = Options::new()
             .memory(config.memory_bytes)
@@ -126,7 +132,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     }
 
     /// Converts the directory into that of the first node of a cluster.
-    pub(super) async fn found(&mut self, address: String) -> Result<Identity, ProcessError> {
+    pub(super) async fn found(&mut self, address: String) -> Result<Identity, RunError> {
         let (environment, directory) = (self.environment.clone(), self.config.db.clone());
         let memory_bytes = self.config.memory_bytes;
         let found = move || {

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::alone::{ATTEMPTS, PAUSE};
 use super::following::Following;
 use super::shards::Known;
-use super::{Addresses, CanFound, LOOKUP_TIME, Process, ProcessError, run_blocking};
+use super::{Addresses, CanFound, LOOKUP_TIME, Process, RunError, run_blocking};
 use crate::cluster::{
     Joining, Limits, Part, end_lifetimes, log_outages, merge_the_small, move_watches,
     split_the_large, stopped_shards, tell_ages,
@@ -56,7 +56,7 @@ struct Failure {
 
 /// Returns true if the process or the system had no file left to open. That passes, unlike other
 /// errors that keep a failed node from starting again.
-fn lacks_files(error: &ProcessError) -> bool {
+fn lacks_files(error: &RunError) -> bool {
     // Some errors only have the text of their cause.
     error.to_string().contains("Too many open files")
 }
@@ -68,7 +68,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         &mut self,
         seeds: Vec<String>,
         can_found: CanFound,
-    ) -> Result<Option<Identity>, ProcessError> {
+    ) -> Result<Option<Identity>, RunError> {
         let is_founding = Arc::new(AtomicBool::new(false));
         let take: TakeNode = Arc::new({
             let is_founding = is_founding.clone();
@@ -89,7 +89,8 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let member = Arc::new(OnceLock::new());
         let part = Part::Joining(Joining { found, member: member.clone() });
         let listener = self.tokio_listener()?;
-        let running = Server::listen(listener, options, health, part, Some(take))?;
+        let running =
+            Server::listen(listener, options, self.access.clone(), health, part, Some(take))?;
         self.console.show(running.calls());
         self.local.lead_to(&running, None);
         // A script may wait for the start of the service before it runs `holm cluster init`.
@@ -97,7 +98,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         let is_over = Arc::new(AtomicBool::new(false));
         let (environment, directory) = (self.environment.clone(), self.config.db.clone());
         let (listening, asked) = (self.listening(), seeds.clone());
-        let certs = self.options.certs.clone();
+        let certs = self.access.certs.clone();
         tracing::info!(
             event = "joining",
             at = seeds.join(","),
@@ -167,12 +168,12 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
 
     /// Serves as a node of a cluster until the process gets a signal to stop. If its data is lost
     /// or damaged, the node joins again and gets it from the others.
-    pub(super) async fn serve_clustered(&mut self) -> Result<(), ProcessError> {
+    pub(super) async fn serve_clustered(&mut self) -> Result<(), RunError> {
         loop {
             let failure = match self.serve_node().await {
                 Ok(None) => return Ok(()),
                 Ok(Some(failure)) => failure,
-                Err(ProcessError::Node(error)) if error.is_damage() => {
+                Err(RunError::Node(error)) if error.is_damage() => {
                     Failure { what: error.to_string(), cause: Cause::Damage }
                 }
                 Err(error) if self.announce.is_none() && lacks_files(&error) => {
@@ -210,7 +211,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     }
 
     /// Serves as a node until the process gets a signal to stop, or the node fails.
-    async fn serve_node(&mut self) -> Result<Option<Failure>, ProcessError> {
+    async fn serve_node(&mut self) -> Result<Option<Failure>, RunError> {
         let (leaderships, leadership) = watch::channel(Leadership::Unknown);
         let (shards, views) = watch::channel(Arc::<[ShardView]>::default());
         let options = node::Options {
@@ -219,7 +220,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             directory: self.config.db.clone(),
             listening: self.listening(),
             seeds: self.config.join.clone(),
-            certs: self.options.certs.clone(),
+            certs: self.access.certs.clone(),
             memory_bytes: self.config.memory_bytes,
             voters: self.config.replicas,
             zone: self.config.zone.clone(),
@@ -249,10 +250,11 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         options.advertised = Some(node.address().to_string());
         let health = self.health.clone();
         let (listener, part) = (self.tokio_listener()?, Part::Node(node.clone()));
-        let running = Server::listen(listener, options, health, part, Some(take))?;
+        let running =
+            Server::listen(listener, options, self.access.clone(), health, part, Some(take))?;
         self.watch(&running, &node);
         self.tell_started();
-        let with = (self.options.certs.clone(), self.options.users.clone());
+        let with = (self.access.certs.clone(), self.access.users.clone());
         let environment = self.environment.clone();
         let known = Known::new(node.clone(), self.shard_options(), environment, with);
         let mut failed = leadership.clone();
@@ -296,7 +298,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
         running: Running,
         mut following: Following,
         signal: &str,
-    ) -> Result<(), ProcessError> {
+    ) -> Result<(), RunError> {
         let local = self.local.clone();
         following.until(&running, local.do_last_work()).await?;
         following.hand_over(&running).await?;
@@ -308,9 +310,9 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
     }
 
     /// Reads the accounts of users now, and from now on when they change.
-    async fn look_after_users(&self, node: &Arc<Node>) -> Result<(), ProcessError> {
+    async fn look_after_users(&self, node: &Arc<Node>) -> Result<(), RunError> {
         let reading = node.clone();
-        let (users, health) = (self.options.users.clone(), self.health.clone());
+        let (users, health) = (self.access.users.clone(), self.health.clone());
         let learn = move |node: &Node| {
             // Before the accounts are read, so that those are at least as new.
             let status = node.status();
@@ -341,7 +343,7 @@ impl<A: FnOnce(Addresses, LocalCalls)> Process<'_, A> {
             disk_space(&directory).into_iter().for_each(|disk| node.tell_room(room(disk)));
         };
         tokio::spawn(keep_looking(Arc::downgrade(node), ROOM_EVERY, look));
-        let (certs, users) = (self.options.certs.clone(), self.options.users.clone());
+        let (certs, users) = (self.access.certs.clone(), self.access.users.clone());
         let look = move |node: &Node| {
             node.set_closed(
                 certs.as_ref().is_some_and(|it| it.has_ended()) || users.are_outdated(),

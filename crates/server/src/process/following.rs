@@ -14,7 +14,7 @@ use holm::Db;
 use node::{Leadership, ShardView};
 use tokio::sync::watch;
 
-use super::ProcessError;
+use super::RunError;
 use super::opening::Opening;
 use super::shards::Known;
 use crate::health::Health;
@@ -48,7 +48,7 @@ impl Following {
         &mut self,
         running: &Running,
         event: impl Future<Output = T>,
-    ) -> Result<T, ProcessError> {
+    ) -> Result<T, RunError> {
         let mut event = pin!(event);
         // Not without a change: the database would be opened anew, and its locks be lost.
         if self.leadership.has_changed().unwrap_or(false)
@@ -71,7 +71,7 @@ impl Following {
     }
 
     /// Routes calls to the current leaders.
-    async fn follow(&mut self, running: &Running) -> Result<(), ProcessError> {
+    async fn follow(&mut self, running: &Running) -> Result<(), RunError> {
         let now = self.leadership.borrow_and_update().clone();
         if self.before.replace(now.clone()).is_none_or(|before| before != now) {
             (self.opening, self.known.opening) = Default::default();
@@ -91,11 +91,7 @@ impl Following {
     }
 
     /// The same for a database of one shard.
-    async fn follow_whole(
-        &mut self,
-        running: &Running,
-        now: Leadership,
-    ) -> Result<(), ProcessError> {
+    async fn follow_whole(&mut self, running: &Running, now: Leadership) -> Result<(), RunError> {
         let node = self.known.node.clone();
         let shard = match now {
             Leadership::Here(shard) => shard,

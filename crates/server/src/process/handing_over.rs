@@ -10,7 +10,7 @@ use node::{FIRST_SHARD, ShardView};
 use tokio::time::timeout;
 
 use super::following::Following;
-use super::{ProcessError, run_blocking};
+use super::{RunError, run_blocking};
 use crate::server::Running;
 
 /// Number of shards that are handed over at once. Each needs an election, in a limited time.
@@ -21,7 +21,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(2);
 
 impl Following {
     /// Transfers all that this node leads to others.
-    pub(super) async fn hand_over(&mut self, running: &Running) -> Result<(), ProcessError> {
+    pub(super) async fn hand_over(&mut self, running: &Running) -> Result<(), RunError> {
         let node = self.known.node.clone();
         // If no node is ready to lead, the others elect one after this node has stopped.
         let _ = self.until(running, run_blocking(move || node.hand_over_to(None))).await??;
@@ -29,7 +29,7 @@ impl Following {
     }
 
     /// Transfers the shards, except for the first.
-    async fn hand_over_shards(&mut self, running: &Running) -> Result<(), ProcessError> {
+    async fn hand_over_shards(&mut self, running: &Running) -> Result<(), RunError> {
         let (node, mut views) = (self.known.node.clone(), self.views.clone());
         node.begin_to_stop();
         let (mut asked, mut at_once) = (HashSet::new(), AT_ONCE);

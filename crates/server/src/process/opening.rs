@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use transaction::Shard;
 
-use super::ProcessError;
+use super::RunError;
 
 /// Failed attempts after which another node should lead, and the pause between them. Together they
 /// take much less time than calls wait for a leader.
@@ -53,7 +53,7 @@ impl Opening {
         node: &Arc<Node>,
         shard: &Arc<Shard>,
         open: impl FnOnce(Arc<Shard>) -> holm::Result<Db> + Send + 'static,
-    ) -> Result<Option<Db>, ProcessError> {
+    ) -> Result<Option<Db>, RunError> {
         if self.again.is_some_and(|again| Instant::now() < again) {
             return Ok(None);
         }

@@ -9,7 +9,7 @@ use node::{Node, NodeId, ShardView};
 use tls::NodeCerts;
 use transaction::Shard as Led;
 
-use super::ProcessError;
+use super::RunError;
 use super::opening::Opening;
 use crate::gateway::{self, At, Gateway, Lockers, Names, OpenCopy, OwnCopy, Shard};
 use crate::host::Host;
@@ -66,7 +66,7 @@ impl Known {
         &mut self,
         host: &Arc<Host>,
         views: &[ShardView],
-    ) -> Result<Split, ProcessError> {
+    ) -> Result<Split, RunError> {
         let node = &self.node;
         self.names.note_recovery(node.last_recovery());
         let by_group: HashMap<u64, &ShardView> =
@@ -117,7 +117,7 @@ impl Known {
         host: &Arc<Host>,
         view: &ShardView,
         led: &Arc<Led>,
-    ) -> Result<Option<Arc<gateway::Led>>, ProcessError> {
+    ) -> Result<Option<Arc<gateway::Led>>, RunError> {
         if let Some((_, known)) = self.led.get(&view.group) {
             return Ok(Some(known.clone()));
         }

@@ -70,7 +70,10 @@ pub(super) fn nodes(text: &str) -> Result<Vec<String>, String> {
             {
                 Ok(node)
             }
-            _ => Err(format!("{node:?} is no address of a node: HOST:PORT is wanted")),
+            _ => {
+                let node = base::text::without_login(&node);
+                Err(format!("{node:?} is no address of a node: HOST:PORT is wanted"))
+            }
         }
     };
     text.split(',').filter(|node| !node.trim().is_empty()).map(node).collect()

@@ -73,9 +73,9 @@ async fn a_call_that_is_taken_back_does_not_happen() {
     let lock = LockKeysRequest { id: holder, keys, ..Default::default() };
     client.lock_keys(lock).await.unwrap();
     let waiting = ask(&calls, world.put("a", "never"));
-    until(|| world.server.holding().lock_waits == 1).await;
+    until(|| world.server.lock_waits() == 1).await;
     drop(waiting);
-    until(|| world.server.holding().lock_waits == 0).await;
+    until(|| world.server.lock_waits() == 0).await;
     client.rollback(RollbackRequest { id: holder, route: None }).await.unwrap();
     // The other calls continue.
     assert_matches!(ask(&calls, world.put("b", "1")).await, Some(Answer::Commit(_)));

@@ -179,14 +179,14 @@ async fn a_call_ends_with_the_time_it_was_given() {
     let framed = [&[0, 0, 0, 0, message.len() as u8][..], &message].concat();
     stream.write_all(&frame(DATA, 1, &framed)).await.unwrap();
 
-    until(|| world.server.holding().lock_waits == 1).await;
+    until(|| world.server.lock_waits() == 1).await;
     tokio::time::advance(Duration::from_secs(4)).await;
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(world.server.holding().lock_waits, 1);
+    assert_eq!(world.server.lock_waits(), 1);
     tokio::time::advance(Duration::from_secs(2)).await;
-    until(|| world.server.holding().lock_waits == 0).await;
+    until(|| world.server.lock_waits() == 0).await;
     let mut answer = vec![0; 9];
     // SETTINGS and their acknowledgement come first.
     loop {

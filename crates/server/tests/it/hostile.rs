@@ -239,13 +239,12 @@ async fn thousands_of_calls_that_are_given_up_leave_nothing_behind() {
         }
         call.abort();
     }
-    let holding = world.server.holding();
-    assert!(holding.waiting_threads - holding.lock_waits <= 256);
+    assert!(world.server.holding().waiting_threads <= 256 + world.server.lock_waits());
     // Cancelled calls in the queue for the lock end once they get it.
     world.client.clone().rollback(RollbackRequest { id, route: None }).await.unwrap();
     until(|| {
         let holding = world.server.holding();
-        holding.requests == 0 && holding.lock_waits == 0
+        holding.requests == 0 && holding.waiting_threads == 0
     })
     .await;
     assert_eq!(world.get("a").await, None);
@@ -306,7 +305,7 @@ async fn transactions_that_wait_are_counted_with_all_they_remember() {
         let (mut client, put) = (client.clone(), world.put("a", &value));
         waiting.push(tokio::spawn(async move { client.commit(put).await }));
         // Its bytes are also counted while it arrives.
-        until(|| world.server.holding().lock_waits == number).await;
+        until(|| world.server.lock_waits() == number).await;
     }
     assert!(world.server.holding().request_bytes > held + 900_000);
     assert_matches!(kind(client.commit(world.put("a", &value)).await), Kind::Busy(_));

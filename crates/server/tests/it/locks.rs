@@ -31,7 +31,7 @@ async fn a_lock_is_held_until_its_transaction_commits() {
 
     let mut other = world.client.clone();
     let waiting = tokio::spawn(async move { other.lock_keys(lock(two, &["a"])).await });
-    until(|| world.server.holding().lock_waits == 1).await;
+    until(|| world.server.lock_waits() == 1).await;
     let commit = CommitRequest {
         id: one,
         read_ts: locked.read_ts,
@@ -57,7 +57,7 @@ async fn operations_end_the_locks_that_were_taken_under_their_id() {
     let operations = vec![Operation { keyspace: "k".into(), action: Some(put) }];
     let asked = ExecuteRequest { id, operations, ..Default::default() };
     let executed = tokio::spawn(async move { client.execute(asked).await });
-    until(|| executed.is_finished() || world.server.holding().lock_waits > 0).await;
+    until(|| executed.is_finished() || world.server.lock_waits() > 0).await;
     assert_eq!(world.server.holding().sessions, 0);
     executed.await.unwrap().unwrap();
 }
@@ -75,7 +75,7 @@ async fn keys_can_be_locked_without_their_values() {
     assert_eq!(locked.values, [MaybeValue::default(), MaybeValue::default()]);
     let mut other = world.client.clone();
     let waiting = tokio::spawn(async move { other.lock_keys(lock(two, &["a"])).await });
-    until(|| world.server.holding().lock_waits == 1).await;
+    until(|| world.server.lock_waits() == 1).await;
     client.rollback(RollbackRequest { id: one, route: None }).await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap().into_inner().values[0].value, Some(bytes("1")));
 }
@@ -101,7 +101,7 @@ async fn locks_of_who_is_not_heard_of_are_given_up() {
     // Another client writes the key, and has to wait for the lock.
     let (mut other, put) = (world.client.clone(), world.put("a", "theirs"));
     let waiting = tokio::spawn(async move { other.commit(put).await });
-    until(|| world.server.holding().lock_waits == 1).await;
+    until(|| world.server.lock_waits() == 1).await;
     tokio::time::advance(Duration::from_secs(11)).await;
     waiting.await.unwrap().unwrap();
     let answer = client.keep_alive(alive()).await.unwrap().into_inner();
@@ -165,7 +165,7 @@ async fn the_calls_of_a_frozen_node_leave_the_queue_long_before_those_of_a_clien
         // The link carries nothing more once the call waits.
         tokio::select! {
             ended = tokio::io::copy_bidirectional(&mut near, &mut far) => panic!("{ended:?}"),
-            () = until(|| world.server.holding().lock_waits == links.len() + 1) => {}
+            () = until(|| world.server.lock_waits() == links.len() + 1) => {}
         }
         links.push((near, far));
     }
@@ -175,7 +175,7 @@ async fn the_calls_of_a_frozen_node_leave_the_queue_long_before_those_of_a_clien
             client.begin(BeginRequest::default()).await.unwrap();
         }
     }
-    assert_eq!(world.server.holding().lock_waits, 1);
+    assert_eq!(world.server.lock_waits(), 1);
     assert_eq!(world.server.holding().connections, 2);
 }
 
@@ -239,7 +239,7 @@ async fn whoever_lost_a_reply_begins_anew_under_the_same_name() {
     client.lock_keys(lock(holder, &["b"])).await.unwrap();
     let first = LockKeysRequest { number: 1, ..lock(id, &["a", "b"]) };
     let waiting = tokio::spawn(async move { other.lock_keys(first).await });
-    until(|| world.server.holding().lock_waits == 1).await;
+    until(|| world.server.lock_waits() == 1).await;
     // This gives up the place in the queue for `b`.
     let again = LockKeysRequest { number: 2, anew: true, ..lock(id, &["c"]) };
     client.lock_keys(again).await.unwrap();
@@ -271,15 +271,15 @@ async fn whoever_is_not_waited_for_any_more_leaves_the_line_and_lets_go() {
         let code = call.await.unwrap().unwrap_err().code();
         assert_matches!(code, tonic::Code::DeadlineExceeded | tonic::Code::Cancelled);
     }
-    until(|| world.server.holding().lock_waits == 4).await;
+    until(|| world.server.lock_waits() == 4).await;
     let (mut other, put) = (world.client.clone(), world.put("b", "never"));
     waiting.push(tokio::spawn(async move {
         drop(other.commit(put).await);
         unreachable!()
     }));
-    until(|| world.server.holding().lock_waits == 5).await;
+    until(|| world.server.lock_waits() == 5).await;
     waiting.iter().for_each(|call| call.abort());
-    until(|| world.server.holding().lock_waits == 0).await;
+    until(|| world.server.lock_waits() == 0).await;
     // Only the holder is left: the others neither wait nor hold their own keys.
     assert_eq!(world.server.holding().sessions, 1);
     let own: Vec<String> = (0..8).map(|n| format!("own{n}")).collect();
@@ -299,7 +299,7 @@ async fn two_that_wait_for_each_other_are_told_apart() {
     client.lock_keys(named(&"ä".repeat(1000), lock(two, &["b"]))).await.unwrap();
     let mut other = world.client.clone();
     let waiting = tokio::spawn(async move { other.lock_keys(lock(one, &["b"])).await });
-    until(|| world.server.holding().lock_waits == 1).await;
+    until(|| world.server.lock_waits() == 1).await;
     let second = client.lock_keys(lock(two, &["a"])).await;
     assert_matches!(kind(second), Kind::Deadlock(_));
     waiting.await.unwrap().unwrap();
@@ -344,7 +344,6 @@ async fn a_locked_transaction_moves_on_if_what_it_read_has_not_changed() {
 async fn those_who_wait_for_a_lock_take_no_place_that_its_holder_needs() {
     let world = World::with(|options| {
         options.limits.lease = Duration::MAX;
-        options.limits.lock_waits = 3;
         options.limits.waiting_threads = 1;
     })
     .await;
@@ -352,7 +351,7 @@ async fn those_who_wait_for_a_lock_take_no_place_that_its_holder_needs() {
     let holder = world.id();
     client.lock_keys(lock(holder, &["a"])).await.unwrap();
     let mut waiting = Vec::new();
-    for n in 0..3 {
+    for n in 0..16 {
         let (mut client, lock, put) =
             (client.clone(), lock(world.id(), &["a"]), world.put("a", ""));
         waiting.push(tokio::spawn(async move {
@@ -362,14 +361,14 @@ async fn those_who_wait_for_a_lock_take_no_place_that_its_holder_needs() {
             }
         }));
     }
-    until(|| world.server.holding().lock_waits == 3).await;
+    until(|| world.server.lock_waits() == 16).await;
     // A further call is rejected and keeps its locks. Free keys can still be locked.
     let late = world.id();
     client.lock_keys(lock(late, &["c"])).await.unwrap();
     assert_matches!(kind(client.lock_keys(lock(late, &["a"])).await), Kind::Busy(_));
-    assert_eq!(world.server.holding().sessions, 4);
+    assert_eq!(world.server.holding().sessions, 17);
     client.lock_keys(lock(holder, &["b"])).await.unwrap();
     client.rollback(RollbackRequest { id: holder, route: None }).await.unwrap();
-    until(|| world.server.holding().lock_waits < 3).await;
+    until(|| world.server.lock_waits() < 16).await;
     waiting.iter().for_each(|call| call.abort());
 }

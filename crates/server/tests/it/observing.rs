@@ -98,14 +98,14 @@ async fn a_call_whose_time_is_over_is_told_as_its_client_sees_it() {
         }
         let mut other = world.client.clone();
         let waiting = tokio::spawn(async move { other.commit(put).await });
-        until(|| world.server.holding().lock_waits == 1).await;
+        until(|| world.server.lock_waits() == 1).await;
         if has_deadline {
             tokio::time::advance(Duration::from_secs(2)).await;
             waiting.await.unwrap().unwrap_err();
         } else {
             waiting.abort();
         }
-        until(|| world.server.holding().lock_waits == 0).await;
+        until(|| world.server.lock_waits() == 0).await;
         let last = seen.0.lock().unwrap().pop().unwrap();
         assert_eq!(last, format!("commit {expected} \"\" 1 2 0"));
     }

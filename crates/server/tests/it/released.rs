@@ -6,10 +6,10 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
-use holm::Durability;
+use holm::{Db, Durability};
 use server::config::{self, Config, Effective};
 use server::process::{self, ProcessError};
-use server::{Limits, LogFormat, ServerOptions};
+use server::{Holding, Limits, LogFormat, Server, ServerOptions};
 
 use crate::world::Directory;
 
@@ -51,14 +51,49 @@ fn the_process_takes_nine_settings() {
     let config = Config { admin: taken.local_addr().unwrap(), ..nine_settings(&directory.0) };
     config.refuse_strangers().unwrap();
     let error = process::run(&config, |_| panic!("it serves")).unwrap_err();
-    assert!(matches!(error, ProcessError::Admin { address, .. } if address == config.admin));
+    match error {
+        ProcessError::Admin { address, cause: _ } => assert_eq!(address, config.admin),
+        ProcessError::Database(_) | ProcessError::Start(_) | ProcessError::System(_) => {
+            panic!("{error}")
+        }
+    }
     let open = Config { listen: "0.0.0.0:0".parse().unwrap(), ..config };
     assert!(open.refuse_strangers().is_err());
 }
 
-#[test]
-fn options_are_made_from_their_defaults() {
-    let limits = Limits { connections: 7, ..Limits::default() };
-    let options = ServerOptions { limits, ..ServerOptions::new() };
-    assert!(options.address.ip().is_loopback() && options.certs.is_none());
+#[tokio::test]
+async fn each_field_of_options_limits_and_holdings_can_be_named() {
+    let minute = Duration::from_secs(60);
+    let limits = Limits {
+        connections: 7,
+        streams_per_connection: 7,
+        requests: 7,
+        request_bytes: 1 << 20,
+        small_message_bytes: 1 << 10,
+        response_bytes: 1 << 20,
+        connection_window_bytes: 1 << 20,
+        header_bytes: 1 << 10,
+        waiting_threads: 7,
+        sessions: 7,
+        watches: 7,
+        lease: minute,
+        idle: minute,
+        patience: minute,
+        ping_every: minute,
+    };
+    let address = "127.0.0.1:0".parse().unwrap();
+    let options = ServerOptions { address, advertised: None, limits, observer: None };
+    let directory = Directory::new();
+    let running = Server::start(Db::open(&directory.0).unwrap(), options).await.unwrap();
+    let nothing = Holding {
+        connections: 0,
+        requests: 0,
+        open_calls: 0,
+        request_bytes: 0,
+        response_bytes: 0,
+        waiting_threads: 0,
+        sessions: 0,
+        watches: 0,
+    };
+    assert_eq!(running.holding(), nothing);
 }

@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::net::TcpListener;
 
 use holm::Environment;
-use server::process::{self, ProcessError};
+use server::process::{self, RunError};
 use server::settings::{self, Config};
 
 use crate::world::Directory;
@@ -22,7 +22,7 @@ fn a_port_in_use_leaves_no_database_behind() {
         let (config, system) = (Config { listen, admin, ..config }, Environment::system());
         let refused = process::run_with_calls(&config, system, |_, _| panic!("it serves"));
         let error = refused.unwrap_err();
-        assert_matches!(error, ProcessError::Start(_) | ProcessError::Admin { .. });
+        assert_matches!(error, RunError::Start(_) | RunError::Admin { .. });
         assert!(error.to_string().contains(&address.to_string()), "{error}");
         assert!(!directory.0.exists(), "a new database was left behind");
     }

@@ -202,7 +202,7 @@ async fn a_call_that_waits_for_a_lock_gets_no_values_once_its_user_has_lost_righ
         world.client.clone().execute(by(&token, asked)).await.map(drop).map_err(|it| it.code())
     };
     let revoke = async {
-        until(|| world.server.holding().lock_waits == 3).await;
+        until(|| world.server.lock_waits() == 3).await;
         change(&world, &root, "ada", Change::Revoke(grant(Right::Read))).await.unwrap();
         holder.commit().unwrap();
     };

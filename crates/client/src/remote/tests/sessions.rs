@@ -9,7 +9,8 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_keeps_its_locks_while_the_server_is_busy() {
     let mut options = ServerOptions::new();
-    options.limits.lock_waits = 1;
+    options.limits.waiting_threads = 1;
+    let waits_max = options.limits.lock_waits();
     let (server, _) = serve_with(options, Options::new()).await;
     let url = format!("holm://{}", server.address());
     let lock = async |options: Options, key| {
@@ -21,13 +22,14 @@ async fn a_transaction_keeps_its_locks_while_the_server_is_busy() {
     let (keys, mut refused) = lock(Options::new().timeout(Duration::from_secs(2)), "a").await;
     let _other = lock(Options::new(), "b").await;
     let asks_for_more = async {
-        while server.holding().lock_waits == 0 {
+        while server.lock_waits() < waits_max {
             tokio::task::yield_now().await;
         }
         refused.get_for_update(&keys, "b").await
     };
+    let waiting = (0..waits_max).map(|_| Box::pin(lock(Options::new(), "a")));
     tokio::select! {
-        _ = lock(Options::new(), "a") => panic!("the lock was given up"),
+        _ = futures_util::future::select_all(waiting) => panic!("the lock was given up"),
         more = asks_for_more => assert!(more.is_err()),
     }
 }
@@ -118,6 +120,36 @@ async fn a_report_that_is_repeated_leaves_out_readers_that_have_ended() {
     while reports.try_recv().is_ok() {}
     // One attempt may be on its way.
     assert!([reports.recv().await, reports.recv().await].contains(&Some(Code::Ok)));
+}
+
+/// The server collected the past of the snapshot before it had heard of it.
+#[tokio::test]
+async fn a_snapshot_is_reported_before_its_hold_ends() {
+    let (server, remote) = serve(Options::new()).await;
+    remote.execute(vec![put("a")], true, "", 0).await.unwrap();
+    let then = remote.now().await.unwrap();
+    remote.hold("h", then, None, false).await.unwrap();
+    let _snapshot = moment::Moment::at(remote.clone(), then);
+    assert!(remote.release_hold("h").await.unwrap());
+    assert_eq!(server.holding().sessions, 1);
+}
+
+/// The program had asked for one key, and was told to ask for fewer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_runs_again_if_its_locks_do_not_fit_in_a_repeated_call() {
+    let (_server, remote) = serve(Options::new()).await;
+    let keys = remote.keyspace("k", None).await.unwrap();
+    let mut txn = transaction::Transaction::new(remote.clone(), Default::default());
+    for key in 0..9 {
+        let write = v1::Write { key: vec![key].into(), value: Some(vec![0; 8 << 20].into()) };
+        let put = v1::Operation { keyspace: "k".into(), action: Some(Action::Put(write)) };
+        remote.execute(vec![put], true, "", 0).await.unwrap();
+        txn.get_for_update(&keys, &[key]).await.unwrap();
+    }
+    // The call after one that was given up asks for all locks.
+    assert!(futures_util::FutureExt::now_or_never(txn.get_for_update(&keys, b"a")).is_none());
+    let refused = txn.get_for_update(&keys, b"a").await.unwrap_err();
+    assert!(refused.is_retryable(), "{refused}");
 }
 
 /// Later calls got `Finished`, so the transaction was not run again.
