@@ -304,7 +304,7 @@ impl Backups {
         if !others.is_empty() {
             let what = format!(
                 "it has backups of two databases: give each a place of its own. To restore one, \
-                 move these files away, or all others: {}",
+                 move these files away, or all others, with their files in parts/: {}",
                 others.join(" ")
             );
             return Err(Error::Damaged { place: self.place.full(SETS), what });

@@ -1,5 +1,7 @@
 //! What can go wrong with backups.
 
+use std::io::{self, ErrorKind};
+
 use thiserror::Error;
 
 /// The result of an operation on backups.
@@ -16,6 +18,14 @@ pub enum Error {
     #[error("{place}: {what}")]
     Place {
         /// The name of the file or object.
+        place: String,
+        /// What happened.
+        what: String,
+    },
+    /// The disk of the directory is full.
+    #[error("{place}: {what}")]
+    Full {
+        /// The name of the file.
         place: String,
         /// What happened.
         what: String,
@@ -40,6 +50,22 @@ pub enum Error {
     /// The request cannot be fulfilled. The text says what to do instead.
     #[error("{0}")]
     Invalid(String),
+}
+
+impl Error {
+    /// Returns the error of a directory or an object store, of the kind that its causes show.
+    pub(crate) fn of_place(
+        place: String,
+        what: String,
+        cause: &(dyn std::error::Error + 'static),
+    ) -> Error {
+        let causes = std::iter::successors(Some(cause), |cause| cause.source());
+        let mut kinds = causes.filter_map(|cause| Some(cause.downcast_ref::<io::Error>()?.kind()));
+        match kinds.any(|kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded)) {
+            true => Error::Full { place, what },
+            false => Error::Place { place, what },
+        }
+    }
 }
 
 pub(crate) fn invalid<T>(what: impl Into<String>) -> Result<T> {

@@ -542,7 +542,7 @@ async fn ended(full: &mut Full<'_>) -> Result<Set> {
 /// Returns true if it is worth trying again after an error.
 fn may_pass(error: &Error) -> bool {
     match error {
-        Error::Place { .. } => true,
+        Error::Place { .. } | Error::Full { .. } => true,
         Error::Database(error) => {
             !matches!(error, holm_client::Error::Denied(_) | holm_client::Error::Invalid(_))
         }

@@ -12,7 +12,9 @@ use futures_util::TryStreamExt;
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, PutResult};
+use object_store::{
+    ObjectMeta, ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutMode, PutPayload, PutResult,
+};
 use rustls::crypto::ring;
 use tokio::sync::Notify;
 use url::Url;
@@ -82,7 +84,7 @@ impl Place {
                 std::io::ErrorKind::NotFound => "there is no such directory".to_string(),
                 _ => error.to_string(),
             };
-            Error::Place { place: name.clone(), what }
+            Error::of_place(name.clone(), what, &error)
         };
         if path.is_empty() {
             return invalid("name a directory, or an object store as in s3://BUCKET/FOLDER");
@@ -115,26 +117,38 @@ impl Place {
     }
 
     fn address(target: &str) -> Result<Url> {
-        let url = Url::parse(target)
-            .map_err(|error| Error::Invalid(format!("{target:?} is no address: {error}")))?;
-        if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
+        let url = Url::parse(target);
+        let has_secrets = match &url {
+            Ok(url) => {
+                !url.username().is_empty() || url.password().is_some() || url.query().is_some()
+            }
+            // A secret with a slash is taken for a port. The other message repeats the address.
+            Err(_) => target.contains(['@', '?']),
+        };
+        if has_secrets {
             return invalid(
                 "an address is no place for secrets: set them in the environment, as in \
                  AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             );
         }
+        let url =
+            url.map_err(|error| Error::Invalid(format!("{target:?} is no address: {error}")))?;
         if url.fragment().is_some() {
             // Two folders that differ only behind it would be one.
             return invalid(format!("{target:?}: an address ends at `#`: write %23 for that sign"));
         }
-        let stores = ["s3", "s3a", "gs", "az", "azure", "abfs", "abfss", "adl", "https"];
-        if !stores.contains(&url.scheme()) {
-            return invalid(format!(
+        use ObjectStoreScheme::{AmazonS3, GoogleCloudStorage, Http, MicrosoftAzure};
+        match ObjectStoreScheme::parse(&url) {
+            Ok((AmazonS3 | GoogleCloudStorage | MicrosoftAzure, _)) => Ok(url),
+            Ok((Http, _)) => invalid(format!(
+                "{target:?}: for a store at an address of its own, write s3://BUCKET/FOLDER and set \
+                 AWS_ENDPOINT to that address"
+            )),
+            _ => invalid(format!(
                 "{target:?}: backups go to a directory, or to s3://BUCKET/FOLDER, \
                  gs://BUCKET/FOLDER or az://CONTAINER/FOLDER"
-            ));
+            )),
         }
-        Ok(url)
     }
 
     fn remote(target: &str) -> Result<Place> {
@@ -316,7 +330,7 @@ impl Place {
                 let create = move || directory::create_in_place(&folder, &name, &contents);
                 let created = tokio::task::spawn_blocking(create).await;
                 let created = created.unwrap_or_else(|error| Err(error.into()));
-                created.map_err(|it| Error::Place { place: self.full(file), what: it.to_string() })
+                created.map_err(|it| Error::of_place(self.full(file), it.to_string(), &it))
             }
             (Err(error), None) if refuses_conditions(&error) => match self.get(file).await? {
                 Some(_) => Ok(false),
@@ -425,6 +439,9 @@ mod tests {
             ("file://host/folder", "file:///PATH"),
             ("ftp://host/folder", "s3://BUCKET/FOLDER"),
             ("s3://key:secret@bucket/folder", "AWS_ACCESS_KEY_ID"),
+            ("s3://key:a/secret@bucket/folder", "AWS_ACCESS_KEY_ID"),
+            ("https://store.example/bucket/folder", "AWS_ENDPOINT"),
+            ("s3:///folder", "s3://BUCKET/FOLDER"),
             ("https://a.blob.core.windows.net/c?sig=secret", "in the environment"),
             ("s3://bucket/set#1", "write %23"),
             ("/there/is/no/such", "no such directory"),

@@ -25,7 +25,7 @@ pub(crate) fn told(place: &str, error: &object_store::Error) -> Error {
     {
         what = format!("{advice} ({what})");
     }
-    Error::Place { place: place.to_string(), what }
+    Error::of_place(place.to_string(), what, error)
 }
 
 /// Returns true if a write may have failed only because it had a condition.
@@ -81,6 +81,14 @@ mod tests {
             "b: Generic S3 error: status code: 400: ExpiredToken: No."
         );
         assert!(said(403, "InvalidObjectState").starts_with("b: the file is in an archive"));
+    }
+
+    #[test]
+    fn a_full_disk_is_told_apart() {
+        let source = std::io::Error::from(std::io::ErrorKind::StorageFull).into();
+        let full = object_store::Error::Generic { store: "LocalFileSystem", source };
+        assert!(matches!(told("b", &full), Error::Full { .. }));
+        assert!(matches!(told("b", &answered(500, "InternalError")), Error::Place { .. }));
     }
 
     #[test]

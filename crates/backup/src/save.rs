@@ -445,7 +445,7 @@ impl<'s> Writer<'s> {
     /// Notes all files after an error, or each attempt would leave more of them. Or removes the
     /// note, if the database does not have that moment any more.
     async fn break_off(&mut self, error: &Error) -> Result<()> {
-        let mut is_whole = !matches!(error, Error::Place { .. });
+        let mut is_whole = !matches!(error, Error::Place { .. } | Error::Full { .. });
         while is_whole && !self.writing.is_empty() {
             let next = self.writing.next().await;
             is_whole = self.add_written(next).is_ok();

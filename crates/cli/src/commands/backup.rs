@@ -120,6 +120,9 @@ impl From<holm_backup::Error> for Failure {
             error @ holm_backup::Error::Damaged { .. } => {
                 Failure::with_code(Code::Damaged, error.to_string())
             }
+            error @ holm_backup::Error::Full { .. } => {
+                Failure::with_code(Code::DiskFull, error.to_string())
+            }
             error => Failure::new(error.to_string()),
         }
     }
